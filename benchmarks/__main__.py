@@ -11,23 +11,23 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from benchmarks.compare_commits import GOAL_MISSED
-from benchmarks.installation import place
-from benchmarks.makespan import APP, makespans, read_replays
+from benchmarks.compare_commits import EXIT_GOAL_MISSED
+from benchmarks.installation import start_installation
+from benchmarks.makespan import APP, measure_makespans, read_replays
 from benchmarks.slurm_site import site
 from benchmarks.soak import soak
 from benchmarks.staging_overlap import overlap
-from benchmarks.submission import Way, submit
-from benchmarks.suite import MEASURES, TIMED
+from benchmarks.submission import SubmitMode, submit
+from benchmarks.suite import BENCHMARKS, TIMED_BENCHMARKS
 from benchmarks.transfer import transfer
-from tests.support.servers.process import end_with_all_that_was_started
+from tests.support.servers.process import install_cleanup_signal_handlers
 from warrener.runtime.logs import configure_logs
-from warrener.runtime.service import loop_factory
+from warrener.runtime.service import get_loop_factory
 
 SITE = "site"
-TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, "jobs": 1_000, SITE: 10_000}
-TASKS |= {"schedules": 10_000, "dailies": 1_000_000, "announcements": 1_000_000, "fanout": 100_000}
-SECONDS = {
+DEFAULT_TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, "jobs": 1_000, SITE: 10_000}
+DEFAULT_TASKS |= {"schedules": 10_000, "dailies": 1_000_000, "announcements": 1_000_000, "fanout": 100_000}
+DEFAULT_SECONDS = {
     "schedules": 400.0,
     "dailies": 600.0,
     "announcements": 1_200.0,
@@ -37,21 +37,21 @@ SECONDS = {
 }
 
 MAKESPAN = "makespan"
-_MAKESPAN = "Replays of executions in WfFormat, against list scheduling without overhead; a line for each FILE."
+_MAKESPAN_HELP = "Replays of executions in WfFormat, against list scheduling without overhead; a line for each FILE."
 
 _FILES = 10_000
 _RUNS = 50
 _VICTIMS = ("schedulers", "workers")
 
-_MOST_A_SECOND = 1000
+_MAX_RUNS_PER_S = 1000
 
 SOAK = "soak"
-_SOAK = "A calm load for a long time: what grows an hour, of memory, files, threads, folders and database."
+_SOAK_HELP = "A calm load for a long time: what grows an hour, of memory, files, threads, folders and database."
 
 
 def main() -> int:
-    end_with_all_that_was_started()
-    if any(word.split("=")[0] == "--against-commit" for word in sys.argv):
+    install_cleanup_signal_handlers()
+    if any(token.split("=")[0] == "--against-commit" for token in sys.argv):
         from benchmarks.compare_commits import main as against_commit
 
         return against_commit(sys.argv[1:])
@@ -59,104 +59,126 @@ def main() -> int:
         from benchmarks.comparison.command import main as against
 
         return against(sys.argv[1:])
-    options = _options()
+    options = _parse_options()
     configure_logs("warning")
     with (
-        tempfile.TemporaryDirectory(prefix="warrener-bench-") as folder,
-        asyncio.Runner(loop_factory=loop_factory()) as runner,  # the loop that the programs run on
+        tempfile.TemporaryDirectory(prefix="warrener-bench-") as directory,
+        asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # the loop that the programs run on
     ):
-        special = {MAKESPAN: _makespans, SITE: _site, SOAK: _soak, transfer.__name__: _transfer, "overlap": _overlap}
-        special |= _OF_RULES
-        runner.run(special.get(options.name, _measure)(options, Path(folder)))
-    return GOAL_MISSED if options.missed else 0
+        special = {
+            MAKESPAN: _run_makespan,
+            SITE: _run_site,
+            SOAK: _run_soak,
+            transfer.__name__: _run_transfer,
+            "overlap": _run_overlap,
+        }
+        special |= _STANDALONE_BENCHMARKS
+        runner.run(special.get(options.name, _run_benchmark)(options, Path(directory)))
+    return EXIT_GOAL_MISSED if options.missed else 0
 
 
-def _tell(options: argparse.Namespace, figures: Mapping[str, Any]) -> None:
-    print(json.dumps({"bench": options.name, "on": options.on, **figures}), flush=True)
-    options.missed |= figures.get("met") is False
+def _print_metrics(options: argparse.Namespace, metrics: Mapping[str, Any]) -> None:
+    print(json.dumps({"bench": options.name, "on": options.on, **metrics}), flush=True)
+    options.missed |= metrics.get("met") is False
 
 
-async def _measure(options: argparse.Namespace, folder: Path) -> None:
-    tasks, seconds = options.tasks or TASKS.get(options.name, 20_000), options.seconds or SECONDS.get(options.name, 0)
-    async with asyncio.timeout(max(options.timeout, 2 * seconds)), place(options.on, folder) as running:
-        figures: Mapping[str, Any]
+async def _run_benchmark(options: argparse.Namespace, directory: Path) -> None:
+    tasks, seconds = (
+        options.tasks or DEFAULT_TASKS.get(options.name, 20_000),
+        options.seconds or DEFAULT_SECONDS.get(options.name, 0),
+    )
+    async with (
+        asyncio.timeout(max(options.timeout, 2 * seconds)),
+        start_installation(options.on, directory) as installation,
+    ):
+        metrics: Mapping[str, Any]
         if options.name == submit.__name__:
-            figures = await submit(running, tasks, Way(options.by, options.clients, options.plain))
-        elif options.name in TIMED:
-            figures = await TIMED[options.name](running, tasks, seconds)
+            metrics = await submit(installation, tasks, SubmitMode(options.by, options.clients, options.plain))
+        elif options.name in TIMED_BENCHMARKS:
+            metrics = await TIMED_BENCHMARKS[options.name](installation, tasks, seconds)
         else:
-            figures = await MEASURES[options.name](running, tasks)
-    _tell(options, figures)
+            metrics = await BENCHMARKS[options.name](installation, tasks)
+    _print_metrics(options, metrics)
 
 
-async def _makespans(options: argparse.Namespace, folder: Path) -> None:
+async def _run_makespan(options: argparse.Namespace, directory: Path) -> None:
     replays = read_replays(options.files, options.slots, options.bound)
     async with (
         asyncio.timeout(options.timeout),
-        place(options.on, folder, slots=options.slots, app=APP) as running,
+        start_installation(options.on, directory, slots=options.slots, app=APP) as installation,
     ):
-        await makespans(running, replays, lambda figures: _tell(options, figures))
+        await measure_makespans(installation, replays, lambda figures: _print_metrics(options, figures))
 
 
-async def _place(options: argparse.Namespace, _: Path) -> None:
+async def _run_placement(options: argparse.Namespace, _: Path) -> None:
     """50,000 tasks of 500 classes on 10,000 workers: matching, greedy and the flows; the median of five seeds."""
-    from benchmarks.placement import place
+    from benchmarks.placement import measure_placement
 
-    _tell(options, place(options.tasks or 50_000))
+    _print_metrics(options, measure_placement(options.tasks or 50_000))
 
 
-async def _decide(options: argparse.Namespace, folder: Path) -> None:
+async def _run_dispatch_cost(options: argparse.Namespace, directory: Path) -> None:
     """Microseconds of CPU time for ordering a plain task, and one with requirements: 2,000 on 200 workers."""
-    from benchmarks.dispatch_cost import decide
+    from benchmarks.dispatch_cost import measure_dispatch_cost
 
-    _tell(options, await decide(folder))
+    _print_metrics(options, await measure_dispatch_cost(directory))
 
 
-async def _locality(options: argparse.Namespace, _: Path) -> None:
+async def _run_locality(options: argparse.Namespace, _: Path) -> None:
     """Makespans of executions with their files at 4 sites, simulated, beside HEFT and greedy; a line for each FILE."""
     from benchmarks.locality import locality
 
     for file in options.files:
-        _tell(options, locality(Path(file)))
+        _print_metrics(options, locality(Path(file)))
 
 
-async def _cache(options: argparse.Namespace, folder: Path) -> None:
+async def _run_cache(options: argparse.Namespace, directory: Path) -> None:
     """4,096 queries over 5 keys, always on a fleet: 5 results, and never two live attempts of one key."""
     from benchmarks.cache import cache
 
-    figures = await cache(folder, options.tasks or 4_096, options.repeats, options.kill, options.timeout)
-    _tell(options, {"on": "fleet", **figures})
+    figures = await cache(directory, options.tasks or 4_096, options.repeats, options.kill, options.timeout)
+    _print_metrics(options, {"on": "fleet", **figures})
 
 
-_OF_RULES: Mapping[str, Any] = {"place": _place, "decide": _decide, "locality": _locality, "cache": _cache}
+_STANDALONE_BENCHMARKS: Mapping[str, Any] = {
+    "place": _run_placement,
+    "decide": _run_dispatch_cost,
+    "locality": _run_locality,
+    "cache": _run_cache,
+}
 """They import their modules late, so that the other measures run on commits without these rules."""
 
 
-async def _site(options: argparse.Namespace, folder: Path) -> None:
+async def _run_site(options: argparse.Namespace, directory: Path) -> None:
     async with asyncio.timeout(options.timeout):
-        figures = await site(options.tasks or TASKS[SITE], folder, by_ssh=options.ssh)
+        figures = await site(options.tasks or DEFAULT_TASKS[SITE], directory, by_ssh=options.ssh)
         print(json.dumps({"bench": SITE, **figures}), flush=True)
 
 
-async def _soak(options: argparse.Namespace, folder: Path) -> None:
-    _tell(options, await soak(options.on, folder, options.minutes, options.rate))
+async def _run_soak(options: argparse.Namespace, directory: Path) -> None:
+    _print_metrics(options, await soak(options.on, directory, options.minutes, options.rate))
 
 
-async def _transfer(options: argparse.Namespace, folder: Path) -> None:
+async def _run_transfer(options: argparse.Namespace, directory: Path) -> None:
     async with asyncio.timeout(options.timeout):
-        _tell(options, await transfer(folder, options.tasks or _FILES))
+        _print_metrics(options, await transfer(directory, options.tasks or _FILES))
 
 
-async def _overlap(options: argparse.Namespace, folder: Path) -> None:
+async def _run_overlap(options: argparse.Namespace, directory: Path) -> None:
     async with asyncio.timeout(options.timeout):
-        _tell(options, await overlap(options.on, folder, options.tasks or _RUNS))
+        _print_metrics(options, await overlap(options.on, directory, options.tasks or _RUNS))
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     others = submit, site, transfer, overlap
-    documented = {**MEASURES, **TIMED, **{measure.__name__: measure for measure in others}, **_OF_RULES}
+    documented = {
+        **BENCHMARKS,
+        **TIMED_BENCHMARKS,
+        **{measure.__name__: measure for measure in others},
+        **_STANDALONE_BENCHMARKS,
+    }
     lines = [f"  {name:<12} {(measure.__doc__ or '').splitlines()[0]}" for name, measure in documented.items()]
-    lines += [f"  {MAKESPAN:<12} {_MAKESPAN}", f"  {SOAK:<12} {_SOAK}"]
+    lines += [f"  {MAKESPAN:<12} {_MAKESPAN_HELP}", f"  {SOAK:<12} {_SOAK_HELP}"]
     parser = argparse.ArgumentParser(
         prog="bench",
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -203,15 +225,15 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--rate", type=float, default=20, help="soak: how many runs a second (default 20)")
     parser.add_argument("--timeout", type=float, default=300, help="seconds until it is given up (default 300)")
     parser.set_defaults(missed=False)
-    return _checked(parser)
+    return _validate_options(parser)
 
 
-def _checked(parser: argparse.ArgumentParser) -> argparse.Namespace:
+def _validate_options(parser: argparse.ArgumentParser) -> argparse.Namespace:
     options = parser.parse_args()
     if (options.name in (MAKESPAN, "locality")) != bool(options.files):
         parser.error("makespan and locality take one FILE or more, and nothing else does")
-    if not options.minutes > 0 or not 0 < options.rate <= _MOST_A_SECOND:
-        parser.error(f"--minutes is above 0, and --rate above 0 and at most {_MOST_A_SECOND}")
+    if not options.minutes > 0 or not 0 < options.rate <= _MAX_RUNS_PER_S:
+        parser.error(f"--minutes is above 0, and --rate above 0 and at most {_MAX_RUNS_PER_S}")
     if options.clients < 1 or (options.plain and options.by == "amqp"):
         parser.error("--clients is 1 or more, and --plain goes with --by rest")
     if min(options.slots, options.repeats) < 1 or not 0 < options.bound < float("inf"):

@@ -25,7 +25,7 @@ async def stamp() -> int:
 @worker.function
 async def held(asked_ns: int, starts: str, seconds: float) -> None:
     """Write down when this was asked for and when it started, then wait."""
-    os.write(_appending(starts), f"{asked_ns} {time.monotonic_ns()}\n".encode())
+    os.write(_open_for_append(starts), f"{asked_ns} {time.monotonic_ns()}\n".encode())
     if seconds:
         await asyncio.sleep(seconds)
 
@@ -47,7 +47,7 @@ async def alone(file: str, seconds: float) -> int:
 
 
 @cache
-def _appending(path: str) -> int:
+def _open_for_append(path: str) -> int:
     return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
 
 

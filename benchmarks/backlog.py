@@ -13,16 +13,16 @@ from random import Random
 
 import asyncpg
 
-from warrener.core.ids import RunId, RunKey, new_run_id, shard_for
+from warrener.core.ids import RunId, RunKey, choose_shard, new_run_id
 from warrener.core.run_states import RunState
-from warrener.db.base import Changes, Store, Transaction
+from warrener.db.base import ChangeSet, Store, Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.tables import tasks, to_microseconds
 
-A_RUN = 100
-_A_BATCH = 1_000
+TASKS_PER_RUN = 100
+_BATCH_SIZE = 1_000
 
-_FRESH = {
+_RESET_COLUMNS = {
     "run": "r.id", "shard": "r.shard", "level": "9 - t.priority", "attempt": "0", "tries": "0", "worker": "NULL",
     "boot": "NULL", "ordered_at": "NULL", "started_at": "NULL", "finished_at": "NULL", "cause": "NULL",
     "message": "NULL", "exit_code": "NULL", "output": "NULL",
@@ -30,63 +30,67 @@ _FRESH = {
 _COLUMNS = [column.name for column in tasks.c]
 
 
-async def fill(store: Store, url: str, model: RunId, batch: str, number: int, *, all_ready: bool = False) -> None:
+async def insert_backlog(
+    store: Store, url: str, model: RunId, batch: str, number: int, *, all_ready: bool = False
+) -> None:
     """Add so many unfinished tasks, in runs like `model`; `batch` tells their keys from others'."""
     now, rng = datetime.now(UTC), Random()
     shards = (await store.migrate(shards=64)).shards
     rows = await store.read(lambda tx: tx.runs.load([model]))
-    runs = [_run(rows[model], f"{batch}-{place}", shards, now, rng) for place in range(number // A_RUN)]
+    runs = [_copy_run(rows[model], f"{batch}-{index}", shards, now, rng) for index in range(number // TASKS_PER_RUN)]
     connection = await asyncpg.connect(url, command_timeout=600)
     try:
-        for start in range(0, len(runs), _A_BATCH):
-            some = runs[start : start + _A_BATCH]
-            await store.transact(_adding(some))
-            ids = [run.id for run in some]
+        for start in range(0, len(runs), _BATCH_SIZE):
+            chunk = runs[start : start + _BATCH_SIZE]
+            await store.transact(_make_run_insert(chunk))
+            ids = [run.id for run in chunk]
             ready, waiting = (ids, []) if all_ready else (ids[::2], ids[1::2])
-            await connection.execute(_copies(_ready(now)), model, ready)
-            await connection.execute(_copies(_waiting(now)), model, waiting)
-            await connection.execute(_NEEDS, model, waiting)
+            await connection.execute(_build_copy_statement(_get_ready_columns(now)), model, ready)
+            await connection.execute(_build_copy_statement(_get_waiting_columns(now)), model, waiting)
+            await connection.execute(_INSERT_NEEDS, model, waiting)
         await connection.execute("VACUUM ANALYZE tasks, runs, needs")
     finally:
         await connection.close()
 
 
-def _run(model: RunRow, key: str, shards: int, now: datetime, rng: Random) -> RunRow:
-    shard = shard_for(RunKey(model.owner, key), shards)
+def _copy_run(model: RunRow, key: str, shards: int, now: datetime, rng: Random) -> RunRow:
+    shard = choose_shard(RunKey(model.owner, key), shards)
     return replace(
         model, id=new_run_id(now, shard, rng), shard=shard, key=key, state=RunState.RUNNING, accepted_at=now,
         unfinished=model.tasks, finished_at=None,
     )  # fmt: skip
 
 
-def _adding(runs: Sequence[RunRow]) -> Callable[[Transaction], None]:
-    return lambda tx: tx.write(Changes(new_runs=runs))
+def _make_run_insert(runs: Sequence[RunRow]) -> Callable[[Transaction], None]:
+    return lambda tx: tx.write(ChangeSet(new_runs=runs))
 
 
-def _ready(now: datetime) -> dict[str, str]:
+def _get_ready_columns(now: datetime) -> dict[str, str]:
     moment = str(to_microseconds(now))
     return {"state": "'ready'", "unmet": "0", "ready_at": moment, "queued_at": moment, "due_at": "NULL"}
 
 
-def _waiting(now: datetime) -> dict[str, str]:
+def _get_waiting_columns(now: datetime) -> dict[str, str]:
     tomorrow = to_microseconds(now + timedelta(days=1))
     return {
         "state": "'waiting'", "unmet": "CASE WHEN t.n = 0 THEN 0 ELSE 1 END", "ready_at": "NULL",
-        "fanout": f"CASE WHEN t.n = 0 THEN {A_RUN - 1} ELSE 0 END",
+        "fanout": f"CASE WHEN t.n = 0 THEN {TASKS_PER_RUN - 1} ELSE 0 END",
         "due_at": f"CASE WHEN t.n = 0 THEN {tomorrow} END",
     }  # fmt: skip
 
 
-def _copies(changed: dict[str, str]) -> str:
-    return _insert("tasks", ((name, {**_FRESH, **changed}.get(name, f"t.{name}")) for name in _COLUMNS), "")
+def _build_copy_statement(changed: dict[str, str]) -> str:
+    return _build_insert(
+        "tasks", ((name, {**_RESET_COLUMNS, **changed}.get(name, f"t.{name}")) for name in _COLUMNS), ""
+    )
 
 
 _FROM = " FROM runs r CROSS JOIN tasks t WHERE t.run = $1 AND r.id = ANY($2::text[])"
 
 
-def _insert(table: str, values: Iterable[tuple[str, str]], more: str) -> str:
+def _build_insert(table: str, values: Iterable[tuple[str, str]], more: str) -> str:
     names, expressions = zip(*values, strict=True)
     return f"INSERT INTO {table} ({', '.join(names)}) SELECT {', '.join(expressions)}{_FROM}{more}"
 
 
-_NEEDS = _insert("needs", (("run", "r.id"), ("upstream", "0"), ("n", "t.n")), " AND t.n > 0")
+_INSERT_NEEDS = _build_insert("needs", (("run", "r.id"), ("upstream", "0"), ("n", "t.n")), " AND t.n > 0")

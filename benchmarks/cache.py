@@ -16,15 +16,15 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from benchmarks.installation import BENCH, Place, on_fleet
-from tests.chaos.kill_loop.installations import PACE
-from tests.support.servers.installation import Fleet
+from benchmarks.installation import DEFAULT_APP, BenchmarkInstallation, start_services
+from tests.chaos.kill_loop.installations import FAST_SETTINGS
+from tests.support.servers.installation import LocalInstallation
 from warrener.core.ids import RunId, TaskRef
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.submissions import RunRequest
+from warrener.messages.submissions import RunSubmission
 
 VICTIMS = {"schedulers": ("scheduler", "scheduler@2"), "workers": ("bench", "bench@2", "job_submission")}
-_KEYS, _AT_ONCE, _WORK_S = 5, 64, 2
+_KEYS, _BATCH_SIZE, _WORK_S = 5, 64, 2
 _COUNTS = ("asked", "returned", "waited", "executed", "failed", "lost")
 _SHELL = f'exec 9>>"$0"; flock -n 9 || echo overlaps >&9; echo starts >&9; sleep {_WORK_S}; echo $$ >"$WARRENER_OUTPUT"'
 _WORK = (
@@ -33,90 +33,99 @@ _WORK = (
 )
 
 
-async def cache(folder: Path, queries: int, repeats: int, kill: Sequence[str], within_s: float) -> dict[str, Any]:
+async def cache(directory: Path, queries: int, repeats: int, kill: Sequence[str], within_s: float) -> dict[str, Any]:
     """Return the sums of all repeats, each with new keys; stop at the first one with faults."""
-    fleet = Fleet(folder, settings={**PACE, "PYTHONPATH": str(Path(__file__).parents[1])})
+    fleet = LocalInstallation(directory, settings={**FAST_SETTINGS, "PYTHONPATH": str(Path(__file__).parents[1])})
     sums, faults = Counter[str](), list[str]()
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler@2", "job_submission")
-        fleet.run("bench@2", [sys.executable, "-m", BENCH.module])
-        async with on_fleet(fleet, fleet.rabbitmq.url, fleet.store_url) as place:
-            begun_s = time.monotonic()
+        fleet.run("bench@2", [sys.executable, "-m", DEFAULT_APP.module])
+        async with start_services(fleet, fleet.rabbitmq.url, fleet.store_url) as installation:
+            started_s = time.monotonic()
             while sums["repeats"] < repeats and not faults:
                 async with asyncio.timeout(within_s):
-                    seen = await _repeat(place, fleet, sums["repeats"], queries, kill)
-                print(f"after {time.monotonic() - begun_s:.0f} s: {json.dumps(seen)}", file=sys.stderr, flush=True)
-                sums.update(seen, repeats=1)
-                faults = _faults(seen, queries)
-            each_s = round((time.monotonic() - begun_s) / sums["repeats"], 1)
+                    counts = await _run_round(installation, fleet, sums["repeats"], queries, kill)
+                print(f"after {time.monotonic() - started_s:.0f} s: {json.dumps(counts)}", file=sys.stderr, flush=True)
+                sums.update(counts, repeats=1)
+                faults = _find_violations(counts, queries)
+            each_s = round((time.monotonic() - started_s) / sums["repeats"], 1)
     finally:
         await asyncio.to_thread(fleet.__exit__, None, None, None)
     return {**sums, "seconds_a_repeat": each_s, "faults": faults, "met": not faults}
 
 
-def _faults(seen: Counter[str], queries: int) -> list[str]:
-    holds = {
-        "a query has not succeeded": seen["succeeded"] == queries,
-        "a key has not exactly one result": seen["results"] == seen["executed"] == min(_KEYS, queries),
-        "two attempts of one key were alive": not seen["overlaps"],
-        "the accounting is wrong": queries == seen["asked"] == seen["returned"] + seen["waited"] + seen["executed"],
+def _find_violations(counts: Counter[str], queries: int) -> list[str]:
+    conditions = {
+        "a query has not succeeded": counts["succeeded"] == queries,
+        "a key has not exactly one result": counts["results"] == counts["executed"] == min(_KEYS, queries),
+        "two attempts of one key were alive": not counts["overlaps"],
+        "the accounting is wrong": queries
+        == counts["asked"]
+        == counts["returned"] + counts["waited"] + counts["executed"],
         # An attempt can be lost between its grant and its start.
-        "a start is neither executed nor lost": 0 <= seen["starts"] - seen["executed"] <= seen["lost"],
+        "a start is neither executed nor lost": 0 <= counts["starts"] - counts["executed"] <= counts["lost"],
     }
-    return [says for says, is_true in holds.items() if not is_true]
+    return [description for description, is_true in conditions.items() if not is_true]
 
 
-async def _repeat(place: Place, fleet: Fleet, number: int, queries: int, kill: Sequence[str]) -> Counter[str]:
-    files, before = [fleet.folder / f"key-{number}-{key}" for key in range(_KEYS)], await _tally(place)
+async def _run_round(
+    installation: BenchmarkInstallation, fleet: LocalInstallation, number: int, queries: int, kill: Sequence[str]
+) -> Counter[str]:
+    files, before = (
+        [fleet.directory / f"key-{number}-{key}" for key in range(_KEYS)],
+        await _read_cache_stats(installation),
+    )
     for file in files:
         file.touch()
         file.chmod(0o666)  # jobs may run as somebody else
     async with asyncio.TaskGroup() as group:
-        asked = [
-            group.create_task(_query(place, file, _WORK[key % 2], range(key, queries, _KEYS)))
+        queries_by_key = [
+            group.create_task(_submit_queries(installation, file, _WORK[key % 2], range(key, queries, _KEYS)))
             for key, file in enumerate(files)
         ]
         for sort in kill:
-            group.create_task(_kill(fleet, VICTIMS[sort], files, Random(f"{sort} {number}")))
-    seen = await _tally(place)
-    seen.subtract(before)
-    seen.update(kills=len(kill), overlaps=0)
-    for file, tasks in zip(files, (one.result() for one in asked), strict=True):
-        seen.update(file.read_text().split())
-        seen.update((str(task.state) for task in tasks), results=len({task.output for task in tasks}))
-    return seen
+            group.create_task(_kill_one(fleet, VICTIMS[sort], files, Random(f"{sort} {number}")))
+    counts = await _read_cache_stats(installation)
+    counts.subtract(before)
+    counts.update(kills=len(kill), overlaps=0)
+    for file, tasks in zip(files, (one.result() for one in queries_by_key), strict=True):
+        counts.update(file.read_text().split())
+        counts.update((str(task.state) for task in tasks), results=len({task.output for task in tasks}))
+    return counts
 
 
-async def _query(place: Place, file: Path, work: dict[str, Any], numbers: range) -> list[TaskRow]:
+async def _submit_queries(
+    installation: BenchmarkInstallation, file: Path, work: dict[str, Any], numbers: range
+) -> list[TaskRow]:
     """Submit a run for each query of a key; return their tasks once all have ended."""
     workflow = {"workflow": "query", "params": {"file": ""}, "tasks": {"query": {**work, "cache": {"ttl": "1d"}}}}
-    requests = [RunRequest(key=f"{file.name}-{n}", params={"file": str(file)}) for n in numbers]
+    requests = [RunSubmission(key=f"{file.name}-{n}", params={"file": str(file)}) for n in numbers]
     left: list[TaskRef] = []
-    for first in range(0, len(requests), _AT_ONCE):
-        for answer in await place.client.submit(workflow, requests[first : first + _AT_ONCE]):
+    for first in range(0, len(requests), _BATCH_SIZE):
+        for answer in await installation.client.submit(workflow, requests[first : first + _BATCH_SIZE]):
             assert answer.run is not None, answer.problems
             left.append(TaskRef(RunId(answer.run), 0))
     ended: dict[TaskRef, TaskRow] = {}
     while left:  # by the store: events are lost with their scheduler
-        rows = await place.store.read(lambda tx: tx.tasks.load(left[:_AT_ONCE]))
+        rows = await installation.store.read(lambda tx: tx.tasks.load(left[:_BATCH_SIZE]))
         ended |= (new := {ref: row for ref, row in rows.items() if row.finished_at})
         left[:] = [ref for ref in left if ref not in new]
-        while not place.client.heard.empty():
-            place.client.heard.get_nowait()
+        while not installation.client.events.empty():
+            installation.client.events.get_nowait()
         await asyncio.sleep(0 if new else 0.25)
     return [*ended.values()]
 
 
-async def _kill(fleet: Fleet, names: Sequence[str], files: Sequence[Path], rng: Random) -> None:
+async def _kill_one(fleet: LocalInstallation, names: Sequence[str], files: Sequence[Path], rng: Random) -> None:
     """Kill one of these programs while the first leader works, or just after; and start it again."""
     while not any(file.stat().st_size for file in files):  # noqa: ASYNC110 - other processes write them
         await asyncio.sleep(0.05)
     await asyncio.sleep(rng.uniform(0, 1.25 * _WORK_S))
     await asyncio.to_thread(fleet.kill, name := rng.choice(names))
-    fleet.again(name)
+    fleet.restart(name)
 
 
-async def _tally(place: Place) -> Counter[str]:
-    row = await place.store.read(lambda tx: tx.dispatch.tallies.one("default"))
+async def _read_cache_stats(installation: BenchmarkInstallation) -> Counter[str]:
+    row = await installation.store.read(lambda tx: tx.events.cache_stats.get_one("default"))
     return Counter({name: getattr(row, name) if row else 0 for name in _COUNTS})

@@ -17,69 +17,69 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from statistics import median
 
-from benchmarks.checkout import commit_of, lay_out, python_of
+from benchmarks.checkout import export_commit, get_python, resolve_commit
 
 _ROOT = Path(__file__).parents[1]
-LEAST_ROUNDS = 5
-_ENDS_WITHIN_S = 60
+MIN_ROUNDS = 5
+_EXIT_TIMEOUT_S = 60
 
-Lines = Sequence[Mapping[str, object]]
+ResultLines = Sequence[Mapping[str, object]]
 """The output of one run of a benchmark: an object for each line."""
 
-GOAL_MISSED = 3
+EXIT_GOAL_MISSED = 3
 """The exit code of a benchmark whose figures are valid, but miss its goal."""
 
 
-def main(words: Sequence[str]) -> int:
-    options, bench = _options(words)
-    commit = commit_of(options.against_commit)
+def main(args: Sequence[str]) -> int:
+    options, bench = _parse_options(args)
+    commit = resolve_commit(options.against_commit)
     with tempfile.TemporaryDirectory(prefix="warrener-commit-") as name:
-        there = lay_out(commit, Path(name))
+        there = export_commit(commit, Path(name))
         measure = there if options.own_measure else _ROOT
         sides = {"here": (_ROOT, _ROOT), commit: (there, measure)}
-        seen: dict[str, list[Lines]] = {side: [] for side in sides}
+        seen: dict[str, list[ResultLines]] = {side: [] for side in sides}
         for number in range(options.rounds):
             for side in sorted(sides, reverse=bool(number % 2)):
-                _tell(f"round {number + 1} of {options.rounds}: {side}")
-                seen[side].append(_measured(*sides[side], bench))
-    for line in compared(seen["here"], seen[commit]):
+                _log(f"round {number + 1} of {options.rounds}: {side}")
+                seen[side].append(_run_benchmark(*sides[side], bench))
+    for line in compare_results(seen["here"], seen[commit]):
         print(json.dumps({**line, "commit": commit, "rounds": options.rounds}))
     return 0
 
 
-def compared(here: Sequence[Lines], there: Sequence[Lines]) -> list[dict[str, object]]:
+def compare_results(current: Sequence[ResultLines], baseline: Sequence[ResultLines]) -> list[dict[str, object]]:
     """Return, for each line of a benchmark, the medians of both sides and their ratios, here to there."""
     found: list[dict[str, object]] = []
-    for ours, theirs in zip(zip(*here, strict=True), zip(*there, strict=True), strict=True):
-        mine, others = _medians(ours), _medians(theirs)
+    for ours, theirs in zip(zip(*current, strict=True), zip(*baseline, strict=True), strict=True):
+        mine, others = _compute_medians(ours), _compute_medians(theirs)
         ratios = {name: round(mine[name] / others[name], 3) for name in mine if others.get(name)}
         named = {name: value for name, value in ours[0].items() if isinstance(value, str)}
         found.append({**named, "ratios": ratios, "here": mine, "there": others})
     return found
 
 
-def _medians(lines: Sequence[Mapping[str, object]]) -> dict[str, float]:
+def _compute_medians(lines: Sequence[Mapping[str, object]]) -> dict[str, float]:
     """Return the median of every figure that all rounds have."""
-    figures = [dict(_figures(line)) for line in lines]
+    figures = [dict(_extract_metrics(line)) for line in lines]
     shared = [name for name in figures[0] if all(name in one for one in figures)]
     return {name: round(median(one[name] for one in figures), 3) for name in shared}
 
 
-def _figures(line: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, float]]:
+def _extract_metrics(line: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, float]]:
     """Yield the numbers of a line, and those of the points of its curves, such as `curve.0.start_s`."""
     for name, value in line.items():
         if isinstance(value, (int, float)) and not isinstance(value, bool):
             yield prefix + name, value
-        for place, point in enumerate(value if isinstance(value, list) else ()):
+        for index, point in enumerate(value if isinstance(value, list) else ()):
             if isinstance(point, dict):
-                yield from _figures(point, f"{name}.{place}.")
+                yield from _extract_metrics(point, f"{name}.{index}.")
 
 
-def _measured(library: Path, measure: Path, bench: Sequence[str]) -> Lines:
+def _run_benchmark(library: Path, measure: Path, bench: Sequence[str]) -> ResultLines:
     is_old = not (measure / "trials").exists()  # before the proving code had a folder of its own
     module, path = ("benches", measure / "scripts") if is_old else ("benchmarks", measure)
     running = subprocess.Popen(
-        [python_of(library), "-P", "-m", module, *bench],  # without -P, the measures in `cwd` would go first
+        [get_python(library), "-P", "-m", module, *bench],  # without -P, the measures in `cwd` would go first
         cwd=library, env={**os.environ, "PYTHONPATH": str(path)}, stdout=subprocess.PIPE,
         start_new_session=True,
     )  # fmt: skip
@@ -87,19 +87,19 @@ def _measured(library: Path, measure: Path, bench: Sequence[str]) -> Lines:
         out, _ = running.communicate()
     except KeyboardInterrupt:
         running.send_signal(signal.SIGINT)  # it ends what it has started
-        running.wait(_ENDS_WITHIN_S)
+        running.wait(_EXIT_TIMEOUT_S)
         raise
-    if running.returncode not in (0, GOAL_MISSED):
+    if running.returncode not in (0, EXIT_GOAL_MISSED):
         hint = "" if library == measure else "; if the commit is too old for this measure, try --own-measure"
         raise SystemExit(f"bench: the benchmark ended with {running.returncode}{hint}")
     return [json.loads(line) for line in out.splitlines() if line.startswith(b"{")]
 
 
-def _tell(line: str) -> None:
+def _log(line: str) -> None:
     print(f"bench: {line}", file=sys.stderr, flush=True)
 
 
-def _options(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
+def _parse_options(args: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
     parser = argparse.ArgumentParser(
         prog="bench NAME",
         description="Measure this checkout, as it stands, and a commit in turns. Prints the medians of every figure and"
@@ -108,13 +108,13 @@ def _options(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
     )
     parser.add_argument("--against-commit", metavar="REV", required=True, help="a commit, branch or tag")
     parser.add_argument(
-        "--rounds", type=int, default=LEAST_ROUNDS, help=f"each measures both once (default and least {LEAST_ROUNDS})"
+        "--rounds", type=int, default=MIN_ROUNDS, help=f"each measures both once (default and least {MIN_ROUNDS})"
     )
     parser.add_argument(
         "--own-measure", action="store_true",
         help="run the commit by its own benchmarks; else both are measured by those of this checkout",
     )  # fmt: skip
-    options, bench = parser.parse_known_args(words)
-    if options.rounds < LEAST_ROUNDS:
-        parser.error(f"at least {LEAST_ROUNDS} rounds are needed, for one figure of a busy machine says little")
+    options, bench = parser.parse_known_args(args)
+    if options.rounds < MIN_ROUNDS:
+        parser.error(f"at least {MIN_ROUNDS} rounds are needed, for one figure of a busy machine says little")
     return options, bench

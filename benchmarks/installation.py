@@ -14,29 +14,29 @@ from random import Random
 from typing import Any
 
 from benchmarks.app import worker
-from benchmarks.metrics import cpu_s, cpu_s_of_servers, rss_mib
-from tests.support.load.amqp_client import Orchestrator
-from tests.support.servers.embedded import embedded
-from tests.support.servers.installation import Fleet
-from tests.support.waiting import until
+from benchmarks.metrics import get_cpu_s, get_rss_mib, list_server_cpu_s
+from tests.support.load.amqp_client import AmqpClient
+from tests.support.servers.embedded import start_embedded
+from tests.support.servers.installation import LocalInstallation
+from tests.support.waiting import wait_until
 from warrener import Worker
 from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import GatewayUnavailable
+from warrener.core.errors import GatewayUnavailableError
 from warrener.core.ids import RunId
 from warrener.db.base import Store
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.store import open_store
 from warrener.messages.signing import read_submit_key
-from warrener.messages.submissions import RunRequest
+from warrener.messages.submissions import RunSubmission
 
 SLOTS = 100
 
 
 @dataclass(frozen=True, slots=True)
-class App:
+class BenchmarkApp:
     """The worker that serves the calls, the module that runs it as a program, and a call that tries it out."""
 
     worker: Worker
@@ -45,56 +45,59 @@ class App:
     args: Mapping[str, Any]
 
 
-BENCH = App(worker, "benchmarks.app", "bench.noop", {})
+DEFAULT_APP = BenchmarkApp(worker, "benchmarks.app", "bench.noop", {})
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class BenchmarkInstallation:
     """A running deployment with an app, and a client of it.
 
     `pids`: its processes, without servers. `fleet`, if they are separate, can start further ones.
     """
 
-    client: Orchestrator
+    client: AmqpClient
     store: Store
     pids: list[int]
     broker: Broker
     settings: Settings
-    fleet: Fleet | None = None
+    fleet: LocalInstallation | None = None
 
-    def cpu_s(self) -> float:
+    def get_cpu_s(self) -> float:
         """Return the CPU time that all processes have used, with this one."""
-        return sum(cpu_s(pid) for pid in {os.getpid(), *self.pids})
+        return sum(get_cpu_s(pid) for pid in {os.getpid(), *self.pids})
 
-    def cpu_by(self) -> dict[str, float]:
+    def get_cpu_s_by_service(self) -> dict[str, float]:
         """Return the CPU time that each program has used, and each server, under its name."""
-        by_name = {"client": cpu_s(os.getpid()), "broker": 0.0, "database": 0.0}
+        by_name = {"client": get_cpu_s(os.getpid()), "broker": 0.0, "database": 0.0}
         if self.fleet is not None:
-            by_name |= {"scheduler": cpu_s(self.fleet.pid("scheduler")), "worker": cpu_s(self.fleet.pid("bench"))}
-        for server, seconds in cpu_s_of_servers():
+            by_name |= {
+                "scheduler": get_cpu_s(self.fleet.pid("scheduler")),
+                "worker": get_cpu_s(self.fleet.pid("bench")),
+            }
+        for server, seconds in list_server_cpu_s():
             by_name[server] += seconds
         return by_name
 
-    def rss_mib(self) -> float:
+    def get_rss_mib(self) -> float:
         """Return the resident memory of all processes, without this one where it is only the client."""
-        return sum(rss_mib(pid) for pid in self.pids or [os.getpid()])
+        return sum(get_rss_mib(pid) for pid in self.pids or [os.getpid()])
 
-    async def tasks(self, run: RunId) -> Sequence[TaskRow]:
-        return await self.store.read(lambda tx: tx.tasks.of_run(run))
+    async def list_tasks(self, run: RunId) -> Sequence[TaskRow]:
+        return await self.store.read(lambda tx: tx.tasks.list_by_run(run))
 
     async def run(self, workflow: dict[str, Any], key: str) -> RunId:
         """Submit one run and wait for its end."""
-        (answer,) = await self.client.submit(workflow, [RunRequest(key=key)])
+        (answer,) = await self.client.submit(workflow, [RunSubmission(key=key)])
         if answer.run is None:
             raise SystemExit("\n".join(answer.problems))
-        await self.ended({answer.run})
+        await self.wait_for_runs({answer.run})
         return answer.run
 
-    async def ended(self, runs: set[RunId]) -> None:
+    async def wait_for_runs(self, runs: set[RunId]) -> None:
         """Wait until these runs have succeeded."""
         open_runs = set(runs)
         while open_runs:
-            event = await self.client.heard.get()
+            event = await self.client.events.get()
             if event.state == "failed":
                 raise SystemExit(f"the run {event.run} failed: a benchmark measures what works")
             if event.state == "succeeded":
@@ -102,36 +105,40 @@ class Place:
 
 
 @asynccontextmanager
-async def place(where: str, folder: Path, *, slots: int = SLOTS, app: App = BENCH) -> AsyncIterator[Place]:
+async def start_installation(
+    mode: str, directory: Path, *, slots: int = SLOTS, app: BenchmarkApp = DEFAULT_APP
+) -> AsyncIterator[BenchmarkInstallation]:
     """Bring a deployment up, with one worker of the app, and wait until a task has run on it."""
-    if where == "embedded":
+    if mode == "embedded":
         async with (
-            embedded(folder / "state", slots=slots, apps=[app.worker]) as running,
-            _client(running.broker, running.settings, [], app) as client,
+            start_embedded(directory / "state", slots=slots, apps=[app.worker]) as running,
+            _connect(running.broker, running.settings, [], app) as client,
         ):
             yield client
         return
-    fleet = Fleet(folder, settings={"WARRENER_SLOTS": str(slots)})
+    fleet = LocalInstallation(directory, settings={"WARRENER_SLOTS": str(slots)})
     await asyncio.to_thread(fleet.__enter__)
     try:
-        async with on_fleet(fleet, fleet.rabbitmq.url, fleet.store_url, app) as client:
+        async with start_services(fleet, fleet.rabbitmq.url, fleet.store_url, app) as client:
             yield client
     finally:
         await asyncio.to_thread(fleet.__exit__, None, None, None)
 
 
 @asynccontextmanager
-async def on_fleet(fleet: Fleet, broker_url: str, store_url: str, app: App = BENCH) -> AsyncIterator[Place]:
+async def start_services(
+    fleet: LocalInstallation, broker_url: str, store_url: str, app: BenchmarkApp = DEFAULT_APP
+) -> AsyncIterator[BenchmarkInstallation]:
     """Run the scheduler and the worker `bench` on servers that run already, and stop them."""
-    given = {"WARRENER_BROKER": broker_url, "WARRENER_STORE": store_url}
+    env = {"WARRENER_BROKER": broker_url, "WARRENER_STORE": store_url}
     try:
-        fleet.run("scheduler", [sys.executable, "-m", "warrener_services.scheduler"], **given)
+        fleet.run("scheduler", [sys.executable, "-m", "warrener_services.scheduler"], **env)
         worker = [sys.executable, "-m", app.module]
-        fleet.run("bench", worker, PYTHONPATH=str(Path(__file__).parents[1]), **given)
+        fleet.run("bench", worker, PYTHONPATH=str(Path(__file__).parents[1]), **env)
         settings = Settings.read(state=fleet.state, broker=broker_url, store=store_url)
         async with open_broker(settings.broker, name="bench") as broker:
             pids = [fleet.pid("scheduler"), fleet.pid("bench")]
-            async with _client(broker, settings, pids, app, fleet) as client:
+            async with _connect(broker, settings, pids, app, fleet) as client:
                 gc.collect()
                 gc.freeze()  # else this process, which only measures, may stop amidst to look through its modules
                 yield client
@@ -141,23 +148,23 @@ async def on_fleet(fleet: Fleet, broker_url: str, store_url: str, app: App = BEN
 
 
 @asynccontextmanager
-async def _client(
-    broker: Broker, settings: Settings, pids: list[int], app: App, fleet: Fleet | None = None
-) -> AsyncIterator[Place]:
-    orchestrator = Orchestrator(broker, read_submit_key(settings.keys_folder), "bench", Random())
+async def _connect(
+    broker: Broker, settings: Settings, pids: list[int], app: BenchmarkApp, fleet: LocalInstallation | None = None
+) -> AsyncIterator[BenchmarkInstallation]:
+    orchestrator = AmqpClient(broker, read_submit_key(settings.keys_dir), "bench", Random())
     async with open_store(settings.store_url) as store, orchestrator as client:
-        found = Place(client, store, pids, broker, settings, fleet)
+        found = BenchmarkInstallation(client, store, pids, broker, settings, fleet)
         first = {"call": {"function": app.function, "args": dict(app.args)}}
         await found.run({"workflow": "warm-up", "tasks": {"first": first}}, "warm-up")
         yield found
 
 
-def calls(function: str, number: int) -> dict[str, object]:
+def make_call_workflow(function: str, number: int) -> dict[str, object]:
     """Return a workflow of this many calls that need nothing of one another."""
-    section = {"function": f"bench.{function}", "args": {}}
-    return {"workflow": f"{function}-{number}", "tasks": {f"t{n}": {"call": section} for n in range(number)}}
+    spec = {"function": f"bench.{function}", "args": {}}
+    return {"workflow": f"{function}-{number}", "tasks": {f"t{n}": {"call": spec} for n in range(number)}}
 
 
-async def until_there(client: AsyncClient) -> None:
+async def wait_for_gateway(client: AsyncClient) -> None:
     """Wait until a gateway answers, and has its store."""
-    await until(client.health, lambda health: health.store, despite=GatewayUnavailable, within_s=120)
+    await wait_until(client.get_health, lambda health: health.store, ignore=GatewayUnavailableError, timeout_s=120)

@@ -5,15 +5,15 @@ from __future__ import annotations
 import heapq
 from collections.abc import Sequence
 
-from warrener.scheduling.graph import upward_ranks
+from warrener.scheduling.graph import compute_upward_ranks
 
 
-def list_schedule_s(needs: Sequence[Sequence[int]], seconds: Sequence[float], slots: int) -> float:
+def simulate_list_scheduling_s(needs: Sequence[Sequence[int]], seconds: Sequence[float], slots: int) -> float:
     """Return the makespan on equal slots when a free slot always starts the ready task of the longest path.
 
     `needs[t]` are the numbers of what t needs, without circles. Equal ranks go first come, first served.
     """
-    ranks = upward_ranks(needs, seconds)
+    ranks = compute_upward_ranks(needs, seconds)
     unmet = [len(set(own)) for own in needs]
     needed_by: list[list[int]] = [[] for _ in needs]
     for task, own in enumerate(needs):
@@ -36,6 +36,6 @@ def list_schedule_s(needs: Sequence[Sequence[int]], seconds: Sequence[float], sl
     return now_s
 
 
-def bound_s(needs: Sequence[Sequence[int]], seconds: Sequence[float], slots: int) -> float:
+def compute_lower_bound_s(needs: Sequence[Sequence[int]], seconds: Sequence[float], slots: int) -> float:
     """Return what no schedule can beat: the critical path, or the work divided by the slots."""
-    return max(max(upward_ranks(needs, seconds), default=0.0), sum(seconds) / slots)
+    return max(max(compute_upward_ranks(needs, seconds), default=0.0), sum(seconds) / slots)

@@ -16,17 +16,17 @@ from pathlib import Path
 from statistics import fmean
 from typing import NamedTuple
 
-from warrener.scheduling.graph import successors_of, upward_ranks
-from warrener.scheduling.placement.capacity import FreeRoom, Offers, patience_s
-from warrener.scheduling.placement.costs import Candidate, Place
-from warrener.scheduling.placement.min_cost_flow import Lot, greedy, improved
-from warrener.scheduling.placement.resources import Amounts
+from warrener.scheduling.graph import build_successor_lists, compute_upward_ranks
+from warrener.scheduling.placement.capacity import FreeCapacity, PlacementCostTable, get_locality_wait_s
+from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode
+from warrener.scheduling.placement.min_cost_flow import TaskGroup, improve_placement, place_greedily
+from warrener.scheduling.placement.resources import ResourceVector
 
-SITES, SLOTS, BYTES_A_SECOND = 4, 8, 12.5e6
+SITES, SLOTS, BYTES_PER_S = 4, 8, 12.5e6
 _WAIT_S = 3.0
 
 
-class Traced(NamedTuple):
+class TracedTask(NamedTuple):
     """A task of an execution; `inputs` has the seconds that it takes to copy each."""
 
     seconds: float
@@ -37,21 +37,23 @@ class Traced(NamedTuple):
 
 def locality(file: Path) -> dict[str, object]:
     """Return the makespans of an execution in WfFormat."""
-    tasks = _read(file)
+    tasks = _read_trace(file)
     ours, others = (
-        _Online(tasks, is_ours=True).makespan_s(),
-        {"heft_s": _heft_of(tasks), "greedy_s": _Online(tasks, is_ours=False).makespan_s()},
+        _OnlineScheduler(tasks, is_ours=True).makespan_s(),
+        {"heft_s": _run_heft(tasks), "greedy_s": _OnlineScheduler(tasks, is_ours=False).makespan_s()},
     )
     figures = {name: round(seconds, 1) for name, seconds in {"makespan_s": ours, **others}.items()}
     return {"file": file.name, "tasks": len(tasks), **figures, "ratio": round(ours / min(others.values()), 3)}
 
 
-def heft_s(seconds: Sequence[Sequence[float]], needs: Sequence[Mapping[int, float]], sites: Sequence[int]) -> float:
+def compute_heft_makespan_s(
+    seconds: Sequence[Sequence[float]], needs: Sequence[Mapping[int, float]], sites: Sequence[int]
+) -> float:
     """Return the makespan of HEFT with insertion.
 
     `seconds`: by task and processor. `needs`: with the time of the data between two sites. `sites`: of the processors.
     """
-    followers = successors_of([[*own] for own in needs])
+    followers = build_successor_lists([[*own] for own in needs])
 
     @cache
     def rank(task: int) -> float:
@@ -73,28 +75,33 @@ def heft_s(seconds: Sequence[Sequence[float]], needs: Sequence[Mapping[int, floa
     return max(end for end, _ in ends.values())
 
 
-def _heft_of(tasks: Sequence[Traced]) -> float:
+def _run_heft(tasks: Sequence[TracedTask]) -> float:
     needs = [
         {need: max((one.inputs.get(name, 0.0) for name in tasks[need].outputs), default=0.0) for need in one.needs}
         for one in tasks
     ]
-    return heft_s([[one.seconds] * SITES * SLOTS for one in tasks], needs, [n // SLOTS for n in range(SITES * SLOTS)])
+    return compute_heft_makespan_s(
+        [[one.seconds] * SITES * SLOTS for one in tasks], needs, [n // SLOTS for n in range(SITES * SLOTS)]
+    )
 
 
-class _Online:
+class _OnlineScheduler:
     """A run by the longest path; `is_ours`: with the flow and with waiting for locality, else greedy alone."""
 
-    def __init__(self, tasks: Sequence[Traced], *, is_ours: bool) -> None:
+    def __init__(self, tasks: Sequence[TracedTask], *, is_ours: bool) -> None:
         self._tasks, self._is_ours, self._now_s = tasks, is_ours, 0.0
-        self._ranks = upward_ranks([one.needs for one in tasks], [one.seconds for one in tasks])
+        self._ranks = compute_upward_ranks([one.needs for one in tasks], [one.seconds for one in tasks])
         self._ready = {n: 0.0 for n, one in enumerate(tasks) if not one.needs}
         self._free, self._files = [SLOTS] * SITES, [dict[str, float]() for _ in range(SITES)]
         self._events: list[tuple[float, int, int]] = []
 
     def makespan_s(self) -> float:
-        followers, unmet = successors_of([one.needs for one in self._tasks]), [len(one.needs) for one in self._tasks]
+        followers, unmet = (
+            build_successor_lists([one.needs for one in self._tasks]),
+            [len(one.needs) for one in self._tasks],
+        )
         while self._ready or sum(self._free) < SITES * SLOTS:
-            self._release()
+            self._dispatch()
             self._now_s, task, site = heapq.heappop(self._events)
             if task >= 0:
                 self._free[site] += 1
@@ -105,23 +112,34 @@ class _Online:
                         self._ready[follower] = self._now_s
         return self._now_s
 
-    def _release(self) -> None:
+    def _dispatch(self) -> None:
         cached = [dict.fromkeys(files, 0) for files in self._files]
-        offers = Offers([Place(str(n), Amounts(SLOTS), Amounts(self._free[n]), cached=cached[n]) for n in range(SITES)])
-        room, chosen = FreeRoom(offers), dict[int, Lot]()
+        offers = PlacementCostTable(
+            [
+                PlacementNode(str(n), ResourceVector(SLOTS), ResourceVector(self._free[n]), cached=cached[n])
+                for n in range(SITES)
+            ]
+        )
+        capacity, chosen = FreeCapacity(offers), dict[int, TaskGroup]()
         for task in sorted(self._ready, key=lambda n: (-self._ranks[n], self._ready[n], n)):
-            one = Candidate(inputs=tuple((name, round(s * 1000)) for name, s in self._tasks[task].inputs.items()))
-            if (found := room.cheapest(one)) is None:
+            one = PlacementCandidate(
+                inputs=tuple((name, round(s * 1000)) for name, s in self._tasks[task].inputs.items())
+            )
+            if (found := capacity.find_cheapest(one)) is None:
                 break
-            left_s = patience_s(found[1] - offers.ideal_ms(one), self._now_s - self._ready[task], _WAIT_S)
+            left_s = get_locality_wait_s(
+                found[1] - offers.get_min_cost_ms(one), self._now_s - self._ready[task], _WAIT_S
+            )
             if self._is_ours and left_s > 1e-6:
                 if (event := (round(self._now_s + left_s, 6), -1, 0)) not in self._events:
                     heapq.heappush(self._events, event)
             else:
-                room.take(one, found[0])
-                chosen[task] = Lot(one, 1, 10**9)
-        first = greedy([*chosen.values()], offers)
-        for k, site, _, _ in (improved([*chosen.values()], offers, first) if self._is_ours else first).allotments:
+                capacity.allocate(one, found[0])
+                chosen[task] = TaskGroup(one, 1, 10**9)
+        first = place_greedily([*chosen.values()], offers)
+        for k, site, _, _ in (
+            improve_placement([*chosen.values()], offers, first) if self._is_ours else first
+        ).assignments:
             self._start([*chosen][k], site)
 
     def _start(self, task: int, site: int) -> None:
@@ -132,22 +150,22 @@ class _Online:
         del self._ready[task]
 
 
-def _read(file: Path) -> list[Traced]:
+def _read_trace(file: Path) -> list[TracedTask]:
     """Read the tasks of an execution. The files that no task makes are at every site."""
     workflow = json.loads(file.read_text(encoding="utf-8-sig"))["workflow"]
-    said, seconds = (
+    specification, seconds = (
         workflow["specification"],
         {one["id"]: one["runtimeInSeconds"] for one in workflow["execution"]["tasks"]},
     )
     numbers, made = (
-        {one["id"]: n for n, one in enumerate(said["tasks"])},
-        {name for one in said["tasks"] for name in one["outputFiles"]},
+        {one["id"]: n for n, one in enumerate(specification["tasks"])},
+        {name for one in specification["tasks"] for name in one["outputFiles"]},
     )
-    copies_s = {one["id"]: one["sizeInBytes"] / BYTES_A_SECOND for one in said["files"]}
+    copies_s = {one["id"]: one["sizeInBytes"] / BYTES_PER_S for one in specification["files"]}
     return [
-        Traced(
+        TracedTask(
             max(seconds[one["id"]], 1e-3), [numbers[need] for need in one["parents"]],
             {name: copies_s[name] for name in one["inputFiles"] if name in made}, one["outputFiles"],
         )
-        for one in said["tasks"]
+        for one in specification["tasks"]
     ]  # fmt: skip

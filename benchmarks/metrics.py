@@ -11,39 +11,39 @@ from contextlib import suppress
 from pathlib import Path
 from statistics import quantiles
 
-from tests.support.servers.process import descendants
+from tests.support.servers.process import list_descendants
 
-_TICKS_A_SECOND = os.sysconf("SC_CLK_TCK")
+_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _SERVERS = {"beam.smp": "broker", "postgres": "database"}
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
-def cpu_s(pid: int) -> float:
+def get_cpu_s(pid: int) -> float:
     """Return the CPU time that a process has used, without its children."""
-    return _ticks(pid, 11) / _TICKS_A_SECOND
+    return _read_ticks(pid, 11) / _TICKS_PER_S
 
 
-def cpu_s_of_ended(pid: int) -> float:
+def get_children_cpu_s(pid: int) -> float:
     """Return the CPU time of the children that a process has waited for, with all that those have waited for."""
-    return _ticks(pid, 13) / _TICKS_A_SECOND
+    return _read_ticks(pid, 13) / _TICKS_PER_S
 
 
-def _ticks(pid: int, field: int) -> int:
+def _read_ticks(pid: int, field: int) -> int:
     """Add a time in user mode, which stands in this field, and the one in the kernel, which follows it."""
     fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
     return int(fields[field]) + int(fields[field + 1])
 
 
-def cpu_s_of_servers() -> Iterator[tuple[str, float]]:
+def list_server_cpu_s() -> Iterator[tuple[str, float]]:
     """Yield ("broker" | "database", CPU time) for each process of the servers that this process has started."""
-    for pid in descendants(os.getpid()):
+    for pid in list_descendants(os.getpid()):
         with suppress(OSError):
             server = _SERVERS.get(Path(f"/proc/{pid}/comm").read_text(errors="replace").strip())
             if server is not None:
-                yield server, cpu_s(pid)
+                yield server, get_cpu_s(pid)
 
 
-def rss_mib(pid: int) -> float:
+def get_rss_mib(pid: int) -> float:
     """Return the memory of a process that is resident."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE_BYTES / 2**20
 

@@ -11,115 +11,122 @@ from statistics import median
 
 import asyncpg
 
-from benchmarks.installation import Place, calls
-from benchmarks.metrics import cpu_s
-from tests.support.waiting import until
+from benchmarks.installation import BenchmarkInstallation, make_call_workflow
+from benchmarks.metrics import get_cpu_s
+from tests.support.waiting import wait_until
 from warrener.core.ids import RunId
 from warrener.db.rows.shards import ShardRow
-from warrener.messages.submissions import RunRequest
+from warrener.messages.submissions import RunSubmission
 
-MANY = 4
-A_RUN = 100
-_SUBMITTING = 20
-_ALONE = 50
+SCHEDULER_COUNT = 4
+TASKS_PER_RUN = 100
+_CONCURRENCY = 20
+_LATENCY_SAMPLES = 50
 _WARM_UP = 4_000
 
 
-async def schedulers(place: Place, tasks: int) -> dict[str, float]:
+async def schedulers(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
     """CPU seconds per 1,000 no-op calls with 1 and with 4 schedulers, and their ratio; `--on fleet` only."""
-    if place.fleet is None:
+    if installation.fleet is None:
         raise SystemExit("several schedulers need processes of their own: add --on fleet")
-    one = await _measured(place, tasks, "one")
-    for number in range(2, MANY + 1):
-        place.fleet.start(f"scheduler@{number}")
-        place.pids.append(place.fleet.pid(f"scheduler@{number}"))
-    await spread_over(place, MANY)
-    many = await _measured(place, tasks, "many")
+    one = await _measure(installation, tasks, "one")
+    for number in range(2, SCHEDULER_COUNT + 1):
+        installation.fleet.start(f"scheduler@{number}")
+        installation.pids.append(installation.fleet.pid(f"scheduler@{number}"))
+    await wait_for_even_shards(installation, SCHEDULER_COUNT)
+    many = await _measure(installation, tasks, "many")
     grown = {name: many[name] - one[name] for name in ("schedulers", "worker", "client")}
-    most = max(grown, key=lambda name: grown[name])
+    largest = max(grown, key=lambda name: grown[name])
     print(
-        f"of {many['total'] - one['total']:.3f} CPU seconds more per 1,000 tasks the {most} took {grown[most]:.3f}",
+        f"of {many['total'] - one['total']:.3f} CPU seconds more per 1,000 tasks the {largest} took "
+        f"{grown[largest]:.3f}",
         file=sys.stderr,
     )
-    figures = {f"{name}_{count}": round(of[name], 3) for name in one for count, of in ((1, one), (MANY, many))}
+    figures = {
+        f"{name}_{count}": round(of[name], 3) for name in one for count, of in ((1, one), (SCHEDULER_COUNT, many))
+    }
     return {"tasks": tasks, "ratio": round(many["total"] / one["total"], 2), **figures}
 
 
-async def _measured(place: Place, tasks: int, name: str) -> dict[str, float]:
+async def _measure(installation: BenchmarkInstallation, tasks: int, name: str) -> dict[str, float]:
     """Return CPU seconds per 1,000 tasks by who took them, tasks per second, and the latency of one call alone."""
-    await flooded(place, _WARM_UP, f"warm-{name}")  # what a process does for the first time takes longer
-    committed = await _commits(place)
-    before, begun = _cpu_s(place), time.perf_counter()
-    number = await flooded(place, tasks, name)
+    await run_noop_tasks(installation, _WARM_UP, f"warm-{name}")  # what a process does for the first time takes longer
+    committed = await _count_commits(installation)
+    before, begun = _get_cpu_s(installation), time.perf_counter()
+    number = await run_noop_tasks(installation, tasks, name)
     seconds = time.perf_counter() - begun
-    took = {who: (spent - before[who]) / number * 1000 for who, spent in _cpu_s(place).items()}
+    took = {service: (spent - before[service]) / number * 1000 for service, spent in _get_cpu_s(installation).items()}
     return {
         **took,
         "total": sum(took.values()),
         "tasks_per_s": number / seconds,
-        "commits": (await _commits(place) - committed) / number * 1000,
-        "alone_ms": await _alone_ms(place, name),
+        "commits": (await _count_commits(installation) - committed) / number * 1000,
+        "alone_ms": await _measure_idle_latency_ms(installation, name),
     }
 
 
-async def flooded(place: Place, tasks: int, name: str, *, by_many: bool = False, **defaults: object) -> int:
+async def run_noop_tasks(
+    installation: BenchmarkInstallation, tasks: int, name: str, *, owner_per_run: bool = False, **defaults: object
+) -> int:
     """Submit runs of no-op calls and wait for all of them; return how many calls there were.
 
     `by_many`: each run has an owner of its own.
     """
-    workflow = calls("noop", A_RUN) | {"defaults": defaults}
+    workflow = make_call_workflow("noop", TASKS_PER_RUN) | {"defaults": defaults}
     runs: set[RunId] = set()
 
     async def submit(keys: list[str]) -> None:
         for key in keys:
-            (answer,) = await place.client.submit(workflow, [RunRequest(key=key)], key if by_many else "")
+            (answer,) = await installation.client.submit(
+                workflow, [RunSubmission(key=key)], key if owner_per_run else ""
+            )
             assert answer.run is not None, answer.problems
             runs.add(answer.run)
 
-    keys = [f"{name}-{number}" for number in range(max(1, tasks // A_RUN))]
+    keys = [f"{name}-{number}" for number in range(max(1, tasks // TASKS_PER_RUN))]
     async with asyncio.TaskGroup() as group:
-        for first in range(_SUBMITTING):
-            group.create_task(submit(keys[first::_SUBMITTING]))
-    await place.ended(runs)
-    return len(keys) * A_RUN
+        for first in range(_CONCURRENCY):
+            group.create_task(submit(keys[first::_CONCURRENCY]))
+    await installation.wait_for_runs(runs)
+    return len(keys) * TASKS_PER_RUN
 
 
-async def _alone_ms(place: Place, name: str) -> float:
+async def _measure_idle_latency_ms(installation: BenchmarkInstallation, name: str) -> float:
     """Return the median from submission to start on an idle system; with four, three of four runs are another's."""
     found: list[float] = []
-    for number in range(_ALONE):
-        begun_ns = time.monotonic_ns()
-        run = await place.run(calls("stamp", 1), f"alone-{name}-{number}")
-        (task,) = await place.tasks(run)
-        found.append((int(task.output or 0) - begun_ns) / 1e6)
+    for number in range(_LATENCY_SAMPLES):
+        started_ns = time.monotonic_ns()
+        run = await installation.run(make_call_workflow("stamp", 1), f"alone-{name}-{number}")
+        (task,) = await installation.list_tasks(run)
+        found.append((int(task.output or 0) - started_ns) / 1e6)
         await asyncio.sleep(0.02)  # idle again
     return median(found)
 
 
-async def _commits(place: Place) -> int:
+async def _count_commits(installation: BenchmarkInstallation) -> int:
     """Return how many transactions the database has committed, single statements among them."""
-    assert place.fleet is not None
+    assert installation.fleet is not None
     await asyncio.sleep(1.5)  # a server process tells its counts at most once a second
-    connection = await asyncpg.connect(place.fleet.store_url)
+    connection = await asyncpg.connect(installation.fleet.store_url)
     try:
         return int(await connection.fetchval("SELECT sum(xact_commit) FROM pg_stat_database"))
     finally:
         await connection.close()
 
 
-def _cpu_s(place: Place) -> dict[str, float]:
-    assert place.fleet is not None
-    worker = place.fleet.pid("bench")
-    own = sum(cpu_s(pid) for pid in place.pids if pid != worker)
-    return {"schedulers": own, "worker": cpu_s(worker), "client": time.process_time()}
+def _get_cpu_s(installation: BenchmarkInstallation) -> dict[str, float]:
+    assert installation.fleet is not None
+    worker = installation.fleet.pid("bench")
+    own = sum(get_cpu_s(pid) for pid in installation.pids if pid != worker)
+    return {"schedulers": own, "worker": get_cpu_s(worker), "client": time.process_time()}
 
 
-async def spread_over(place: Place, number: int) -> None:
+async def wait_for_even_shards(installation: BenchmarkInstallation, number: int) -> None:
     """Wait until so many schedulers own the shards evenly."""
 
     def even(rows: Sequence[ShardRow]) -> bool:
         owners = Counter(row.owner for row in rows)
         return len(owners) == number and max(owners.values()) - min(owners.values()) <= 1
 
-    await until(lambda: place.store.read(lambda tx: tx.shards.all()), even, within_s=120)
+    await wait_until(lambda: installation.store.read(lambda tx: tx.shards.list_all()), even, timeout_s=120)
     await asyncio.sleep(3)  # the first second of a session is none like the others

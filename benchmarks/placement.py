@@ -9,67 +9,68 @@ from operator import itemgetter
 from random import Random
 from typing import Any
 
-from warrener.runtime.gc_tuning import collect_seldom
-from warrener.scheduling.placement.capacity import Offers
-from warrener.scheduling.placement.costs import Attribute, Candidate, delay_ms
-from warrener.scheduling.placement.costs import Place as WorkerPlace
-from warrener.scheduling.placement.min_cost_flow import Lot, greedy, improved
-from warrener.scheduling.placement.resources import Amounts
-from warrener.workflow.templates.requirements import requirement
+from warrener.runtime.gc_tuning import set_gc_thresholds
+from warrener.scheduling.placement.capacity import PlacementCostTable
+from warrener.scheduling.placement.costs import AttributeValue, PlacementCandidate, PlacementNode, get_host_cost_ms
+from warrener.scheduling.placement.min_cost_flow import TaskGroup, improve_placement, place_greedily
+from warrener.scheduling.placement.resources import ResourceVector
+from warrener.workflow.templates.requirements import parse_requirement
 
 _WORKERS, _ATTRIBUTE_SETS, _CACHED_SETS, _CLASSES, _KEYS = 10_000, 200, 1_000, 500, 2_000
-_ASKED = (
+_REQUIREMENTS = (
     *(f"memory >= {size}GiB" for size in (32, 64, 128, 256)), *(f"cpus >= {cores}" for cores in (16, 32, 64)),
     *(f"site in ['s{n}', 's{(n + 1) % 4}']" for n in range(4)), "gpu.count >= 1", "gpu.count >= 4", "ssd", "not spot",
     "version(cuda) >= version('12.4')",
 )  # fmt: skip
 
 
-def place(tasks: int) -> dict[str, object]:
+def measure_placement(tasks: int) -> dict[str, object]:
     """Return the figures of the median one of five seeded cases."""
-    collect_seldom()  # as schedulers do
-    _placed(*_case(Random(0), _CLASSES))  # the solver is imported
-    found = sorted((_placed(*_case(Random(seed), tasks)) for seed in range(5)), key=itemgetter("seconds"))
+    set_gc_thresholds()  # as schedulers do
+    _time_placement(*_generate_case(Random(0), _CLASSES))  # the solver is imported
+    found = sorted(
+        (_time_placement(*_generate_case(Random(seed), tasks)) for seed in range(5)), key=itemgetter("seconds")
+    )
     return {"tasks": tasks, "workers": _WORKERS, **found[2]}
 
 
-def _placed(lots: Sequence[Lot], places: Sequence[WorkerPlace]) -> dict[str, Any]:
+def _time_placement(lots: Sequence[TaskGroup], places: Sequence[PlacementNode]) -> dict[str, Any]:
     gc.collect()
     begun, cpu_s = time.perf_counter(), time.process_time()
-    offers = Offers(places, (lot.candidate for lot in lots))
-    first = greedy(lots, offers)
+    offers = PlacementCostTable(places, (lot.candidate for lot in lots))
+    first = place_greedily(lots, offers)
     greedy_s = time.perf_counter() - begun
-    best = improved(lots, offers, first)
+    best = improve_placement(lots, offers, first)
     return {
         "seconds": round(time.perf_counter() - begun, 3), "cpu_s": round(time.process_time() - cpu_s, 3),
         "greedy_seconds": round(greedy_s, 3), "cost": best.cost_ms // 1000, "greedy_cost": first.cost_ms // 1000,
-        "placed": sum(one.tasks for one in best.allotments), "method": best.method,
+        "placed": sum(one.tasks for one in best.assignments), "method": best.method,
     }  # fmt: skip
 
 
-def _case(rng: Random, tasks: int) -> tuple[list[Lot], list[WorkerPlace]]:
-    keys, said = [f"k{n}" for n in range(_KEYS)], [*map(requirement, _ASKED)]
-    attributes = [_attributes(rng) for _ in range(_ATTRIBUTE_SETS)]
+def _generate_case(rng: Random, tasks: int) -> tuple[list[TaskGroup], list[PlacementNode]]:
+    keys, requirements = [f"k{n}" for n in range(_KEYS)], [*map(parse_requirement, _REQUIREMENTS)]
+    attributes = [_generate_attributes(rng) for _ in range(_ATTRIBUTE_SETS)]
     cached = [dict.fromkeys(rng.sample(keys, 3), 0) for _ in range(_CACHED_SETS)]
     places = [
-        WorkerPlace(
-            f"w{n}", Amounts(16), Amounts(rng.randint(1, 16)), attributes=rng.choice(attributes),
-            delay_ms=delay_ms(rng.random()), cached=rng.choice(cached),
+        PlacementNode(
+            f"w{n}", ResourceVector(16), ResourceVector(rng.randint(1, 16)), attributes=rng.choice(attributes),
+            delay_ms=get_host_cost_ms(rng.random()), cached=rng.choice(cached),
         )
         for n in range(_WORKERS)
     ]  # fmt: skip
     candidates = [
-        Candidate(
-            Amounts(rng.choice((1, 1, 1, 1, 2, 4))), requires=tuple(rng.sample(said, rng.randint(1, 3))),
-            prefer=((rng.choice(said), rng.randint(1, 30)),),
+        PlacementCandidate(
+            ResourceVector(rng.choice((1, 1, 1, 1, 2, 4))), requires=tuple(rng.sample(requirements, rng.randint(1, 3))),
+            prefer=((rng.choice(requirements), rng.randint(1, 30)),),
             inputs=tuple((key, rng.randint(1, 60) * 1000) for key in rng.sample(keys, 2)),
         )
         for _ in range(_CLASSES)
     ]  # fmt: skip
-    return [Lot(one, tasks // _CLASSES, 300_000 * one.need.slots) for one in candidates], places
+    return [TaskGroup(one, tasks // _CLASSES, 300_000 * one.need.slots) for one in candidates], places
 
 
-def _attributes(rng: Random) -> dict[str, Attribute]:
+def _generate_attributes(rng: Random) -> dict[str, AttributeValue]:
     return {
         "memory": 2 ** rng.randint(34, 39), "cpus": 2 ** rng.randint(3, 7), "site": f"s{rng.randrange(4)}",
         "gpu.count": rng.choice((0, 0, 1, 4, 8)), "ssd": rng.random() < 0.6, "spot": rng.random() < 0.3,

@@ -7,47 +7,47 @@ import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.installation import Place
+from benchmarks.installation import BenchmarkInstallation
 from benchmarks.metrics import percentile
-from benchmarks.open_loop import Starts, Stream
+from benchmarks.open_loop import OpenLoopSubmitter, StartDelayLog
 
-ADDED_PER_S = 500
-TOO_LATE_S = 2.0
+RATE_STEP_PER_S = 500
+MAX_START_DELAY_S = 2.0
 _STEPS = 40
-_A_RUN = 100
+_TASKS_PER_RUN = 100
 
 
-async def ramp(place: Place, _tasks: int, seconds: float) -> dict[str, object]:
+async def ramp(installation: BenchmarkInstallation, _tasks: int, seconds: float) -> dict[str, object]:
     """500 more calls per second every --step-seconds (30), until their start is delayed by more than 2 s (p99)."""
     steps: list[dict[str, float]] = []
-    with TemporaryDirectory(prefix="warrener-starts-") as folder:
-        starts = Starts(Path(folder) / "starts")
+    with TemporaryDirectory(prefix="warrener-starts-") as directory:
+        starts = StartDelayLog(Path(directory) / "starts")
         for number in range(1, _STEPS + 1):
-            asked = number * ADDED_PER_S
-            stream = Stream(place, starts, f"ramp-{asked}", a_run=_A_RUN)
-            cpu_s, begun = place.cpu_s(), time.perf_counter()
-            asking = asyncio.create_task(stream.at(asked, seconds, lambda: 0.0))
+            rate = number * RATE_STEP_PER_S
+            stream = OpenLoopSubmitter(installation, starts, f"ramp-{rate}", tasks_per_run=_TASKS_PER_RUN)
+            cpu_s, begun = installation.get_cpu_s(), time.perf_counter()
+            requester = asyncio.create_task(stream.submit_at_rate(rate, seconds, lambda: 0.0))
             try:
-                await asyncio.wait([asking], timeout=seconds + 2 * TOO_LATE_S)
+                await asyncio.wait([requester], timeout=seconds + 2 * MAX_START_DELAY_S)
                 elapsed_s = time.perf_counter() - begun
-                delays_s = starts.new_s() or [elapsed_s]
+                delays_s = starts.read_new_delays_s() or [elapsed_s]
             finally:
-                asking.cancel()  # what is not accepted by now is late
-                await asyncio.wait([asking])
+                requester.cancel()  # what is not accepted by now is late
+                await asyncio.wait([requester])
             step = {
-                "asked_per_s": asked,
+                "asked_per_s": rate,
                 "started_per_s": round(len(delays_s) / elapsed_s),
                 "start_p50_s": percentile(delays_s, 50),
                 "start_p99_s": percentile(delays_s, 99),
-                "cores": round((place.cpu_s() - cpu_s) / elapsed_s, 2),
+                "cores": round((installation.get_cpu_s() - cpu_s) / elapsed_s, 2),
             }
             steps.append(step)
-            if step["start_p99_s"] > TOO_LATE_S or not asking.done():
+            if step["start_p99_s"] > MAX_START_DELAY_S or not requester.done():
                 break
-    reached = [step["started_per_s"] for step in steps if step["start_p99_s"] <= TOO_LATE_S]
+    reached = [step["started_per_s"] for step in steps if step["start_p99_s"] <= MAX_START_DELAY_S]
     return {
         "steps": steps,
         "step_seconds": seconds,
         "reached_per_s": max(reached, default=0),
-        "bound": f"until start_p99_s > {TOO_LATE_S:g}, or {_STEPS} steps",
+        "bound": f"until start_p99_s > {MAX_START_DELAY_S:g}, or {_STEPS} steps",
     }

@@ -8,49 +8,60 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
-from benchmarks.installation import Place, calls
+from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.metrics import percentile
-from tests.support.load.bulk_deploy import deploy
-from tests.support.waiting import until
-from warrener.core.field_types import LATEST
+from tests.support.load.bulk_deploy import deploy_workflows
+from tests.support.waiting import wait_until
+from warrener.core.field_types import MAX_DATETIME
 from warrener.db import tables
-from warrener.db.base import Changes
-from warrener.db.rows.schedules import DeployedRow, home_shard, schedule_name
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
-from warrener.workflow.spec.schedule import rule_text, schedule_of
+from warrener.db.base import ChangeSet
+from warrener.db.rows.schedules import DeploymentRow, build_schedule_name, get_schedule_shard
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.spec.schedule import load_schedule, serialize_schedule
 
 _MINUTE = timedelta(minutes=1)
-_A_SECOND, _BUSY_S = 850, 20
-_A_DEPLOY = timedelta(milliseconds=4)
+_DUE_PER_S, _BUSY_S = 850, 20
+_DEPLOY_DURATION = timedelta(milliseconds=4)
 
 
-async def schedules(place: Place, tasks: int) -> dict[str, float]:
+async def schedules(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
     """Schedules by the minute, of one call each: how late they start, spread over the minute and all at once."""
-    return await _way(place, tasks, "spread", jitter_s=60) | await _way(place, tasks, "together", jitter_s=0)
+    return await _measure_lateness(installation, tasks, "spread", jitter_s=60) | await _measure_lateness(
+        installation, tasks, "together", jitter_s=0
+    )
 
 
-async def dailies(place: Place, tasks: int) -> dict[str, float]:
+async def dailies(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
     """Daily schedules with one definition, 850 of which are due each second for 20 s; a scheduler starts among them."""
-    now, due = datetime.now(UTC), min(tasks, _A_SECOND * _BUSY_S)
-    await _write_dailies(place, "quiet", tasks - due, now + timedelta(hours=12))
+    now, due = datetime.now(UTC), min(tasks, _DUE_PER_S * _BUSY_S)
+    await _write_dailies(installation, "quiet", tasks - due, now + timedelta(hours=12))
     start_s = time.perf_counter()
-    if place.fleet is not None:
-        await asyncio.to_thread(place.fleet.stop, "scheduler")
+    if installation.fleet is not None:
+        await asyncio.to_thread(installation.fleet.stop, "scheduler")
         start_s = time.perf_counter()
-        place.fleet.start("scheduler")
-        place.pids[0] = place.fleet.pid("scheduler")
-    await place.run(calls("noop", 1), "after the start")
-    start_s, rss_mib = time.perf_counter() - start_s, place.rss_mib()
-    due_at = await _write_dailies(place, "busy", due, datetime.now(UTC) + _MINUTE + timedelta(seconds=10))
+        installation.fleet.start("scheduler")
+        installation.pids[0] = installation.fleet.pid("scheduler")
+    await installation.run(make_call_workflow("noop", 1), "after the start")
+    start_s, rss_mib = time.perf_counter() - start_s, installation.get_rss_mib()
+    due_at = await _write_dailies(installation, "busy", due, datetime.now(UTC) + _MINUTE + timedelta(seconds=10))
     last = max(due_at.values())
     await asyncio.sleep((last - datetime.now(UTC)).total_seconds())
-    await until(lambda: place.store.read(lambda tx: not tx.schedules.due(range(place.settings.shards), last, 1)))
-    fires = await place.store.read(lambda tx: [tx.fires.history(name, LATEST, 2)[0] for name in [*due_at][::10]])
-    runs = [fire.run for fire in fires if fire.run]
-    await until(lambda: place.store.read(lambda tx: all(tx.runs.over(runs).values())))
-    starts = [((await place.tasks(fire.run))[0].started_at if fire.run else None, fire.schedule) for fire in fires]
-    late_s = [((started_at or LATEST) - due_at[name]).total_seconds() for started_at, name in starts]
+    await wait_until(
+        lambda: installation.store.read(
+            lambda tx: not tx.schedules.list_due(range(installation.settings.shards), last, 1)
+        )
+    )
+    occurrences = await installation.store.read(
+        lambda tx: [tx.occurrences.list_history(name, MAX_DATETIME, 2)[0] for name in [*due_at][::10]]
+    )
+    runs = [occurrence.run for occurrence in occurrences if occurrence.run]
+    await wait_until(lambda: installation.store.read(lambda tx: all(tx.runs.get_finished_flags(runs).values())))
+    starts = [
+        ((await installation.list_tasks(occurrence.run))[0].started_at if occurrence.run else None, occurrence.schedule)
+        for occurrence in occurrences
+    ]
+    late_s = [((started_at or MAX_DATETIME) - due_at[name]).total_seconds() for started_at, name in starts]
     return {
         "schedules": tasks,
         "start_s": round(start_s, 1),
@@ -59,56 +70,71 @@ async def dailies(place: Place, tasks: int) -> dict[str, float]:
     }
 
 
-async def _write_dailies(place: Place, name: str, number: int, about: datetime) -> dict[str, datetime]:
+async def _write_dailies(
+    installation: BenchmarkInstallation, name: str, number: int, about: datetime
+) -> dict[str, datetime]:
     """Write schedules as a scheduler leaves them after its first look; return when each is due."""
     now, logical = datetime.now(UTC), about.replace(second=0, microsecond=0)
-    like = calls("noop", 1) | {"schedule": {"cron": f"{logical.minute} {logical.hour} * * *", "jitter": _BUSY_S}}
-    definition, rule = Definition.parse(like), rule_text(like) or ""
-    names = [schedule_name("default", f"{name}-{n}") for n in range(number)]
-    due_at = {one: schedule_of(rule).due_at(one, logical) for one in names}
+    template = make_call_workflow("noop", 1) | {
+        "schedule": {"cron": f"{logical.minute} {logical.hour} * * *", "jitter": _BUSY_S}
+    }
+    definition, rule = WorkflowDefinition.parse(template), serialize_schedule(template) or ""
+    names = [build_schedule_name("default", f"{name}-{n}") for n in range(number)]
+    due_at = {one: load_schedule(rule).get_due_time(one, logical) for one in names}
 
     def write(some: list[str], tx: Any) -> None:
-        tx.write(Changes(definitions=[definition_row(definition, now)]))
-        versions = [DeployedRow(one, 1, definition.digest, rule, now, "clock", "", now)._asdict() for one in some]
+        tx.write(ChangeSet(definitions=[build_definition_row(definition, now)]))
+        versions = [DeploymentRow(one, 1, definition.digest, rule, now, "clock", "", now)._asdict() for one in some]
         same = {"version": 1, "paused_for": "", "cursor": now, "next_at": logical, "waiting": 0, "is_troubled": False}
         rows = [
-            same | {"name": one, "shard": home_shard(one, place.settings.shards), "due_at": due_at[one]} for one in some
+            same | {"name": one, "shard": get_schedule_shard(one, installation.settings.shards), "due_at": due_at[one]}
+            for one in some
         ]
         for table, given in ((tables.deployed, versions), (tables.schedules, rows)):
             tx._connection.execute(table.insert(), given)  # noqa: SLF001 - one by one they would take an hour
 
     for first in range(0, number, 5_000):
-        await place.store.transact(partial(write, names[first : first + 5_000]))
+        await installation.store.transact(partial(write, names[first : first + 5_000]))
     return due_at
 
 
-async def _way(place: Place, number: int, way: str, *, jitter_s: int) -> dict[str, float]:
+async def _measure_lateness(
+    installation: BenchmarkInstallation, number: int, mode: str, *, jitter_s: int
+) -> dict[str, float]:
     """Measure the second of two minutes: in the first one, the scheduler reads each definition."""
-    first = (datetime.now(UTC) + number * _A_DEPLOY + _MINUTE).replace(second=0, microsecond=0)
+    first = (datetime.now(UTC) + number * _DEPLOY_DURATION + _MINUTE).replace(second=0, microsecond=0)
     ends = {"from": first.isoformat(), "until": (first + 2 * _MINUTE).isoformat()}
-    like = calls("noop", 1) | {"schedule": {"cron": "* * * * *", "jitter": jitter_s, **ends}}
-    names = await deploy(place.store, (like | {"workflow": f"{way}-{n}"} for n in range(number)), datetime.now(UTC))
-    before_s = await _cpu_s_at(place, first + _MINUTE)
-    used_s = await _cpu_s_at(place, first + 2 * _MINUTE) - before_s
+    template = make_call_workflow("noop", 1) | {"schedule": {"cron": "* * * * *", "jitter": jitter_s, **ends}}
+    names = await deploy_workflows(
+        installation.store, (template | {"workflow": f"{mode}-{n}"} for n in range(number)), datetime.now(UTC)
+    )
+    before_s = await _get_cpu_s_at(installation, first + _MINUTE)
+    used_s = await _get_cpu_s_at(installation, first + 2 * _MINUTE) - before_s
     await asyncio.sleep(5)
-    schedule, fired_s, started_s = schedule_of(rule_text(like) or ""), [], []
-    ledgers = await place.store.read(lambda tx: [tx.fires.history(name, LATEST, 9) for name in names])
-    for fire, *others in ledgers:
-        started_at = (await place.tasks(fire.run))[0].started_at if fire.run and len(others) == 1 else None
+    schedule, fired_s, started_s = load_schedule(serialize_schedule(template) or ""), [], []
+    histories = await installation.store.read(
+        lambda tx: [tx.occurrences.list_history(name, MAX_DATETIME, 9) for name in names]
+    )
+    for occurrence, *others in histories:
+        started_at = (
+            (await installation.list_tasks(occurrence.run))[0].started_at
+            if occurrence.run and len(others) == 1
+            else None
+        )
         if started_at is None:
-            raise SystemExit(f"{fire.schedule} has not run twice: a benchmark measures what works")
-        due_at = schedule.due_at(fire.schedule, fire.logical_time)
-        fired_s.append((fire.at - due_at).total_seconds())
+            raise SystemExit(f"{occurrence.schedule} has not run twice: a benchmark measures what works")
+        due_at = schedule.get_due_time(occurrence.schedule, occurrence.logical_time)
+        fired_s.append((occurrence.at - due_at).total_seconds())
         started_s.append((started_at - due_at).total_seconds())
     return {
-        f"{way}_fired_p99_s": percentile(fired_s, 99),
-        f"{way}_started_p99_s": percentile(started_s, 99),
-        f"{way}_cores": round(used_s / _MINUTE.seconds, 3),
-        "rss_mib": round(place.rss_mib()),
+        f"{mode}_fired_p99_s": percentile(fired_s, 99),
+        f"{mode}_started_p99_s": percentile(started_s, 99),
+        f"{mode}_cores": round(used_s / _MINUTE.seconds, 3),
+        "rss_mib": round(installation.get_rss_mib()),
     }
 
 
-async def _cpu_s_at(place: Place, moment: datetime) -> float:
+async def _get_cpu_s_at(installation: BenchmarkInstallation, moment: datetime) -> float:
     await asyncio.sleep((moment - datetime.now(UTC)).total_seconds())
-    used_s = place.cpu_by()
+    used_s = installation.get_cpu_s_by_service()
     return used_s.get("scheduler", used_s["client"])

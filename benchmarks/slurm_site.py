@@ -15,160 +15,166 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.metrics import cpu_s, cpu_s_of_ended, rss_mib
-from tests.support.servers.process import HOST, aside, descendants
+from benchmarks.metrics import get_children_cpu_s, get_cpu_s, get_rss_mib
+from tests.support.servers.process import HOST, list_descendants, run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
-from warrener.core.errors import TaskFailed
-from warrener.core.ids import BootId, RunId
-from warrener.core.kinds import Kind
-from warrener.messages.dispatches import Order
+from warrener.core.errors import TaskFailedError
+from warrener.core.ids import InstanceId, RunId
+from warrener.core.kinds import TaskKind
+from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import Target
 from warrener.worker.executor import Assignment
-from warrener.worker.startup import site_of
-from warrener_services.job_submission.executor import JobPerformer
-from warrener_services.job_submission.target_factory import JobsPlace
+from warrener.worker.startup import get_site
+from warrener_services.job_submission.executor import JobExecutor
+from warrener_services.job_submission.target_factory import TargetFactory
 
 _STEADY_S: Final = 120
 _SETTLES_S: Final = 25
-_WITHIN_S: Final = 1800
-_ALONE: Final = 5
+_TIMEOUT_S: Final = 1800
+_IDLE_SAMPLES: Final = 5
 _RELEASED: Final = 1000
-_COUNTED: Final = re.compile(
+_RPC_COUNT_PATTERN: Final = re.compile(
     r"(REQUEST_(?:JOB_INFO|JOB_USER_INFO|PARTITION_INFO|FED_INFO|SUBMIT|KILL)\w*)\s.*count:(\d+)"
 )
 """The requests of users' commands, in the words of `sdiag`; nodes have their own."""
 
 
-class _Site:
+class _SlurmWorker:
     """A worker's part that performs jobs, on a Slurm of its own."""
 
-    def __init__(self, place: JobsPlace, target: Target) -> None:
+    def __init__(self, place: TargetFactory, target: Target) -> None:
         settings = place.settings
-        self._run, self._site = RunId("0000000000000001"), site_of(settings)
-        self._performer = JobPerformer(
-            target, settings.state, site=self._site, worker=place.worker, carried=place.carried(target)
+        self._run, self._site = RunId("0000000000000001"), get_site(settings)
+        self._executor = JobExecutor(
+            target, settings.state, site=self._site, worker=place.worker, stager=place.create_stager(target)
         )
         self.assignments: list[Assignment] = []
 
-    async def perform(self, *argv: str) -> str:
+    async def run_job(self, *argv: str) -> str:
         """Perform a job, and return how it ended."""
-        order = Order(
-            run=self._run, n=len(self.assignments), attempt=1, task_name="t", workflow="w", task_kind=Kind.JOB,
+        dispatch = Dispatch(
+            run=self._run, n=len(self.assignments), attempt=1, task_name="t", workflow="w", task_kind=TaskKind.JOB,
             body={"argv": argv},
         )  # fmt: skip
-        assignment = Assignment(order, self._site, "0" * 32, BootId("boot"), None, lambda *_: None)
+        assignment = Assignment(dispatch, self._site, "0" * 32, InstanceId("boot"), None, lambda *_: None)
         self.assignments.append(assignment)
         try:
-            await self._performer.perform(assignment)
-        except TaskFailed as error:
+            await self._executor.execute(assignment)
+        except TaskFailedError as error:
             return str(error.cause)
         except asyncio.CancelledError:
             return "cancelled"
         finally:
-            await self._performer.forget(assignment.ref)
+            await self._executor.clean_up(assignment.ref)
         return "succeeded"
 
 
-async def site(tasks: int, folder: Path, *, by_ssh: bool) -> Mapping[str, Any]:
+async def site(tasks: int, directory: Path, *, by_ssh: bool) -> Mapping[str, Any]:
     """Many jobs at a time by a real Slurm, most of them held: requests to its controller, memory and CPU time."""
-    folder.chmod(0o755)
-    slurm = SlurmServer(folder, cpus=64, more={"MaxJobCount": 2 * tasks + 1000})
-    sshd = SshServer(folder / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}")
+    directory.chmod(0o755)
+    slurm = SlurmServer(directory, cpus=64, extra_config={"MaxJobCount": 2 * tasks + 1000})
+    sshd = SshServer(directory / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}")
     os.environ.update(slurm.env)
 
     @asynccontextmanager
-    async def worker(name: str, options: str) -> AsyncIterator[_Site]:
+    async def worker(name: str, options: str) -> AsyncIterator[_SlurmWorker]:
         settings = Settings(
-            state=folder / name, batch_system="slurm", batch_options=options, ssh=sshd.client,
-            jobs_python=sys.executable, jobs_at=f"ssh://{HOST}:{sshd.port}{folder / name}/there" if by_ssh else "",
+            state=directory / name, batch_system="slurm", batch_options=options, ssh=sshd.client,
+            jobs_python=sys.executable, jobs_at=f"ssh://{HOST}:{sshd.port}{directory / name}/there" if by_ssh else "",
         )  # fmt: skip
-        async with JobsPlace(settings) as place:
-            yield _Site(place, (await place.target())[0])
+        async with TargetFactory(settings) as place:
+            yield _SlurmWorker(place, (await place.create_target())[0])
 
-    async with aside(slurm), aside(sshd):
+    async with run_server(slurm), run_server(sshd):
         async with worker("alone", "") as alone:
-            idle = await _alone(folder, alone)
+            idle = await _measure_idle(directory, alone)
         async with worker("many", "--hold") as many:
-            return {"by_ssh": by_ssh, **idle, **await _many(many, slurm, sshd, tasks)}
+            return {"by_ssh": by_ssh, **idle, **await _measure_under_load(many, slurm, sshd, tasks)}
 
 
-async def _alone(folder: Path, alone: _Site) -> Mapping[str, float]:
+async def _measure_idle(directory: Path, worker: _SlurmWorker) -> Mapping[str, float]:
     """Measure jobs on an idle site: until they start, and from their end until it is known."""
-    times = folder / "times"
+    times = directory / "times"
     starts_s, ends_s = [], []
-    for _ in range(_ALONE):
-        begun_s = time.time()
-        await alone.perform("/bin/sh", "-c", f"date +%s.%N >{times}; sleep 1; date +%s.%N >>{times}")
+    for _ in range(_IDLE_SAMPLES):
+        submitted_s = time.time()
+        await worker.run_job("/bin/sh", "-c", f"date +%s.%N >{times}; sleep 1; date +%s.%N >>{times}")
         started_s, ended_s = map(float, times.read_text().split())
-        starts_s.append(started_s - begun_s)
+        starts_s.append(started_s - submitted_s)
         ends_s.append(time.time() - ended_s)
     return {"start_s": round(statistics.median(starts_s), 2), "end_seen_s": round(statistics.median(ends_s), 2)}
 
 
-async def _many(many: _Site, slurm: SlurmServer, sshd: SshServer, tasks: int) -> Mapping[str, Any]:
-    before, begun_s, idle_mib = _requests(slurm), time.monotonic(), rss_mib(os.getpid())
-    performing = [asyncio.create_task(many.perform("/bin/true")) for _ in range(tasks)]
-    await until(lambda: _jobs(slurm), lambda number: number >= tasks, within_s=_WITHIN_S)
-    submitted_s, submitted = time.monotonic() - begun_s, _requests(slurm) - before
+async def _measure_under_load(
+    worker: _SlurmWorker, slurm: SlurmServer, sshd: SshServer, tasks: int
+) -> Mapping[str, Any]:
+    before, started_s, idle_mib = _count_rpcs(slurm), time.monotonic(), get_rss_mib(os.getpid())
+    performing = [asyncio.create_task(worker.run_job("/bin/true")) for _ in range(tasks)]
+    await wait_until(lambda: _count_jobs(slurm), lambda number: number >= tasks, timeout_s=_TIMEOUT_S)
+    submitted_s, submitted = time.monotonic() - started_s, _count_rpcs(slurm) - before
     await asyncio.sleep(_SETTLES_S)
 
-    there = _programs_behind(sshd)
-    before, busy_s, begun_s = _requests(slurm), _cpu_s(there), time.monotonic()
+    remote_pids = _list_remote_pids(sshd)
+    before, busy_s, started_s = _count_rpcs(slurm), _get_cpu_s(remote_pids), time.monotonic()
     await asyncio.sleep(_STEADY_S)
-    steady, steady_s = (_requests(slurm) - before).total(), time.monotonic() - begun_s
-    busy_s, memory_mib, there_mib = _cpu_s(there) - busy_s, rss_mib(os.getpid()), sum(map(rss_mib, there))
+    steady, steady_s = (_count_rpcs(slurm) - before).total(), time.monotonic() - started_s
+    busy_s, memory_mib, there_mib = (
+        _get_cpu_s(remote_pids) - busy_s,
+        get_rss_mib(os.getpid()),
+        sum(map(get_rss_mib, remote_pids)),
+    )
 
-    begun_s = time.monotonic()
-    released = await asyncio.to_thread(_release, slurm, min(_RELEASED, tasks // 2))
+    started_s = time.monotonic()
+    released = await asyncio.to_thread(_release_arrays, slurm, min(_RELEASED, tasks // 2))
     for ended in islice(asyncio.as_completed(performing), released):
         await ended
-    ran_s, before, begun_s = time.monotonic() - begun_s, _requests(slurm), time.monotonic()
-    for assignment, task in zip(many.assignments, performing, strict=True):
+    ran_s, before, started_s = time.monotonic() - started_s, _count_rpcs(slurm), time.monotonic()
+    for assignment, task in zip(worker.assignments, performing, strict=True):
         if not task.done():
-            assignment.stop = "cancelled"
+            assignment.stop_reason = "cancelled"
             task.cancel()
     ends = Counter(await asyncio.gather(*performing))
-    cancelled = _requests(slurm) - before
+    cancelled = _count_rpcs(slurm) - before
     return {
         "jobs": tasks, "ends": dict(ends), "submissions": submitted["REQUEST_SUBMIT_BATCH_JOB"],
         "submitted_s": round(submitted_s, 1), "rss_idle_mib": round(idle_mib),
         "requests_a_minute": round(steady / steady_s * 60, 1), "cpu_percent": round(100 * busy_s / steady_s, 1),
         "rss_mib": round(memory_mib), "rss_there_mib": round(there_mib), "ran_s": round(ran_s, 1),
-        "cancelled_s": round(time.monotonic() - begun_s, 1), "cancels": cancelled["REQUEST_KILL_JOB"],
+        "cancelled_s": round(time.monotonic() - started_s, 1), "cancels": cancelled["REQUEST_KILL_JOB"],
     }  # fmt: skip
 
 
-def _requests(slurm: SlurmServer) -> Counter[str]:
+def _count_rpcs(slurm: SlurmServer) -> Counter[str]:
     """Return how often the controller was asked for each thing."""
-    return Counter({found[1]: int(found[2]) for found in _COUNTED.finditer(slurm.run("sdiag"))})
+    return Counter({found[1]: int(found[2]) for found in _RPC_COUNT_PATTERN.finditer(slurm.run("sdiag"))})
 
 
-async def _jobs(slurm: SlurmServer) -> int:
+async def _count_jobs(slurm: SlurmServer) -> int:
     """Return after a moment how many jobs Slurm has; by `sdiag`, which is cheap."""
     await asyncio.sleep(2)
-    told = await asyncio.to_thread(slurm.run, "sdiag")
-    return sum(map(int, re.findall(r"Jobs (?:pending|running):\s*(\d+)", told)))
+    output = await asyncio.to_thread(slurm.run, "sdiag")
+    return sum(map(int, re.findall(r"Jobs (?:pending|running):\s*(\d+)", output)))
 
 
-def _release(slurm: SlurmServer, least: int) -> int:
+def _release_arrays(slurm: SlurmServer, minimum: int) -> int:
     """Let some arrays begin; return how many jobs they have."""
     released = 0
     for array, size in Counter(slurm.run("squeue", "-h", "-r", "-o", "%F").split()).most_common():
-        if released < least:
+        if released < minimum:
             slurm.run("scontrol", "release", array)
             released += size
     return released
 
 
-def _programs_behind(sshd: SshServer) -> list[int]:
+def _list_remote_pids(sshd: SshServer) -> list[int]:
     """Return the processes of ours that run behind SSH."""
     python = Path(sys.executable).resolve()
-    return [pid for pid in descendants(sshd.process.pid) if Path(f"/proc/{pid}/exe").resolve() == python]
+    return [pid for pid in list_descendants(sshd.process.pid) if Path(f"/proc/{pid}/exe").resolve() == python]
 
 
-def _cpu_s(there: Sequence[int]) -> float:
+def _get_cpu_s(remote_pids: Sequence[int]) -> float:
     """Return the CPU time of this process, of those behind SSH, and of the commands that they have run."""
-    return sum(cpu_s(pid) + cpu_s_of_ended(pid) for pid in (os.getpid(), *there))
+    return sum(get_cpu_s(pid) + get_children_cpu_s(pid) for pid in (os.getpid(), *remote_pids))

@@ -20,13 +20,13 @@ from typing import Any
 
 import asyncpg
 
-from benchmarks.metrics import rss_mib
-from tests.support.servers.installation import Fleet
-from tests.support.servers.process import Process
-from tests.support.waiting import until
-from warrener.api.runs import RunAsked
+from benchmarks.metrics import get_rss_mib
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.process import ManagedProcess
+from tests.support.waiting import wait_until
+from warrener.api.runs import RunRequest
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import Unavailable
+from warrener.core.errors import UnavailableError
 
 _JOB_EVERY = 10
 _SAMPLES = 240
@@ -43,22 +43,22 @@ _JOB = {"workflow": "soak-job", "tasks": {"t": {"job": {"argv": ["true"]}}}}
 
 
 @dataclass(frozen=True, slots=True)
-class Soaked:
+class SoakInstallation:
     """A deployment whose programs are processes of their own; `store_url` is that of PostgreSQL, or empty."""
 
     state: Path
     pids: Mapping[str, int]
     store_url: str = ""
 
-    async def sizes(self) -> dict[str, float]:
+    async def get_sizes(self) -> dict[str, float]:
         """Return everything that could grow, each with its unit."""
         sizes: dict[str, float] = {}
         for name, pid in self.pids.items():
-            sizes[f"{name}_rss_mib"] = rss_mib(pid)
-            sizes[f"{name}_threads"] = _entries(f"/proc/{pid}/task")
-            sizes[f"{name}_files"] = _entries(f"/proc/{pid}/fd")
+            sizes[f"{name}_rss_mib"] = get_rss_mib(pid)
+            sizes[f"{name}_threads"] = _count_entries(f"/proc/{pid}/task")
+            sizes[f"{name}_files"] = _count_entries(f"/proc/{pid}/fd")
         for entry in await asyncio.to_thread(lambda: sorted(self.state.iterdir())):
-            sizes[f"{entry.name}_mib"] = await asyncio.to_thread(_mib, entry)
+            sizes[f"{entry.name}_mib"] = await asyncio.to_thread(_get_disk_usage_mib, entry)
         if self.store_url:
             connection = await asyncpg.connect(self.store_url)
             try:
@@ -70,19 +70,19 @@ class Soaked:
 
 
 @dataclass(slots=True)
-class Samples:
+class GrowthSamples:
     """The figures that were seen over time."""
 
-    seen: dict[str, list[tuple[float, float]]] = field(default_factory=dict)
+    series: dict[str, list[tuple[float, float]]] = field(default_factory=dict)
 
     def add(self, hours: float, sizes: Mapping[str, float]) -> None:
         for name, size in sizes.items():
-            self.seen.setdefault(name, []).append((hours, size))
+            self.series.setdefault(name, []).append((hours, size))
 
-    def growth(self) -> dict[str, dict[str, float]]:
+    def compute_growth(self) -> dict[str, dict[str, float]]:
         """Return for each size its last value, and how much an hour adds to it by the last half of the time."""
         found: dict[str, dict[str, float]] = {}
-        for name, samples in self.seen.items():
+        for name, samples in self.series.items():
             half = samples[len(samples) // 2 :]
             if len(half) > 1:
                 slope, _ = linear_regression(*zip(*half, strict=True))
@@ -90,39 +90,39 @@ class Samples:
         return found
 
 
-async def soak(where: str, folder: Path, minutes: float, rate: float) -> dict[str, Any]:
+async def soak(mode: str, directory: Path, minutes: float, rate: float) -> dict[str, Any]:
     """Submit runs at a steady rate, and return how many there were and what grew."""
-    samples = Samples()
-    async with _deployment(where, folder) as soaked, asyncio.TaskGroup() as tasks:
-        begun_s = time.monotonic()
-        watching = tasks.create_task(_watch(soaked, samples, minutes * 60 / _SAMPLES))
-        runs, refused = await _load(soaked.state, begun_s + minutes * 60, rate)
+    samples = GrowthSamples()
+    async with _start_installation(mode, directory) as installation, asyncio.TaskGroup() as tasks:
+        started_s = time.monotonic()
+        watching = tasks.create_task(_sample_sizes(installation, samples, minutes * 60 / _SAMPLES))
+        runs, refused = await _generate_load(installation.state, started_s + minutes * 60, rate)
         watching.cancel()
-    return {"minutes": minutes, "runs": runs, "refused": refused, **samples.growth()}
+    return {"minutes": minutes, "runs": runs, "refused": refused, **samples.compute_growth()}
 
 
-async def _watch(soaked: Soaked, samples: Samples, every_s: float) -> None:
+async def _sample_sizes(installation: SoakInstallation, samples: GrowthSamples, every_s: float) -> None:
     """Look at sizes now and then, and tell of them on standard error, until cancelled."""
-    begun_s = time.monotonic()
+    started_s = time.monotonic()
     while True:
         await asyncio.sleep(every_s)
-        hours = (time.monotonic() - begun_s) / 3600
-        sizes = await soaked.sizes()
+        hours = (time.monotonic() - started_s) / 3600
+        sizes = await installation.get_sizes()
         samples.add(hours, sizes)
         line = {"minute": round(hours * 60, 1)} | {name: round(size, 1) for name, size in sizes.items()}
         print(json.dumps(line), file=sys.stderr, flush=True)
 
 
-async def _load(state: Path, until_s: float, rate: float) -> tuple[int, int]:
+async def _generate_load(state: Path, until_s: float, rate: float) -> tuple[int, int]:
     runs = refused = 0
 
     async def submit(client: AsyncClient, number: int) -> None:
         nonlocal runs, refused
         try:
             workflow = _CALL if number % _JOB_EVERY else _JOB
-            await client.submit_many(workflow, [RunAsked(key=f"soak-{number}")], owner="soak")
+            await client.submit_many(workflow, [RunRequest(key=f"soak-{number}")], owner="soak")
             runs += 1
-        except Unavailable:
+        except UnavailableError:
             refused += 1
 
     async with AsyncClient(f"unix:{state / 'gateway.sock'}", token="") as client, asyncio.TaskGroup() as tasks:
@@ -136,10 +136,10 @@ async def _load(state: Path, until_s: float, rate: float) -> tuple[int, int]:
 
 
 @asynccontextmanager
-async def _deployment(where: str, folder: Path) -> AsyncIterator[Soaked]:
+async def _start_installation(mode: str, directory: Path) -> AsyncIterator[SoakInstallation]:
     """Run `warrener up`, or the programs of a fleet, until the gateway has workers for both kinds of runs."""
-    if where == "embedded":
-        state = folder / "state"
+    if mode == "embedded":
+        state = directory / "state"
         command = [
             sys.executable,
             "-m",
@@ -150,41 +150,43 @@ async def _deployment(where: str, folder: Path) -> AsyncIterator[Soaked]:
             "--state",
             str(state),
         ]
-        process = Process.start("up", command, log=folder / "up.log", env=_SETTINGS)
+        process = ManagedProcess.start("up", command, log=directory / "up.log", env=_SETTINGS)
         try:
-            await _until_ready(state, 4)
-            yield Soaked(state, {"up": process.pid})
+            await _wait_until_ready(state, 4)
+            yield SoakInstallation(state, {"up": process.pid})
         finally:
             await asyncio.to_thread(process.stop)
         return
-    fleet = Fleet(folder, settings=_SETTINGS)
+    fleet = LocalInstallation(directory, settings=_SETTINGS)
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler", "job_submission", "gateway")
         fleet.run("bench", [sys.executable, "-m", "benchmarks.app"])
-        await _until_ready(fleet.state, 2)
+        await _wait_until_ready(fleet.state, 2)
         names = ("scheduler", "job_submission", "gateway", "bench")
-        yield Soaked(fleet.state, {name: fleet.pid(name) for name in names}, fleet.store_url)
+        yield SoakInstallation(fleet.state, {name: fleet.pid(name) for name in names}, fleet.store_url)
     finally:
         await asyncio.to_thread(fleet.__exit__, None, None, None)
 
 
-async def _until_ready(state: Path, workers: int) -> None:
+async def _wait_until_ready(state: Path, workers: int) -> None:
     async with AsyncClient(f"unix:{state / 'gateway.sock'}", token="") as client:
-        await until(client.workers, lambda found: len(found) >= workers, despite=Unavailable, within_s=180)
+        await wait_until(
+            client.list_workers, lambda found: len(found) >= workers, ignore=UnavailableError, timeout_s=180
+        )
 
 
-def _entries(folder: str) -> int:
-    return sum(1 for _ in Path(folder).iterdir())
+def _count_entries(directory: str) -> int:
+    return sum(1 for _ in Path(directory).iterdir())
 
 
-def _mib(path: Path) -> float:
+def _get_disk_usage_mib(path: Path) -> float:
     """Return what a file, or everything below a folder, takes on the disk."""
     size = 0
     with suppress(OSError):  # it went meanwhile
         size += path.lstat().st_blocks * 512
-    for folder, folders, files in os.walk(path):
-        for name in (*folders, *files):
+    for directory, directories, files in os.walk(path):
+        for name in (*directories, *files):
             with suppress(OSError):
-                size += Path(folder, name).lstat().st_blocks * 512
+                size += Path(directory, name).lstat().st_blocks * 512
     return size / 2**20

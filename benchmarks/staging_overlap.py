@@ -13,42 +13,42 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.installation import Place, place
+from benchmarks.installation import BenchmarkInstallation, start_installation
 from tests.support.servers.sshd import SshServer
 from warrener.core.ids import RunId
-from warrener.messages.submissions import RunRequest
+from warrener.messages.submissions import RunSubmission
 
 _FILE_BYTES: Final = 32_000_000
 
 
-async def overlap(where: str, folder: Path, runs: int) -> dict[str, float]:
+async def overlap(mode: str, directory: Path, runs: int) -> dict[str, float]:
     """Runs of stage, job, stage on one slot each: the wall time divided by the busy time of the busier slot."""
-    server, there = SshServer(folder / "sshd", SetEnv=f"HOME={folder}"), folder / "there"
-    there.mkdir()
-    (there / "in").write_bytes(os.urandom(_FILE_BYTES))
-    root = f"127.0.0.1:{server.port}{there}"
+    server, remote_dir = SshServer(directory / "sshd", SetEnv=f"HOME={directory}"), directory / "there"
+    remote_dir.mkdir()
+    (remote_dir / "in").write_bytes(os.urandom(_FILE_BYTES))
+    root = f"127.0.0.1:{server.port}{remote_dir}"
     os.environ.update(WARRENER_STAGE_SFTP=root, WARRENER_SSH=str(server.client))
     server.start()
     try:
-        async with place(where, folder, slots=1) as running:
-            if running.fleet is not None:
-                running.fleet.start("data_staging", "job_submission")
-            return await _measured(running, f"sftp://{root}", runs)
+        async with start_installation(mode, directory, slots=1) as installation:
+            if installation.fleet is not None:
+                installation.fleet.start("data_staging", "job_submission")
+            return await _measure(installation, f"sftp://{root}", runs)
     finally:
         server.stop()
 
 
-async def _measured(running: Place, url: str, number: int) -> dict[str, float]:
-    await running.run(_workflow(url, 0), "overlap-login")
-    samples = [await running.run(_workflow(url, 0), f"overlap-sample-{n}") for n in range(3)]
-    workflow = _workflow(url, await _busy_s(running, samples, "stage") / len(samples))
+async def _measure(installation: BenchmarkInstallation, url: str, number: int) -> dict[str, float]:
+    await installation.run(_make_workflow(url, 0), "overlap-login")
+    samples = [await installation.run(_make_workflow(url, 0), f"overlap-sample-{n}") for n in range(3)]
+    workflow = _make_workflow(url, await _get_busy_s(installation, samples, "stage") / len(samples))
     begun = time.perf_counter()
-    answers = await running.client.submit(workflow, [RunRequest(key=f"overlap-{n}") for n in range(number)])
+    answers = await installation.client.submit(workflow, [RunSubmission(key=f"overlap-{n}") for n in range(number)])
     runs = {answer.run for answer in answers if answer.run is not None}
     assert len(runs) == number, answers
-    await running.ended(runs)
+    await installation.wait_for_runs(runs)
     wall_s = time.perf_counter() - begun
-    stage_s, job_s = await _busy_s(running, runs, "stage"), await _busy_s(running, runs, "job")
+    stage_s, job_s = await _get_busy_s(installation, runs, "stage"), await _get_busy_s(installation, runs, "job")
     return {
         "runs": number,
         "wall_s": round(wall_s, 2),
@@ -60,7 +60,7 @@ async def _measured(running: Place, url: str, number: int) -> dict[str, float]:
     }
 
 
-def _workflow(url: str, job_s: float) -> dict[str, Any]:
+def _make_workflow(url: str, job_s: float) -> dict[str, Any]:
     tasks = {
         "bring": {"stage": [{"from": f"{url}/in", "to": "data"}]},
         "compute": {"needs": ["bring"], "job": {"argv": ["sleep", f"{job_s:.3f}"]}},
@@ -69,9 +69,9 @@ def _workflow(url: str, job_s: float) -> dict[str, Any]:
     return {"workflow": "overlap", "tasks": tasks}
 
 
-async def _busy_s(running: Place, runs: Collection[RunId], kind: str) -> float:
+async def _get_busy_s(installation: BenchmarkInstallation, runs: Collection[RunId], kind: str) -> float:
     """Return for how long any task of a kind has run; a moment that two of them share counts once."""
-    tasks = [task for run in runs for task in await running.tasks(run) if task.kind == kind]
+    tasks = [task for run in runs for task in await installation.list_tasks(run) if task.kind == kind]
     spans = [(task.started_at, task.finished_at) for task in tasks if task.started_at and task.finished_at]
     busy_s, counted = 0.0, min(spans)[0]
     for start, end in sorted(spans):

@@ -9,45 +9,47 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from benchmarks.installation import Place, calls
+from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.metrics import percentile
 from warrener.core.ids import RunId
-from warrener.messages.submissions import RunRequest
+from warrener.messages.submissions import RunSubmission
 
-A_RUN = 100
-URGENT = 50
-_SUBMITTING = 20
+TASKS_PER_RUN = 100
+URGENT_TASKS = 50
+_CONCURRENCY = 20
 
 
-async def urgent(place: Place, tasks: int) -> dict[str, object]:
+async def urgent(installation: BenchmarkInstallation, tasks: int) -> dict[str, object]:
     """Urgent calls, one after another, behind `--tasks` others (20,000): from submission to start."""
-    others, workflow = calls("noop", A_RUN), calls("stamp", 1)
+    others, workflow = make_call_workflow("noop", TASKS_PER_RUN), make_call_workflow("stamp", 1)
     runs: set[RunId] = set()
 
     async def submit(keys: list[str]) -> None:
         for key in keys:
-            (answer,) = await place.client.submit(others, [RunRequest(key=key)])
+            (answer,) = await installation.client.submit(others, [RunSubmission(key=key)])
             assert answer.run is not None, answer.problems
             runs.add(answer.run)
 
-    keys = [f"other-{number}" for number in range(tasks // A_RUN)]
-    with _frozen(place):  # else most are done before the last is accepted
+    keys = [f"other-{number}" for number in range(tasks // TASKS_PER_RUN)]
+    with _freeze_worker(installation):  # else most are done before the last is accepted
         async with asyncio.TaskGroup() as group:
-            for first in range(_SUBMITTING):
-                group.create_task(submit(keys[first::_SUBMITTING]))
+            for first in range(_CONCURRENCY):
+                group.create_task(submit(keys[first::_CONCURRENCY]))
     starts_ms: list[float] = []
     ended: set[RunId] = set()
-    while len(starts_ms) < URGENT and not runs <= ended:
-        begun_ns = time.monotonic_ns()
-        (answer,) = await place.client.submit(workflow, [RunRequest(key=f"urgent-{len(starts_ms)}", priority=9)])
+    while len(starts_ms) < URGENT_TASKS and not runs <= ended:
+        started_ns = time.monotonic_ns()
+        (answer,) = await installation.client.submit(
+            workflow, [RunSubmission(key=f"urgent-{len(starts_ms)}", priority=9)]
+        )
         assert answer.run is not None, answer.problems
         while answer.run not in ended:
-            event = await place.client.heard.get()
+            event = await installation.client.events.get()
             if event.state == "succeeded":
                 ended.add(event.run)
-        (task,) = await place.tasks(answer.run)
-        starts_ms.append((int(task.output or 0) - begun_ns) / 1e6)
-    left = A_RUN * len(runs - ended)
+        (task,) = await installation.list_tasks(answer.run)
+        starts_ms.append((int(task.output or 0) - started_ns) / 1e6)
+    left = TASKS_PER_RUN * len(runs - ended)
     p50_ms = percentile(starts_ms, 50)
     return {
         "urgent": len(starts_ms),
@@ -61,12 +63,12 @@ async def urgent(place: Place, tasks: int) -> dict[str, object]:
 
 
 @contextmanager
-def _frozen(place: Place) -> Iterator[None]:
+def _freeze_worker(installation: BenchmarkInstallation) -> Iterator[None]:
     """Let the worker stand still meanwhile, where it is a process of its own."""
-    if place.fleet is None:
+    if installation.fleet is None:
         yield
         return
-    pid = place.fleet.pid("bench")
+    pid = installation.fleet.pid("bench")
     os.kill(pid, signal.SIGSTOP)
     try:
         yield

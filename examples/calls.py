@@ -7,7 +7,7 @@ python examples/calls.py
 from concurrent.futures import as_completed
 from itertools import repeat
 
-from warrener import Client, TaskFailed
+from warrener import Client, TaskFailedError
 
 with Client() as client:
     thumbnail = client.call("images.thumbnail", path="meadow.png")
@@ -21,5 +21,5 @@ with Client() as client:
     for call in as_completed(calls):  # as they end
         try:
             print(call.result())
-        except TaskFailed as error:
+        except TaskFailedError as error:
             print(calls[call], "failed:", error.cause, str(error).splitlines()[0])

@@ -33,8 +33,8 @@ async def main(secret: bytes) -> None:
         async with replies.iterator(timeout=30) as answers:
             (result,) = json.loads((await anext(answers)).body)["results"]  # sent after the commit
         print(result)
-        async with events.iterator(timeout=60, no_ack=True) as heard:
-            async for delivery in heard:
+        async with events.iterator(timeout=60, no_ack=True) as received:
+            async for delivery in received:
                 for event in json.loads(delivery.body)["events"]:
                     if event["run"] == result.get("run"):
                         print(event["state"])

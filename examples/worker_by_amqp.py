@@ -62,9 +62,9 @@ class Worker:
 
     async def hear(self, message) -> None:
         """Pass answers on to who waits for them; grants and refusals of an earlier life are none of ours."""
-        said = {"grants": [], "refusals": [], "receipts": []} | json.loads(message.body)  # what is empty is left out
-        ours = [*said["grants"], *said["refusals"]] if said["boot"] == ME["boot"] else []
-        for kind, answers in (("claims/1", ours), ("reports/1", said["receipts"])):
+        text = {"grants": [], "refusals": [], "receipts": []} | json.loads(message.body)  # what is empty is left out
+        ours = [*text["grants"], *text["refusals"]] if text["boot"] == ME["boot"] else []
+        for kind, answers in (("claims/1", ours), ("reports/1", text["receipts"])):
             for one in answers:
                 if waits := self.asked.pop((kind, *ref(one).values()), None):
                     waits.set_result(one)
@@ -77,32 +77,38 @@ class Worker:
         except (KeyError, ValueError, InvalidSignature):
             await self.park(message, "the signature does not fit")
             return
-        orders = json.loads(message.body)["orders"]
-        granted = await asyncio.gather(*map(self.claim, orders))
+        dispatches = json.loads(message.body)["orders"]
+        granted = await asyncio.gather(*map(self.claim, dispatches))
         await message.ack()
-        await asyncio.gather(*(self.perform(order) for order, ours in zip(orders, granted, strict=True) if ours))
+        await asyncio.gather(
+            *(self.perform(dispatch) for dispatch, ours in zip(dispatches, granted, strict=True) if ours)
+        )
 
-    async def claim(self, order: dict) -> bool:
-        answer = await self.ask(order, "claims/1", site=SITE, claims=[ref(order) | {"token": order.get("token")}])
+    async def claim(self, dispatch: dict) -> bool:
+        answer = await self.ask(
+            dispatch, "claims/1", site=SITE, claims=[ref(dispatch) | {"token": dispatch.get("token")}]
+        )
         if "token" in answer:
-            self.held[tuple(ref(order).values())] = ref(order) | {"token": answer["token"]}
+            self.held[tuple(ref(dispatch).values())] = ref(dispatch) | {"token": answer["token"]}
         return "token" in answer
 
-    async def perform(self, order: dict) -> None:
-        held, call = self.held[tuple(ref(order).values())], order["body"]
+    async def perform(self, dispatch: dict) -> None:
+        held, call = self.held[tuple(ref(dispatch).values())], dispatch["body"]
         try:
             function = FUNCTIONS[call["function"]]
-            told = {"outcome": "succeeded", "output": function(**call.get("args", {}))}
+            reported = {"outcome": "succeeded", "output": function(**call.get("args", {}))}
         except Exception as error:  # noqa: BLE001 - whatever it is, the task has it
-            told = {"outcome": "failed", "cause": "error", "message": f"{type(error).__name__}: {error}"}
-        await self.ask(order, "reports/1", reports=[held | told])
-        del self.held[tuple(ref(order).values())]
+            reported = {"outcome": "failed", "cause": "error", "message": f"{type(error).__name__}: {error}"}
+        await self.ask(dispatch, "reports/1", reports=[held | reported])
+        del self.held[tuple(ref(dispatch).values())]
 
     async def park(self, message, reason: str) -> None:
         origin = {"origin_exchange": message.exchange, "origin_routing_key": message.routing_key}
         headers = {**message.headers, **origin, "origin_kind": message.type, "reason": reason}
-        parked = await self.channel.get_exchange("warrener.parked", ensure=False)
-        await parked.publish(aio_pika.Message(message.body, type=message.type, headers=headers, delivery_mode=2), "")
+        dead_letters = await self.channel.get_exchange("warrener.parked", ensure=False)
+        await dead_letters.publish(
+            aio_pika.Message(message.body, type=message.type, headers=headers, delivery_mode=2), ""
+        )
         await message.ack()
 
 
@@ -119,14 +125,14 @@ async def main(key: Ed25519PublicKey) -> None:
         await roll.bind("warrener.control", "rollcall")
         await roll.consume(call_the_roll, no_ack=True)
         own = {"x-max-priority": 10, "x-expires": 86_400_000}
-        for exchange, lane, arguments, consumer in (
+        for exchange, task_queue, arguments, consumer in (
             ("reports", f"answers.{NAME}", own, worker.hear),
             ("orders", f"worker.{NAME}", own, worker.take),
             ("orders", f"call.{APP}", {"x-max-priority": 10}, worker.take),
         ):
-            name = lane if exchange == "reports" else f"orders.{lane}"
+            name = task_queue if exchange == "reports" else f"orders.{task_queue}"
             queue = await channel.declare_queue(name, durable=True, arguments=arguments)
-            await queue.bind(f"warrener.{exchange}", lane)
+            await queue.bind(f"warrener.{exchange}", task_queue)
             await queue.consume(consumer)
         while True:
             called.clear()

@@ -21,16 +21,16 @@ from hypothesis import settings
 
 from tests.support import sampling
 from tests.support.recorded_migrations import replay_migrations
-from tests.support.scheduler_harness import Hand, Rig
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
 from tests.support.servers.serf import SerfAgent
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
-from tests.support.slurm import shared_slurm
-from tests.support.ssh import shared_sshd
-from warrener.core.kinds import Kind
+from tests.support.slurm import get_shared_slurm
+from tests.support.ssh import get_shared_sshd
+from warrener.core.kinds import TaskKind
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # So it is for what a shell runs in the background, and so it would be for every program that a test interrupts.
@@ -46,7 +46,7 @@ structlog.configure(
 # CliRunner would build all commands from their type hints again for every invocation, which takes 0.2 s.
 typer.testing._get_command = cache(typer.testing._get_command)
 
-_COMPUTES = Path(__file__).with_name("unit")
+_UNIT_DIR = Path(__file__).with_name("unit")
 os.environ.pop("COLUMNS", None)  # of pytest-xdist; the lines of commands would be cut
 os.environ.setdefault("WARRENER_HONOUR_LOAD", "false")  # the machine of the tests may be as busy as it likes
 
@@ -72,11 +72,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Let files that wait for servers alternate with those that compute: several run at once, on few cores."""
     files: dict[bool, dict[Path, float]] = {True: {}, False: {}}
     for item in items:
-        files[_COMPUTES in item.path.parents].setdefault(item.path, 0.0)
+        files[_UNIT_DIR in item.path.parents].setdefault(item.path, 0.0)
     for some in files.values():
-        some.update((path, (place + 0.5) / len(some)) for place, path in enumerate(some))
-    places = files[True] | files[False]
-    items.sort(key=lambda item: places[item.path])
+        some.update((path, (index + 0.5) / len(some)) for index, path in enumerate(some))
+    positions = files[True] | files[False]
+    items.sort(key=lambda item: positions[item.path])
 
 
 def pytest_collection_finish() -> None:
@@ -111,7 +111,7 @@ def amqp_url(request: pytest.FixtureRequest) -> Iterator[str]:
         with temporary_vhost(external_url) as url:
             yield url
     else:
-        yield request.getfixturevalue("rabbitmq").fresh_vhost()
+        yield request.getfixturevalue("rabbitmq").create_vhost()
 
 
 @pytest.fixture(scope="session")
@@ -128,15 +128,15 @@ def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode
 @pytest.fixture
 def amqp4_url(rabbitmq4: RabbitMQNode) -> str:
     """Give the test a virtual host of its own, on RabbitMQ 4.0."""
-    return rabbitmq4.fresh_vhost()
+    return rabbitmq4.create_vhost()
 
 
 @pytest.fixture(scope="session")
 def postgresql() -> Iterator[PostgreSQLServer]:
     """Lend one PostgreSQL server to all tests."""
     # Not under pytest's own folder, which only this user may enter: PostgreSQL does not run as root.
-    with tempfile.TemporaryDirectory(prefix="warrener-postgresql-") as folder:
-        server = PostgreSQLServer(Path(folder))
+    with tempfile.TemporaryDirectory(prefix="warrener-postgresql-") as directory:
+        server = PostgreSQLServer(Path(directory))
         try:
             server.start()
             yield server
@@ -172,51 +172,51 @@ def serf_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SerfAgent]:
 @pytest.fixture(scope="session")
 def slurm() -> SlurmServer:
     """Provide the Slurm cluster that the tests of this process share."""
-    return shared_slurm()
+    return get_shared_slurm()
 
 
 @pytest.fixture(scope="session")
 def sshd() -> SshServer:
     """Provide the SSH server that the tests of this process share."""
-    return shared_sshd()
+    return get_shared_sshd()
 
 
 @pytest.fixture
-def rig() -> Iterator[Rig]:
+def harness() -> Iterator[SchedulerHarness]:
     """Lend a scheduler without a broker; what must always hold is looked at when the test is over."""
-    rig = Rig()
-    yield rig
-    rig.check()
+    harness = SchedulerHarness()
+    yield harness
+    harness.check_invariants()
 
 
 @pytest.fixture
-def caller(rig: Rig) -> Hand:
+def call_worker(harness: SchedulerHarness) -> FakeWorker:
     """Hire a worker of calls."""
-    hand = Hand("call-a")
-    rig.hire(hand)
-    return hand
+    worker = FakeWorker("call-a")
+    harness.add_workers(worker)
+    return worker
 
 
 @pytest.fixture
-def worker(rig: Rig) -> Hand:
+def worker(harness: SchedulerHarness) -> FakeWorker:
     """Hire a worker of jobs."""
-    hand = Hand("job-a", Kind.JOB)
-    rig.hire(hand)
-    return hand
+    worker = FakeWorker("job-a", TaskKind.JOB)
+    harness.add_workers(worker)
+    return worker
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """Lend a disk of 1 MiB."""
-    folder = tmp_path / "disk"
-    folder.mkdir()
-    told = ["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(folder)]
-    if subprocess.run(told, capture_output=True, check=False).returncode:
+    directory = tmp_path / "disk"
+    directory.mkdir()
+    command = ["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(directory)]
+    if subprocess.run(command, capture_output=True, check=False).returncode:
         pytest.skip("only root can mount a small disk")
     try:
-        yield folder
+        yield directory
     finally:
-        subprocess.run(["umount", "--lazy", str(folder)], check=True)
+        subprocess.run(["umount", "--lazy", str(directory)], check=True)
 
 
 @pytest.fixture(params=[800, -800], ids=["ahead", "behind"])

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
-from tests.support.servers.process import MissingProgramError, Process
+from tests.support.servers.process import ManagedProcess, MissingProgramError
 from tests.support.servers.rabbitmq import RABBITMQ_4
 
 MAX_FLAKY_TESTS = 5
@@ -107,7 +107,7 @@ REQUIREMENTS = {
         "needs an SSH server", Tier.ALL, ("sshd",), ("sshd",), _unless_installed("OpenSSH's server", "sshd", "cluster")
     ),
     "rabbitmq4": Requirement(
-        "needs RabbitMQ 4", Tier.ALL, ("rabbitmq4", "rabbitmq_cluster"), skip_reason=cache(RABBITMQ_4.missing)
+        "needs RabbitMQ 4", Tier.ALL, ("rabbitmq4", "rabbitmq_cluster"), skip_reason=cache(RABBITMQ_4.get_skip_reason)
     ),
     "docker": Requirement("needs a Docker engine with the stack's images", Tier.ALL, ("docker_host",)),
     "root": Requirement(
@@ -183,9 +183,9 @@ def _tolerate_flaky_tests(items: Iterable[pytest.Item]) -> None:
 
 def _check_started_servers(item: pytest.Item) -> Generator[None]:
     """Wrap the set-up or the body of a test: fail it if it starts an undeclared server, skip it if one is missing."""
-    start = Process.start
+    start = ManagedProcess.start
 
-    def checked_start(name: str, command: Iterable[object], **options: object) -> Process:
+    def checked_start(name: str, command: Iterable[object], **options: object) -> ManagedProcess:
         program = Path(str(next(iter(command)))).name
         for marker, requirement in REQUIREMENTS.items():
             if program in requirement.programs and not item.get_closest_marker(marker):
@@ -196,7 +196,7 @@ def _check_started_servers(item: pytest.Item) -> Generator[None]:
         return start(name, command, **options)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Process, "start", checked_start)
+        patch.setattr(ManagedProcess, "start", checked_start)
         try:
             return (yield)
         except MissingProgramError as error:

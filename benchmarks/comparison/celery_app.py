@@ -8,38 +8,38 @@ from contextlib import contextmanager
 from celery import Celery
 from celery.worker.request import Request
 
-from benchmarks.comparison.counters import Tally
-from benchmarks.comparison.environment import BROKER, RESULTS, TALLY, filler
-from benchmarks.comparison.submitters import Submit, by_threads
+from benchmarks.comparison.counters import CounterWriter
+from benchmarks.comparison.environment import BROKER_URL, COUNTER_DIR, RESULTS_URL, make_padding
+from benchmarks.comparison.submitters import Submit, open_threaded_submitter
 
 THREADS = 8
-FILLER = filler(79)
+FILLER = make_padding(79)
 
-tally = Tally(TALLY)
-app = Celery("bench", broker=BROKER, backend=RESULTS or None)
+counter = CounterWriter(COUNTER_DIR)
+app = Celery("bench", broker=BROKER_URL, backend=RESULTS_URL or None)
 app.conf.update(
     broker_transport_options={"confirm_publish": True},
     task_acks_late=True,
-    task_ignore_result=not RESULTS,
+    task_ignore_result=not RESULTS_URL,
     task_default_queue="bench",
 )
 
 
-class Counted(Request):
+class CountedRequest(Request):
     """A request that is counted once its message is acknowledged."""
 
     def acknowledge(self) -> None:
         super().acknowledge()
-        tally.done()
+        counter.done()
 
 
-@app.task(name="noop", Request=Counted)
+@app.task(name="noop", Request=CountedRequest)
 def noop(_filler: str) -> None:
-    tally.started()
+    counter.started()
 
 
 @contextmanager
-def connected() -> Iterator[Submit]:
-    with by_threads(lambda: noop.delay(FILLER), THREADS) as submit:
+def connect() -> Iterator[Submit]:
+    with open_threaded_submitter(lambda: noop.delay(FILLER), THREADS) as submit:
         yield submit
     app.close()

@@ -9,15 +9,15 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.comparison.plot import plot
-from benchmarks.comparison.results import Row, from_json, table, to_json
-from benchmarks.comparison.rounds import Extent, measured
-from benchmarks.comparison.systems import SYSTEMS, System
+from benchmarks.comparison.plot import render_svg
+from benchmarks.comparison.results import SystemResult, format_table, from_json, to_json
+from benchmarks.comparison.rounds import RunLimits, measure_systems
+from benchmarks.comparison.systems import SYSTEMS, ComparedSystem
 from benchmarks.installation import SLOTS
-from tests.support.servers.installation import Fleet
-from tests.support.servers.process import end_with_all_that_was_started
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.process import install_cleanup_signal_handlers
 from warrener.runtime.logs import configure_logs
-from warrener.runtime.service import loop_factory
+from warrener.runtime.service import get_loop_factory
 
 _HELP = """\
 Measure Warrener and others in turns on one private RabbitMQ node, with the same durability: durable queues,
@@ -26,48 +26,48 @@ its client repeats them until they are committed. No-op tasks; bodies of 360 byt
 tasks to a submission, and one). Prints a line of JSON for each, and a table in Markdown."""
 
 
-def main(words: Sequence[str]) -> int:
-    options = _options(words)
+def main(args: Sequence[str]) -> int:
+    options = _parse_options(args)
     try:
-        rows = _read(options.read) if options.read else _measure(options)
+        rows = _read_results(options.read) if options.read else _measure(options)
     except KeyboardInterrupt:
-        _tell("stopped, and all that was started with it")
+        _log("stopped, and all that was started with it")
         return 130
     for row in rows:
         print(to_json(row, rows))
-    print("\n" + table(rows))
+    print("\n" + format_table(rows))
     if options.plot:
-        options.plot.write_text(plot(rows))
+        options.plot.write_text(render_svg(rows))
     return 1 if any(row.problem for row in rows) else 0
 
 
-def _read(path: Path) -> tuple[Row, ...]:
+def _read_results(path: Path) -> tuple[SystemResult, ...]:
     """Read the lines of JSON in what this command printed."""
     return tuple(from_json(line) for line in path.read_text().splitlines() if line.startswith("{"))
 
 
-def _measure(options: argparse.Namespace) -> tuple[Row, ...]:
+def _measure(options: argparse.Namespace) -> tuple[SystemResult, ...]:
     configure_logs("warning")
-    end_with_all_that_was_started()
-    extent = Extent(options.rounds, options.tasks, options.singles, options.timeout)
+    install_cleanup_signal_handlers()
+    extent = RunLimits(options.rounds, options.tasks, options.singles, options.timeout)
     with (
-        tempfile.TemporaryDirectory(prefix="warrener-against-") as folder,
-        Fleet(Path(folder), settings={"WARRENER_SLOTS": str(SLOTS)}) as fleet,
-        asyncio.Runner(loop_factory=loop_factory()) as runner,  # the loop that the programs run on
+        tempfile.TemporaryDirectory(prefix="warrener-against-") as directory,
+        LocalInstallation(Path(directory), settings={"WARRENER_SLOTS": str(SLOTS)}) as fleet,
+        asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # the loop that the programs run on
     ):
-        return runner.run(measured(fleet, _chosen(options.against), extent, _tell))
+        return runner.run(measure_systems(fleet, _select_systems(options.against), extent, _log))
 
 
-def _chosen(names: Sequence[str]) -> tuple[System, ...]:
+def _select_systems(names: Sequence[str]) -> tuple[ComparedSystem, ...]:
     """Return the systems of these names, or all; Warrener is always among them."""
     return tuple(system for system in SYSTEMS if not system.command or not names or system.name in names)
 
 
-def _tell(line: str) -> None:
+def _log(line: str) -> None:
     print(f"bench: {line}", file=sys.stderr, flush=True)
 
 
-def _options(words: Sequence[str]) -> argparse.Namespace:
+def _parse_options(args: Sequence[str]) -> argparse.Namespace:
     settings = [f"  {system.name:<18} {system.settings}" for system in SYSTEMS]
     parser = argparse.ArgumentParser(
         prog="bench",
@@ -88,7 +88,7 @@ def _options(words: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="draw the medians")
     parser.add_argument("--read", type=Path, metavar="FILE", help="show lines of JSON printed before, measure nothing")
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     if min(options.rounds, options.tasks // 100, options.singles // 2) < 1:
         parser.error("at least 1 round, 100 tasks and 2 singles are needed for a figure")
     return options

@@ -14,65 +14,65 @@ import time
 from pathlib import Path
 
 _DONE, _LAST_DONE_NS, _LAST_START_NS = range(3)
-_WORDS = 3
-_BYTES = 8 * _WORDS
+_VALUE_COUNT = 3
+_BYTES = 8 * _VALUE_COUNT
 
 
-class Tally:
+class CounterWriter:
     """The part of a worker: says when a task starts, and when it is finished and acknowledged."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._lock = threading.Lock()
-        self._words: memoryview | None = None
+        self._values: memoryview | None = None
         os.register_at_fork(after_in_child=self._forget)
 
-    def started(self) -> None:
-        words = self._words or self._open()
-        words[_LAST_START_NS] = time.monotonic_ns()
+    def record_start(self) -> None:
+        values = self._values or self._open()
+        values[_LAST_START_NS] = time.monotonic_ns()
 
-    def done(self) -> None:
-        words = self._words or self._open()
+    def record_done(self) -> None:
+        values = self._values or self._open()
         with self._lock:
-            words[_DONE] += 1
-            words[_LAST_DONE_NS] = time.monotonic_ns()
+            values[_DONE] += 1
+            values[_LAST_DONE_NS] = time.monotonic_ns()
 
     def _open(self) -> memoryview:
         with self._lock:
-            if self._words is None:
-                self._words = _map(self._folder / str(os.getpid()), create=True)
-            return self._words
+            if self._values is None:
+                self._values = _map(self._directory / str(os.getpid()), create=True)
+            return self._values
 
     def _forget(self) -> None:
         """Count in a file of its own from now on: this is a child."""
-        self._words = None
+        self._values = None
         self._lock = threading.Lock()
 
 
-class Counts:
+class CounterReader:
     """The part of whoever measures: the sum over all workers."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._words: dict[str, memoryview] = {}
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._values: dict[str, memoryview] = {}
 
     @property
     def done(self) -> int:
-        return sum(words[_DONE] for words in self._all())
+        return sum(values[_DONE] for values in self._all())
 
     @property
     def last_done_ns(self) -> int:
-        return max((words[_LAST_DONE_NS] for words in self._all()), default=0)
+        return max((values[_LAST_DONE_NS] for values in self._all()), default=0)
 
     @property
     def last_start_ns(self) -> int:
-        return max((words[_LAST_START_NS] for words in self._all()), default=0)
+        return max((values[_LAST_START_NS] for values in self._all()), default=0)
 
     def _all(self) -> list[memoryview]:
-        for name in os.listdir(self._folder):  # noqa: PTH208 - a tenth of the time of iterdir, a thousand times a second
-            if name not in self._words and (self._folder / name).stat().st_size == _BYTES:
-                self._words[name] = _map(self._folder / name, create=False)
-        return list(self._words.values())
+        for name in os.listdir(self._directory):  # noqa: PTH208 - a tenth of the time of iterdir, a thousand times a second
+            if name not in self._values and (self._directory / name).stat().st_size == _BYTES:
+                self._values[name] = _map(self._directory / name, create=False)
+        return list(self._values.values())
 
 
 def _map(path: Path, *, create: bool) -> memoryview:

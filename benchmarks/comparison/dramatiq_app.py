@@ -8,35 +8,35 @@ from contextlib import contextmanager
 import dramatiq
 from dramatiq.brokers.rabbitmq import RabbitmqBroker
 
-from benchmarks.comparison.counters import Tally
-from benchmarks.comparison.environment import BROKER, TALLY, filler
-from benchmarks.comparison.submitters import Submit, by_threads
+from benchmarks.comparison.counters import CounterWriter
+from benchmarks.comparison.environment import BROKER_URL, COUNTER_DIR, make_padding
+from benchmarks.comparison.submitters import Submit, open_threaded_submitter
 
 THREADS = 4
-FILLER = filler(165)
+FILLER = make_padding(165)
 
-tally = Tally(TALLY)
+counter = CounterWriter(COUNTER_DIR)
 
 
-class Counting(dramatiq.Middleware):
+class CountingMiddleware(dramatiq.Middleware):
     """Counts a message once it is acknowledged."""
 
     def after_ack(self, _broker: dramatiq.Broker, _message: dramatiq.MessageProxy) -> None:
-        tally.done()
+        counter.done()
 
 
-broker = RabbitmqBroker(url=BROKER, confirm_delivery=True)
-broker.add_middleware(Counting())
+broker = RabbitmqBroker(url=BROKER_URL, confirm_delivery=True)
+broker.add_middleware(CountingMiddleware())
 dramatiq.set_broker(broker)
 
 
 @dramatiq.actor(queue_name="bench")
 def noop(_filler: str) -> None:
-    tally.started()
+    counter.started()
 
 
 @contextmanager
-def connected() -> Iterator[Submit]:
-    with by_threads(lambda: noop.send(FILLER), THREADS) as submit:
+def connect() -> Iterator[Submit]:
+    with open_threaded_submitter(lambda: noop.send(FILLER), THREADS) as submit:
         yield submit
     broker.close()

@@ -14,60 +14,65 @@ import time
 from pathlib import Path
 from statistics import quantiles
 
-from benchmarks.comparison.counters import Counts
-from benchmarks.comparison.environment import TALLY
+from benchmarks.comparison.counters import CounterReader
+from benchmarks.comparison.environment import COUNTER_DIR
 from benchmarks.comparison.submitters import Submit
-from benchmarks.metrics import cpu_s
-from tests.support.servers.process import descendants
+from benchmarks.metrics import get_cpu_s
+from tests.support.servers.process import list_descendants
 
 _WARM_UP = 200
 _IDLE_S = 0.02
-_LOOK_S, _LOOK_CLOSELY_S = 0.005, 0.001
+_POLL_INTERVAL_S, _FAST_POLL_INTERVAL_S = 0.005, 0.001
 
 
 def main() -> int:
-    options = _options()
-    counts = Counts(TALLY)
+    options = _parse_options()
+    counts = CounterReader(COUNTER_DIR)
     with importlib.import_module(f"{__package__}.{options.app}").connected() as submit:
-        _all_done(counts, submit, 1)
-        _all_done(counts, submit, _WARM_UP)
-        starts_ms = [_single(counts, submit) for _ in range(options.singles)]
-        figures = {**_latency(starts_ms), **_throughput(counts, submit, options.tasks, options.worker)}
+        _submit_and_wait(counts, submit, 1)
+        _submit_and_wait(counts, submit, _WARM_UP)
+        starts_ms = [_measure_single_start_ms(counts, submit) for _ in range(options.singles)]
+        figures = {
+            **_summarize_latency(starts_ms),
+            **_measure_throughput(counts, submit, options.tasks, options.worker),
+        }
         options.figures.write_text(json.dumps(figures))
     return 0
 
 
-def _throughput(counts: Counts, submit: Submit, tasks: int, worker: int) -> dict[str, float]:
-    pids = [os.getpid(), worker, *descendants(worker)]
-    cpu_before_s, begun_ns = sum(map(cpu_s, pids)), time.monotonic_ns()
-    _all_done(counts, submit, tasks)
-    cpu_after_s, seconds = sum(map(cpu_s, pids)), (counts.last_done_ns - begun_ns) / 1e9
+def _measure_throughput(counts: CounterReader, submit: Submit, tasks: int, worker: int) -> dict[str, float]:
+    pids = [os.getpid(), worker, *list_descendants(worker)]
+    cpu_before_s, started_ns = sum(map(get_cpu_s, pids)), time.monotonic_ns()
+    _submit_and_wait(counts, submit, tasks)
+    cpu_after_s, seconds = sum(map(get_cpu_s, pids)), (counts.last_done_ns - started_ns) / 1e9
     return {"tasks_per_s": tasks / seconds, "cpu_s_per_1000": (cpu_after_s - cpu_before_s) / tasks * 1000}
 
 
-def _latency(starts_ms: list[float]) -> dict[str, float]:
+def _summarize_latency(starts_ms: list[float]) -> dict[str, float]:
     percentiles = quantiles(starts_ms, n=100, method="inclusive")
     return {"start_p50_ms": percentiles[49], "start_p99_ms": percentiles[98]}
 
 
-def _single(counts: Counts, submit: Submit) -> float:
-    begun_ns = time.monotonic_ns()
-    _all_done(counts, submit, 1, look_s=_LOOK_CLOSELY_S)
+def _measure_single_start_ms(counts: CounterReader, submit: Submit) -> float:
+    started_ns = time.monotonic_ns()
+    _submit_and_wait(counts, submit, 1, poll_interval_s=_FAST_POLL_INTERVAL_S)
     time.sleep(_IDLE_S)  # idle again
-    return (counts.last_start_ns - begun_ns) / 1e6
+    return (counts.last_start_ns - started_ns) / 1e6
 
 
-def _all_done(counts: Counts, submit: Submit, tasks: int, *, look_s: float = _LOOK_S) -> None:
+def _submit_and_wait(
+    counts: CounterReader, submit: Submit, tasks: int, *, poll_interval_s: float = _POLL_INTERVAL_S
+) -> None:
     """Submit, and wait until as many more are done; whoever started this ends it when it takes too long."""
     goal = counts.done + tasks
     submit(tasks)
     while (done := counts.done) < goal:
-        time.sleep(look_s)
+        time.sleep(poll_interval_s)
     if done > goal:
         raise SystemExit(f"{done - goal} tasks ran twice: these figures would be wrong")
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="driver")
     parser.add_argument("app", help="module of the library: celery_app, …")
     parser.add_argument("--tasks", type=int, required=True)

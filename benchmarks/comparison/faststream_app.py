@@ -7,25 +7,25 @@ from contextlib import AbstractContextManager
 from faststream import AckPolicy, FastStream
 from faststream.rabbit import Channel, RabbitBroker, RabbitMessage, RabbitQueue
 
-from benchmarks.comparison.counters import Tally
-from benchmarks.comparison.environment import BROKER, TALLY, filler
-from benchmarks.comparison.submitters import Submit, by_coroutines
+from benchmarks.comparison.counters import CounterWriter
+from benchmarks.comparison.environment import BROKER_URL, COUNTER_DIR, make_padding
+from benchmarks.comparison.submitters import Submit, open_async_submitter
 
 CONFIRMS_IN_FLIGHT = 100
 PREFETCHED = 100
-FILLER = filler(0)
+FILLER = make_padding(0)
 QUEUE = RabbitQueue("bench", durable=True)
 
-tally = Tally(TALLY)
-broker = RabbitBroker(BROKER, default_channel=Channel(prefetch_count=PREFETCHED, publisher_confirms=True))
+counter = CounterWriter(COUNTER_DIR)
+broker = RabbitBroker(BROKER_URL, default_channel=Channel(prefetch_count=PREFETCHED, publisher_confirms=True))
 app = FastStream(broker)
 
 
 @broker.subscriber(QUEUE, ack_policy=AckPolicy.MANUAL)
 async def noop(_filler: str, message: RabbitMessage) -> None:
-    tally.started()
+    counter.started()
     await message.ack()
-    tally.done()
+    counter.done()
 
 
 async def _start() -> None:
@@ -33,7 +33,7 @@ async def _start() -> None:
     await broker.declare_queue(QUEUE)
 
 
-def connected() -> AbstractContextManager[Submit]:
-    return by_coroutines(
+def connect() -> AbstractContextManager[Submit]:
+    return open_async_submitter(
         _start, lambda: broker.publish(FILLER, queue=QUEUE, persist=True), broker.stop, CONFIRMS_IN_FLIGHT
     )

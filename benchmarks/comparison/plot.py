@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
 
-from benchmarks.comparison.results import Figures, Row
+from benchmarks.comparison.results import RoundMetrics, SystemResult
 from benchmarks.comparison.systems import WARRENER
 
 _WIDTH, _LABELS, _PANEL, _GAP = 880, 186, 312, 30
 _TOP, _STEP, _BAR, _FOOT = 74, 34, 20, 58
-_ROOM_FOR_FIGURES = 92
+_VALUE_LABEL_WIDTH = 92
 _FONT = "system-ui, -apple-system, 'Segoe UI', 'Helvetica Neue', Arial, sans-serif"
 _NOTES = (
     "No-op tasks over one RabbitMQ node: durable queues, persistent messages, publisher confirms, acknowledged after",
@@ -36,9 +36,9 @@ class _Panel:
     left: int
     title: str
     hint: str
-    near: Callable[[Figures], float]
-    far: Callable[[Figures], float]
-    said: Callable[[Figures], str]
+    primary: Callable[[RoundMetrics], float]
+    secondary: Callable[[RoundMetrics], float]
+    format_label: Callable[[RoundMetrics], str]
 
 
 _PANELS = (
@@ -54,21 +54,21 @@ _PANELS = (
 )  # fmt: skip
 
 
-def plot(rows: Sequence[Row]) -> str:
+def render_svg(rows: Sequence[SystemResult]) -> str:
     """Return the drawing; rows without figures are left out, and Warrener stands first."""
-    shown = [(row, row.medians) for row in sorted(rows, key=lambda row: row.system is not WARRENER)]
-    drawn = [(row, medians) for row, medians in shown if medians is not None]
+    displayed = [(row, row.medians) for row in sorted(rows, key=lambda row: row.system is not WARRENER)]
+    drawn = [(row, medians) for row, medians in displayed if medians is not None]
     height = _TOP + _STEP * len(drawn) + _FOOT
     opening = (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {height}" width="{_WIDTH}" height="{height}"'
-        f' role="img" aria-label="{escape(_in_words(drawn))}" font-family="{_FONT}" font-size="13">'
+        f' role="img" aria-label="{escape(_format_alt_text(drawn))}" font-family="{_FONT}" font-size="13">'
     )
     lines = [
         opening,
-        f"<style>{_style(_LIGHT)} @media (prefers-color-scheme: dark) {{ {_style(_DARK)} }}</style>",
+        f"<style>{_format_style(_LIGHT)} @media (prefers-color-scheme: dark) {{ {_format_style(_DARK)} }}</style>",
         f'<rect class="page" x="0.5" y="0.5" width="{_WIDTH - 1}" height="{height - 1}" rx="8"/>',
-        *_labels(drawn),
-        *(line for panel in _PANELS for line in _bars(panel, drawn)),
+        *_render_labels(drawn),
+        *(line for panel in _PANELS for line in _render_bars(panel, drawn)),
         *(
             f'<text class="faint" x="20" y="{height - _FOOT + 24 + 17 * number}" font-size="12">{note}</text>'
             for number, note in enumerate(_NOTES)
@@ -78,37 +78,37 @@ def plot(rows: Sequence[Row]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _labels(drawn: Sequence[tuple[Row, Figures]]) -> Iterator[str]:
+def _render_labels(drawn: Sequence[tuple[SystemResult, RoundMetrics]]) -> Iterator[str]:
     for number, (row, _) in enumerate(drawn):
         middle = _TOP + _STEP * number + _BAR / 2
         weight = ' font-weight="600"' if row.system is WARRENER else ""
         yield f'<text class="text" x="20" y="{middle:g}"{weight}>{escape(row.system.title)}</text>'
-        yield f'<text class="faint" x="20" y="{middle + 13:g}" font-size="11">{escape(row.system.keeps_label)}</text>'
+        yield f'<text class="faint" x="20" y="{middle + 13:g}" font-size="11">{escape(row.system.persists_label)}</text>'
 
 
-def _bars(panel: _Panel, drawn: Sequence[tuple[Row, Figures]]) -> Iterator[str]:
-    most = max((max(panel.near(figures), panel.far(figures)) for _, figures in drawn), default=1.0) or 1.0
-    scale = (_PANEL - _ROOM_FOR_FIGURES) / most
+def _render_bars(panel: _Panel, drawn: Sequence[tuple[SystemResult, RoundMetrics]]) -> Iterator[str]:
+    maximum = max((max(panel.primary(metrics), panel.secondary(metrics)) for _, metrics in drawn), default=1.0) or 1.0
+    scale = (_PANEL - _VALUE_LABEL_WIDTH) / maximum
     bottom = _TOP + _STEP * len(drawn) - (_STEP - _BAR) / 2
     yield f'<text class="text" x="{panel.left}" y="34" font-size="14" font-weight="600">{panel.title}</text>'
     yield f'<text class="faint" x="{panel.left}" y="52" font-size="12">{panel.hint}</text>'
     yield f'<line class="axis" x1="{panel.left}" x2="{panel.left}" y1="{_TOP - 6}" y2="{bottom:g}"/>'
-    for number, (row, figures) in enumerate(drawn):
+    for number, (row, metrics) in enumerate(drawn):
         top, kind = _TOP + _STEP * number, "ours" if row.system is WARRENER else "other"
-        near, far = panel.near(figures) * scale, panel.far(figures) * scale
-        if far:
-            yield f'<rect class="{kind}-far" x="{panel.left}" y="{top}" width="{far:.1f}" height="{_BAR}" rx="2"/>'
-        yield f'<rect class="{kind}" x="{panel.left}" y="{top}" width="{near:.1f}" height="{_BAR}" rx="2"/>'
-        end = panel.left + max(near, far) + 7
-        yield f'<text class="text" x="{end:.1f}" y="{top + 15}">{panel.said(figures)}</text>'
+        primary, secondary = panel.primary(metrics) * scale, panel.secondary(metrics) * scale
+        if secondary:
+            yield f'<rect class="{kind}-far" x="{panel.left}" y="{top}" width="{secondary:.1f}" height="{_BAR}" rx="2"/>'
+        yield f'<rect class="{kind}" x="{panel.left}" y="{top}" width="{primary:.1f}" height="{_BAR}" rx="2"/>'
+        end = panel.left + max(primary, secondary) + 7
+        yield f'<text class="text" x="{end:.1f}" y="{top + 15}">{panel.said(metrics)}</text>'
 
 
-def _in_words(drawn: Sequence[tuple[Row, Figures]]) -> str:
+def _format_alt_text(drawn: Sequence[tuple[SystemResult, RoundMetrics]]) -> str:
     return "; ".join(
-        f"{row.system.title}: {figures.tasks_per_s:,.0f} tasks per second, start after {figures.start_p50_ms:.1f} ms"
-        for row, figures in drawn
+        f"{row.system.title}: {metrics.tasks_per_s:,.0f} tasks per second, start after {metrics.start_p50_ms:.1f} ms"
+        for row, metrics in drawn
     )
 
 
-def _style(colours: dict[str, str]) -> str:
-    return " ".join(f".{name} {{ {said}; }}" for name, said in colours.items())
+def _format_style(colours: dict[str, str]) -> str:
+    return " ".join(f".{name} {{ {style}; }}" for name, style in colours.items())

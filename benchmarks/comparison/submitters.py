@@ -15,11 +15,11 @@ Submit = Callable[[int], None]
 
 
 @contextmanager
-def by_coroutines(
+def open_async_submitter(
     start: Callable[[], Awaitable[object]],
     send: Callable[[], Awaitable[object]],
     stop: Callable[[], Awaitable[object]],
-    at_once: int,
+    concurrency: int,
 ) -> Iterator[Submit]:
     """Send with up to this many confirms in flight, on the quickest loop there is."""
 
@@ -30,19 +30,19 @@ def by_coroutines(
     async def many(number: int) -> None:
         turns = iter(repeat(None, number))
         async with asyncio.TaskGroup() as group:
-            for _ in range(min(number, at_once)):
+            for _ in range(min(number, concurrency)):
                 group.create_task(some(turns))
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(_awaited(start))
+        runner.run(_call_async(start))
         try:
-            yield lambda number: runner.run(_awaited(send) if number == 1 else many(number))
+            yield lambda number: runner.run(_call_async(send) if number == 1 else many(number))
         finally:
-            runner.run(_awaited(stop))
+            runner.run(_call_async(stop))
 
 
 @contextmanager
-def by_threads(send: Callable[[], object], threads: int) -> Iterator[Submit]:
+def open_threaded_submitter(send: Callable[[], object], threads: int) -> Iterator[Submit]:
     """Send from several threads, each waiting for its own confirms: what a synchronous library can do."""
 
     def some(number: int) -> None:
@@ -61,5 +61,5 @@ def by_threads(send: Callable[[], object], threads: int) -> Iterator[Submit]:
         yield many
 
 
-async def _awaited(what: Callable[[], Awaitable[object]]) -> None:
-    await what()
+async def _call_async(function: Callable[[], Awaitable[object]]) -> None:
+    await function()

@@ -10,36 +10,36 @@ from taskiq.serializers import ORJSONSerializer
 from taskiq_aio_pika import AioPikaBroker
 from taskiq_aio_pika.queue import Queue, QueueType
 
-from benchmarks.comparison.counters import Tally
-from benchmarks.comparison.environment import BROKER, TALLY, filler
-from benchmarks.comparison.submitters import Submit, by_coroutines
+from benchmarks.comparison.counters import CounterWriter
+from benchmarks.comparison.environment import BROKER_URL, COUNTER_DIR, make_padding
+from benchmarks.comparison.submitters import Submit, open_async_submitter
 
 CONFIRMS_IN_FLIGHT = 100
 PREFETCHED = 100
-FILLER = filler(119)
+FILLER = make_padding(119)
 
-tally = Tally(TALLY)
+counter = CounterWriter(COUNTER_DIR)
 
 
-class Counting(TaskiqMiddleware):
+class CountingMiddleware(TaskiqMiddleware):
     """Counts a message after its acknowledgement, which comes before this with `--ack-type when_executed`."""
 
     def post_save(self, _message: TaskiqMessage, _result: TaskiqResult[Any]) -> None:
-        tally.done()
+        counter.done()
 
 
 broker = (
-    AioPikaBroker(BROKER, qos=PREFETCHED)
+    AioPikaBroker(BROKER_URL, qos=PREFETCHED)
     .with_serializer(ORJSONSerializer())
     .with_queue(Queue(name="bench", type=QueueType.CLASSIC, durable=True))
-    .with_middlewares(Counting())
+    .with_middlewares(CountingMiddleware())
 )
 
 
 @broker.task("noop")
 async def noop(_filler: str) -> None:
-    tally.started()
+    counter.started()
 
 
-def connected() -> AbstractContextManager[Submit]:
-    return by_coroutines(broker.startup, lambda: noop.kiq(FILLER), broker.shutdown, CONFIRMS_IN_FLIGHT)
+def connect() -> AbstractContextManager[Submit]:
+    return open_async_submitter(broker.startup, lambda: noop.kiq(FILLER), broker.shutdown, CONFIRMS_IN_FLIGHT)

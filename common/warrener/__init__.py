@@ -3,7 +3,7 @@
     from warrener import Client, Workflow        submit and watch
     from warrener import Worker                  register functions for `call` tasks
 
-Every error is here too: `from warrener import InvalidWorkflow`. Each name is loaded at its first use.
+Every error is here too: `from warrener import InvalidWorkflowError`. Each name is loaded at its first use.
 """
 
 from __future__ import annotations
@@ -12,35 +12,53 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from warrener.api.runs import RunAsked
+    from warrener.api.runs import RunRequest
     from warrener.client.async_client import AsyncClient
     from warrener.client.sync_client import Client
     from warrener.core.errors import (
         ClientClosedError,
-        Conflict,
-        GatewayUnavailable,
-        InvalidSettings,
-        InvalidWorkflow,
-        NotFound,
-        Overloaded,
-        Refused,
-        TargetDown,
-        TaskFailed,
-        Unavailable,
+        ConflictError,
+        GatewayUnavailableError,
+        InvalidRequestError,
+        InvalidSettingsError,
+        InvalidWorkflowError,
+        NotFoundError,
+        OverloadedError,
+        TargetDownError,
+        TaskFailedError,
+        UnavailableError,
         WarrenerError,
     )
-    from warrener.relay.submissions import Submissions
+    from warrener.relay.submissions import TransactionalSubmitter
     from warrener.worker.functions.progress import last_progress, progress
     from warrener.worker.functions.worker import Worker
     from warrener.workflow.builder import Task, Workflow
 
 __all__ = [
-    "AsyncClient", "Client", "ClientClosedError", "Conflict", "GatewayUnavailable", "InvalidSettings",
-    "InvalidWorkflow", "NotFound", "Overloaded", "Refused", "RunAsked", "Submissions", "TargetDown", "Task",
-    "TaskFailed", "Unavailable", "WarrenerError", "Worker", "Workflow", "last_progress", "progress",
+    "AsyncClient",
+    "Client",
+    "ClientClosedError",
+    "ConflictError",
+    "GatewayUnavailableError",
+    "InvalidRequestError",
+    "InvalidSettingsError",
+    "InvalidWorkflowError",
+    "NotFoundError",
+    "OverloadedError",
+    "RunRequest",
+    "TargetDownError",
+    "Task",
+    "TaskFailedError",
+    "TransactionalSubmitter",
+    "UnavailableError",
+    "WarrenerError",
+    "Worker",
+    "Workflow",
+    "last_progress",
+    "progress",
 ]  # fmt: skip
 
-_HOMES = {
+_EXPORT_MODULES = {
     "AsyncClient": "warrener.client.async_client",
     "Client": "warrener.client.sync_client",
     "RunAsked": "warrener.api.runs",
@@ -60,10 +78,10 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> Any:
-    if name in _HOMES:
-        return getattr(import_module(_HOMES[name]), name)
+    if name in _EXPORT_MODULES:
+        return getattr(import_module(_EXPORT_MODULES[name]), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:
-    return sorted([*globals(), *_HOMES])
+    return sorted([*globals(), *_EXPORT_MODULES])

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.servers.process import FleetError, Process, end_with_all_that_was_started
+from tests.support.servers.process import ManagedProcess, ServerError, install_cleanup_signal_handlers
 
 CHECKOUT = Path(__file__).parents[2]
 EXAMPLE = CHECKOUT / "examples" / "seattle-weather.yaml"
@@ -20,27 +20,29 @@ WARRENER = (sys.executable, "-m", "warrener_services.cli")
 
 
 def main() -> int:
-    end_with_all_that_was_started()
+    install_cleanup_signal_handlers()
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     begun = time.monotonic()
-    place = CHECKOUT / ".warrener" / "demo"
-    place.mkdir(parents=True, exist_ok=True)
-    shutil.rmtree(place / "results", ignore_errors=True)
-    deployment = {"--fleet": _fleet, "--slurm": _slurm}.get("".join(sys.argv[1:]), _embedded)
+    demo_dir = CHECKOUT / ".warrener" / "demo"
+    demo_dir.mkdir(parents=True, exist_ok=True)
+    shutil.rmtree(demo_dir / "results", ignore_errors=True)
+    start_installation = {"--fleet": _start_separate_services, "--slurm": _start_with_slurm}.get(
+        "".join(sys.argv[1:]), _start_embedded
+    )
     try:
-        with deployment(place) as settings:
-            code = _show(settings)
-    except FleetError as error:
+        with start_installation(demo_dir) as settings:
+            code = _run_example(settings)
+    except ServerError as error:
         print(f"demo: {error}", file=sys.stderr)
         return 1
     if code == 0:
         print(f"\nThe results, after {time.monotonic() - begun:.0f} s:")
-        for result in sorted((place / "results").iterdir()):
+        for result in sorted((demo_dir / "results").iterdir()):
             print(f"  {result}")
     return code
 
 
-def _show(settings: Mapping[str, str]) -> int:
+def _run_example(settings: Mapping[str, str]) -> int:
     environ = {**os.environ, **settings}
     print(f"\n$ warrener submit {EXAMPLE.relative_to(CHECKOUT)} --watch", flush=True)
     code = subprocess.run([*WARRENER, "submit", str(EXAMPLE), "--watch"], env=environ, check=False).returncode
@@ -50,18 +52,18 @@ def _show(settings: Mapping[str, str]) -> int:
 
 
 @contextmanager
-def _embedded(place: Path, more: Mapping[str, str] | None = None) -> Iterator[Mapping[str, str]]:
+def _start_embedded(demo_dir: Path, more: Mapping[str, str] | None = None) -> Iterator[Mapping[str, str]]:
     """Run `warrener up`, everything in one process, with more settings."""
     with tempfile.TemporaryDirectory(prefix="warrener-demo-") as state:
         settings = {
             "WARRENER_STATE": state,
-            "WARRENER_STAGE_ROOTS": str(place),
-            "WARRENER_SITE_ROOT": str(place / "site"),
+            "WARRENER_STAGE_ROOTS": str(demo_dir),
+            "WARRENER_SITE_ROOT": str(demo_dir / "site"),
             **(more or {}),
         }
-        log = place / "up.log"
+        log = demo_dir / "up.log"
         log.write_bytes(b"")
-        up = Process.start("warrener up", [*WARRENER, "up"], log=log, env=settings, cwd=place)
+        up = ManagedProcess.start("warrener up", [*WARRENER, "up"], log=log, env=settings, cwd=demo_dir)
         try:
             print("Bringing up everything in one process: `warrener up`")
             up.wait_until(lambda: b" is up, " in log.read_bytes())
@@ -71,17 +73,17 @@ def _embedded(place: Path, more: Mapping[str, str] | None = None) -> Iterator[Ma
 
 
 @contextmanager
-def _slurm(place: Path) -> Iterator[Mapping[str, str]]:
+def _start_with_slurm(demo_dir: Path) -> Iterator[Mapping[str, str]]:
     """Run `warrener up` with jobs by Slurm, and show them there at the end."""
     from tests.support.servers.slurm import SlurmServer
 
-    with tempfile.TemporaryDirectory(prefix="warrener-slurm-") as folder:
-        Path(folder).chmod(0o755)  # the nodes' jobs may belong to others
-        slurm = SlurmServer(Path(folder))
+    with tempfile.TemporaryDirectory(prefix="warrener-slurm-") as directory:
+        Path(directory).chmod(0o755)  # the nodes' jobs may belong to others
+        slurm = SlurmServer(Path(directory))
         print("Bringing up Slurm, private to this demonstration")
         try:
             slurm.start()
-            with _embedded(place, {**slurm.env, "WARRENER_BATCH_SYSTEM": "slurm"}) as settings:
+            with _start_embedded(demo_dir, {**slurm.env, "WARRENER_BATCH_SYSTEM": "slurm"}) as settings:
                 yield settings
                 print(f"\n$ squeue --states=all\n{slurm.run('squeue', '--states=all')}")
         finally:
@@ -89,15 +91,15 @@ def _slurm(place: Path) -> Iterator[Mapping[str, str]]:
 
 
 @contextmanager
-def _fleet(place: Path) -> Iterator[Mapping[str, str]]:
+def _start_separate_services(demo_dir: Path) -> Iterator[Mapping[str, str]]:
     """Run every service as a process of its own, on private servers."""
-    from tests.support.servers.installation import SERVICES, Fleet
+    from tests.support.servers.installation import SERVICES, LocalInstallation
 
-    settings = {"WARRENER_STAGE_ROOTS": str(place), "WARRENER_SITE_ROOT": str(place / "site")}
+    settings = {"WARRENER_STAGE_ROOTS": str(demo_dir), "WARRENER_SITE_ROOT": str(demo_dir / "site")}
     print("Bringing up RabbitMQ, PostgreSQL and four Serf agents, each private to this demonstration")
     with (
-        tempfile.TemporaryDirectory(prefix="warrener-fleet-") as folder,
-        Fleet(Path(folder), with_serf=True, settings=settings) as fleet,
+        tempfile.TemporaryDirectory(prefix="warrener-fleet-") as directory,
+        LocalInstallation(Path(directory), with_serf=True, settings=settings) as fleet,
     ):
         print(f"Starting {', '.join(SERVICES)}")
         fleet.start()

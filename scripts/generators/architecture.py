@@ -8,27 +8,27 @@ import sys
 import tomllib
 from pathlib import Path
 
-from generators.base import draw, replaced
+from generators.base import generate_files, replace_section
 
 PAGE = "architecture.md"
 ROOT = Path(__file__).parents[2]
 SOURCES = {"warrener": ROOT / "common/warrener", "warrener_services": ROOT / "services/warrener_services"}
 
 
-def layers_of(container: str) -> list[list[str]]:
+def get_layers(container: str) -> list[list[str]]:
     """Return the modules of each layer, the highest first, as the lint contract has them."""
     contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
     (layers,) = (one["layers"] for one in contracts if one["type"] == "layers" and one["containers"] == [container])
     return [re.split(r" [|:] ", layer) for layer in layers]
 
 
-def diagram() -> str:
+def render_diagram() -> str:
     """Return one diagram: the programs, the layers of the scheduler, and those of the library below them."""
     services = sorted(path.name for path in SOURCES["warrener_services"].iterdir() if (path / "__main__.py").exists())
     lines = ["```mermaid", "flowchart TD", f'    programs["{" · ".join(services)}"]']
     for name, container in (("scheduler", "warrener_services.scheduler"), ("library", "warrener")):
         lines.append(f"    subgraph {name}")
-        layers = [layer for layer in layers_of(container) if layer != ["__main__"]]
+        layers = [layer for layer in get_layers(container) if layer != ["__main__"]]
         for number, layer in enumerate(layers):
             lines.append(f'        {name}{number}["{" · ".join(layer)}"]')
         lines.append(f"        {' --> '.join(f'{name}{number}' for number in range(len(layers)))}")
@@ -38,23 +38,23 @@ def diagram() -> str:
     )
 
 
-def rooms() -> str:
+def render_package_table() -> str:
     """Return a row for each module and folder in the library's root, the highest layer first."""
     lines = ["| in `common/warrener/` | what it is |", "|---|---|"]
-    for layer in layers_of("warrener"):
+    for layer in get_layers("warrener"):
         for name in layer:
             path = SOURCES["warrener"] / name
-            is_folder = path.is_dir()
-            source = path / "__init__.py" if is_folder else path.with_suffix(".py")
+            is_directory = path.is_dir()
+            source = path / "__init__.py" if is_directory else path.with_suffix(".py")
             about = (ast.get_docstring(ast.parse(source.read_text())) or "").partition("\n")[0]
-            lines.append(f"| `{name}{'/' if is_folder else '.py'}` | {about} |")
+            lines.append(f"| `{name}{'/' if is_directory else '.py'}` | {about} |")
     return "\n".join(lines)
 
 
-def page(was: str) -> str:
+def render_page(current: str) -> str:
     """Return the page with its drawn parts made anew."""
-    return replaced(replaced(was, "layers", diagram()), "rooms", rooms())
+    return replace_section(replace_section(current, "layers", render_diagram()), "rooms", render_package_table())
 
 
 if __name__ == "__main__":
-    sys.exit(draw("architecture", {PAGE: page}))
+    sys.exit(generate_files("architecture", {PAGE: render_page}))

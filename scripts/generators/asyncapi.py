@@ -11,19 +11,26 @@ from typing import Any, Literal
 import yaml
 from pydantic.json_schema import models_json_schema
 
-from generators.base import draw
-from warrener.broker.base import Queue
+from generators.base import generate_files
+from warrener.broker.base import QueueDeclaration
 from warrener.broker.rabbitmq import topology
 from warrener.messages import topology as messages_topology
-from warrener.messages.base import Body
-from warrener.messages.control import AskEnds, Demand, Elastic, Ends, Members, Wake
-from warrener.messages.dispatches import Answers, NameTaken, Orders
-from warrener.messages.events import AlertNote, Events
-from warrener.messages.heartbeats import Heartbeat, RollCall
-from warrener.messages.registry import KINDS
-from warrener.messages.reports import AskWholeLog, Claims, Logs, Reports, WholeLog
-from warrener.messages.sensors import AskLooks, Sightings
-from warrener.messages.submissions import CancelRuns, Submit
+from warrener.messages.base import MessageBody
+from warrener.messages.control import (
+    AutoscalerStatus,
+    MembershipUpdate,
+    RunCompletionRequest,
+    RunCompletionResponse,
+    SchedulerDemand,
+    WakeupMessage,
+)
+from warrener.messages.dispatches import DispatchBatch, DuplicateWorkerNotice, SchedulerReply
+from warrener.messages.events import AlertMessage, EventBatch
+from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
+from warrener.messages.registry import MESSAGE_TYPES
+from warrener.messages.reports import ClaimBatch, FullLogPage, FullLogRequest, LogBatch, ReportBatch
+from warrener.messages.sensors import SensorCheckRequest, SensorCheckResponse
+from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
 
 FILE = "asyncapi.yaml"
 _HEAD = "# Drawn by scripts/draw-messages from warrener.messages and warrener.messages.topology; do not edit.\n"
@@ -34,64 +41,196 @@ are said from the side of Warrener's scheduler, gateway and workers: a client se
 
 
 @dataclass(frozen=True, slots=True)
-class _Way:
+class _Route:
     """Bodies that travel over one exchange by one key, who sends them, and the queue that they reach."""
 
     name: str
     exchange: str
     key: str
-    queue: Queue
+    queue: QueueDeclaration
     sender: str
-    bodies: tuple[type[Body], ...]
-    says: str
+    bodies: tuple[type[MessageBody], ...]
+    description: str
 
 
-_WAYS = (
-    _Way("submissions", messages_topology.REPORTS, "submissions", messages_topology.SUBMISSIONS, "client",
-         (Submit, CancelRuns), "Runs asked for, or wanted gone; signed with submit.key."),
-    _Way("orders", messages_topology.ORDERS, "{lane}", messages_topology.orders("{lane}"), "scheduler", (Orders,),
-         "Work to do, signed with orders.key. Lanes: `env`, `stage`, `job`, `call.<app>`, `worker.<worker>`."),
-    _Way("reports", messages_topology.REPORTS, "{shard}", messages_topology.reports(0), "worker",
-         (Claims, Reports, Logs), "What workers say to the owner of a shard."),
-    _Way("answers", messages_topology.REPORTS, "answers.{worker}", messages_topology.answers("{worker}"), "scheduler",
-         (Answers,), "What owners tell one worker."),
-    _Way("alerts", messages_topology.REPORTS, "alerts", messages_topology.ALERTS, "worker", (AlertNote,),
-         "What admins should know, from programs without a store."),
-    _Way("heartbeats", messages_topology.CONTROL, "heartbeat", messages_topology.control("{who}", "heartbeat"), "worker",
-         (Heartbeat,), "Who is alive, with what room, holding which attempts."),
-    _Way("rollcalls", messages_topology.CONTROL, "rollcall", messages_topology.control("{who}", "rollcall"), "scheduler",
-         (RollCall, NameTaken),
-         "A scheduler asks workers for a heartbeat now, or ends one whose name is taken."),
-    _Way("wakes", messages_topology.CONTROL, "wake", messages_topology.control("{who}", "wake"), "gateway", (Wake,),
-         "Something was written for the owners of these shards."),
-    _Way("whole logs", messages_topology.CONTROL, "whole", messages_topology.control("{who}", "whole"), "gateway",
-         (AskWholeLog,), "A gateway asks a worker for everything that a job printed."),
-    _Way("pages of whole logs", messages_topology.CONTROL, "whole.{token}", messages_topology.control("{who}", "whole.{token}"), "worker",
-         (WholeLog,), "A page of it, for whoever asked."),
-    _Way("questions for ends", messages_topology.CONTROL, "ends", messages_topology.control("{who}", "ends"), "worker",
-         (AskEnds,), "A worker that cleans its site asks schedulers which runs are over."),
-    _Way("ends", messages_topology.CONTROL, "ends.{token}", messages_topology.control("{who}", "ends.{token}"), "scheduler",
-         (Ends,), "Which of them are, for whoever asked; signed with orders.key."),
-    _Way("looks", "", "control.{worker}.{boot}", messages_topology.control_of_worker("{worker}", "{boot}"), "scheduler",
-         (AskLooks,), "The dispatcher asks one worker for files, URLs or jobs; signed with orders.key."),
-    _Way("sightings", messages_topology.CONTROL, "look.{worker}.{token}", messages_topology.control("{who}", "look.{worker}.{token}"),
-         "worker", (Sightings,), "The answer, for whoever asked."),
-    _Way("demands", messages_topology.CONTROL, "demand", messages_topology.control("{who}", "demand"), "scheduler", (Demand,),
-         "What a scheduler wants of each lane: for other schedulers, workers of several kinds, and elastic."),
-    _Way("pools", messages_topology.CONTROL, "elastic", messages_topology.control("{who}", "elastic"), "elastic", (Elastic,),
-         "What is done about one pool of workers, and why."),
-    _Way("members", messages_topology.CONTROL, "member", messages_topology.control("{who}", "member"), "gossip", (Members,),
-         "What gossip says about the members of the pool."),
-    _Way("run-events", messages_topology.EVENTS, "runs", messages_topology.events("{who}", "runs"), "scheduler", (Events,),
-         "A run changed its state. Kept in the outbox until confirmed: at least once."),
-    _Way("task-events", messages_topology.EVENTS, "tasks", messages_topology.events("{who}", "tasks"), "scheduler", (Events,),
-         "A task changed its state. Sent once: one may be missing."),
-)  # fmt: skip
+_ROUTES = (
+    _Route(
+        "submissions",
+        messages_topology.REPORTS_EXCHANGE,
+        "submissions",
+        messages_topology.SUBMISSIONS_QUEUE,
+        "client",
+        (SubmitMessage, CancelRunsMessage),
+        "Runs asked for, or wanted gone; signed with submit.key.",
+    ),
+    _Route(
+        "orders",
+        messages_topology.DISPATCH_EXCHANGE,
+        "{lane}",
+        messages_topology.get_dispatch_queue("{lane}"),
+        "scheduler",
+        (DispatchBatch,),
+        "Work to do, signed with orders.key. Lanes: `env`, `stage`, `job`, `call.<app>`, `worker.<worker>`.",
+    ),
+    _Route(
+        "reports",
+        messages_topology.REPORTS_EXCHANGE,
+        "{shard}",
+        messages_topology.get_report_queue(0),
+        "worker",
+        (ClaimBatch, ReportBatch, LogBatch),
+        "What workers say to the owner of a shard.",
+    ),
+    _Route(
+        "answers",
+        messages_topology.REPORTS_EXCHANGE,
+        "answers.{worker}",
+        messages_topology.get_reply_queue("{worker}"),
+        "scheduler",
+        (SchedulerReply,),
+        "What owners tell one worker.",
+    ),
+    _Route(
+        "alerts",
+        messages_topology.REPORTS_EXCHANGE,
+        "alerts",
+        messages_topology.ALERTS_QUEUE,
+        "worker",
+        (AlertMessage,),
+        "What admins should know, from programs without a store.",
+    ),
+    _Route(
+        "heartbeats",
+        messages_topology.CONTROL_EXCHANGE,
+        "heartbeat",
+        messages_topology.get_control_queue("{who}", "heartbeat"),
+        "worker",
+        (Heartbeat,),
+        "Who is alive, with what room, holding which attempts.",
+    ),
+    _Route(
+        "rollcalls",
+        messages_topology.CONTROL_EXCHANGE,
+        "rollcall",
+        messages_topology.get_control_queue("{who}", "rollcall"),
+        "scheduler",
+        (HeartbeatRequest, DuplicateWorkerNotice),
+        "A scheduler asks workers for a heartbeat now, or ends one whose name is taken.",
+    ),
+    _Route(
+        "wakes",
+        messages_topology.CONTROL_EXCHANGE,
+        "wake",
+        messages_topology.get_control_queue("{who}", "wake"),
+        "gateway",
+        (WakeupMessage,),
+        "Something was written for the owners of these shards.",
+    ),
+    _Route(
+        "whole logs",
+        messages_topology.CONTROL_EXCHANGE,
+        "whole",
+        messages_topology.get_control_queue("{who}", "whole"),
+        "gateway",
+        (FullLogRequest,),
+        "A gateway asks a worker for everything that a job printed.",
+    ),
+    _Route(
+        "pages of whole logs",
+        messages_topology.CONTROL_EXCHANGE,
+        "whole.{token}",
+        messages_topology.get_control_queue("{who}", "whole.{token}"),
+        "worker",
+        (FullLogPage,),
+        "A page of it, for whoever asked.",
+    ),
+    _Route(
+        "questions for ends",
+        messages_topology.CONTROL_EXCHANGE,
+        "ends",
+        messages_topology.get_control_queue("{who}", "ends"),
+        "worker",
+        (RunCompletionRequest,),
+        "A worker that cleans its site asks schedulers which runs are over.",
+    ),
+    _Route(
+        "ends",
+        messages_topology.CONTROL_EXCHANGE,
+        "ends.{token}",
+        messages_topology.get_control_queue("{who}", "ends.{token}"),
+        "scheduler",
+        (RunCompletionResponse,),
+        "Which of them are, for whoever asked; signed with orders.key.",
+    ),
+    _Route(
+        "looks",
+        "",
+        "control.{worker}.{boot}",
+        messages_topology.get_worker_control_queue("{worker}", "{boot}"),
+        "scheduler",
+        (SensorCheckRequest,),
+        "The dispatcher asks one worker for files, URLs or jobs; signed with orders.key.",
+    ),
+    _Route(
+        "sightings",
+        messages_topology.CONTROL_EXCHANGE,
+        "look.{worker}.{token}",
+        messages_topology.get_control_queue("{who}", "look.{worker}.{token}"),
+        "worker",
+        (SensorCheckResponse,),
+        "The answer, for whoever asked.",
+    ),
+    _Route(
+        "demands",
+        messages_topology.CONTROL_EXCHANGE,
+        "demand",
+        messages_topology.get_control_queue("{who}", "demand"),
+        "scheduler",
+        (SchedulerDemand,),
+        "What a scheduler wants of each lane: for other schedulers, workers of several kinds, and elastic.",
+    ),
+    _Route(
+        "pools",
+        messages_topology.CONTROL_EXCHANGE,
+        "elastic",
+        messages_topology.get_control_queue("{who}", "elastic"),
+        "elastic",
+        (AutoscalerStatus,),
+        "What is done about one pool of workers, and why.",
+    ),
+    _Route(
+        "members",
+        messages_topology.CONTROL_EXCHANGE,
+        "member",
+        messages_topology.get_control_queue("{who}", "member"),
+        "gossip",
+        (MembershipUpdate,),
+        "What gossip says about the members of the pool.",
+    ),
+    _Route(
+        "run-events",
+        messages_topology.EVENTS_EXCHANGE,
+        "runs",
+        messages_topology.get_event_queue("{who}", "runs"),
+        "scheduler",
+        (EventBatch,),
+        "A run changed its state. Kept in the outbox until confirmed: at least once.",
+    ),
+    _Route(
+        "task-events",
+        messages_topology.EVENTS_EXCHANGE,
+        "tasks",
+        messages_topology.get_event_queue("{who}", "tasks"),
+        "scheduler",
+        (EventBatch,),
+        "A task changed its state. Sent once: one may be missing.",
+    ),
+)
 
 
-def contract() -> dict[str, Any]:
+def build_document() -> dict[str, Any]:
     """Return the whole document."""
-    channels = {way.name: _channel(way) for way in _WAYS}
+    channels = {route.name: _build_channel(route) for route in _ROUTES}
     channels["replies"] = {
         "description": "The queue that a submission names in `reply_to`, reached through the default exchange.",
         "address": None,
@@ -102,34 +241,39 @@ def contract() -> dict[str, Any]:
         "info": {"title": "Warrener", "version": version("warrener"), "description": _ABOUT},
         "defaultContentType": "application/json",
         "channels": channels,
-        "operations": _operations(),
-        "components": {"messages": _messages(), "schemas": _schemas()},
+        "operations": _build_operations(),
+        "components": {"messages": _build_messages(), "schemas": _build_schemas()},
     }
 
 
-def _name(body: type[Body]) -> str:
+def _get_message_name(body: type[MessageBody]) -> str:
     return body.KIND.partition("/")[0]
 
 
-def _channel(way: _Way) -> dict[str, Any]:
+def _build_channel(route: _Route) -> dict[str, Any]:
     channel: dict[str, Any] = {
-        "description": way.says,
-        "address": way.key,
-        "messages": {_name(body): {"$ref": f"#/components/messages/{_name(body)}"} for body in way.bodies},
+        "description": route.description,
+        "address": route.key,
+        "messages": {
+            _get_message_name(body): {"$ref": f"#/components/messages/{_get_message_name(body)}"}
+            for body in route.bodies
+        },
         "bindings": {
             "amqp": {
                 "is": "routingKey",
                 "exchange": {
-                    "name": way.exchange,
-                    "type": messages_topology.EXCHANGES.get(way.exchange, "default"),
+                    "name": route.exchange,
+                    "type": messages_topology.EXCHANGES.get(route.exchange, "default"),
                     "durable": True,
                 },
                 "bindingVersion": "0.3.0",
             }
         },
-        "x-queue": _queue(way),
+        "x-queue": _build_queue(route),
     }
-    if named := {name: {"description": says} for name, says in _PARAMETERS.items() if f"{{{name}}}" in way.key}:
+    if named := {
+        name: {"description": description} for name, description in _PARAMETERS.items() if f"{{{name}}}" in route.key
+    }:
         channel["parameters"] = named
     return channel
 
@@ -143,26 +287,28 @@ _PARAMETERS = {
 }
 
 
-def _queue(way: _Way) -> dict[str, Any]:
+def _build_queue(route: _Route) -> dict[str, Any]:
     """Say how the queue is declared; AsyncAPI's binding has no place for its arguments."""
-    name = "reports.{shard}" if way.name == "reports" else way.queue.name
+    name = "reports.{shard}" if route.name == "reports" else route.queue.name
     return {
         "name": name,
-        "durable": not way.queue.exclusive,
-        "exclusive": way.queue.exclusive,
-        "arguments": dict(topology._arguments(way.queue, quorum=False)),  # noqa: SLF001 - the one place that knows
+        "durable": not route.queue.exclusive,
+        "exclusive": route.queue.exclusive,
+        "arguments": dict(topology._build_queue_arguments(route.queue, quorum=False)),  # noqa: SLF001 - the one place that knows
     }
 
 
-def _operations() -> dict[str, Any]:
+def _build_operations() -> dict[str, Any]:
     operations: dict[str, Any] = {}
-    for way in _WAYS:
-        action: Literal["send", "receive"] = "receive" if way.sender == "client" else "send"
-        operations[f"{action}-{way.name}"] = {
+    for route in _ROUTES:
+        action: Literal["send", "receive"] = "receive" if route.sender == "client" else "send"
+        operations[f"{action}-{route.name}"] = {
             "action": action,
-            "channel": {"$ref": f"#/channels/{way.name}"},
-            "summary": f"Sent by: {way.sender}",
-            "messages": [{"$ref": f"#/channels/{way.name}/messages/{_name(body)}"} for body in way.bodies],
+            "channel": {"$ref": f"#/channels/{route.name}"},
+            "summary": f"Sent by: {route.sender}",
+            "messages": [
+                {"$ref": f"#/channels/{route.name}/messages/{_get_message_name(body)}"} for body in route.bodies
+            ],
         }
     operations["receive-submissions"]["reply"] = {
         "address": {"location": "$message.header#/reply_to", "description": "A queue of the client's own."},
@@ -172,16 +318,16 @@ def _operations() -> dict[str, Any]:
     return operations
 
 
-def _messages() -> dict[str, Any]:
-    signed: dict[type[Body], str] = {
-        Submit: "hex of HMAC-SHA256(submit.key, body)",
-        CancelRuns: "hex of HMAC-SHA256(submit.key, body)",
-        Orders: "hex of the Ed25519 signature of the body; check it with orders.pub",
+def _build_messages() -> dict[str, Any]:
+    signed: dict[type[MessageBody], str] = {
+        SubmitMessage: "hex of HMAC-SHA256(submit.key, body)",
+        CancelRunsMessage: "hex of HMAC-SHA256(submit.key, body)",
+        DispatchBatch: "hex of the Ed25519 signature of the body; check it with orders.pub",
     }
-    return {_name(body): _message(body, signed.get(body)) for body in KINDS.values()}
+    return {_get_message_name(body): _build_message(body, signed.get(body)) for body in MESSAGE_TYPES.values()}
 
 
-def _message(body: type[Body], signature: str | None) -> dict[str, Any]:
+def _build_message(body: type[MessageBody], signature: str | None) -> dict[str, Any]:
     message: dict[str, Any] = {
         "name": body.KIND,
         "summary": (inspect.getdoc(body) or "").split("\n\n")[0].replace("\n", " "),
@@ -195,24 +341,24 @@ def _message(body: type[Body], signature: str | None) -> dict[str, Any]:
     return message
 
 
-def _schemas() -> dict[str, Any]:
-    wanted = [(body, "validation") for body in KINDS.values()]
+def _build_schemas() -> dict[str, Any]:
+    wanted = [(body, "validation") for body in MESSAGE_TYPES.values()]
     _, found = models_json_schema(wanted, ref_template="#/components/schemas/{model}")  # type: ignore[arg-type]
     schemas: dict[str, Any] = found["$defs"]
-    for body in KINDS.values():
+    for body in MESSAGE_TYPES.values():
         schemas[body.__name__]["required"] = sorted({"kind", *schemas[body.__name__].get("required", [])})
     return schemas
 
 
-class _Plain(yaml.SafeDumper):
+class _NoAliasDumper(yaml.SafeDumper):
     def ignore_aliases(self, data: Any) -> bool:  # noqa: ARG002 - the same value twice is written twice
         return True
 
 
-def page(_was: str) -> str:
+def render_page(_current: str) -> str:
     """Return the file."""
-    return _HEAD + yaml.dump(contract(), Dumper=_Plain, sort_keys=False, allow_unicode=True, width=118)
+    return _HEAD + yaml.dump(build_document(), Dumper=_NoAliasDumper, sort_keys=False, allow_unicode=True, width=118)
 
 
 if __name__ == "__main__":
-    sys.exit(draw("messages", {FILE: page}))
+    sys.exit(generate_files("messages", {FILE: render_page}))

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import sys
 
-from generators.base import draw, replaced
-from warrener.workflow.spec.base import NOT_BUILT
+from generators.base import generate_files, replace_section
+from warrener.workflow.spec.base import UNSUPPORTED_FIELDS
 
 PAGE = "workflows.md"
 _PLACES = {"workflow": "at the top", "task": "in a task or in `defaults`"}
 
 
-def not_built() -> str:
+def render_unimplemented_fields() -> str:
     """Return a line for each place of the language."""
     return "\n".join(
         f"- {_PLACES.get(place, f'in `{place}`')}: {', '.join(f'`{name}`' for name in fields)}"
-        for place, fields in NOT_BUILT.items()
+        for place, fields in UNSUPPORTED_FIELDS.items()
         if fields
     )
 
 
-def page(was: str) -> str:
+def render_page(current: str) -> str:
     """Return the page with its drawn part made anew."""
-    return replaced(was, "not built", not_built())
+    return replace_section(current, "not built", render_unimplemented_fields())
 
 
 if __name__ == "__main__":
-    sys.exit(draw("language", {PAGE: page}))
+    sys.exit(generate_files("language", {PAGE: render_page}))

@@ -4,31 +4,31 @@ from __future__ import annotations
 
 import sys
 
-from generators.base import draw, replaced
-from warrener.config.reference import GROUPS, default_of, meanings, names_of
+from generators.base import generate_files, replace_section
+from warrener.config.reference import SETTING_GROUPS, format_default, get_descriptions, list_setting_names
 
 PAGE = "operating/settings.md"
 
 
-def tables() -> str:
+def render_tables() -> str:
     """Return a table for each group of settings."""
-    return "\n\n".join(_table(group) for group in GROUPS)
+    return "\n\n".join(_render_table(group) for group in SETTING_GROUPS)
 
 
-def _table(group: str) -> str:
-    about = (GROUPS[group].__doc__ or "").strip()
+def _render_table(group: str) -> str:
+    about = (SETTING_GROUPS[group].__doc__ or "").strip()
     lines = [about, "", "| variable | default | meaning |", "|---|---|---|"]
-    for name in names_of(GROUPS[group]):
-        default = default_of(name)
-        meaning = meanings()[name].replace("|", "\\|")
+    for name in list_setting_names(SETTING_GROUPS[group]):
+        default = format_default(name)
+        meaning = get_descriptions()[name].replace("|", "\\|")
         lines.append(f"| `WARRENER_{name.upper()}` | {f'`{default}`' if default else ''} | {meaning} |")
     return "\n".join(lines)
 
 
-def page(was: str) -> str:
+def render_page(current: str) -> str:
     """Return the page with the tables made anew."""
-    return replaced(was, "settings", tables())
+    return replace_section(current, "settings", render_tables())
 
 
 if __name__ == "__main__":
-    sys.exit(draw("settings", {PAGE: page}))
+    sys.exit(generate_files("settings", {PAGE: render_page}))

@@ -8,23 +8,30 @@ from collections.abc import Collection, Mapping
 from enum import StrEnum
 from typing import TypeVar
 
-from generators.base import draw, replaced
+from generators.base import generate_files, replace_section
 from warrener.core import run_states
-from warrener.core.run_states import RUN_MOVES, RunMove, RunState
-from warrener.core.task_states import FINAL, HELD, IN_FLIGHT, MOVES, Move, State
-from warrener.scheduling.joins import CASE, EDGES, JOINS, Fate, Verdict
+from warrener.core.run_states import RUN_TRANSITIONS, RunState, RunTransition
+from warrener.core.task_states import (
+    FINAL_TASK_STATES,
+    IN_FLIGHT_STATES,
+    LEASED_STATES,
+    TRANSITIONS,
+    TaskState,
+    Transition,
+)
+from warrener.scheduling.joins import EDGE_VERDICTS, JOIN_RULES, ON_CASE, EdgeVerdict, JoinDecision
 
 PAGE = "states.md"
 S = TypeVar("S", bound=StrEnum)
 M = TypeVar("M", bound=StrEnum)
 
 
-def diagram(moves: Mapping[tuple[S, M], S], first: S, final: Collection[S], hidden: Collection[M]) -> str:
+def render_diagram(transitions: Mapping[tuple[S, M], S], first: S, final: Collection[S], hidden: Collection[M]) -> str:
     """Return the diagram; moves between the same two states share an arrow."""
     arrows: defaultdict[tuple[S, S], list[M]] = defaultdict(list)
-    for (before, what), after in moves.items():
-        if what not in hidden:
-            arrows[before, after].append(what)
+    for (before, transition), after in transitions.items():
+        if transition not in hidden:
+            arrows[before, after].append(transition)
     lines = ["```mermaid", "stateDiagram-v2", "    direction LR", f"    [*] --> {first}"]
     for (before, after), some in arrows.items():
         lines.append(f"    {before} --> {after}: {', '.join(some)}")
@@ -32,64 +39,77 @@ def diagram(moves: Mapping[tuple[S, M], S], first: S, final: Collection[S], hidd
     return "\n".join([*lines, "```"])
 
 
-def table(moves: Mapping[tuple[S, M], S]) -> str:
+def render_table(transitions: Mapping[tuple[S, M], S]) -> str:
     """Return the rows of a table, as Markdown."""
     lines = ["| from | move | to |", "|---|---|---|"]
-    lines += [f"| `{before}` | `{what}` | `{after}` |" for (before, what), after in moves.items()]
+    lines += [f"| `{before}` | `{transition}` | `{after}` |" for (before, transition), after in transitions.items()]
     return "\n".join(lines)
 
 
-def sets() -> str:
+def render_state_sets() -> str:
     """Return which states belong together."""
-    named = {"Final": FINAL, "In flight": IN_FLIGHT, "Held": HELD}
+    named = {"Final": FINAL_TASK_STATES, "In flight": IN_FLIGHT_STATES, "Held": LEASED_STATES}
     return "\n".join(
-        f"- **{name}**: {', '.join(f'`{state}`' for state in State if state in states)}"
+        f"- **{name}**: {', '.join(f'`{state}`' for state in TaskState if state in states)}"
         for name, states in named.items()
     )
 
 
-def edges() -> str:
+def render_edges() -> str:
     """Return the verdicts on edges, a row for each condition."""
     lines = ["| condition | kept | void | broken |", "|---|---|---|---|"]
-    for condition, ends in EDGES.items():
-        named = [[f"`{state}`" for state in State if ends.get(state) is verdict] for verdict in Verdict]
-        if condition == CASE:
+    for condition, ends in EDGE_VERDICTS.items():
+        named = [[f"`{state}`" for state in TaskState if ends.get(state) is verdict] for verdict in EdgeVerdict]
+        if condition == ON_CASE:
             named[0], named[1] = ["the switch chose it"], ["it chose another", *named[1]]
         lines.append(f"| `{condition}` | {' | '.join(', '.join(some) for some in named)} |")
     return "\n".join(lines)
 
 
-_FATES = {Fate.RUN: "it runs", Fate.SKIP: "it is `skipped`", Fate.FAIL: "it is `upstream_failed`"}
+_DECISION_TEXTS = {
+    JoinDecision.RUN: "it runs",
+    JoinDecision.SKIP: "it is `skipped`",
+    JoinDecision.FAIL: "it is `upstream_failed`",
+}
 
 
-def joins() -> str:
+def render_joins() -> str:
     """Return the joins, a row for each."""
     lines = ["| join | at once | when all have ended |", "|---|---|---|"]
-    for join, rule in JOINS.items():
+    for join, rule in JOIN_RULES.items():
         at_once, later = (
-            [f"an edge is {verdict.name.lower()}: {_FATES[fate]}" for verdict, fate in some.items() if verdict.name]
-            for some in (rule.at_once, rule.at_the_end)
+            [
+                f"an edge is {verdict.name.lower()}: {_DECISION_TEXTS[decision]}"
+                for verdict, decision in some.items()
+                if verdict.name
+            ]
+            for some in (rule.immediate, rule.final)
         )
-        last = f"{'else ' if later else ''}{_FATES[rule.otherwise]}"
+        last = f"{'else ' if later else ''}{_DECISION_TEXTS[rule.otherwise]}"
         lines.append(f"| `{join}` | {'; '.join(at_once)} | {'; '.join([*later, last])} |")
     return "\n".join(lines)
 
 
-def page(was: str) -> str:
+def render_page(current: str) -> str:
     """Return the page with its drawn parts made anew."""
-    drawn = {
-        "diagram": diagram(MOVES, State.WAITING, FINAL, {Move.REOPEN}),
-        "sets": sets(),
-        "moves": table(MOVES),
-        "diagram of runs": diagram(RUN_MOVES, RunState.ACCEPTED, run_states.FINAL, {RunMove.REOPEN, RunMove.REPLAN}),
-        "moves of runs": table(RUN_MOVES),
-        "edges": edges(),
-        "joins": joins(),
+    sections = {
+        "diagram": render_diagram(TRANSITIONS, TaskState.WAITING, FINAL_TASK_STATES, {Transition.REOPEN}),
+        "sets": render_state_sets(),
+        "moves": render_table(TRANSITIONS),
+        "diagram of runs": render_diagram(
+            RUN_TRANSITIONS,
+            RunState.ACCEPTED,
+            run_states.FINAL_RUN_STATES,
+            {RunTransition.REOPEN, RunTransition.REPLAN},
+        ),
+        "moves of runs": render_table(RUN_TRANSITIONS),
+        "edges": render_edges(),
+        "joins": render_joins(),
     }
-    for name, part in drawn.items():
-        was = replaced(was, name, part)
-    return was
+    for name, part in sections.items():
+        current = replace_section(current, name, part)
+    return current
 
 
 if __name__ == "__main__":
-    sys.exit(draw("states", {PAGE: page}))
+    sys.exit(generate_files("states", {PAGE: render_page}))

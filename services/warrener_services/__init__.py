@@ -1,5 +1,5 @@
 """The programs of Warrener."""
 
-from warrener.runtime.gc_tuning import collect_seldom
+from warrener.runtime.gc_tuning import set_gc_thresholds
 
-collect_seldom()  # here, before a program loads its modules: they make many objects, and hardly any garbage
+set_gc_thresholds()  # here, before a program loads its modules: they make many objects, and hardly any garbage

@@ -9,63 +9,65 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.chaos.campaign import Options, carry_out
+from tests.chaos.campaign import CampaignOptions, run_campaign
 from tests.chaos.campaigns import duplicate_jobs, failover, remote_site, shared_resources, slurm
 from tests.chaos.plans import PLANS
-from tests.support.history.checker import check
-from tests.support.servers.process import FleetError
-from tests.support.servers.virtual_hosts import isolated
+from tests.support.history.checker import check_history
+from tests.support.servers.process import ServerError
+from tests.support.servers.virtual_hosts import reexec_in_namespaces
 from warrener.runtime.logs import configure_logs
 
-_OF_THEIR_OWN = {
-    "batch": (slurm.carry_out, slurm.WHAT, slurm.MINUTES),
-    "doubles": (duplicate_jobs.carry_out, duplicate_jobs.WHAT, duplicate_jobs.MINUTES),
-    "sharing": (shared_resources.carry_out, shared_resources.WHAT, shared_resources.MINUTES),
-    "keepers": (failover.carry_out, failover.WHAT, failover.MINUTES),
-    "sites": (remote_site.carry_out, remote_site.WHAT, remote_site.MINUTES),
+_STANDALONE_CAMPAIGNS = {
+    "batch": (slurm.run_campaign, slurm.DESCRIPTION, slurm.MINUTES),
+    "doubles": (duplicate_jobs.run_campaign, duplicate_jobs.DESCRIPTION, duplicate_jobs.MINUTES),
+    "sharing": (shared_resources.run_campaign, shared_resources.DESCRIPTION, shared_resources.MINUTES),
+    "keepers": (failover.run_campaign, failover.DESCRIPTION, failover.MINUTES),
+    "sites": (remote_site.run_campaign, remote_site.DESCRIPTION, remote_site.MINUTES),
 }
 """The campaigns with a deployment of their own."""
 
 
 def main() -> int:
-    options = _options()
+    options = _parse_options()
     if options.campaign == "check":
-        return check(options.file).say(options.file)
+        return check_history(options.file).print_report(options.file)
     try:
-        isolated("tests.chaos")
-    except FleetError as error:
+        reexec_in_namespaces("tests.chaos")
+    except ServerError as error:
         print(f"chaos: {error}", file=sys.stderr)
         return 2
-    return _campaign(options)
+    return _run_campaign(options)
 
 
-def _campaign(options: argparse.Namespace) -> int:
+def _run_campaign(options: argparse.Namespace) -> int:
     configure_logs("error")
-    folder = options.folder or Path(tempfile.mkdtemp(prefix=f"warrener-chaos-{options.campaign}-"))
-    print(f"chaos {options.campaign}, seed {options.seed}; history and logs in {folder}", file=sys.stderr, flush=True)
-    told = Options(
+    directory = options.folder or Path(tempfile.mkdtemp(prefix=f"warrener-chaos-{options.campaign}-"))
+    print(
+        f"chaos {options.campaign}, seed {options.seed}; history and logs in {directory}", file=sys.stderr, flush=True
+    )
+    campaign_options = CampaignOptions(
         seed=options.seed, trials=options.trials, short=options.short, minutes=options.minutes,
         lease_s=options.lease, serf=not options.without_serf,
     )  # fmt: skip
     try:
         campaign = (
-            _OF_THEIR_OWN[options.campaign][0](folder, told)
-            if options.campaign in _OF_THEIR_OWN
-            else carry_out(options.campaign, PLANS[options.campaign], folder, told)
+            _STANDALONE_CAMPAIGNS[options.campaign][0](directory, campaign_options)
+            if options.campaign in _STANDALONE_CAMPAIGNS
+            else run_campaign(options.campaign, PLANS[options.campaign], directory, campaign_options)
         )
         verdict = asyncio.run(campaign)
     except KeyboardInterrupt:
-        print(f"chaos: stopped; nothing was audited. The history so far is in {folder}", file=sys.stderr)
+        print(f"chaos: stopped; nothing was audited. The history so far is in {directory}", file=sys.stderr)
         return 130
-    except FleetError as error:
+    except ServerError as error:
         print(f"chaos: {error}", file=sys.stderr)
         return 2
     for server in ("rabbitmq", "postgresql"):
-        shutil.rmtree(folder / server, ignore_errors=True)  # large, and all that counts is in the history
-    return verdict.say(folder / "history.jsonl")
+        shutil.rmtree(directory / server, ignore_errors=True)  # large, and all that counts is in the history
+    return verdict.print_report(directory / "history.jsonl")
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="chaos",
         description="Break a fleet on several hosts (network namespaces) on purpose, under load, and check that it"
@@ -75,10 +77,10 @@ def _options() -> argparse.Namespace:
         " the machine.",
     )
     campaigns = parser.add_subparsers(dest="campaign", required=True, metavar="campaign")
-    whats = {name: (plan.what, plan.minutes) for name, plan in PLANS.items()}
-    whats |= {name: (what, minutes) for name, (_, what, minutes) in _OF_THEIR_OWN.items()}
-    for name, (what, minutes) in whats.items():
-        one = campaigns.add_parser(name, help=f"{what} (about {minutes:g} min)", description=what)
+    descriptions = {name: (plan.description, plan.minutes) for name, plan in PLANS.items()}
+    descriptions |= {name: (description, minutes) for name, (_, description, minutes) in _STANDALONE_CAMPAIGNS.items()}
+    for name, (description, minutes) in descriptions.items():
+        one = campaigns.add_parser(name, help=f"{description} (about {minutes:g} min)", description=description)
         one.add_argument("--trials", type=int, help="how many; each campaign has its own default")
         one.add_argument("--seed", type=int, default=1, help="of load and faults (default 1)")
         one.add_argument("--short", action="store_true", help="a few trials, to see that all of it works")

@@ -11,19 +11,19 @@ from typing import Any
 
 import asyncpg
 
-from tests.chaos.installation import Deployment
-from tests.support.history.log import History, stored_where
-from tests.support.history.recorder import Trials
-from tests.support.servers.installation import Fleet
-from tests.support.waiting import until
+from tests.chaos.installation import ChaosInstallation
+from tests.support.history.log import HistoryLog, build_stored_runs_query
+from tests.support.history.recorder import TrialRecorder
+from tests.support.servers.installation import LocalInstallation
+from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import Unavailable
+from warrener.core.errors import UnavailableError
 
-_AWAY = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, TimeoutError)
+_CONNECTION_ERRORS = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, TimeoutError)
 
 _FINAL = "('succeeded', 'failed', 'cancelled', 'expired', 'upstream_failed', 'skipped')"
 
-HALF_STATES = f"""
+INCONSISTENCY_QUERY = f"""
 SELECT 'run ' || r.id || ' counts ' || r.unfinished || ' unfinished tasks, and has ' || count(t.n) AS wrong
   FROM runs r LEFT JOIN tasks t ON t.run = r.id AND t.finished_at IS NULL
   WHERE r.state <> 'accepted' GROUP BY r.id, r.unfinished HAVING r.unfinished <> count(t.n)
@@ -52,22 +52,22 @@ SELECT 'task ' || a.run || '/' || a.n || ' has succeeded ' || count(*) || ' time
 """Rows that contradict one another; one statement, so all of it is seen at one moment."""
 
 
-class Eye:
+class DatabaseInspector:
     """Reads the store; while the store is away, it sees nothing (None) and comes back by itself."""
 
     def __init__(self, url: str) -> None:
         self._url = url
         self._connection: asyncpg.Connection | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
-    async def rows(self, sql: str, *values: object) -> list[asyncpg.Record] | None:
+    async def fetch_rows(self, sql: str, *values: object) -> list[asyncpg.Record] | None:
         """Return what a query finds, or None."""
         try:
-            async with self._turn, asyncio.timeout(10):
+            async with self._lock, asyncio.timeout(10):
                 if self._connection is None:
                     self._connection = await asyncpg.connect(self._url, timeout=5)
                 return list(await self._connection.fetch(sql, *values))
-        except _AWAY:
+        except _CONNECTION_ERRORS:
             await self.close()
             return None
 
@@ -79,39 +79,41 @@ class Eye:
 
     async def count(self, sql: str, *values: object) -> int | None:
         """Return the one number that a query finds."""
-        rows = await self.rows(sql, *values)
+        rows = await self.fetch_rows(sql, *values)
         return None if rows is None else int(rows[0][0])
 
-    async def until_all_ended(self, within_s: float = math.inf) -> None:
+    async def wait_for_all_runs(self, within_s: float = math.inf) -> None:
         """Return when no run is open any more; raises TimeoutError."""
         open_runs = "SELECT count(*) FROM runs WHERE finished_at IS NULL"
-        await until(lambda: self.count(open_runs), lambda count: count == 0, within_s=within_s)
+        await wait_until(lambda: self.count(open_runs), lambda count: count == 0, timeout_s=within_s)
 
-    async def half_states(self) -> list[str]:
+    async def find_inconsistencies(self) -> list[str]:
         """Return a sentence for every contradiction; nothing while the store is away."""
-        return [str(row["wrong"]) for row in await self.rows(HALF_STATES) or []]
+        return [str(row["wrong"]) for row in await self.fetch_rows(INCONSISTENCY_QUERY) or []]
 
 
-async def audit(deployment: Deployment, history: History, eye: Eye) -> None:
+async def audit_installation(
+    installation: ChaosInstallation, history: HistoryLog, inspector: DatabaseInspector
+) -> None:
     """Write down what the store has, what in it is wrong, and what still runs on the hosts."""
-    for row in await eye.rows(stored_where("r.owner = 'chaos'")) or []:
+    for row in await inspector.fetch_rows(build_stored_runs_query("r.owner = 'chaos'")) or []:
         stored: dict[str, Any] = json.loads(row["line"])
-        history.note("stored", **stored)
-    for sentence in await eye.half_states():
-        history.note("wrong", text=sentence, kind="unexpected")
-    history.note("strays", count=await eye.count("SELECT count(*) FROM strays") or 0)
-    parked = await eye.rows("SELECT reason, count(*) AS times FROM parked GROUP BY reason") or []
-    for row in parked:
-        history.note("parked", reason=row["reason"], times=row["times"])
-    for process in await _still_there(deployment):
-        history.note("wrong", text=f"a process of a job that has ended: {process}", kind="stuck")
+        history.append("stored", **stored)
+    for message in await inspector.find_inconsistencies():
+        history.append("wrong", text=message, kind="unexpected")
+    history.append("strays", count=await inspector.count("SELECT count(*) FROM strays") or 0)
+    dead_letters = await inspector.fetch_rows("SELECT reason, count(*) AS times FROM parked GROUP BY reason") or []
+    for row in dead_letters:
+        history.append("parked", reason=row["reason"], times=row["times"])
+    for process in await _find_leaked_processes(installation):
+        history.append("wrong", text=f"a process of a job that has ended: {process}", kind="stuck")
 
 
-async def _still_there(deployment: Deployment) -> list[str]:
+async def _find_leaked_processes(installation: ChaosInstallation) -> list[str]:
     """Return the processes of jobs that do not go away; a runner takes a moment to end."""
     found: list[str] = []
     for _ in range(20):
-        found = await asyncio.to_thread(deployment.leftovers)
+        found = await asyncio.to_thread(installation.list_job_processes)
         if not found:
             break
         await asyncio.sleep(0.5)
@@ -119,29 +121,29 @@ async def _still_there(deployment: Deployment) -> list[str]:
 
 
 @dataclass(slots=True, kw_only=True)
-class Submitting(Trials):
+class SubmittingCampaign(TrialRecorder):
     """The trials of a campaign that has a fleet of its own, and submits its runs by itself."""
 
-    keys: int = 0
+    key_count: int = 0
 
     async def submit(self, client: AsyncClient, tasks: dict[str, Any], owner: str | None = None, **top: Any) -> str:
         """Submit a run that has to succeed, and return its id; `top`: further fields of its workflow."""
-        key = f"run-{self.keys}"
-        self.keys += 1
-        self.history.note("submitted", key=key, expected=["succeeded"])
+        key = f"run-{self.key_count}"
+        self.key_count += 1
+        self.history.append("submitted", key=key, expected=["succeeded"])
         submit = partial(client.submit, {"workflow": "chaos", "tasks": tasks, **top}, key=key, owner=owner)
-        run = await until(submit, despite=(Unavailable,))
-        self.history.note("accepted", key=key, run=run.id)
+        run = await wait_until(submit, ignore=(UnavailableError,))
+        self.history.append("accepted", key=key, run=run.id)
         return str(run.id)
 
-    async def audit(self, fleet: Fleet, end_within_s: float) -> None:
+    async def audit(self, fleet: LocalInstallation, end_within_s: float) -> None:
         """Let all runs end, and write down what the store has."""
-        eye = Eye(fleet.store_url)
+        inspector = DatabaseInspector(fleet.store_url)
         try:
-            await eye.until_all_ended(end_within_s)
+            await inspector.wait_for_all_runs(end_within_s)
         except TimeoutError:
-            self.wrong("runs are open after the end", "stuck")
-        for row in await eye.rows(stored_where("TRUE")) or []:
-            self.history.note("stored", **json.loads(row["line"]))
-        self.history.note("strays", count=await eye.count("SELECT count(*) FROM strays") or 0)
-        await eye.close()
+            self.record_violation("runs are open after the end", "stuck")
+        for row in await inspector.fetch_rows(build_stored_runs_query("TRUE")) or []:
+            self.history.append("stored", **json.loads(row["line"]))
+        self.history.append("strays", count=await inspector.count("SELECT count(*) FROM strays") or 0)
+        await inspector.close()

@@ -11,24 +11,24 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from random import Random
 
-from tests.chaos.audit import Eye, audit
-from tests.chaos.installation import QUICK, Deployment
-from tests.support.history.checker import check
-from tests.support.history.log import History, Line, now_s
-from tests.support.history.recorder import Trials
-from tests.support.history.report import Verdict
-from tests.support.load.clients import clients
-from tests.support.load.generator import Load, Request
-from tests.support.load.traffic import Traffic
-from tests.support.waiting import until
+from tests.chaos.audit import DatabaseInspector, audit_installation
+from tests.chaos.installation import FAST_SETTINGS, ChaosInstallation
+from tests.support.history.checker import check_history
+from tests.support.history.log import HistoryEntry, HistoryLog, now_s
+from tests.support.history.recorder import TrialRecorder
+from tests.support.history.report import CampaignReport
+from tests.support.load.clients import open_load_clients
+from tests.support.load.generator import LoadGenerator, LoadRequest
+from tests.support.load.traffic import TrafficDriver
+from tests.support.waiting import wait_until
 
-_LOOK_EVERY_S = 0.05
-END_WITHIN_S = 150.0
+_POLL_INTERVAL_S = 0.05
+END_TIMEOUT_S = 150.0
 """How long after the last fault everything may take to end; what is open then is lost."""
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class CampaignOptions:
     """The options of the command; a plan has defaults for the others."""
 
     seed: int = 1
@@ -40,130 +40,146 @@ class Options:
 
 
 @dataclass(slots=True)
-class Campaign(Trials):
+class Campaign(TrialRecorder):
     """The means of a nemesis."""
 
-    options: Options
-    deployment: Deployment
-    traffic: Traffic
-    load: Load
+    options: CampaignOptions
+    installation: ChaosInstallation
+    traffic: TrafficDriver
+    load: LoadGenerator
     rng: Random
-    eye: Eye
+    inspector: DatabaseInspector
 
-    def trials(self, full: int, short: int) -> int:
+    def get_trial_count(self, full: int, short: int) -> int:
         """Return how many trials to make."""
         return self.options.trials or (short if self.options.short else full)
 
-    def mailed(self, words: str, since_s: float) -> float | None:
+    def get_mail_delay_s(self, phrase: str, since_s: float) -> float | None:
         """Return how long after a moment the first mail with some whole words was handed over."""
-        has_them = re.compile(rf"\b{re.escape(words)}\b").search
+        has_them = re.compile(rf"\b{re.escape(phrase)}\b").search
         moments = [line["at"] for line in self.history.mails if line["at"] >= since_s and has_them(line["text"])]
         return min(moments) - since_s if moments else None
 
-    async def new_work(self, since_s: float, *, kind: str = "", host: str = "") -> float | None:
+    async def wait_for_new_work(self, since_s: float, *, kind: str = "", host: str = "") -> float | None:
         """Wait until work starts that was asked for since a moment, of a kind or of any; on a host: any work."""
 
-        def proves(line: Line) -> bool:
+        def is_new_work(line: HistoryEntry) -> bool:
             if kind and line["kind"] != kind:
                 return False
             if host:
                 return bool(line["host"] == host)
-            return self.traffic.asked_s(line["run"]) >= since_s - 1
+            return self.traffic.get_submitted_s(line["run"]) >= since_s - 1
 
         within_s = 60 if host else 30  # a host may be in the penalty box, for half a minute at first
-        return await self.first_start(proves, since_s, within_s=within_s)
+        return await self.wait_for_start(is_new_work, since_s, within_s=within_s)
 
-    async def until(self, seen: Callable[[], Awaitable[bool]], *, within_s: float) -> float | None:
+    async def time_until(self, condition: Callable[[], Awaitable[bool]], *, within_s: float) -> float | None:
         """Wait until something is seen; return how long it took."""
-        begun_s = now_s()
+        started_s = now_s()
         try:
-            await until(seen, within_s=within_s)
+            await wait_until(condition, timeout_s=within_s)
         except TimeoutError:
             return None
-        return now_s() - begun_s
+        return now_s() - started_s
 
-    async def warm(self, *kinds: str) -> None:
+    async def warm_up(self, *kinds: str) -> None:
         """Wait until every worker (of these kinds) has started something: before that, a fault would hit nothing."""
-        wanted = {(kind, meadow.name) for kind in kinds or ("job", "call") for meadow in self.deployment.meadows}
-        begun_s = now_s()
+        wanted = {
+            (kind, worker_host.name)
+            for kind in kinds or ("job", "call")
+            for worker_host in self.installation.worker_hosts
+        }
+        started_s = now_s()
         while wanted:
-            wanted -= {(line["kind"], line["host"]) for line in self.history.look()}
-            if now_s() - begun_s > 150:
-                raise SystemExit(f"nothing starts on {sorted(wanted)}; see the logs in {self.deployment.folder}")
-            await asyncio.sleep(_LOOK_EVERY_S)
+            wanted -= {(line["kind"], line["host"]) for line in self.history.poll()}
+            if now_s() - started_s > 150:
+                raise SystemExit(f"nothing starts on {sorted(wanted)}; see the logs in {self.installation.directory}")
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class CampaignPlan:
     """A kind of campaign: what it breaks, on what, under which traffic (runs per second)."""
 
-    nemesis: Callable[[Campaign], Awaitable[None]]
-    what: str
+    inject_faults: Callable[[Campaign], Awaitable[None]]
+    description: str
     minutes: float
     """How long it takes in full on two quiet cores."""
-    meadows: int = 4
-    short_meadows: int = 3
-    heads: int = 2
+    worker_hosts: int = 4
+    short_worker_hosts: int = 3
+    scheduler_hosts: int = 2
     slots: int = 4
     rate: float = 8.0
-    load: Callable[[Load, Options], Iterator[Request]] = lambda load, _: load.mixed()
-    settings: Mapping[str, str] = field(default_factory=lambda: QUICK)
+    load: Callable[[LoadGenerator, CampaignOptions], Iterator[LoadRequest]] = lambda load, _: load.generate_mixed()
+    settings: Mapping[str, str] = field(default_factory=lambda: FAST_SETTINGS)
     short_settings: Mapping[str, str] = field(default_factory=dict)
-    before: Callable[[Path], None] = lambda _folder: None
+    prepare: Callable[[Path], None] = lambda _folder: None
     """Called with the folder before anything starts."""
-    surroundings: Callable[[Path, str], Mapping[str, str]] = lambda _folder, _host: {}
-    single: bool = False
+    get_host_env: Callable[[Path, str], Mapping[str, str]] = lambda _folder, _host: {}
+    forbids_retries: bool = False
     """Whether no task may need a second attempt."""
-    end_within_s: float = END_WITHIN_S
+    end_timeout_s: float = END_TIMEOUT_S
 
 
-async def carry_out(name: str, plan: Plan, folder: Path, options: Options) -> Verdict:
+async def run_campaign(name: str, plan: CampaignPlan, directory: Path, options: CampaignOptions) -> CampaignReport:
     """Carry a campaign out below a folder, and judge its history."""
-    meadows = plan.short_meadows if options.short else plan.meadows
+    worker_hosts = plan.short_worker_hosts if options.short else plan.worker_hosts
     settings = {**plan.settings, **(plan.short_settings if options.short else {})}
-    deployment = Deployment(
-        folder, meadows=meadows, heads=plan.heads, slots=plan.slots, serf=options.serf, settings=settings,
-        surroundings=plan.surroundings,
-    )  # fmt: skip
-    history = History(deployment.history)
-    folder.mkdir(parents=True, exist_ok=True)
-    history.note("campaign", name=name, seed=options.seed, single=plan.single, options=_told(options))
-    plan.before(folder)
-    await asyncio.to_thread(deployment.__enter__)
+    installation = ChaosInstallation(
+        directory,
+        worker_hosts=worker_hosts,
+        scheduler_hosts=plan.scheduler_hosts,
+        slots=plan.slots,
+        serf=options.serf,
+        settings=settings,
+        get_host_env=plan.get_host_env,
+    )
+    history = HistoryLog(installation.history)
+    directory.mkdir(parents=True, exist_ok=True)
+    history.append(
+        "campaign", name=name, seed=options.seed, single=plan.forbids_retries, options=_options_to_dict(options)
+    )
+    plan.prepare(directory)
+    await asyncio.to_thread(installation.__enter__)
     try:
-        await _play(plan, deployment, history, options)
+        await _run_load_and_faults(plan, installation, history, options)
     finally:
-        await asyncio.to_thread(deployment.__exit__, None, None, None)
-    return check(history.path)
+        await asyncio.to_thread(installation.__exit__, None, None, None)
+    return check_history(history.path)
 
 
-async def _play(plan: Plan, deployment: Deployment, history: History, options: Options) -> None:
-    ways, loads, strikes = (Random(f"{what} {options.seed}") for what in ("ways", "loads", "strikes"))
-    async with _eye_on(deployment) as eye, clients(deployment.settings, "chaos", ways) as there:
-        traffic = Traffic(there, history, ways)
-        load = Load(history.path, loads)
-        campaign = Campaign(options, deployment, traffic, load, strikes, eye, history=history)
+async def _run_load_and_faults(
+    plan: CampaignPlan, installation: ChaosInstallation, history: HistoryLog, options: CampaignOptions
+) -> None:
+    client_rng, load_rng, fault_rng = (Random(f"{what} {options.seed}") for what in ("ways", "loads", "strikes"))
+    async with (
+        _open_inspector(installation) as inspector,
+        open_load_clients(installation.settings, "chaos", client_rng) as load_clients,
+    ):
+        traffic = TrafficDriver(load_clients, history, client_rng)
+        load = LoadGenerator(history.path, load_rng)
+        campaign = Campaign(options, installation, traffic, load, fault_rng, inspector, history=history)
         begun = time.monotonic()
         if plan.rate:
-            async with traffic.flowing(plan.load(load, options), rate=plan.rate):
-                await campaign.warm()
-                await plan.nemesis(campaign)
+            async with traffic.submit_in_background(plan.load(load, options), rate=plan.rate):
+                await campaign.warm_up()
+                await plan.inject_faults(campaign)
         else:
-            await plan.nemesis(campaign)
+            await plan.inject_faults(campaign)
         with suppress(TimeoutError):
-            await eye.until_all_ended(plan.end_within_s)
-        await audit(deployment, history, eye)
-        history.note("ended", faults=campaign.number, seconds=round(time.monotonic() - begun, 1))
+            await inspector.wait_for_all_runs(plan.end_timeout_s)
+        await audit_installation(installation, history, inspector)
+        history.append("ended", faults=campaign.trial_count, seconds=round(time.monotonic() - begun, 1))
 
 
-def _told(options: Options) -> dict[str, object]:
+def _options_to_dict(options: CampaignOptions) -> dict[str, object]:
     return {one.name: getattr(options, one.name) for one in fields(options)}
 
 
 @asynccontextmanager
-async def _eye_on(deployment: Deployment) -> AsyncIterator[Eye]:
-    eye = Eye(deployment.postgresql.url)
+async def _open_inspector(installation: ChaosInstallation) -> AsyncIterator[DatabaseInspector]:
+    inspector = DatabaseInspector(installation.postgresql.url)
     try:
-        yield eye
+        yield inspector
     finally:
-        await eye.close()
+        await inspector.close()

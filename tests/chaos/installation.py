@@ -20,82 +20,82 @@ from typing import Self
 
 from tests.chaos.smtp_recorder import PORT
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.servers.process import Process
+from tests.support.servers.process import ManagedProcess
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.servers.serf import SerfAgent
-from tests.support.servers.virtual_hosts import Host, Hosts
+from tests.support.servers.virtual_hosts import VirtualHost, VirtualNetwork
 from warrener.config.settings import Settings
-from warrener.messages.signing import make_keys
+from warrener.messages.signing import create_keys
 
 _ROOT = str(Path(__file__).parents[2])
 
 SERF_PORT, SERF_RPC_PORT = 7946, 7373
 
-QUICK = {
+FAST_SETTINGS = {
     "WARRENER_LEASE": "6s",
     "WARRENER_ORDER_TIMEOUT": "15s",
     "WARRENER_SHARD_LEASE": "4s",
 }
 """Short times, so that what is lost is placed anew while a campaign looks."""
 
-_MAILS = {
+_MAIL_SETTINGS = {
     "WARRENER_MAIL_SERVERS": f"plain://127.0.0.1:{PORT}",
     "WARRENER_MAIL_TO": "admin@burrow.example",
     "WARRENER_ALERT_WINDOW": "2s",  # many hosts are lost at once, and each of their mails is waited for
 }
-_ASIDE = ("gossip", "mailbox")
-_AS_IT_IS = ("mailbox",)
+_AUXILIARY_SERVICES = ("gossip", "mailbox")
+_WITHOUT_HOST_ENV = ("mailbox",)
 """The programs whose surroundings stay as they are."""
 
 
-def _calm() -> dict[str, str]:
+def _get_no_throttle_settings() -> dict[str, str]:
     """Return what keeps workers from yielding to a load that is not theirs: all hosts share that of the machine."""
     return {"WARRENER_HONOUR_LOAD": "false"} if "honour_load" in Settings.model_fields else {}
 
 
-class Deployment:
+class ChaosInstallation:
     """The fleet, its hosts, and what can be done to them; all of it blocks."""
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         *,
-        meadows: int,
-        heads: int = 2,
+        worker_hosts: int,
+        scheduler_hosts: int = 2,
         slots: int = 4,
         serf: bool = True,
         settings: Mapping[str, str] | None = None,
-        surroundings: Callable[[Path, str], Mapping[str, str]] = lambda _folder, _host: {},
+        get_host_env: Callable[[Path, str], Mapping[str, str]] = lambda _directory, _host: {},
     ) -> None:
         """`surroundings` are more variables for the programs of a host, by this folder and the host's name."""
-        self.folder = folder
-        self._surroundings = surroundings
-        self.history = folder / "history.jsonl"
-        self.keys = folder / "keys"
-        self.socket = folder / "gateway.sock"
-        self._counts, self._slots, self._serf = (heads, meadows), slots, serf
-        self._more = _calm() | dict(settings or {})
+        self.directory = directory
+        self._get_host_env = get_host_env
+        self.history = directory / "history.jsonl"
+        self.keys = directory / "keys"
+        self.socket = directory / "gateway.sock"
+        self._counts, self._slots, self._serf = (scheduler_hosts, worker_hosts), slots, serf
+        self._extra_settings = _get_no_throttle_settings() | dict(settings or {})
         self._exit = ExitStack()
-        self.programs: dict[str, Process] = {}
-        self._commands: dict[str, tuple[Host, list[str], dict[str, str]]] = {}
+        self.processes: dict[str, ManagedProcess] = {}
+        self._commands: dict[str, tuple[VirtualHost, list[str], dict[str, str]]] = {}
         self.agents: dict[str, SerfAgent] = {}
 
     def __enter__(self) -> Self:
-        self.folder.mkdir(parents=True, exist_ok=True)
-        self.folder.chmod(0o755)  # PostgreSQL's own user must be able to reach its folder
-        make_keys(self.keys)
+        self.directory.mkdir(parents=True, exist_ok=True)
+        self.directory.chmod(0o755)  # PostgreSQL's own user must be able to reach its folder
+        create_keys(self.keys)
         with ExitStack() as starting:
-            self.hosts = starting.enter_context(Hosts())
-            heads, meadows = self._counts
+            self.hosts = starting.enter_context(VirtualNetwork())
+            scheduler_hosts, worker_hosts = self._counts
             self.servers = self.hosts.add("servers")
-            self.heads = [self.hosts.add(f"head-{n + 1}") for n in range(heads)]
-            self.meadows = [self.hosts.add(f"meadow-{n + 1}") for n in range(meadows)]
-            self.rabbitmq = RabbitMQNode(self.folder / "rabbitmq", place=self.servers.place)
-            self.postgresql = PostgreSQLServer(self.folder / "postgresql", self.servers.place)
+            self.scheduler_hosts = [self.hosts.add(f"head-{n + 1}") for n in range(scheduler_hosts)]
+            self.worker_hosts = [self.hosts.add(f"meadow-{n + 1}") for n in range(worker_hosts)]
+            self.rabbitmq = RabbitMQNode(self.directory / "rabbitmq", location=self.servers.location)
+            self.postgresql = PostgreSQLServer(self.directory / "postgresql", self.servers.location)
             self.postgresql.start()
             self.rabbitmq.start()
             self._start_agents()
-            self._start_programs()
+            self._start_services()
             self._exit = starting.pop_all()
         return self
 
@@ -106,7 +106,7 @@ class Deployment:
     def settings(self) -> Settings:
         """Those of a client."""
         return Settings.read(
-            state=self.folder, keys=self.keys, listen=f"unix:{self.socket}", broker=self.rabbitmq.url,
+            state=self.directory, keys=self.keys, listen=f"unix:{self.socket}", broker=self.rabbitmq.url,
             store=self.postgresql.url,
         )  # fmt: skip
 
@@ -114,33 +114,37 @@ class Deployment:
         if not self._serf:
             return
         first: SerfAgent | None = None
-        for host in (*self.heads, *self.meadows):
+        for host in (*self.scheduler_hosts, *self.worker_hosts):
             agent = SerfAgent(
-                self.folder / f"serf-{host.name}", host.name, join=first.address if first else None, place=host.place,
-                port=SERF_PORT, rpc_port=SERF_RPC_PORT,
-            )  # fmt: skip
+                self.directory / f"serf-{host.name}",
+                host.name,
+                join=first.address if first else None,
+                location=host.location,
+                port=SERF_PORT,
+                rpc_port=SERF_RPC_PORT,
+            )
             agent.start()
             self.agents[host.name] = agent
             first = first or agent
 
-    def _start_programs(self) -> None:
-        for head in self.heads:
+    def _start_services(self) -> None:
+        for head in self.scheduler_hosts:
             self.start(f"scheduler-{head.name}", head, "-m", "warrener_services.scheduler")
-        self.start("gateway", self.heads[0], "-m", "warrener_services.gateway")
+        self.start("gateway", self.scheduler_hosts[0], "-m", "warrener_services.gateway")
         if self._serf:
-            self.start("mailbox", self.heads[0], "-m", "tests.chaos.smtp_recorder", str(self.history))
-            self.start("gossip", self.heads[0], "-m", "warrener_services.gossip", **_MAILS)
-        for meadow in self.meadows:
-            self.start(f"job-{meadow.name}", meadow, "-m", "warrener_services.job_submission")
-            self.start(f"call-{meadow.name}", meadow, "-m", "tests.support.load.app")
+            self.start("mailbox", self.scheduler_hosts[0], "-m", "tests.chaos.smtp_recorder", str(self.history))
+            self.start("gossip", self.scheduler_hosts[0], "-m", "warrener_services.gossip", **_MAIL_SETTINGS)
+        for worker_host in self.worker_hosts:
+            self.start(f"job-{worker_host.name}", worker_host, "-m", "warrener_services.job_submission")
+            self.start(f"call-{worker_host.name}", worker_host, "-m", "tests.support.load.app")
 
     # ── programs ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def start(self, name: str, host: Host, *words: str, **settings: str) -> None:
+    def start(self, name: str, host: VirtualHost, *args: str, **settings: str) -> None:
         """Start a Python program on a host, under a name; returns at once."""
         own = {
             "PYTHONPATH": _ROOT,
-            "WARRENER_STATE": str(self.state_of(host)),
+            "WARRENER_STATE": str(self.get_state_dir(host)),
             "WARRENER_KEYS": str(self.keys),
             "WARRENER_LISTEN": f"unix:{self.socket}",
             "WARRENER_BROKER": self.rabbitmq.url,
@@ -149,75 +153,75 @@ class Deployment:
             "WARRENER_WORKER": name,
             "WARRENER_HOST": host.name,
             "WARRENER_SLOTS": str(self._slots),
-            **self._more,
-            **(self._surroundings(self.folder, host.name) if name not in _AS_IT_IS else {}),
+            **self._extra_settings,
+            **(self._get_host_env(self.directory, host.name) if name not in _WITHOUT_HOST_ENV else {}),
             **settings,
         }
-        self._commands[name] = (host, [sys.executable, *words], own)
-        self.again(name)
+        self._commands[name] = (host, [sys.executable, *args], own)
+        self.restart(name)
 
-    def again(self, name: str) -> None:
+    def restart(self, name: str) -> None:
         """Start a program as it was started before, if it does not run."""
-        if name in self.programs and self.programs[name].running:
+        if name in self.processes and self.processes[name].running:
             return
         host, command, env = self._commands[name]
-        log = self.folder / f"{name}.log"
-        self.programs[name] = Process.start(name, command, log=log, env=env, place=host.place)
+        log = self.directory / f"{name}.log"
+        self.processes[name] = ManagedProcess.start(name, command, log=log, env=env, location=host.location)
 
     def kill(self, name: str) -> None:
         """Kill -9 one program alone: what it started (runners of jobs) lives on, as it would."""
-        program = self.programs[name]
-        if program.running:
-            os.kill(program.pid, signal.SIGKILL)
-            program.reap()
+        process = self.processes[name]
+        if process.running:
+            os.kill(process.pid, signal.SIGKILL)
+            process.reap()
 
     def signal(self, name: str, number: signal.Signals) -> None:
         """Send a signal to one program alone."""
         with suppress(ProcessLookupError):
-            os.kill(self.programs[name].pid, number)
+            os.kill(self.processes[name].pid, number)
 
-    def state_of(self, host: Host) -> Path:
+    def get_state_dir(self, host: VirtualHost) -> Path:
         """Return the folder of what a host's programs keep."""
-        return self.folder / "hosts" / host.name
+        return self.directory / "hosts" / host.name
 
-    def programs_on(self, host: Host) -> list[str]:
+    def list_processes_on(self, host: VirtualHost) -> list[str]:
         """Return all programs that belong to a host, whether they run or not."""
         return [name for name, (where, _, _) in self._commands.items() if where is host]
 
-    def services_on(self, host: Host) -> list[str]:
+    def list_services_on(self, host: VirtualHost) -> list[str]:
         """Return those that work goes through."""
-        return [name for name in self.programs_on(host) if name not in _ASIDE]
+        return [name for name in self.list_processes_on(host) if name not in _AUXILIARY_SERVICES]
 
     @property
     def services(self) -> list[str]:
-        return [name for name in self.programs if name not in _ASIDE]
+        return [name for name in self.processes if name not in _AUXILIARY_SERVICES]
 
     # ── hosts ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def power_off(self, host: Host) -> None:
+    def power_off(self, host: VirtualHost) -> None:
         """End a host as a power cut does: its connections do not say goodbye."""
         host.cut()
         host.power_off()
-        for name in self.programs_on(host):
-            self.programs[name].reap()
+        for name in self.list_processes_on(host):
+            self.processes[name].reap()
 
-    def power_on(self, host: Host) -> None:
+    def power_on(self, host: VirtualHost) -> None:
         """Start a host anew, with everything that was on it."""
         host.heal()
         if host.name in self.agents:
             self.agents[host.name].start()
-        for name in self.programs_on(host):
-            self.again(name)
+        for name in self.list_processes_on(host):
+            self.restart(name)
 
-    def leftovers(self, runs: Iterable[str] = ()) -> list[str]:
+    def list_job_processes(self, runs: Iterable[str] = ()) -> list[str]:
         """Return the processes that belong to jobs (of these runs, or of any) and still run."""
         wanted, found = {f"WARRENER_RUN={run}".encode() for run in runs}, []
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit():
                 continue
             with suppress(OSError):
-                words = (entry / "environ").read_bytes().split(b"\0")
-                mine = [word for word in words if word.startswith(b"WARRENER_RUN=")]
+                variables = (entry / "environ").read_bytes().split(b"\0")
+                mine = [variable for variable in variables if variable.startswith(b"WARRENER_RUN=")]
                 if mine and (not wanted or wanted & set(mine)):
                     command = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
                     found.append(f"{entry.name} {mine[0].decode()} {command:.80}")

@@ -4,76 +4,134 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tests.chaos.campaign import Options, Plan
-from tests.chaos.campaigns.clock_skew import LEASE_S, clock, wrong_clocks
-from tests.chaos.campaigns.gossip import gossip
-from tests.chaos.campaigns.host_failures import freezes, hosts
-from tests.chaos.campaigns.hostile import hostile
-from tests.chaos.campaigns.message_replay import messages
-from tests.chaos.campaigns.mixed import disk, mixed, small_disks
-from tests.chaos.campaigns.network import loss, partitions
-from tests.chaos.campaigns.server_failures import broker, database, rebuild
-from tests.chaos.campaigns.service_kills import kills
-from tests.chaos.installation import QUICK
-from tests.support.load.generator import Load, Request
+from tests.chaos.campaign import CampaignOptions, CampaignPlan
+from tests.chaos.campaigns.clock_skew import LEASE_S, get_faketime_env, inject_clock_skew
+from tests.chaos.campaigns.gossip import inject_gossip_faults
+from tests.chaos.campaigns.host_failures import inject_freezes, inject_host_failures
+from tests.chaos.campaigns.hostile import inject_hostile_jobs
+from tests.chaos.campaigns.message_replay import replay_messages
+from tests.chaos.campaigns.mixed import inject_full_disks, inject_mixed_faults, mount_small_disks
+from tests.chaos.campaigns.network import inject_packet_loss, inject_partitions
+from tests.chaos.campaigns.server_failures import inject_broker_data_loss, inject_broker_faults, inject_database_faults
+from tests.chaos.campaigns.service_kills import inject_kills
+from tests.chaos.installation import FAST_SETTINGS
+from tests.support.load.generator import LoadGenerator, LoadRequest
 
 
-def _long(load: Load, options: Options) -> Iterator[Request]:
-    return load.leased(None, 8, 12) if options.short else load.leased(None, 40, 60)
+def _make_long_load(load: LoadGenerator, options: CampaignOptions) -> Iterator[LoadRequest]:
+    return load.generate_leased(None, 8, 12) if options.short else load.generate_leased(None, 40, 60)
 
 
-def _leased(load: Load, options: Options) -> Iterator[Request]:
+def _make_leased_load(load: LoadGenerator, options: CampaignOptions) -> Iterator[LoadRequest]:
     lease_s = options.lease_s or 3.0
-    return load.leased(lease_s, 1.0, 2 * lease_s + 6)
+    return load.generate_leased(lease_s, 1.0, 2 * lease_s + 6)
 
 
-def _steady(load: Load, options: Options) -> Iterator[Request]:
-    return load.leased(None, 5, 10) if options.short else load.leased(None, 10, 40)
+def _make_steady_load(load: LoadGenerator, options: CampaignOptions) -> Iterator[LoadRequest]:
+    return load.generate_leased(None, 5, 10) if options.short else load.generate_leased(None, 10, 40)
 
 
-def _rude(load: Load, _: Options) -> Iterator[Request]:
-    return load.rude()
+def _make_misbehaving_load(load: LoadGenerator, _: CampaignOptions) -> Iterator[LoadRequest]:
+    return load.generate_misbehaving()
 
 
-PLANS: dict[str, Plan] = {
-    "kills": Plan(kills, "kill -9 of any program under load", minutes=8),
-    "hosts": Plan(
-        hosts, "worker hosts lose their power, or their cable is pulled", minutes=6, meadows=10, slots=8, rate=0.8,
-        load=_long, settings={**QUICK, "WARRENER_LEASE": "30s"}, short_settings={"WARRENER_LEASE": "6s"},
+PLANS: dict[str, CampaignPlan] = {
+    "kills": CampaignPlan(inject_kills, "kill -9 of any program under load", minutes=8),
+    "hosts": CampaignPlan(
+        inject_host_failures,
+        "worker hosts lose their power, or their cable is pulled",
+        minutes=6,
+        worker_hosts=10,
+        slots=8,
+        rate=0.8,
+        load=_make_long_load,
+        settings={**FAST_SETTINGS, "WARRENER_LEASE": "30s"},
+        short_settings={"WARRENER_LEASE": "6s"},
     ),
-    "freezes": Plan(
-        freezes, "workers or whole hosts freeze beyond their leases, and come back", minutes=4, meadows=9,
-        slots=6, rate=3, load=_leased,
+    "freezes": CampaignPlan(
+        inject_freezes,
+        "workers or whole hosts freeze beyond their leases, and come back",
+        minutes=4,
+        worker_hosts=9,
+        slots=6,
+        rate=3,
+        load=_make_leased_load,
     ),
-    "broker": Plan(
-        broker, "the broker is killed, frozen, emptied, or loses its disk", minutes=5, meadows=3, slots=100, rate=4,
+    "broker": CampaignPlan(
+        inject_broker_faults,
+        "the broker is killed, frozen, emptied, or loses its disk",
+        minutes=5,
+        worker_hosts=3,
+        slots=100,
+        rate=4,
     ),
-    "rebuild": Plan(
-        rebuild, "a broker that holds 10,000 orders loses its disk", minutes=2, meadows=4, slots=2_500, rate=0,
-        settings={**QUICK, "WARRENER_LEASE": "30s", "WARRENER_ORDER_TIMEOUT": "30s"},
+    "rebuild": CampaignPlan(
+        inject_broker_data_loss,
+        "a broker that holds 10,000 orders loses its disk",
+        minutes=2,
+        worker_hosts=4,
+        slots=2_500,
+        rate=0,
+        settings={**FAST_SETTINGS, "WARRENER_LEASE": "30s", "WARRENER_ORDER_TIMEOUT": "30s"},
         short_settings={"WARRENER_ORDER_TIMEOUT": "15s"},
     ),
-    "partitions": Plan(partitions, "services are cut off from the broker", minutes=4, meadows=8, rate=10),
-    "messages": Plan(
-        messages, "messages come again: doubled, reordered, a day old", minutes=3, meadows=3, slots=8, rate=10,
+    "partitions": CampaignPlan(
+        inject_partitions, "services are cut off from the broker", minutes=4, worker_hosts=8, rate=10
     ),
-    "gossip": Plan(
-        gossip, "Serf agents freeze, die, are split, and lie", minutes=9, meadows=10, slots=8, rate=1.5, single=True,
-        load=_steady, settings={**QUICK, "WARRENER_LEASE": "30s", "WARRENER_ORDER_TIMEOUT": "60s"},
+    "messages": CampaignPlan(
+        replay_messages,
+        "messages come again: doubled, reordered, a day old",
+        minutes=3,
+        worker_hosts=3,
+        slots=8,
+        rate=10,
     ),
-    "database": Plan(database, "the database is killed, restarted, frozen, cut", minutes=6, meadows=3, slots=8, rate=8),
-    "loss": Plan(loss, "hosts lose a part of their packets", minutes=3, meadows=5, rate=6),
-    "disk": Plan(
-        disk, "disks of worker hosts fill up", minutes=2, meadows=3, rate=6, before=small_disks,
-        load=lambda load, _: load.hindered(),
+    "gossip": CampaignPlan(
+        inject_gossip_faults,
+        "Serf agents freeze, die, are split, and lie",
+        minutes=9,
+        worker_hosts=10,
+        slots=8,
+        rate=1.5,
+        forbids_retries=True,
+        load=_make_steady_load,
+        settings={**FAST_SETTINGS, "WARRENER_LEASE": "30s", "WARRENER_ORDER_TIMEOUT": "60s"},
     ),
-    "clock": Plan(
-        clock, "programs start under clocks that are hours or years off, and clocks step", minutes=4,
-        load=lambda load, _: load.timed(), surroundings=wrong_clocks,
-        settings={**QUICK, "WARRENER_LEASE": f"{LEASE_S}s"},
+    "database": CampaignPlan(
+        inject_database_faults,
+        "the database is killed, restarted, frozen, cut",
+        minutes=6,
+        worker_hosts=3,
+        slots=8,
+        rate=8,
     ),
-    "hostile": Plan(
-        hostile, "jobs and calls attack their workers, and a worker everybody", minutes=3, slots=8, rate=4, load=_rude,
+    "loss": CampaignPlan(inject_packet_loss, "hosts lose a part of their packets", minutes=3, worker_hosts=5, rate=6),
+    "disk": CampaignPlan(
+        inject_full_disks,
+        "disks of worker hosts fill up",
+        minutes=2,
+        worker_hosts=3,
+        rate=6,
+        prepare=mount_small_disks,
+        load=lambda load, _: load.generate_may_fail(),
     ),
-    "mixed": Plan(mixed, "everything, at once", minutes=7, meadows=4, rate=6, load=_rude),
-}  # fmt: skip
+    "clock": CampaignPlan(
+        inject_clock_skew,
+        "programs start under clocks that are hours or years off, and clocks step",
+        minutes=4,
+        load=lambda load, _: load.generate_timed(),
+        get_host_env=get_faketime_env,
+        settings={**FAST_SETTINGS, "WARRENER_LEASE": f"{LEASE_S}s"},
+    ),
+    "hostile": CampaignPlan(
+        inject_hostile_jobs,
+        "jobs and calls attack their workers, and a worker everybody",
+        minutes=3,
+        slots=8,
+        rate=4,
+        load=_make_misbehaving_load,
+    ),
+    "mixed": CampaignPlan(
+        inject_mixed_faults, "everything, at once", minutes=7, worker_hosts=4, rate=6, load=_make_misbehaving_load
+    ),
+}

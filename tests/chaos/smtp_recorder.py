@@ -9,7 +9,7 @@ import asyncio
 import sys
 from pathlib import Path
 
-from tests.support.history.log import note
+from tests.support.history.log import append_entry
 
 PORT = 2525
 
@@ -23,7 +23,7 @@ async def main(history: Path) -> None:
                 writer.write(b"354 go on\r\n")
                 await writer.drain()
                 text = (await reader.readuntil(b"\r\n.\r\n")).decode(errors="replace")
-                note(history, "mail", text=text[:8000])
+                append_entry(history, "mail", text=text[:8000])
             writer.write(b"221 bye\r\n" if verb == "QUIT" else b"250 fine\r\n")
             await writer.drain()
             if verb == "QUIT":

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from warrener.db.change_writer import numbers_text, texts_text
+from warrener.db.change_writer import format_number_array, format_text_array
 
 pytestmark = pytest.mark.postgresql
-_KEPT = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]))
+_STORABLE_TEXT = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]))
 _ODD = st.sampled_from(["", "NULL", "null", "None", " ", "\\", '"', '","', "{}", "{a,b}", '\\"', "\\N", "\n", "a,b"])
 
 
@@ -25,9 +25,9 @@ async def read(url: str, kind: str, text: str) -> list[object]:
 
 
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(values=st.lists(st.none() | _KEPT | _ODD, min_size=1, max_size=12))
+@given(values=st.lists(st.none() | _STORABLE_TEXT | _ODD, min_size=1, max_size=12))
 async def test_texts_come_back(postgresql_url: str, values: list[str | None]) -> None:
-    assert await read(postgresql_url, "text", texts_text(values)) == values
+    assert await read(postgresql_url, "text", format_text_array(values)) == values
 
 
 @pytest.mark.parametrize(
@@ -40,10 +40,10 @@ async def test_texts_come_back(postgresql_url: str, values: list[str | None]) ->
     ],
 )
 async def test_numbers_come_back(postgresql_url: str, kind: str, values: list[float | None]) -> None:
-    assert await read(postgresql_url, kind, numbers_text(values)) == values
+    assert await read(postgresql_url, kind, format_number_array(values)) == values
 
 
 @pytest.mark.parametrize("values", [["a\0b", "c"], ["a\0b"], [None, "\0"]])
 async def test_a_text_with_a_zero_byte_is_refused_and_never_split(postgresql_url: str, values: list[str]) -> None:
     with pytest.raises(asyncpg.CharacterNotInRepertoireError):
-        await read(postgresql_url, "text", texts_text(values))
+        await read(postgresql_url, "text", format_text_array(values))

@@ -7,69 +7,71 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.waiting import until
-from tests.support.worker_pools import DOCKER, compose_driver, pool_in
-from warrener_services.autoscaler.config import Command
-from warrener_services.autoscaler.drivers.base import Driver, DriverFailed
+from tests.support.waiting import wait_until
+from tests.support.worker_pools import FAKE_DOCKER_SCRIPT, make_compose_driver, open_process_pool
+from warrener_services.autoscaler.config import CommandDriverConfig
+from warrener_services.autoscaler.drivers.base import PoolDriver, PoolDriverError
 from warrener_services.autoscaler.drivers.command import CommandDriver
 
-Again = Callable[[], Driver]
-VITAL = {"processes": "pool", "a command": "jobs", "compose": "docker.py"}
+Again = Callable[[], PoolDriver]
+REQUIRED_PATHS = {"processes": "pool", "a command": "jobs", "compose": "docker.py"}
 """What each cannot do without."""
 
 
-@pytest.fixture(params=VITAL)
-def vital(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    return tmp_path / VITAL[request.param]
+@pytest.fixture(params=REQUIRED_PATHS)
+def required_path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    return tmp_path / REQUIRED_PATHS[request.param]
 
 
 @pytest.fixture
-async def again(vital: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Again]:
+async def again(required_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Again]:
     """Make the driver of one pool, as each life of the program does."""
     monkeypatch.chdir(tmp_path)
-    if vital.name == "pool":
-        async with pool_in(tmp_path) as pool:
-            yield pool.driver
-    elif vital.name == "jobs":
+    if required_path.name == "pool":
+        async with open_process_pool(tmp_path) as pool:
+            yield pool.make_driver
+    elif required_path.name == "jobs":
         (tmp_path / "jobs").write_text("0")
-        told = Command(argv=("sh", "-c", 'echo "$1" > "$0"', "{pool}", "{count}"), count=("cat", "{pool}"))
-        yield lambda: CommandDriver("jobs", told)
+        reported = CommandDriverConfig(
+            argv=("sh", "-c", 'echo "$1" > "$0"', "{pool}", "{count}"), count=("cat", "{pool}")
+        )
+        yield lambda: CommandDriver("jobs", reported)
     else:
-        (tmp_path / "docker.py").write_text(DOCKER)
-        yield lambda: compose_driver(tmp_path)
+        (tmp_path / "docker.py").write_text(FAKE_DOCKER_SCRIPT)
+        yield lambda: make_compose_driver(tmp_path)
 
 
-async def brought_to(driver: Driver, count: int) -> None:
+async def brought_to(driver: PoolDriver, count: int) -> None:
     """Scale until it is so: who has only just begun cannot be told to leave yet."""
 
     async def reached() -> bool:
         await driver.scale(count, {})
-        return (await driver.look()).count == count
+        return (await driver.list_members()).count == count
 
-    await until(reached)
+    await wait_until(reached)
 
 
 async def test_the_number_of_members_is_what_it_should_be(again: Again) -> None:
     driver = again()
-    assert (await driver.look()).count == 0
+    assert (await driver.list_members()).count == 0
     for count in (3, 1, 2, 0):
         await brought_to(driver, count)
 
 
 async def test_doing_it_twice_does_no_harm_nor_does_a_new_life_of_the_program(again: Again) -> None:
     await again().scale(2, {})
-    seen = await again().look()
+    seen = await again().list_members()
     await again().scale(2, {})
-    assert (await again().look()).working == seen.working
-    assert len(seen.working) == 2
+    assert (await again().list_members()).active == seen.active
+    assert len(seen.active) == 2
 
 
-async def test_a_failure_is_told_and_can_be_tried_again(again: Again, vital: Path) -> None:
-    assert (await again().look()).count == 0
-    whole = vital.rename(vital.with_name("aside"))
-    vital.write_text("nothing")
-    with pytest.raises(DriverFailed, match=r"\w+ \w+"):
-        await again().look()
-    vital.unlink()
-    whole.rename(vital)
+async def test_a_failure_is_told_and_can_be_tried_again(again: Again, required_path: Path) -> None:
+    assert (await again().list_members()).count == 0
+    whole = required_path.rename(required_path.with_name("aside"))
+    required_path.write_text("nothing")
+    with pytest.raises(PoolDriverError, match=r"\w+ \w+"):
+        await again().list_members()
+    required_path.unlink()
+    whole.rename(required_path)
     await brought_to(again(), 1)

@@ -12,20 +12,29 @@ from random import Random
 
 import pytest
 
-from tests.simulation.broker import Hub
-from tests.simulation.faults import Faults
-from tests.simulation.loop import Life
+from tests.simulation.broker import SimBrokerServer
+from tests.simulation.faults import FaultRates
+from tests.simulation.loop import SimProcess
 from tests.simulation.trace import Trace
-from tests.support.waiting import until_it_goes
-from warrener.broker.base import MAX_BODY_BYTES, Broker, Delivery, Message, Queue, Subscription
+from tests.support.waiting import retry_until_success
+from warrener.broker.base import MAX_BODY_BYTES, Broker, Delivery, Message, QueueDeclaration, Subscription
 from warrener.broker.memory import MemoryBroker, MemoryNode
-from warrener.broker.rabbitmq.broker import RabbitMQ
-from warrener.core.errors import BrokerUnavailable, QueueFull, Refused, Unroutable
-from warrener.messages.topology import CONTROL, EVENTS, ORDERS, PARKED, PARKED_QUEUE, REPORTS, control, orders
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
+from warrener.messages.topology import (
+    CONTROL_EXCHANGE,
+    DEAD_LETTER_EXCHANGE,
+    DEAD_LETTER_QUEUE,
+    DISPATCH_EXCHANGE,
+    EVENTS_EXCHANGE,
+    REPORTS_EXCHANGE,
+    get_control_queue,
+    get_dispatch_queue,
+)
 
 Connect = Callable[[], Broker]
 
-JOBS = orders("job")
+JOBS = get_dispatch_queue("job")
 _numbers = itertools.count()
 
 
@@ -60,14 +69,14 @@ async def connect(request: pytest.FixtureRequest) -> AsyncIterator[Connect]:
         new: Connect = lambda: MemoryBroker(node)  # noqa: E731
     elif request.param == "simulated":
         loop = asyncio.get_running_loop()
-        hub = Hub(loop, Random(1), Faults(), Trace(loop.time))
-        new = lambda: hub.connect(Life("test"))  # noqa: E731
+        hub = SimBrokerServer(loop, Random(1), FaultRates(), Trace(loop.time))
+        new = lambda: hub.connect(SimProcess("test"))  # noqa: E731
     else:
         if request.param == "quorum" and (why := _ON_QUORUM.get(request.function.__name__)):
             pytest.skip(why)
         fixture, query = _SERVERS[request.param]
         url = request.getfixturevalue(fixture) + query
-        new = lambda: RabbitMQ.connect(url, name="test")  # noqa: E731
+        new = lambda: RabbitMQBroker.connect(url, name="test")  # noqa: E731
 
     def connect() -> Broker:
         made.append(new())
@@ -83,7 +92,7 @@ async def broker(connect: Connect) -> Broker:
     return connect()
 
 
-def order(text: str = "", key: str = "job", exchange: str = ORDERS, **more: object) -> Message:
+def order(text: str = "", key: str = "job", exchange: str = DISPATCH_EXCHANGE, **more: object) -> Message:
     return Message(exchange, key, "orders/1", text.encode(), f"m{next(_numbers)}", **more)
 
 
@@ -97,7 +106,7 @@ async def take(subscription: Subscription, count: int, within_s: float = 10) -> 
     taken: list[Delivery] = []
     async with asyncio.timeout(within_s):
         while len(taken) < count:
-            taken += await subscription.take(count - len(taken))
+            taken += await subscription.receive(count - len(taken))
     return taken
 
 
@@ -107,8 +116,8 @@ def texts(deliveries: Sequence[Delivery]) -> list[str]:
 
 async def nothing_comes(broker: Broker, subscription: Subscription) -> bool:
     """Tell that a take stays without an answer, for as long as a message needs through another queue."""
-    waiting = asyncio.create_task(subscription.take(1))
-    probe = Queue(f"probe.{next(_numbers)}", exclusive=True)
+    waiting = asyncio.create_task(subscription.receive(1))
+    probe = QueueDeclaration(f"probe.{next(_numbers)}", exclusive=True)
     echo = await broker.subscribe([probe], prefetch=1)
     await broker.publish(order(key=probe.name, exchange=""))
     await take(echo, 1)
@@ -127,7 +136,7 @@ async def test_a_published_message_is_delivered_as_it_was(broker):
     sent = order("hello", priority=7, reply_to="me", correlation_id="c", headers={"shard": "3"})
     await broker.publish(sent)
     [got] = await take(subscription, 1)
-    assert (got.queue, got.exchange, got.routing_key, got.kind) == ("orders.job", ORDERS, "job", "orders/1")
+    assert (got.queue, got.exchange, got.routing_key, got.kind) == ("orders.job", DISPATCH_EXCHANGE, "job", "orders/1")
     assert (got.body, got.message_id, got.priority) == (b"hello", sent.message_id, 7)
     assert (got.reply_to, got.correlation_id, got.headers) == ("me", "c", {"shard": "3"})
     assert got.redelivered is False
@@ -136,7 +145,7 @@ async def test_a_published_message_is_delivered_as_it_was(broker):
 async def test_what_nobody_misses_is_thrown_together_and_the_rest_of_it_arrives(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     lost = [order("lost", key="nobody"), order("x" * (MAX_BODY_BYTES + 1)), order("lost too", key="nobody")]
-    await broker.throw([order("one"), *lost[:2], order("two"), lost[2]])
+    await broker.publish_best_effort([order("one"), *lost[:2], order("two"), lost[2]])
     assert texts(await take(subscription, 2)) == ["one", "two"]
 
 
@@ -149,14 +158,14 @@ async def test_an_empty_body_and_the_largest_body_travel(broker):
 
 async def test_a_body_beyond_the_limit_is_refused(broker):
     await broker.declare([JOBS])
-    with pytest.raises(Refused, match=r"1048577 bytes.*stage the data"):
+    with pytest.raises(InvalidRequestError, match=r"1048577 bytes.*stage the data"):
         await broker.publish(order("x" * (MAX_BODY_BYTES + 1)))
 
 
 async def test_a_mandatory_message_that_no_queue_takes_is_unroutable(broker):
-    with pytest.raises(Unroutable, match=r"orders/1.*warrener.orders.*'nowhere'"):
+    with pytest.raises(UnroutableError, match=r"orders/1.*warrener.orders.*'nowhere'"):
         await broker.publish(order(key="nowhere"))
-    with pytest.raises(Unroutable, match="default exchange"):
+    with pytest.raises(UnroutableError, match="default exchange"):
         await broker.publish(order(exchange="", key="nowhere"))
 
 
@@ -166,7 +175,7 @@ async def test_a_message_that_is_not_mandatory_may_go_nowhere(broker):
 
 async def test_an_unknown_exchange_is_refused_and_does_no_harm(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
-    with pytest.raises(Refused, match="no exchange 'elsewhere'"):
+    with pytest.raises(InvalidRequestError, match="no exchange 'elsewhere'"):
         await broker.publish(order(exchange="elsewhere"))
     await publish(broker, "a")
     assert texts(await take(subscription, 1)) == ["a"]
@@ -174,9 +183,9 @@ async def test_an_unknown_exchange_is_refused_and_does_no_harm(broker):
 
 async def test_a_strange_priority_or_key_is_refused_and_does_no_harm(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
-    with pytest.raises(Refused, match="priority 10"):
+    with pytest.raises(InvalidRequestError, match="priority 10"):
         await publish(broker, "a", priority=10)
-    with pytest.raises(Refused, match="255 bytes"):
+    with pytest.raises(InvalidRequestError, match="255 bytes"):
         await publish(broker, "a", key="k" * 256)
     await publish(broker, "b")
     assert texts(await take(subscription, 1)) == ["b"]
@@ -186,7 +195,7 @@ async def test_each_of_many_publishes_in_flight_waits_for_its_own_confirm(broker
     subscription = await broker.subscribe([JOBS], prefetch=1000)
     keys = ["job" if number % 3 else "nowhere" for number in range(300)]
     answers = await asyncio.gather(*(broker.publish(order(key=key)) for key in keys), return_exceptions=True)
-    assert [isinstance(answer, Unroutable) for answer in answers] == [key == "nowhere" for key in keys]
+    assert [isinstance(answer, UnroutableError) for answer in answers] == [key == "nowhere" for key in keys]
     await take(subscription, 200)
 
 
@@ -200,7 +209,7 @@ async def test_a_publish_can_be_cancelled(broker):
 
 
 async def test_a_reply_goes_straight_to_a_queue(broker, connect):
-    answers = await broker.subscribe([Queue("answers-of-a-client", exclusive=True)], prefetch=10)
+    answers = await broker.subscribe([QueueDeclaration("answers-of-a-client", exclusive=True)], prefetch=10)
     await connect().publish(order("done", exchange="", key="answers-of-a-client"))
     [got] = await take(answers, 1)
     assert (got.exchange, got.routing_key, got.body) == ("", "answers-of-a-client", b"done")
@@ -208,16 +217,16 @@ async def test_a_reply_goes_straight_to_a_queue(broker, connect):
 
 async def test_declaring_tells_which_queues_were_not_there(broker):
     assert await broker.declare([JOBS]) == [JOBS.name]
-    assert await broker.declare([JOBS, Queue("another")]) == ["another"]
+    assert await broker.declare([JOBS, QueueDeclaration("another")]) == ["another"]
 
 
 async def test_who_consumes_hears_of_durable_queues_that_were_not_there(broker):
     lost: list[str] = []
-    queues = [JOBS, orders("env"), control("me", "wake")]
-    subscription = await broker.subscribe(queues, prefetch=10, lost=lost.append)
+    queues = [JOBS, get_dispatch_queue("env"), get_control_queue("me", "wake")]
+    subscription = await broker.subscribe(queues, prefetch=10, on_queue_lost=lost.append)
     assert lost == ["orders.job", "orders.env"]
     await subscription.close()
-    await broker.subscribe(queues, prefetch=10, lost=lost.append)
+    await broker.subscribe(queues, prefetch=10, on_queue_lost=lost.append)
     assert lost == ["orders.job", "orders.env"]
 
 
@@ -230,45 +239,49 @@ async def test_a_message_expires_in_its_queue(broker):
 
 
 async def test_a_full_queue_drops_its_oldest_messages(broker):
-    short = Queue("short", [(EVENTS, "runs")], max_length=2)
+    short = QueueDeclaration("short", [(EVENTS_EXCHANGE, "runs")], max_length=2)
     await broker.declare([short])
-    await publish(broker, "a", "b", "c", key="runs", exchange=EVENTS)
+    await publish(broker, "a", "b", "c", key="runs", exchange=EVENTS_EXCHANGE)
     subscription = await broker.subscribe([short], prefetch=10)
     assert texts(await take(subscription, 2)) == ["b", "c"]
 
 
 async def test_a_full_queue_that_refuses_says_so_at_once_and_keeps_what_it_has(broker):
-    inbox = Queue("inbox", [(REPORTS, "inbox")], max_length=3, refuses=True)
+    inbox = QueueDeclaration("inbox", [(REPORTS_EXCHANGE, "inbox")], max_length=3, rejects_when_full=True)
     await broker.declare([inbox])
-    await publish(broker, *"abc", key="inbox", exchange=REPORTS)
-    with pytest.raises(QueueFull, match=r"the queue inbox is full: it holds at most 3 messages.*try again"):
-        await publish(broker, "d", key="inbox", exchange=REPORTS)
+    await publish(broker, *"abc", key="inbox", exchange=REPORTS_EXCHANGE)
+    with pytest.raises(QueueFullError, match=r"the queue inbox is full: it holds at most 3 messages.*try again"):
+        await publish(broker, "d", key="inbox", exchange=REPORTS_EXCHANGE)
     subscription = await broker.subscribe([inbox], prefetch=10)
     got = await take(subscription, 3)
     assert texts(got) == ["a", "b", "c"]
-    await subscription.settle(got)
-    await publish(broker, "e", key="inbox", exchange=REPORTS)
+    await subscription.ack(got)
+    await publish(broker, "e", key="inbox", exchange=REPORTS_EXCHANGE)
     assert texts(await take(subscription, 1)) == ["e"]
 
 
 async def test_a_queue_that_refuses_is_also_bounded_in_bytes(broker):
-    inbox = Queue("inbox", [(REPORTS, "inbox")], max_length=100, max_bytes=1000, refuses=True)
+    inbox = QueueDeclaration(
+        "inbox", [(REPORTS_EXCHANGE, "inbox")], max_length=100, max_bytes=1000, rejects_when_full=True
+    )
     await broker.declare([inbox])
-    await publish(broker, "x" * 600, "y" * 400, key="inbox", exchange=REPORTS)
-    with pytest.raises(QueueFull, match=r"at most 100 messages or 1,000 bytes"):
-        await publish(broker, "z", key="inbox", exchange=REPORTS)
+    await publish(broker, "x" * 600, "y" * 400, key="inbox", exchange=REPORTS_EXCHANGE)
+    with pytest.raises(QueueFullError, match=r"at most 100 messages or 1,000 bytes"):
+        await publish(broker, "z", key="inbox", exchange=REPORTS_EXCHANGE)
 
 
 async def test_among_many_publishes_in_flight_exactly_what_fits_is_kept(broker):
-    inbox = Queue("inbox", [(REPORTS, "inbox")], max_length=50, refuses=True)
+    inbox = QueueDeclaration("inbox", [(REPORTS_EXCHANGE, "inbox")], max_length=50, rejects_when_full=True)
     await broker.declare([inbox])
-    messages = [order(str(number), key="inbox", exchange=REPORTS, priority=number % 10) for number in range(200)]
+    messages = [
+        order(str(number), key="inbox", exchange=REPORTS_EXCHANGE, priority=number % 10) for number in range(200)
+    ]
     answers = await asyncio.gather(*(broker.publish(message) for message in messages), return_exceptions=True)
-    kept = [message.body.decode() for message, answer in zip(messages, answers, strict=True) if answer is None]
-    assert all(answer is None or isinstance(answer, QueueFull) for answer in answers)
-    assert len(kept) == 50
+    stored = [message.body.decode() for message, answer in zip(messages, answers, strict=True) if answer is None]
+    assert all(answer is None or isinstance(answer, QueueFullError) for answer in answers)
+    assert len(stored) == 50
     subscription = await broker.subscribe([inbox], prefetch=200)
-    assert sorted(texts(await take(subscription, 50))) == sorted(kept)
+    assert sorted(texts(await take(subscription, 50))) == sorted(stored)
     assert await nothing_comes(broker, subscription)
 
 
@@ -277,7 +290,7 @@ async def test_among_many_publishes_in_flight_exactly_what_fits_is_kept(broker):
 
 async def test_a_direct_exchange_routes_by_the_whole_key(broker):
     jobs = await broker.subscribe([JOBS], prefetch=10)
-    stages = await broker.subscribe([orders("stage")], prefetch=10)
+    stages = await broker.subscribe([get_dispatch_queue("stage")], prefetch=10)
     await publish(broker, "s", key="stage")
     await publish(broker, "j")
     assert texts(await take(jobs, 1)) == ["j"]
@@ -285,10 +298,10 @@ async def test_a_direct_exchange_routes_by_the_whole_key(broker):
 
 
 async def test_a_topic_exchange_copies_to_every_queue_that_wants_it(broker):
-    alice = await broker.subscribe([control("alice", "heartbeat", "wake")], prefetch=10)
-    bob = await broker.subscribe([control("bob", "heartbeat")], prefetch=10)
-    await publish(broker, "w", key="wake", exchange=CONTROL)
-    await publish(broker, "h", key="heartbeat", exchange=CONTROL)
+    alice = await broker.subscribe([get_control_queue("alice", "heartbeat", "wake")], prefetch=10)
+    bob = await broker.subscribe([get_control_queue("bob", "heartbeat")], prefetch=10)
+    await publish(broker, "w", key="wake", exchange=CONTROL_EXCHANGE)
+    await publish(broker, "h", key="heartbeat", exchange=CONTROL_EXCHANGE)
     assert texts(await take(alice, 2)) == ["w", "h"]
     assert texts(await take(bob, 1)) == ["h"]
 
@@ -307,34 +320,36 @@ async def test_a_topic_exchange_copies_to_every_queue_that_wants_it(broker):
     ],
 )
 async def test_topic_patterns(broker, pattern, key, wanted):
-    subscription = await broker.subscribe([Queue("q", [(EVENTS, pattern)], exclusive=True)], prefetch=1)
-    sending = broker.publish(order("x", key=key, exchange=EVENTS))
+    subscription = await broker.subscribe(
+        [QueueDeclaration("q", [(EVENTS_EXCHANGE, pattern)], exclusive=True)], prefetch=1
+    )
+    sending = broker.publish(order("x", key=key, exchange=EVENTS_EXCHANGE))
     if wanted:
         await sending
         await take(subscription, 1)
     else:
-        with pytest.raises(Unroutable):
+        with pytest.raises(UnroutableError):
             await sending
 
 
 async def test_a_fanout_exchange_ignores_the_key(broker):
-    parked = await broker.subscribe([PARKED_QUEUE], prefetch=10)
-    await publish(broker, "p", key="whatever", exchange=PARKED)
-    assert texts(await take(parked, 1)) == ["p"]
+    dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=10)
+    await publish(broker, "p", key="whatever", exchange=DEAD_LETTER_EXCHANGE)
+    assert texts(await take(dead_letters, 1)) == ["p"]
 
 
 async def test_a_queue_with_two_matching_bindings_gets_one_copy(broker):
-    queue = Queue("both", [(EVENTS, "runs"), (EVENTS, "#")], exclusive=True)
+    queue = QueueDeclaration("both", [(EVENTS_EXCHANGE, "runs"), (EVENTS_EXCHANGE, "#")], exclusive=True)
     subscription = await broker.subscribe([queue], prefetch=10)
-    await publish(broker, "a", "b", key="runs", exchange=EVENTS)
+    await publish(broker, "a", "b", key="runs", exchange=EVENTS_EXCHANGE)
     assert texts(await take(subscription, 2)) == ["a", "b"]
 
 
 async def test_one_subscription_consumes_several_queues(broker):
-    shards = [Queue(f"reports.{shard}", [(REPORTS, str(shard))]) for shard in range(5)]
+    shards = [QueueDeclaration(f"reports.{shard}", [(REPORTS_EXCHANGE, str(shard))]) for shard in range(5)]
     subscription = await broker.subscribe(shards, prefetch=100)
     for shard in range(5):
-        await publish(broker, f"a{shard}", f"b{shard}", key=str(shard), exchange=REPORTS)
+        await publish(broker, f"a{shard}", f"b{shard}", key=str(shard), exchange=REPORTS_EXCHANGE)
     got = await take(subscription, 10)
     assert {delivery.queue for delivery in got} == {queue.name for queue in shards}
     for shard in range(5):
@@ -369,7 +384,7 @@ async def test_at_most_prefetch_deliveries_are_unsettled(broker):
     await publish(broker, *"abcde")
     first = await take(subscription, 3)
     assert await nothing_comes(broker, subscription)
-    await subscription.settle(first[:1])
+    await subscription.ack(first[:1])
     assert texts(await take(subscription, 1)) == ["d"]
 
 
@@ -377,7 +392,7 @@ async def test_settled_deliveries_do_not_come_back_and_others_do(broker, connect
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, *"abcdef")
     got = await take(subscription, 6)
-    await subscription.settle([got[4], got[1], got[0]])  # a prefix and one beyond it
+    await subscription.ack([got[4], got[1], got[0]])  # a prefix and one beyond it
     await subscription.close()
     again = await take(await connect().subscribe([JOBS], prefetch=10), 3)
     assert texts(again) == ["c", "d", "f"]
@@ -388,11 +403,9 @@ async def test_settling_in_any_order_and_twice_is_harmless(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, *"abcdefgh")
     got = await take(subscription, 8)
-    await asyncio.gather(
-        subscription.settle(got[6:]), subscription.settle(got[:3]), subscription.settle([got[5], got[3]])
-    )
-    await subscription.settle(got)
-    await subscription.settle([])
+    await asyncio.gather(subscription.ack(got[6:]), subscription.ack(got[:3]), subscription.ack([got[5], got[3]]))
+    await subscription.ack(got)
+    await subscription.ack([])
     await publish(broker, "i")
     assert texts(await take(subscription, 1)) == ["i"]
 
@@ -400,11 +413,11 @@ async def test_settling_in_any_order_and_twice_is_harmless(broker):
 async def test_what_is_given_back_comes_first_again_marked_redelivered(broker):
     subscription = await broker.subscribe([JOBS], prefetch=2)
     await publish(broker, *"abc")
-    await subscription.give_back(await take(subscription, 2))
+    await subscription.requeue(await take(subscription, 2))
     again = await take(subscription, 2)
     assert texts(again) == ["a", "b"]
     assert all(delivery.redelivered for delivery in again)
-    await subscription.settle(again)
+    await subscription.ack(again)
     [last] = await take(subscription, 1)
     assert (last.body, last.redelivered) == (b"c", False)
 
@@ -415,7 +428,7 @@ async def test_what_one_gives_back_another_takes(broker, connect):
     held = await take(greedy, 1)
     other = await connect().subscribe([JOBS], prefetch=10)
     await greedy.pause()
-    await greedy.give_back(held)
+    await greedy.requeue(held)
     assert texts(await take(other, 1)) == ["a"]
 
 
@@ -424,8 +437,8 @@ async def test_a_delivery_settled_after_its_subscription_closed_does_nothing(bro
     await publish(broker, "a")
     held = await take(subscription, 1)
     await subscription.close()
-    await subscription.settle(held)
-    await subscription.give_back(held)
+    await subscription.ack(held)
+    await subscription.requeue(held)
     assert texts(await take(await connect().subscribe([JOBS], prefetch=10), 1)) == ["a"]
 
 
@@ -450,7 +463,7 @@ async def test_a_paused_subscription_pulls_nothing_and_holds_only_what_was_taken
     assert texts(got) == ["b", "c"]
     await other.close()
     assert await nothing_comes(broker, subscription)
-    await subscription.settle(held)
+    await subscription.ack(held)
     await subscription.resume()
     assert texts(await take(subscription, 2)) == ["b", "c"]
 
@@ -467,19 +480,19 @@ async def test_pausing_and_resuming_twice_is_harmless(broker):
 
 async def test_a_waiting_take_ends_when_its_subscription_closes(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
-    waiting = asyncio.create_task(subscription.take(1))
+    waiting = asyncio.create_task(subscription.receive(1))
     await asyncio.sleep(0)
     await subscription.close()
-    with pytest.raises(BrokerUnavailable, match="closed"):
+    with pytest.raises(BrokerUnavailableError, match="closed"):
         await waiting
-    with pytest.raises(BrokerUnavailable, match="closed"):
-        await subscription.take(1)
+    with pytest.raises(BrokerUnavailableError, match="closed"):
+        await subscription.receive(1)
     await subscription.close()
 
 
 async def test_a_cancelled_take_loses_nothing(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
-    waiting = asyncio.create_task(subscription.take(1))
+    waiting = asyncio.create_task(subscription.receive(1))
     await asyncio.sleep(0)
     publishing = asyncio.create_task(publish(broker, "a"))
     waiting.cancel()
@@ -493,15 +506,15 @@ async def test_a_closed_broker_gives_everything_back_and_refuses_calls(broker, c
     await take(subscription, 1)
     await broker.close()
     await broker.close()
-    assert not await broker.ready()
-    assert "closed" in broker.trouble()
+    assert not await broker.is_ready()
+    assert "closed" in broker.get_error()
     for call in (
         broker.publish(order()),
         broker.declare([JOBS]),
         broker.subscribe([JOBS], prefetch=1),
-        subscription.take(1),
+        subscription.receive(1),
     ):
-        with pytest.raises(BrokerUnavailable, match="closed"):
+        with pytest.raises(BrokerUnavailableError, match="closed"):
             await call
     again = await take(await connect().subscribe([JOBS], prefetch=10), 2)
     assert texts(again) == ["a", "b"]
@@ -510,8 +523,8 @@ async def test_a_closed_broker_gives_everything_back_and_refuses_calls(broker, c
 async def test_an_open_broker_becomes_ready(broker):
     await broker.declare([JOBS])
     await publish(broker, "a")
-    assert await broker.ready()
-    assert not broker.trouble()
+    assert await broker.is_ready()
+    assert not broker.get_error()
 
 
 # ── queues ──────────────────────────────────────────────────────────────────────────────────────────────
@@ -526,29 +539,29 @@ async def test_declaring_again_is_harmless_and_keeps_the_messages(broker, connec
 
 async def test_a_queue_with_other_arguments_is_an_error_that_names_the_difference(broker):
     await broker.declare([JOBS])
-    other = Queue(JOBS.name, JOBS.bindings, max_length=5)
+    other = QueueDeclaration(JOBS.name, JOBS.bindings, max_length=5)
     for call in (broker.declare([other]), broker.subscribe([other], prefetch=1)):
-        with pytest.raises(BrokerUnavailable, match=r"orders.job exists with other arguments.*max.length"):
+        with pytest.raises(BrokerUnavailableError, match=r"orders.job exists with other arguments.*max.length"):
             await call
     await publish(broker, "a")  # the connection is as good as before
     assert texts(await take(await broker.subscribe([JOBS], prefetch=1), 1)) == ["a"]
 
 
 async def test_an_exclusive_queue_belongs_to_one_connection(broker, connect):
-    await broker.subscribe([control("me", "wake")], prefetch=1)
-    with pytest.raises(BrokerUnavailable, match=r"control.me belongs to another connection"):
-        await connect().subscribe([control("me", "wake")], prefetch=1)
+    await broker.subscribe([get_control_queue("me", "wake")], prefetch=1)
+    with pytest.raises(BrokerUnavailableError, match=r"control.me belongs to another connection"):
+        await connect().subscribe([get_control_queue("me", "wake")], prefetch=1)
 
 
 async def test_an_exclusive_queue_goes_with_its_subscription(broker, connect):
-    subscription = await broker.subscribe([control("me", "wake")], prefetch=1)
+    subscription = await broker.subscribe([get_control_queue("me", "wake")], prefetch=1)
     await subscription.close()
-    with pytest.raises(Unroutable):
-        await publish(connect(), "w", key="wake", exchange=CONTROL)
+    with pytest.raises(UnroutableError):
+        await publish(connect(), "w", key="wake", exchange=CONTROL_EXCHANGE)
 
 
 async def test_an_unused_queue_expires(broker):
-    await broker.declare([Queue("brief", [(ORDERS, "brief")], expires=timedelta(seconds=2))])
+    await broker.declare([QueueDeclaration("brief", [(DISPATCH_EXCHANGE, "brief")], expires=timedelta(seconds=2))])
     await publish(broker, "a", key="brief")
 
     async def publish_until_it_is_gone():
@@ -556,12 +569,12 @@ async def test_an_unused_queue_expires(broker):
             await asyncio.sleep(0.3)
             await publish(broker, "b", key="brief")
 
-    with pytest.raises(Unroutable):
+    with pytest.raises(UnroutableError):
         await publish_until_it_is_gone()
 
 
 async def test_a_used_queue_does_not_expire(broker):
-    brief = Queue("brief", [(ORDERS, "brief")], expires=timedelta(milliseconds=100))
+    brief = QueueDeclaration("brief", [(DISPATCH_EXCHANGE, "brief")], expires=timedelta(milliseconds=100))
     subscription = await broker.subscribe([brief], prefetch=1)
     await asyncio.sleep(0.3)  # expiring is about time
     await publish(broker, "a", key="brief")
@@ -569,20 +582,20 @@ async def test_a_used_queue_does_not_expire(broker):
 
 
 async def test_closed_subscriptions_are_not_kept(broker):
-    kept = []
+    stored = []
     for _ in range(3):
         subscription = await broker.subscribe([JOBS], prefetch=1)
-        kept.append(weakref.ref(subscription))
+        stored.append(weakref.ref(subscription))
         await subscription.close()
         await subscription.close()
         del subscription
     gc.collect()
-    assert [one() for one in kept[:2]] == [None, None]  # of the last one a library may have something in hand yet
-    assert await broker.ready()
+    assert [one() for one in stored[:2]] == [None, None]  # of the last one a library may have something in hand yet
+    assert await broker.is_ready()
 
 
 async def test_a_subscription_goes_on_after_its_connections_are_renewed(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
-    broker.renew("the test says so")
-    await until_it_goes(lambda: publish(broker, "later"), BrokerUnavailable)
+    broker.reconnect("the test says so")
+    await retry_until_success(lambda: publish(broker, "later"), BrokerUnavailableError)
     assert texts(await take(subscription, 1, within_s=30)) == ["later"]

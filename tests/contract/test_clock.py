@@ -12,9 +12,9 @@ import pytest
 
 from tests.simulation.loop import SimLoop
 from tests.simulation.simulator import SimClock
-from tests.support.scheduler_harness import at_once
+from tests.support.scheduler_harness import run_sync
 from tests.support.worker_harness import LoopClock
-from warrener.core.clock import Clock, SharedClock, SystemClock
+from warrener.core.clock import Clock, DatabaseSyncedClock, SystemClock
 
 A_WHILE_S = 0.02
 
@@ -31,8 +31,8 @@ def _shared() -> Iterator[Host]:
     async def databases() -> datetime:
         return datetime(2026, 1, 1, tzinfo=UTC)
 
-    clock = SharedClock(SystemClock(), databases)
-    at_once(clock.follow())
+    clock = DatabaseSyncedClock(SystemClock(), databases)
+    run_sync(clock.sync())
     yield Host(lambda: clock)
 
 
@@ -65,19 +65,19 @@ async def test_the_time_of_day_is_told_in_utc(host: Host) -> None:
 
 async def test_all_time_that_passes_is_counted_by_both_clocks(host: Host) -> None:
     clock = host.clock()
-    now, boot_s = clock.now(), clock.boot_s()
+    now, boot_s = clock.now(), clock.uptime_s()
     await host.pass_by()
     assert clock.now() - now >= timedelta(seconds=0.9 * A_WHILE_S)
-    assert clock.boot_s() - boot_s >= 0.9 * A_WHILE_S
+    assert clock.uptime_s() - boot_s >= 0.9 * A_WHILE_S
 
 
 async def test_the_programs_of_a_host_count_from_the_same_boot(host: Host) -> None:
     """A worker writes the end of a lease, and the runner of its job reads it."""
     one, other = host.clock(), host.clock()
-    assert one.boot_s() <= other.boot_s() <= one.boot_s()
+    assert one.uptime_s() <= other.uptime_s() <= one.uptime_s()
 
 
 async def test_time_never_goes_back(host: Host) -> None:
     clock = host.clock()
-    moments = [(clock.now(), clock.boot_s()) for _ in range(1_000)]
+    moments = [(clock.now(), clock.uptime_s()) for _ in range(1_000)]
     assert moments == sorted(moments)

@@ -13,19 +13,19 @@ from typing import Any
 
 import pytest
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.environments.venv import Builder, VenvEnvironment
-from warrener.workflow.spec.kinds import EnvSection
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.environments.venv import InstallerChoice, VenvBuilder
+from warrener.workflow.spec.kinds import EnvSpec
 
 pytestmark = pytest.mark.integration
 
 LOCK = "six==1.16.0 --hash=sha256:8abb2f1d86890a2dfb989f9a77cfcfd3e47c2a354b01111771326f8aa26e0254\n"
-SIX = EnvSection.model_validate({"requirements": ["six==1.16.0"]})
-BUILDERS: tuple[Builder, ...] = ("uv", "pip")
+SIX = EnvSpec.model_validate({"requirements": ["six==1.16.0"]})
+BUILDERS: tuple[InstallerChoice, ...] = ("uv", "pip")
 
 
 @dataclass
-class Heard:
+class BuildOutput:
     """What a builder printed, and a way to wait for words in it."""
 
     lines: list[str] = field(default_factory=list)
@@ -35,36 +35,36 @@ class Heard:
         self.lines.append(line)
         self.more.set()
 
-    async def says(self, words: str) -> None:
-        while not any(words in line for line in self.lines):
+    async def wait_for(self, phrase: str) -> None:
+        while not any(phrase in line for line in self.lines):
             self.more.clear()
             await self.more.wait()
 
 
 @pytest.fixture(params=BUILDERS)
-def venvs(request: pytest.FixtureRequest, tmp_path: Path) -> VenvEnvironment:
+def venvs(request: pytest.FixtureRequest, tmp_path: Path) -> VenvBuilder:
     environ = {**os.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"}
-    return VenvEnvironment(tmp_path / "envs", environ=environ, builder=request.param)
+    return VenvBuilder(tmp_path / "envs", environ=environ, builder=request.param)
 
 
 @pytest.fixture
-def uv(tmp_path: Path) -> VenvEnvironment:
+def uv(tmp_path: Path) -> VenvBuilder:
     """Only one builder, where the promise is kept by code that all share: pip takes seconds for each venv."""
-    return VenvEnvironment(tmp_path / "envs", environ={**os.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"})
+    return VenvBuilder(tmp_path / "envs", environ={**os.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"})
 
 
 def run(*argv: object) -> str:
     return subprocess.run([str(part) for part in argv], check=True, capture_output=True, text=True).stdout.strip()
 
 
-def package(folder: Path, build: str) -> str:
+def package(directory: Path, build: str) -> str:
     """Make a source package `slow`, whose build runs this code first; return its requirement."""
-    folder.mkdir()
-    (folder / "pyproject.toml").write_text(
+    directory.mkdir()
+    (directory / "pyproject.toml").write_text(
         '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
         '[project]\nname = "slow"\nversion = "1"\n'
     )
-    (folder / "backend.py").write_text(
+    (directory / "backend.py").write_text(
         "import os, sys, zipfile\n"
         "def build_wheel(wheel_directory, config_settings=None, metadata_directory=None):\n"
         + textwrap.indent(textwrap.dedent(build), "    ")
@@ -80,103 +80,103 @@ def package(folder: Path, build: str) -> str:
             return name
             """).replace("\n", "\n    ")
     )  # fmt: skip
-    return f"slow @ file://{folder}"
+    return f"slow @ file://{directory}"
 
 
 def rubble(envs: Path) -> list[str]:
     return [path.name for path in envs.iterdir() if not path.name.endswith(".lock")]
 
 
-async def test_an_environment_has_its_packages_and_is_found_again(venvs: VenvEnvironment) -> None:
-    heard = Heard()
-    built = await venvs.build(SIX, log=heard)
+async def test_an_environment_has_its_packages_and_is_found_again(venvs: VenvBuilder) -> None:
+    received = BuildOutput()
+    built = await venvs.build(SIX, log=received)
     assert not built.reused
     assert run(built.python, "-c", "import six; print(six.__file__)").startswith(str(built.site_packages))
     assert built.path.name == built.digest[:32]
-    assert any("six" in line for line in heard.lines)
+    assert any("six" in line for line in received.lines)
     again = await venvs.build(
-        EnvSection.model_validate({"requirements": (" six==1.16.0 ",), "manager": "venv"}), log=heard
+        EnvSpec.model_validate({"requirements": (" six==1.16.0 ",), "manager": "venv"}), log=received
     )
     assert again.reused
     assert (again.path, again.digest) == (built.path, built.digest)
 
 
-async def test_a_damaged_environment_is_built_anew_and_says_so(uv: VenvEnvironment) -> None:
-    heard = Heard()
-    built = await uv.build(SIX, log=heard)
-    assert (await uv.build(SIX, log=heard)).reused
+async def test_a_damaged_environment_is_built_anew_and_says_so(uv: VenvBuilder) -> None:
+    received = BuildOutput()
+    built = await uv.build(SIX, log=received)
+    assert (await uv.build(SIX, log=received)).reused
     (built.site_packages / "six.py").unlink()
-    assert not (await uv.build(SIX, log=heard)).reused
-    assert any("six.py is missing" in line for line in heard.lines)
+    assert not (await uv.build(SIX, log=received)).reused
+    assert any("six.py is missing" in line for line in received.lines)
     assert run(built.python, "-c", "import six; print(six.__version__)") == "1.16.0"
-    assert (await uv.build(SIX, log=heard)).reused
+    assert (await uv.build(SIX, log=received)).reused
 
 
-async def test_what_a_job_adds_is_no_damage(uv: VenvEnvironment) -> None:
-    built = await uv.build(SIX, log=Heard())
+async def test_what_a_job_adds_is_no_damage(uv: VenvBuilder) -> None:
+    built = await uv.build(SIX, log=BuildOutput())
     (built.site_packages / "more.py").write_text("")
     (built.site_packages / "six.py").touch()
     run(built.python, "-c", "import more, six")
-    assert (await uv.build(SIX, log=Heard())).reused
+    assert (await uv.build(SIX, log=BuildOutput())).reused
 
 
 @pytest.mark.parametrize("name", [".complete", ".files"])
-async def test_nobody_waits_for_a_pipe_that_a_job_left_in_an_environment(uv: VenvEnvironment, name: str) -> None:
-    built = await uv.build(SIX, log=Heard())
+async def test_nobody_waits_for_a_pipe_that_a_job_left_in_an_environment(uv: VenvBuilder, name: str) -> None:
+    built = await uv.build(SIX, log=BuildOutput())
     (built.path / name).unlink()
     os.mkfifo(built.path / name)
-    again = await uv.build(SIX, log=Heard())
+    again = await uv.build(SIX, log=BuildOutput())
     assert run(again.python, "-c", "import six; print(six.__version__)") == "1.16.0"
 
 
-async def test_many_at_once_build_it_once(uv: VenvEnvironment) -> None:
-    heard = Heard()
+async def test_many_at_once_build_it_once(uv: VenvBuilder) -> None:
+    received = BuildOutput()
     async with asyncio.TaskGroup() as group:
-        building = [group.create_task(uv.build(EnvSection.model_validate({}), log=heard)) for _ in range(4)]
+        building = [group.create_task(uv.build(EnvSpec.model_validate({}), log=received)) for _ in range(4)]
     built = [one.result() for one in building]
     assert sorted(one.reused for one in built) == [False, True, True, True]
     assert len({one.path for one in built}) == 1
-    assert sum("building" in line and "for Python" in line for line in heard.lines) == 1
+    assert sum("building" in line and "for Python" in line for line in received.lines) == 1
 
 
-async def test_a_failed_build_says_why_and_leaves_nothing(venvs: VenvEnvironment, tmp_path: Path) -> None:
+async def test_a_failed_build_says_why_and_leaves_nothing(venvs: VenvBuilder, tmp_path: Path) -> None:
     wanted = package(tmp_path / "broken", "sys.exit('no compiler for rabbits')")
-    with pytest.raises(TaskFailed, match="no compiler for rabbits") as failed:
-        await venvs.build(EnvSection.model_validate({"requirements": [wanted]}), log=Heard())
-    assert failed.value.cause is Cause.ENV
+    with pytest.raises(TaskFailedError, match="no compiler for rabbits") as failed:
+        await venvs.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput())
+    assert failed.value.cause is FailureCause.ENV
     assert rubble(tmp_path / "envs") == []
 
 
-async def test_a_build_sees_no_secret_of_the_worker(uv: VenvEnvironment, tmp_path: Path) -> None:
+async def test_a_build_sees_no_secret_of_the_worker(uv: VenvBuilder, tmp_path: Path) -> None:
     wanted = package(
         tmp_path / "curious", "open(os.path.join(os.path.dirname(__file__), 'seen'), 'w').write(str(dict(os.environ)))"
     )
-    await uv.build(EnvSection.model_validate({"requirements": [wanted]}), log=Heard())
+    await uv.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput())
     seen = (tmp_path / "curious/seen").read_text()
     assert "UV_SYSTEM_CERTS" in seen
     assert "s3cr3t" not in seen
 
 
-async def test_hashes_in_a_lock_are_required_of_all(uv: VenvEnvironment, tmp_path: Path) -> None:
-    assert not (await uv.build(EnvSection.model_validate({"lock": LOCK}), log=Heard())).reused
-    with pytest.raises(TaskFailed, match=r"(?i)hash"):
-        await uv.build(EnvSection.model_validate({"lock": LOCK + "idna==3.10\n"}), log=Heard())
+async def test_hashes_in_a_lock_are_required_of_all(uv: VenvBuilder, tmp_path: Path) -> None:
+    assert not (await uv.build(EnvSpec.model_validate({"lock": LOCK}), log=BuildOutput())).reused
+    with pytest.raises(TaskFailedError, match=r"(?i)hash"):
+        await uv.build(EnvSpec.model_validate({"lock": LOCK + "idna==3.10\n"}), log=BuildOutput())
     assert len(rubble(tmp_path / "envs")) == 1
 
 
-async def test_a_wrong_hash_in_a_lock_fails_the_build(venvs: VenvEnvironment, tmp_path: Path) -> None:
-    with pytest.raises(TaskFailed, match=r"(?i)hash"):
-        await venvs.build(EnvSection.model_validate({"lock": LOCK.replace("8abb", "0000")}), log=Heard())
+async def test_a_wrong_hash_in_a_lock_fails_the_build(venvs: VenvBuilder, tmp_path: Path) -> None:
+    with pytest.raises(TaskFailedError, match=r"(?i)hash"):
+        await venvs.build(EnvSpec.model_validate({"lock": LOCK.replace("8abb", "0000")}), log=BuildOutput())
     assert rubble(tmp_path / "envs") == []
 
 
-async def test_a_cancelled_build_leaves_no_process_and_nothing_to_find(venvs: VenvEnvironment, tmp_path: Path) -> None:
+async def test_a_cancelled_build_leaves_no_process_and_nothing_to_find(venvs: VenvBuilder, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
     wanted = package(
         tmp_path / "slow", f"open({str(begun)!r}, 'w').write(str(os.getpid()))\nimport time\ntime.sleep(60)"
     )
-    building = asyncio.create_task(venvs.build(EnvSection.model_validate({"requirements": [wanted]}), log=Heard()))
+    building = asyncio.create_task(venvs.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput()))
     backend = int(await asyncio.to_thread(begun.read_text))
     building.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -201,8 +201,8 @@ def is_gone(pid: int) -> bool:
 WORKER = """
 import asyncio, json, os, sys
 from pathlib import Path
-from warrener.environments.venv import VenvEnvironment
-from warrener.workflow.spec.kinds import EnvSection
+from warrener.environments.venv import VenvBuilder
+from warrener.workflow.spec.kinds import EnvSpec
 section = EnvSection.model_validate_json(sys.argv[3])
 venvs = VenvEnvironment(Path(sys.argv[1]), environ=os.environ, builder=sys.argv[2])
 built = asyncio.run(venvs.build(section, log=lambda stream, line: print(line, flush=True)))
@@ -221,12 +221,12 @@ async def worker(envs: Path, builder: str, recipe: dict[str, Any]) -> asyncio.su
 async def test_two_processes_at_once_build_it_once(tmp_path: Path) -> None:
     workers = [await worker(tmp_path / "envs", "uv", {}) for _ in range(2)]
     printed = [(await one.communicate())[0].decode().splitlines()[-1].split() for one in workers]
-    assert sorted(word for word, _ in printed) == ["new", "reused"]
+    assert sorted(token for token, _ in printed) == ["new", "reused"]
     assert printed[0][1] == printed[1][1]
 
 
 async def test_while_the_builder_of_a_killed_worker_lives_nobody_builds_over_it(
-    uv: VenvEnvironment, tmp_path: Path
+    uv: VenvBuilder, tmp_path: Path
 ) -> None:
     begun, gate = tmp_path / "begun", tmp_path / "gate"
     os.mkfifo(begun)
@@ -243,9 +243,9 @@ async def test_while_the_builder_of_a_killed_worker_lives_nobody_builds_over_it(
     killed.kill()
     await killed.communicate()
 
-    heard = Heard()
-    building = asyncio.create_task(uv.build(EnvSection.model_validate(recipe), log=heard))
-    await heard.says("waiting for it")
+    received = BuildOutput()
+    building = asyncio.create_task(uv.build(EnvSpec.model_validate(recipe), log=received))
+    await received.wait_for("waiting for it")
     held = await asyncio.to_thread(gate.open, "w")
     gate.unlink()
     held.close()
@@ -254,42 +254,42 @@ async def test_while_the_builder_of_a_killed_worker_lives_nobody_builds_over_it(
     assert run(built.python, "-c", "import slow; print(slow.x)") == "1"
 
 
-async def test_a_killed_builder_is_a_failure_and_leaves_nothing(uv: VenvEnvironment, tmp_path: Path) -> None:
+async def test_a_killed_builder_is_a_failure_and_leaves_nothing(uv: VenvBuilder, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
     wanted = package(
         tmp_path / "slow",
         f"open({str(begun)!r}, 'w').write(str(os.getpgid(0)))\nimport time\ntime.sleep(60)",
     )
-    building = asyncio.create_task(uv.build(EnvSection.model_validate({"requirements": [wanted]}), log=Heard()))
+    building = asyncio.create_task(uv.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput()))
     os.kill(int(await asyncio.to_thread(begun.read_text)), 9)
-    with pytest.raises(TaskFailed, match="killed by signal 9") as failed:
+    with pytest.raises(TaskFailedError, match="killed by signal 9") as failed:
         await building
-    assert failed.value.cause is Cause.ENV
+    assert failed.value.cause is FailureCause.ENV
     assert rubble(tmp_path / "envs") == []
 
 
-async def test_rubble_and_broken_environments_are_built_anew(uv: VenvEnvironment) -> None:
-    built = await uv.build(EnvSection.model_validate({}), log=Heard())
+async def test_rubble_and_broken_environments_are_built_anew(uv: VenvBuilder) -> None:
+    built = await uv.build(EnvSpec.model_validate({}), log=BuildOutput())
     (built.path / ".complete").unlink()
     (built.path / "rest").touch()
-    again = await uv.build(EnvSection.model_validate({}), log=Heard())
+    again = await uv.build(EnvSpec.model_validate({}), log=BuildOutput())
     assert not again.reused
     assert not (again.path / "rest").exists()
     again.python.unlink()
     again.python.symlink_to("/nonexistent/python")
-    assert not (await uv.build(EnvSection.model_validate({}), log=Heard())).reused
+    assert not (await uv.build(EnvSpec.model_validate({}), log=BuildOutput())).reused
 
 
-async def test_a_python_that_is_not_there_is_named_and_not_downloaded(uv: VenvEnvironment) -> None:
-    with pytest.raises(TaskFailed, match=r"no Python 3\.30 on this host: install python3\.30") as failed:
-        await uv.build(EnvSection.model_validate({"python": "3.30"}), log=Heard())
-    assert failed.value.cause is Cause.ENV
+async def test_a_python_that_is_not_there_is_named_and_not_downloaded(uv: VenvBuilder) -> None:
+    with pytest.raises(TaskFailedError, match=r"no Python 3\.30 on this host: install python3\.30") as failed:
+        await uv.build(EnvSpec.model_validate({"python": "3.30"}), log=BuildOutput())
+    assert failed.value.cause is FailureCause.ENV
 
 
-async def test_a_python_by_version_is_found_on_the_path(uv: VenvEnvironment) -> None:
+async def test_a_python_by_version_is_found_on_the_path(uv: VenvBuilder) -> None:
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
-    built = await uv.build(EnvSection.model_validate({"python": version}), log=Heard())
+    built = await uv.build(EnvSpec.model_validate({"python": version}), log=BuildOutput())
     assert run(built.python, "-c", "import sys; print('%d.%d' % sys.version_info[:2])") == version
 
 
@@ -304,11 +304,11 @@ def without_ensurepip(tmp_path: Path) -> str:
 
 
 async def test_without_ensurepip_pip_names_the_package_to_install(tmp_path: Path, without_ensurepip: str) -> None:
-    venvs = VenvEnvironment(tmp_path / "envs", environ=os.environ, builder="pip", python=without_ensurepip)
-    with pytest.raises(TaskFailed, match="install python3-venv"):
-        await venvs.build(EnvSection.model_validate({}), log=Heard())
+    venvs = VenvBuilder(tmp_path / "envs", environ=os.environ, builder="pip", python=without_ensurepip)
+    with pytest.raises(TaskFailedError, match="install python3-venv"):
+        await venvs.build(EnvSpec.model_validate({}), log=BuildOutput())
 
 
 async def test_without_ensurepip_uv_does_it(tmp_path: Path, without_ensurepip: str) -> None:
-    venvs = VenvEnvironment(tmp_path / "envs", environ=os.environ, python=without_ensurepip)
-    assert not (await venvs.build(EnvSection.model_validate({}), log=Heard())).reused
+    venvs = VenvBuilder(tmp_path / "envs", environ=os.environ, python=without_ensurepip)
+    assert not (await venvs.build(EnvSpec.model_validate({}), log=BuildOutput())).reused

@@ -9,53 +9,59 @@ from random import Random
 import pytest
 
 from tests.simulation.executors import SimSpool
-from tests.simulation.faults import Faults
-from tests.support.worker_harness import Owner, spooled
-from warrener.messages.dispatches import Limit
-from warrener.messages.heartbeats import EndedLife
-from warrener.worker.persistence.spool import FolderSpool, Kept, MemorySpool
+from tests.simulation.faults import FaultRates
+from tests.support.worker_harness import FakeScheduler, make_spooled_report
+from warrener.messages.dispatches import SlotLimit
+from warrener.messages.heartbeats import EndedInstance
+from warrener.worker.persistence.spool import DirectorySpool, MemorySpool, WorkerStorage
 
-Again = Callable[[], Kept]
+Again = Callable[[], WorkerStorage]
 
 
 @pytest.fixture(params=["a folder", "memory", "simulated"])
 def again(request: pytest.FixtureRequest, tmp_path: Path) -> Again:
     """Open the spool of a worker, as each of its lives does."""
     if request.param == "a folder":
-        return lambda: FolderSpool(tmp_path / "spool" / "w1")
-    kept = MemorySpool() if request.param == "memory" else SimSpool(Random(1), Faults())
-    return lambda: kept
+        return lambda: DirectorySpool(tmp_path / "spool" / "w1")
+    stored = MemorySpool() if request.param == "memory" else SimSpool(Random(1), FaultRates())
+    return lambda: stored
 
 
 async def test_reports_are_kept_until_they_are_dropped(again: Again) -> None:
     assert list(await again().load()) == []
-    await again().put([spooled(0), spooled(1)])
-    await again().put([spooled(1, "newer")])
-    assert sorted(await again().load(), key=lambda one: one.report.n) == [spooled(0), spooled(1, "newer")]
-    await again().drop([spooled(0).ref, spooled(7).ref])
-    assert list(await again().load()) == [spooled(1, "newer")]
+    await again().put([make_spooled_report(0), make_spooled_report(1)])
+    await again().put([make_spooled_report(1, "newer")])
+    assert sorted(await again().load(), key=lambda one: one.report.n) == [
+        make_spooled_report(0),
+        make_spooled_report(1, "newer"),
+    ]
+    await again().delete([make_spooled_report(0).ref, make_spooled_report(7).ref])
+    assert list(await again().load()) == [make_spooled_report(1, "newer")]
 
 
 async def test_the_proofs_of_lives_are_kept_until_they_are_forgotten(again: Again) -> None:
-    order = Owner().make(0)
-    lives = [EndedLife(run=order.run, n=0, attempt=1, boot=boot, token="0" * 32) for boot in ("b1", "b2")]  # type: ignore[arg-type]
-    for life in (*lives, lives[0]):
-        await again().keep_life(life)
-    assert sorted(await again().lives(), key=lambda life: life.boot) == lives
-    await again().forget_lives([lives[0].boot])
-    await again().forget_lives([lives[0].boot])
-    assert list(await again().lives()) == lives[1:]
+    dispatch = FakeScheduler().make_dispatch(0)
+    instances = [
+        EndedInstance(run=dispatch.run, n=0, attempt=1, boot=instance_id, token="0" * 32)
+        for instance_id in ("b1", "b2")
+    ]  # type: ignore[arg-type]
+    for instance in (*instances, instances[0]):
+        await again().save_instance(instance)
+    assert sorted(await again().list_instances(), key=lambda instance: instance.boot) == instances
+    await again().delete_instances([instances[0].boot])
+    await again().delete_instances([instances[0].boot])
+    assert list(await again().list_instances()) == instances[1:]
 
 
 async def test_the_last_limit_is_kept(again: Again) -> None:
-    assert await again().limit() is None
+    assert await again().load_limit() is None
     for slots in (3, 2):
-        await again().keep_limit(Limit(slots=slots))
-    limit = await again().limit()
+        await again().save_limit(SlotLimit(slots=slots))
+    limit = await again().load_limit()
     assert limit is not None
     assert limit.slots == 2
 
 
 async def test_notes_outlive_the_worker(again: Again) -> None:
-    (await again().notes())[0:2] = b"ab"
-    assert bytes((await again().notes())[0:2]) == b"ab"
+    (await again().open_journal())[0:2] = b"ab"
+    assert bytes((await again().open_journal())[0:2]) == b"ab"

@@ -9,16 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.kill_loop.installations import FleetPlace
+from tests.chaos.kill_loop.installations import MultiProcessInstallation
 
 
 @pytest.fixture(scope="module")
-def place(request: pytest.FixtureRequest) -> Iterator[FleetPlace]:
+def testbed(request: pytest.FixtureRequest) -> Iterator[MultiProcessInstallation]:
     """Lend a fleet with the module's `SETTINGS`; its folder stays when a test has failed."""
     failed_before = request.session.testsfailed
-    folder = Path(tempfile.mkdtemp(prefix=f"warrener-{request.path.stem}-"))
-    folder.chmod(0o755)
-    with FleetPlace(folder / "fleet", request.module.SETTINGS) as place:
+    directory = Path(tempfile.mkdtemp(prefix=f"warrener-{request.path.stem}-"))
+    directory.chmod(0o755)
+    with MultiProcessInstallation(directory / "fleet", request.module.SETTINGS) as place:
         yield place
     if request.session.testsfailed == failed_before:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)

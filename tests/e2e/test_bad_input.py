@@ -26,44 +26,44 @@ def double(x: int) -> int:
 """
 
 
-class Stranger(Terminal):
+class MistakeTerminal(Terminal):
     """A person who makes mistakes."""
 
     def writes(self, name: str, text: str | bytes) -> str:
-        (self.folder / name).write_bytes(text if isinstance(text, bytes) else text.encode())
+        (self.directory / name).write_bytes(text if isinstance(text, bytes) else text.encode())
         return name
 
-    def refused(self, *words: str, code: int = 2, **given: str) -> str:
+    def refused(self, *args: str, code: int = 2, **given: str) -> str:
         """Type what must be refused, in words and without a traceback; return the words."""
-        done = self.types(*words, **given)
-        told = done.stdout + done.stderr
-        assert done.returncode == code, told
-        assert "Traceback" not in told
-        return told
+        done = self.run(*args, **given)
+        reported = done.stdout + done.stderr
+        assert done.returncode == code, reported
+        assert "Traceback" not in reported
+        return reported
 
     def runs_to_its_end(self, tasks: str) -> str:
         """Submit tasks, watch them, and return how their run stands then."""
-        done = self.types("submit", self.writes("now.yaml", f"workflow: now\ntasks:\n{tasks}"), "--watch")
+        done = self.run("submit", self.writes("now.yaml", f"workflow: now\ntasks:\n{tasks}"), "--watch")
         assert done.returncode in (0, 1), done.stderr
         run = next(line.split()[0] for line in done.stdout.splitlines())
-        return self.types("status", run).stdout
+        return self.run("status", run).stdout
 
 
-def _terminal(folder: Path) -> Stranger:
-    (folder / "my_numbers.py").write_text(APP)
-    return Stranger.at(folder)
+def _terminal(directory: Path) -> MistakeTerminal:
+    (directory / "my_numbers.py").write_text(APP)
+    return MistakeTerminal.create(directory)
 
 
 @pytest.fixture(scope="module")
-def terminal() -> Iterator[Stranger]:
-    with tempfile.TemporaryDirectory(prefix="warrener-") as folder:
-        terminal = _terminal(Path(folder))
-        with terminal.beside_up("--app", "my_numbers", "--slots", "4"):
+def terminal() -> Iterator[MistakeTerminal]:
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
+        terminal = _terminal(Path(directory))
+        with terminal.run_up("--app", "my_numbers", "--slots", "4"):
             yield terminal
 
 
 @pytest.fixture
-def offline(tmp_path: Path) -> Stranger:
+def offline(tmp_path: Path) -> MistakeTerminal:
     return _terminal(tmp_path)
 
 
@@ -83,21 +83,21 @@ WRONG_FILES = {
 
 
 @pytest.mark.parametrize("name", WRONG_FILES)
-def test_a_wrong_workflow_is_refused_with_file_and_line(offline: Stranger, name: str) -> None:
+def test_a_wrong_workflow_is_refused_with_file_and_line(offline: MistakeTerminal, name: str) -> None:
     text, *expected = WRONG_FILES[name]
-    told = offline.refused("validate", offline.writes(f"{name}.yaml", f"workflow: wrong\n{text}"))
-    for words in expected:
-        assert words in told
+    reported = offline.refused("validate", offline.writes(f"{name}.yaml", f"workflow: wrong\n{text}"))
+    for args in expected:
+        assert args in reported
 
 
-def test_what_is_no_workflow_file_is_said_so(offline: Stranger) -> None:
+def test_what_is_no_workflow_file_is_said_so(offline: MistakeTerminal) -> None:
     assert "is empty" in offline.refused("submit", offline.writes("empty.yaml", ""))
     assert "UTF-8" in offline.refused("submit", offline.writes("binary.yaml", b"workflow: \xff\xfe"))
     assert "is a folder" in offline.refused("submit", ".")
     assert "No such file" in offline.refused("submit", "nowhere.yaml")
 
 
-def test_wrong_parameters_are_named(terminal: Stranger) -> None:
+def test_wrong_parameters_are_named(terminal: MistakeTerminal) -> None:
     text = "workflow: p\nparams: {n: {type: integer}}\ntasks: {a: {job: {argv: [echo, '{{ params.n }}']}}}\n"
     file = terminal.writes("p.yaml", text)
     assert "params.n: this parameter is required" in terminal.refused("submit", file)
@@ -107,10 +107,10 @@ def test_wrong_parameters_are_named(terminal: Stranger) -> None:
     assert "no YAML value" in terminal.refused("submit", file, "-p", "n=[1,")
 
 
-def test_runs_and_attempts_that_are_not_there_are_said_so(terminal: Stranger) -> None:
+def test_runs_and_attempts_that_are_not_there_are_said_so(terminal: MistakeTerminal) -> None:
     assert "there is no run" in terminal.refused("status", "zzzzzzzzzzzzzzzz")
     assert "too short" in terminal.refused("cancel", "z")
-    run = terminal.types("submit", terminal.writes("ok.yaml", "workflow: ok\ntasks: {a: {job: {argv: ['true']}}}\n"))
+    run = terminal.run("submit", terminal.writes("ok.yaml", "workflow: ok\ntasks: {a: {job: {argv: ['true']}}}\n"))
     assert run.returncode == 0, run.stderr
     name = run.stdout.strip()
     assert "has no task 'b'" in terminal.refused("status", f"{name}/b")
@@ -120,8 +120,8 @@ def test_runs_and_attempts_that_are_not_there_are_said_so(terminal: Stranger) ->
 # ── jobs, staging, environments, calls ──────────────────────────────────────────────────────────────────────────
 
 
-def test_jobs_fail_with_a_reason_and_hurt_no_other(terminal: Stranger) -> None:
-    told = terminal.runs_to_its_end(r"""
+def test_jobs_fail_with_a_reason_and_hurt_no_other(terminal: MistakeTerminal) -> None:
+    reported = terminal.runs_to_its_end(r"""
   nocommand: {job: {argv: [no-such-command]}}
   exits: {job: {shell: "for i in $(seq 40); do echo line $i >&2; done; exit 7"}}
   ugly: {job: {shell: "printf '\\377\\033[31mred\\033[0m' >&2; exit 1"}}
@@ -134,32 +134,32 @@ def test_jobs_fail_with_a_reason_and_hurt_no_other(terminal: Stranger) -> None:
   output: {job: {shell: "echo '{\"x\": 1}' > $WARRENER_OUTPUT"}}
   uses: {job: {argv: [echo, "{{ tasks.output.output.y }}"]}}
 """)
-    assert "no-such-command cannot be started: there is no such file" in told
-    assert "exit code 7 · line" in told
-    assert "line 40" in told
-    assert "�red" in told
-    assert "\x1b" not in told
-    assert told.count("it ran longer than its timeout of 1 s and was ended") == 2
-    assert "(WARRENER_OUTPUT) is not JSON" in told
-    assert "is larger than 65536 bytes" in told
-    assert "tasks.output.output has no 'y'; it has x" in told
+    assert "no-such-command cannot be started: there is no such file" in reported
+    assert "exit code 7 · line" in reported
+    assert "line 40" in reported
+    assert "�red" in reported
+    assert "\x1b" not in reported
+    assert reported.count("it ran longer than its timeout of 1 s and was ended") == 2
+    assert "(WARRENER_OUTPUT) is not JSON" in reported
+    assert "is larger than 65536 bytes" in reported
+    assert "tasks.output.output has no 'y'; it has x" in reported
     for fine in ("forks", "reads", "output"):
-        assert any(line.startswith(fine) and "succeeded" in line for line in told.splitlines()), told
+        assert any(line.startswith(fine) and "succeeded" in line for line in reported.splitlines()), reported
     assert not _is_running(["sleep", "3333"])
 
 
 def _is_running(command: list[str]) -> bool:
-    wanted = b"".join(word.encode() + b"\0" for word in command)
-    for folder in Path("/proc").glob("[0-9]*"):
+    wanted = b"".join(token.encode() + b"\0" for token in command)
+    for directory in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if (folder / "cmdline").read_bytes() == wanted:
+            if (directory / "cmdline").read_bytes() == wanted:
                 return True
     return False
 
 
-def test_staging_and_environments_fail_with_a_reason(terminal: Stranger) -> None:
+def test_staging_and_environments_fail_with_a_reason(terminal: MistakeTerminal) -> None:
     terminal.writes("there.txt", "there")
-    told = terminal.runs_to_its_end(f"""
+    reported = terminal.runs_to_its_end(f"""
   missing: {{stage: [{{from: "file:nowhere.txt", to: a}}]}}
   folder: {{stage: [{{from: "file:state", to: b}}]}}
   corrupt: {{stage: [{{from: "file:there.txt", to: c, sha256: {"ab" * 32}}}]}}
@@ -170,16 +170,16 @@ def test_staging_and_environments_fail_with_a_reason(terminal: Stranger) -> None
   arguments: {{call: {{function: numbers.double, args: {{y: 1}}}}}}
   function: {{call: {{function: numbers.triple, args: {{x: 1}}}}}}
 """)
-    for words in ("missing", "folder", "corrupt", "outside", "private", "nopython", "badlock", "arguments", "function"):
-        assert any(line.startswith(words) and "failed" in line for line in told.splitlines()), told
-    assert "there is no Python 3.19" in told
-    assert "lies outside the folders that staging may read" in told
+    for args in ("missing", "folder", "corrupt", "outside", "private", "nopython", "badlock", "arguments", "function"):
+        assert any(line.startswith(args) and "failed" in line for line in reported.splitlines()), reported
+    assert "there is no Python 3.19" in reported
+    assert "lies outside the folders that staging may read" in reported
 
 
 # ── programs and their settings ─────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_second_up_in_one_folder_is_refused(terminal: Stranger) -> None:
+def test_a_second_up_in_one_folder_is_refused(terminal: MistakeTerminal) -> None:
     assert "another `warrener up`" in terminal.refused("up")
 
 
@@ -193,12 +193,12 @@ def test_a_second_up_in_one_folder_is_refused(terminal: Stranger) -> None:
         ("leaves", "import sys\nsys.exit(3)\n", "SystemExit: 3 (leaves.py:2)"),
     ],
 )
-def test_an_app_that_cannot_serve_says_why(offline: Stranger, module: str, text: str, expected: str) -> None:
+def test_an_app_that_cannot_serve_says_why(offline: MistakeTerminal, module: str, text: str, expected: str) -> None:
     offline.writes(f"{module}.py", text)
     assert expected in offline.refused("up", "--app", module)
 
 
-def test_wrong_settings_are_named(offline: Stranger) -> None:
+def test_wrong_settings_are_named(offline: MistakeTerminal) -> None:
     assert "did you mean WARRENER_SLOTS" in offline.refused("up", WARRENER_SLOT="3")
     assert "WARRENER_SLOTS" in offline.refused("up", WARRENER_SLOTS="many")
     assert "is no address to listen on" in offline.refused("up", WARRENER_LISTEN="ftp://x")
@@ -210,12 +210,12 @@ def test_wrong_settings_are_named(offline: Stranger) -> None:
     assert "WARRENER_BROKER is not set" in offline.refused("serve", "scheduler")
 
 
-def test_a_taken_port_is_said_so(offline: Stranger) -> None:
+def test_a_taken_port_is_said_so(offline: MistakeTerminal) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
-        told = offline.refused("up", WARRENER_LISTEN=url, WARRENER_TOKEN="t" * 64)
-    assert "another program listens there" in told
+        reported = offline.refused("up", WARRENER_LISTEN=url, WARRENER_TOKEN="t" * 64)
+    assert "another program listens there" in reported
 
 
-def test_a_gateway_that_is_not_there_is_said_so(offline: Stranger) -> None:
+def test_a_gateway_that_is_not_there_is_said_so(offline: MistakeTerminal) -> None:
     assert "is `warrener up` running?" in offline.refused("runs", code=1)

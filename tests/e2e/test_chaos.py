@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sampling import SEED, some
-from tests.support.servers.virtual_hosts import missing
-from tests.support.waiting import until_now
+from tests.support.sampling import SEED, sample
+from tests.support.servers.virtual_hosts import get_skip_reason
+from tests.support.waiting import wait_until_sync
 
 ROOT = Path(__file__).parents[2]
-WHY_NOT = missing()
+WHY_NOT = get_skip_reason()
 
 pytestmark = [
     pytest.mark.slow,
@@ -32,19 +32,19 @@ pytestmark = [
 
 
 @pytest.fixture
-def open_folder(request: pytest.FixtureRequest) -> Iterator[Path]:
+def shared_dir(request: pytest.FixtureRequest) -> Iterator[Path]:
     """Lend a folder that PostgreSQL's own user can reach, which pytest's are not; it stays when the test has failed."""
     failed_before = request.session.testsfailed
-    folder = Path(tempfile.mkdtemp(prefix="warrener-chaos-"))
-    folder.chmod(0o755)
-    yield folder
+    directory = Path(tempfile.mkdtemp(prefix="warrener-chaos-"))
+    directory.chmod(0o755)
+    yield directory
     if request.session.testsfailed == failed_before:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
 
-def start(folder: Path, *words: str) -> subprocess.Popen[str]:
+def start(directory: Path, *args: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-m", "tests.chaos", *words, "--folder", str(folder)],
+        [sys.executable, "-m", "tests.chaos", *args, "--folder", str(directory)],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -53,7 +53,7 @@ def start(folder: Path, *words: str) -> subprocess.Popen[str]:
     )
 
 
-def living(folder: Path) -> list[str]:
+def living(directory: Path) -> list[str]:
     """Return the processes that a campaign in this folder has left."""
     found = []
     for entry in Path("/proc").glob("[0-9]*"):
@@ -61,35 +61,37 @@ def living(folder: Path) -> list[str]:
             about = (entry / "environ").read_bytes() + (entry / "cmdline").read_bytes()
         except OSError:
             continue
-        if str(folder).encode() in about:
+        if str(directory).encode() in about:
             found.append(entry.name)
     return found
 
 
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("campaign", some(["kills", "mixed", "batch"], 1))
-def test_a_small_campaign_finds_nothing_lost_doubled_stuck_or_unexpected(campaign: str, open_folder: Path) -> None:
-    process = start(open_folder / "c", campaign, "--short", "--trials", "8", "--seed", str(SEED))
+@pytest.mark.parametrize("campaign", sample(["kills", "mixed", "batch"], 1))
+def test_a_small_campaign_finds_nothing_lost_doubled_stuck_or_unexpected(campaign: str, shared_dir: Path) -> None:
+    process = start(shared_dir / "c", campaign, "--short", "--trials", "8", "--seed", str(SEED))
     out, err = process.communicate()
     about = f"TEST_SEED={SEED}\n{err}"
     assert out, about
-    said = json.loads(out)
-    wrong = {kind: said[kind] for kind in ("lost", "doubled", "stuck", "unexpected")}
+    text = json.loads(out)
+    wrong = {kind: text[kind] for kind in ("lost", "doubled", "stuck", "unexpected")}
     assert wrong == dict.fromkeys(wrong, 0), about
     # `late` is not judged here: a machine that tests run on has other work to do.
-    assert said["trials"] >= 4, about
-    assert living(open_folder) == []
+    assert text["trials"] >= 4, about
+    assert living(shared_dir) == []
 
 
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_a_campaign_that_is_ended_leaves_no_process_and_no_host(how: signal.Signals, open_folder: Path) -> None:
-    process = start(open_folder / "c", "kills", "--short")
-    agent = open_folder / "c" / "serf-head-1"
-    until_now(lambda: agent.exists() or process.poll() is not None, within_s=90)  # until hosts and servers are there
+def test_a_campaign_that_is_ended_leaves_no_process_and_no_host(how: signal.Signals, shared_dir: Path) -> None:
+    process = start(shared_dir / "c", "kills", "--short")
+    agent = shared_dir / "c" / "serf-head-1"
+    wait_until_sync(
+        lambda: agent.exists() or process.poll() is not None, timeout_s=90
+    )  # until hosts and servers are there
     assert process.poll() is None, process.communicate()
     if how is signal.SIGINT:
         os.killpg(process.pid, how)  # as a terminal does
     else:
         process.send_signal(how)
     process.communicate()
-    until_now(lambda: living(open_folder), lambda left: not left)
+    wait_until_sync(lambda: living(shared_dir), lambda left: not left)

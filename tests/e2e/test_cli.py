@@ -91,7 +91,7 @@ HEAVY = {
 """What takes long to load, and what no command needs that asks a gateway on the same host."""
 
 
-def _terminal(folder: Path) -> Terminal:
+def _terminal(directory: Path) -> Terminal:
     for name, text in (
         ("hello", HELLO),
         ("bad", BAD),
@@ -100,18 +100,18 @@ def _terminal(folder: Path) -> Terminal:
         ("ways", WAYS),
         ("nobody", NOBODY),
     ):
-        (folder / f"{name}.yaml").write_text(text)
-    (folder / "my_numbers.py").write_text(APP)
-    (folder / "executed.json").write_text(EXECUTED)
-    return Terminal.at(folder)
+        (directory / f"{name}.yaml").write_text(text)
+    (directory / "my_numbers.py").write_text(APP)
+    (directory / "executed.json").write_text(EXECUTED)
+    return Terminal.create(directory)
 
 
 @pytest.fixture(scope="module")
 def terminal() -> Iterator[Terminal]:
     """A terminal beside a running `warrener up`."""
-    with tempfile.TemporaryDirectory(prefix="warrener-") as folder:
-        terminal = _terminal(Path(folder))
-        with terminal.beside_up("--app", "my_numbers", "--app", "warrener.replay", "--slots", "2") as screen:
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
+        terminal = _terminal(Path(directory))
+        with terminal.run_up("--app", "my_numbers", "--app", "warrener.replay", "--slots", "2") as screen:
             assert "listens on" in screen
             assert "serves      numbers: double" in screen
             yield terminal
@@ -127,19 +127,19 @@ def offline(tmp_path: Path) -> Terminal:
 
 
 def test_a_watched_run_tells_its_tasks_and_its_outputs(terminal: Terminal) -> None:
-    done = terminal.types("submit", "hello.yaml", "-p", "who=5", "--watch")
+    done = terminal.run("submit", "hello.yaml", "-p", "who=5", "--watch")
     assert done.returncode == 0, done.stderr
     run = RUN_ID.search(done.stdout)
     assert run
     assert f"{run[0]}/greet succeeded" in done.stdout
     assert "double: 42" in done.stdout
-    assert terminal.types("logs", run[0], "greet").stdout == "hello 5\n"
+    assert terminal.run("logs", run[0], "greet").stdout == "hello 5\n"
 
 
 def test_a_run_is_drawn_as_a_graph(terminal: Terminal) -> None:
-    assert terminal.types("submit", "ways.yaml", "--key", "ways", "--watch").returncode == 0
-    run = terminal.submits("ways.yaml", "--key", "ways").split()[0]
-    drawn = terminal.types("status", run, "--graph").stdout.splitlines()[3:]
+    assert terminal.run("submit", "ways.yaml", "--key", "ways", "--watch").returncode == 0
+    run = terminal.submit("ways.yaml", "--key", "ways").split()[0]
+    drawn = terminal.run("status", run, "--graph").stdout.splitlines()[3:]
     assert [line.rstrip() for line in drawn] == [
         "○ way  ✓ succeeded",
         "├─╮",
@@ -150,136 +150,136 @@ def test_a_run_is_drawn_as_a_graph(terminal: Terminal) -> None:
 
 
 def test_an_imported_execution_runs(terminal: Terminal) -> None:
-    done = terminal.types("import", "executed.json", "--time-scale", "0.01", "--submit", "--watch", "--key", "replayed")
+    done = terminal.run("import", "executed.json", "--time-scale", "0.01", "--submit", "--watch", "--key", "replayed")
     assert done.returncode == 0, done.stderr
     run = RUN_ID.search(done.stdout)
     assert run
     assert "two  succeeded  2 succeeded" in done.stdout
-    assert terminal.types("import", "executed.json", "--submit", "--key", "replayed").stdout.startswith(run[0])
+    assert terminal.run("import", "executed.json", "--submit", "--key", "replayed").stdout.startswith(run[0])
 
 
 def test_a_dag_goes_on_after_its_rescue_file(terminal: Terminal) -> None:
-    folder = terminal.folder / "dag"
-    folder.mkdir()
-    (folder / "x.dag").write_text("JOB A a.sub\nJOB B b.sub\nRETRY B 0\nPARENT A CHILD B\n")
-    (folder / "a.sub").write_text("executable = /bin/sh\narguments = \"-c 'echo once >> a.out'\"\nqueue\n")
-    (folder / "b.sub").write_text("executable = /bin/cat\narguments = late\noutput = b.out\nqueue\n")
-    failed = terminal.types("import", "dag/x.dag", "--submit", "--watch")
+    directory = terminal.directory / "dag"
+    directory.mkdir()
+    (directory / "x.dag").write_text("JOB A a.sub\nJOB B b.sub\nRETRY B 0\nPARENT A CHILD B\n")
+    (directory / "a.sub").write_text("executable = /bin/sh\narguments = \"-c 'echo once >> a.out'\"\nqueue\n")
+    (directory / "b.sub").write_text("executable = /bin/cat\narguments = late\noutput = b.out\nqueue\n")
+    failed = terminal.run("import", "dag/x.dag", "--submit", "--watch")
     run = RUN_ID.search(failed.stdout)
     assert run, failed.stderr
     assert failed.returncode == 1
-    written = terminal.types("import", "dag/x.dag", "--rescue-of", run[0], "-o", "dag/x.dag.rescue001")
+    written = terminal.run("import", "dag/x.dag", "--rescue-of", run[0], "-o", "dag/x.dag.rescue001")
     assert written.returncode == 0, written.stderr
-    assert "\nDONE A\n" in (folder / "x.dag.rescue001").read_text()
-    (folder / "late").write_text("here")
-    done = terminal.types("import", "dag/x.dag", "--rescue", "dag/x.dag.rescue001", "--submit", "--watch")
+    assert "\nDONE A\n" in (directory / "x.dag.rescue001").read_text()
+    (directory / "late").write_text("here")
+    done = terminal.run("import", "dag/x.dag", "--rescue", "dag/x.dag.rescue001", "--submit", "--watch")
     assert done.returncode == 0, done.stderr
-    assert ((folder / "a.out").read_text(), (folder / "b.out").read_text()) == ("once\n", "here")
+    assert ((directory / "a.out").read_text(), (directory / "b.out").read_text()) == ("once\n", "here")
 
 
 def test_a_run_that_fails_leaves_a_rescue_file_with_which_another_does_the_rest(terminal: Terminal) -> None:
     tasks = "  once: {job: {argv: [sh, -c, 'echo x >> counted']}}\n  then: {needs: [once], job: {argv: [cat, late]}}\n"
-    (terminal.folder / "half.yaml").write_text(f"workflow: half\ntasks:\n{tasks}")
-    failed = terminal.types("submit", "half.yaml", "--watch", "--rescue-to", "half.rescue")
+    (terminal.directory / "half.yaml").write_text(f"workflow: half\ntasks:\n{tasks}")
+    failed = terminal.run("submit", "half.yaml", "--watch", "--rescue-to", "half.rescue")
     assert failed.returncode == 1, failed.stderr
     assert "warrener submit … --rescue half.rescue" in failed.stderr
-    (terminal.folder / "half.yaml").write_text(f"workflow: half\ntasks:\n{tasks.replace('cat, late', 'echo')}")
-    done = terminal.types("submit", "half.yaml", "--watch", "--rescue", "half.rescue", "--rescue-to", "no.rescue")
+    (terminal.directory / "half.yaml").write_text(f"workflow: half\ntasks:\n{tasks.replace('cat, late', 'echo')}")
+    done = terminal.run("submit", "half.yaml", "--watch", "--rescue", "half.rescue", "--rescue-to", "no.rescue")
     assert done.returncode == 0, done.stderr
     assert "once succeeded" in done.stdout
-    assert not (terminal.folder / "no.rescue").exists()
+    assert not (terminal.directory / "no.rescue").exists()
 
 
 def test_scripts_read_json_of_whole_lines(terminal: Terminal) -> None:
-    done = terminal.types("submit", "bad.yaml", "--watch", "--json")
+    done = terminal.run("submit", "bad.yaml", "--watch", "--json")
     run = json.loads(done.stdout)
     assert (done.returncode, run["state"], run["outputs"]) == (1, "failed", {})
-    logs = terminal.types("logs", f"{run['id']}/boom", "--json").stdout.splitlines()
+    logs = terminal.run("logs", f"{run['id']}/boom", "--json").stdout.splitlines()
     assert {(line["stream"], line["text"]) for line in map(json.loads, logs)} == {
         ("stdout", "\x1b[31mred\x1b[0m\n"), ("stderr", "dead\n"),
     }  # fmt: skip
-    assert json.loads(terminal.types("why", f"{run['id']}/later", "--json").stdout)["task"] == "later"
-    refused = terminal.types("cancel", run["id"], "--json")
+    assert json.loads(terminal.run("why", f"{run['id']}/later", "--json").stdout)["task"] == "later"
+    refused = terminal.run("cancel", run["id"], "--json")
     assert (refused.returncode, json.loads(refused.stdout)) == (2, [])
 
 
 def test_several_runs_are_cancelled_and_their_ends_waited_for(terminal: Terminal) -> None:
-    runs = [terminal.submits("nobody.yaml"), terminal.submits("slow.yaml")]
-    done = terminal.types("cancel", "--wait", runs[0], "zzzzzz", runs[1], runs[0])
+    runs = [terminal.submit("nobody.yaml"), terminal.submit("slow.yaml")]
+    done = terminal.run("cancel", "--wait", runs[0], "zzzzzz", runs[1], runs[0])
     assert done.stdout.splitlines() == [f"{run} has ended: cancelled." for run in runs]
     assert (done.returncode, "there is no run zzzzzz" in done.stderr) == (2, True)
 
 
 def test_the_same_key_is_the_same_run(terminal: Terminal) -> None:
-    first = terminal.submits("hello.yaml", "--key", "once")
-    again = terminal.submits("hello.yaml", "--key", "once")
+    first = terminal.submit("hello.yaml", "--key", "once")
+    again = terminal.submit("hello.yaml", "--key", "once")
     assert again.startswith(first)
     assert "it is the same run" in again
 
 
 def test_a_failed_run_ends_a_watch_with_1_and_says_what_to_type(terminal: Terminal) -> None:
-    done = terminal.types("submit", "bad.yaml", "-w")
+    done = terminal.run("submit", "bad.yaml", "-w")
     assert done.returncode == 1
     run = RUN_ID.search(done.stdout)
     assert run
     assert "exit code 3" in done.stdout
     assert f"warrener logs {run[0]} boom" in done.stdout
-    logs = terminal.types("logs", run[0], "boom", "--follow")
+    logs = terminal.run("logs", run[0], "boom", "--follow")
     assert (logs.stdout, logs.stderr) == ("red\n", "dead\n")
-    assert "because it needs boom, which has failed" in terminal.types("why", f"{run[0]}/later").stdout
-    assert "exit code 3" in terminal.types("status", f"{run[0]}/boom").stdout
-    assert "upstream failed" in terminal.types("status", run[0]).stdout
+    assert "because it needs boom, which has failed" in terminal.run("why", f"{run[0]}/later").stdout
+    assert "exit code 3" in terminal.run("status", f"{run[0]}/boom").stdout
+    assert "upstream failed" in terminal.run("status", run[0]).stdout
 
 
 def test_a_long_log_has_its_end_at_once_and_all_of_it_at_its_site(terminal: Terminal) -> None:
-    run = RUN_ID.search(terminal.types("submit", "long.yaml", "-w").stdout)
+    run = RUN_ID.search(terminal.run("submit", "long.yaml", "-w").stdout)
     assert run
-    logs = terminal.types("logs", run[0], "talk")
+    logs = terminal.run("logs", run[0], "talk")
     first, newest = re.split(r"\n\[[\d,]+ bytes are missing here\]\n", logs.stdout)
     assert first.startswith("first\n1\n2\n")
     assert newest.endswith("\n499999\n500000\n")
     assert logs.stderr == "THE-REASON\n"
-    whole = terminal.types("logs", run[0], "talk", "--whole")
+    whole = terminal.run("logs", run[0], "talk", "--whole")
     assert whole.stdout.split() == ["first", *map(str, range(1, 500_001))]
     assert whole.stderr == "THE-REASON\n"
 
 
 def test_a_failed_run_can_be_retried(terminal: Terminal) -> None:
-    run = RUN_ID.search(terminal.types("submit", "bad.yaml", "-w").stdout)
+    run = RUN_ID.search(terminal.run("submit", "bad.yaml", "-w").stdout)
     assert run
-    assert "another go" in terminal.types("retry", run[0]).stdout
-    assert terminal.types("status", run[0], "--watch").returncode == 1
+    assert "another go" in terminal.run("retry", run[0]).stdout
+    assert terminal.run("status", run[0], "--watch").returncode == 1
 
 
 def test_a_site_is_cleaned_of_runs_that_are_over_alone(terminal: Terminal) -> None:
-    running = terminal.submits("slow.yaml")
-    over = RUN_ID.search(terminal.types("submit", "bad.yaml", "-w").stdout)
+    running = terminal.submit("slow.yaml")
+    over = RUN_ID.search(terminal.run("submit", "bad.yaml", "-w").stdout)
     assert over
-    done = terminal.types("clean", "--older-than", "0s", "--yes", "--json")
+    done = terminal.run("clean", "--older-than", "0s", "--yes", "--json")
     assert done.returncode == 0, done.stderr
-    names = {folder["name"] for folder in json.loads(done.stdout)["folders"] if folder["removed"]}
+    names = {directory["name"] for directory in json.loads(done.stdout)["folders"] if directory["removed"]}
     assert over[0] in names
     assert running not in names
-    assert terminal.types("cancel", running).returncode == 0
+    assert terminal.run("cancel", running).returncode == 0
 
 
 def test_a_running_run_is_followed_and_cancelled(terminal: Terminal) -> None:
-    run = terminal.submits("slow.yaml")
-    with terminal.starts("logs", run, "nap", "--stdout", "--follow") as follow:
+    run = terminal.submit("slow.yaml")
+    with terminal.start("logs", run, "nap", "--stdout", "--follow") as follow:
         assert follow.stdout is not None
         assert follow.stdout.readline() == "begun\n"
-        assert terminal.types("cancel", run).returncode == 0
+        assert terminal.run("cancel", run).returncode == 0
         assert follow.wait(timeout=30) == 0
-    watched = terminal.types("status", run, "--watch")
+    watched = terminal.run("status", run, "--watch")
     assert watched.returncode == 1
     assert "cancelled" in watched.stdout
-    again = terminal.types("cancel", run)
+    again = terminal.run("cancel", run)
     assert (again.returncode, "nothing left to cancel" in again.stderr) == (2, True)
 
 
 def test_ctrl_c_stops_watching_and_the_run_goes_on(terminal: Terminal) -> None:
-    run = terminal.submits("nobody.yaml")
-    with terminal.starts("status", run, "--watch") as watch:
+    run = terminal.submit("nobody.yaml")
+    with terminal.start("status", run, "--watch") as watch:
         assert watch.stdout is not None
         while "running" not in watch.stdout.readline():
             pass
@@ -287,54 +287,54 @@ def test_ctrl_c_stops_watching_and_the_run_goes_on(terminal: Terminal) -> None:
         rest = watch.stdout.read()
         assert watch.wait(timeout=10) == 130
     assert f"{run} goes on" in rest
-    assert "no worker of app absent is alive" in terminal.types("why", f"{run}/wait").stdout
-    assert json.loads(terminal.types("status", run, "--json").stdout)["state"] == "running"
-    terminal.types("cancel", run)
+    assert "no worker of app absent is alive" in terminal.run("why", f"{run}/wait").stdout
+    assert json.loads(terminal.run("status", run, "--json").stdout)["state"] == "running"
+    terminal.run("cancel", run)
 
 
 def test_on_a_terminal_the_watch_draws_a_bar_and_ends_with_the_summary(terminal: Terminal) -> None:
     pid, screen = pty.fork()
     if pid == 0:
-        os.chdir(terminal.folder)
+        os.chdir(terminal.directory)
         os.execve(WARRENER, [WARRENER, "submit", "hello.yaml", "-w"], terminal.environment)
-    shown = b""
+    displayed = b""
     with contextlib.suppress(OSError):  # the terminal is closed when the command ends
         while piece := os.read(screen, 65_536):
-            shown += piece
+            displayed += piece
     os.close(screen)
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
-    assert "━" in shown.decode()
-    assert "double: 42" in shown.decode()
+    assert "━" in displayed.decode()
+    assert "double: 42" in displayed.decode()
 
 
 def test_lists_show_runs_workers_and_parked_messages(terminal: Terminal) -> None:
-    run = terminal.submits("hello.yaml", "--owner", "lists")
-    assert run in terminal.types("runs", "--owner", "lists").stdout
-    workers = terminal.types("workers").stdout
+    run = terminal.submit("hello.yaml", "--owner", "lists")
+    assert run in terminal.run("runs", "--owner", "lists").stdout
+    workers = terminal.run("workers").stdout
     for kind in ("env", "stage", "job", "call numbers"):
         assert kind in workers
-    assert terminal.types("parked", "list").stdout == "Nothing is parked.\n"
-    assert json.loads(terminal.types("runs", "--json", "--owner", "lists").stdout)["runs"][0]["id"] == run
+    assert terminal.run("parked", "list").stdout == "Nothing is parked.\n"
+    assert json.loads(terminal.run("runs", "--json", "--owner", "lists").stdout)["runs"][0]["id"] == run
 
 
 def test_commands_that_ask_the_gateway_load_no_part_of_a_program(terminal: Terminal) -> None:
-    run = terminal.submits("hello.yaml")
-    for words in (("runs",), ("status", run), ("submit", "hello.yaml")):
-        done = terminal.types(*words, PYTHONPROFILEIMPORTTIME="1")
+    run = terminal.submit("hello.yaml")
+    for args in (("runs",), ("status", run), ("submit", "hello.yaml")):
+        done = terminal.run(*args, PYTHONPROFILEIMPORTTIME="1")
         assert done.returncode == 0, done.stderr
         loaded = set(re.findall(r"\| +([\w.]+)$", done.stderr, re.MULTILINE))
         assert {"httpx", "warrener.client.sync_client"} <= loaded
-        assert not loaded & HEAVY, words
+        assert not loaded & HEAVY, args
 
 
 def test_a_second_up_in_the_same_folder_is_refused(terminal: Terminal) -> None:
-    second = terminal.types("up")
+    second = terminal.run("up")
     assert second.returncode == 2
     assert re.search(r"another `warrener up` \(process \d+\) already works in", second.stderr)
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "sentence"),
+    ("args", "code", "sentence"),
     [
         (("submit", "hello.yaml", "-p", "whom=you"), 2, "no such parameter; did you mean 'who'?"),
         (("submit", "hello.yaml", "--owner", "Not A Name"), 2, "owner"),
@@ -345,8 +345,8 @@ def test_a_second_up_in_the_same_folder_is_refused(terminal: Terminal) -> None:
         (("runs", "--state", "faild"), 2, "did you mean 'failed'?"),
     ],
 )
-def test_wrong_input_is_one_clear_line(terminal: Terminal, words: tuple[str, ...], code: int, sentence: str) -> None:
-    done = terminal.types(*words)
+def test_wrong_input_is_one_clear_line(terminal: Terminal, args: tuple[str, ...], code: int, sentence: str) -> None:
+    done = terminal.run(*args)
     assert done.returncode == code
     assert sentence in done.stderr
     assert done.stderr.startswith("warrener: ")
@@ -357,15 +357,15 @@ def test_wrong_input_is_one_clear_line(terminal: Terminal, words: tuple[str, ...
 # ── with nothing beside it ──────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.parametrize("words", [("runs",), ("submit", "hello.yaml"), ("workers",), ("parked", "list")])
-def test_without_a_gateway_it_says_what_to_start(offline: Terminal, words: tuple[str, ...]) -> None:
-    done = offline.types(*words)
+@pytest.mark.parametrize("args", [("runs",), ("submit", "hello.yaml"), ("workers",), ("parked", "list")])
+def test_without_a_gateway_it_says_what_to_start(offline: Terminal, args: tuple[str, ...]) -> None:
+    done = offline.run(*args)
     assert done.returncode == 1
     assert "is `warrener up` running?" in done.stderr
 
 
 @pytest.mark.parametrize(
-    ("words", "sentence"),
+    ("args", "sentence"),
     [
         (("submit", "nope.yaml"), "nope.yaml: cannot be read: No such file or directory"),
         (("submit", "hello.yaml", "-p", "who"), "write a parameter as name=value"),
@@ -399,50 +399,50 @@ def test_without_a_gateway_it_says_what_to_start(offline: Terminal, words: tuple
         (("nonsense",), "No such command"),
     ],
 )
-def test_wrong_input_ends_with_2_and_no_traceback(offline: Terminal, words: tuple[str, ...], sentence: str) -> None:
-    (offline.folder / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a:\n    job: {arg: [x]}\n")
-    done = offline.types(*words)
+def test_wrong_input_ends_with_2_and_no_traceback(offline: Terminal, args: tuple[str, ...], sentence: str) -> None:
+    (offline.directory / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a:\n    job: {arg: [x]}\n")
+    done = offline.run(*args)
     assert done.returncode == 2
     assert sentence in done.stderr
     assert "Traceback" not in done.stderr
 
 
 def test_a_workflow_is_validated_without_a_gateway(offline: Terminal) -> None:
-    assert offline.types("validate", "hello.yaml").stdout == "hello.yaml is right: workflow hello, 2 tasks.\n"
-    assert json.loads(offline.types("validate", "--schema").stdout)["properties"]["tasks"]
+    assert offline.run("validate", "hello.yaml").stdout == "hello.yaml is right: workflow hello, 2 tasks.\n"
+    assert json.loads(offline.run("validate", "--schema").stdout)["properties"]["tasks"]
 
 
 def test_problems_of_a_workflow_come_as_json_too(offline: Terminal) -> None:
-    (offline.folder / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a:\n    job: {arg: [x]}\n")
-    done = offline.types("validate", "wrong.yaml", "--json")
+    (offline.directory / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a:\n    job: {arg: [x]}\n")
+    done = offline.run("validate", "wrong.yaml", "--json")
     assert done.returncode == 2
     assert all(problem.startswith("wrong.yaml:4") for problem in json.loads(done.stdout)["problems"])
-    assert json.loads(offline.types("validate", "hello.yaml", "--json").stdout)["tasks"] == ["greet", "double"]
+    assert json.loads(offline.run("validate", "hello.yaml", "--json").stdout)["tasks"] == ["greet", "double"]
 
 
 def test_an_execution_is_imported_without_a_gateway(offline: Terminal) -> None:
-    written = offline.types("import", "executed.json", "--time-scale", "0.5", "--name", "half")
+    written = offline.run("import", "executed.json", "--time-scale", "0.5", "--name", "half")
     assert written.returncode == 0, written.stderr
-    (offline.folder / "half.yaml").write_text(written.stdout)
-    assert offline.types("validate", "half.yaml").stdout == "half.yaml is right: workflow half, 2 tasks.\n"
-    done = offline.types("import", "executed.json", "--real", "-o", "real.yaml")
+    (offline.directory / "half.yaml").write_text(written.stdout)
+    assert offline.run("validate", "half.yaml").stdout == "half.yaml is right: workflow half, 2 tasks.\n"
+    done = offline.run("import", "executed.json", "--real", "-o", "real.yaml")
     assert done.stdout == "real.yaml has 2 tasks of 3 s together.\n"
-    assert "sleep" in (offline.folder / "real.yaml").read_text()
+    assert "sleep" in (offline.directory / "real.yaml").read_text()
 
 
 def test_keys_are_made_once(offline: Terminal) -> None:
-    assert offline.types("keys", "keys").returncode == 0
-    before = (offline.folder / "keys/submit.key").read_text()
-    assert offline.types("keys", "keys").returncode == 0
-    assert (offline.folder / "keys/submit.key").read_text() == before
+    assert offline.run("keys", "keys").returncode == 0
+    before = (offline.directory / "keys/submit.key").read_text()
+    assert offline.run("keys", "keys").returncode == 0
+    assert (offline.directory / "keys/submit.key").read_text() == before
 
 
 def test_help_names_every_command_and_comes_without_loading_the_library(offline: Terminal) -> None:
-    text = offline.types("--help").stdout
+    text = offline.run("--help").stdout
     for command in ("up", "serve", "submit", "runs", "status", "logs", "cancel", "retry", "why", "workers", "validate"):
         assert re.search(rf"│ {command} ", text), command
     heavy = ["pydantic", "httpx", "sqlalchemy", "yaml", "asyncio"]
-    look = f"import sys, warrener_services.cli.__main__; print([m for m in {heavy} if m in sys.modules])"
-    loaded = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, check=True)
+    poll = f"import sys, warrener_services.cli.__main__; print([m for m in {heavy} if m in sys.modules])"
+    loaded = subprocess.run([sys.executable, "-c", poll], capture_output=True, text=True, check=True)
     assert loaded.stdout.strip() == "[]"
-    assert offline.types("--version").stdout.startswith("warrener ")
+    assert offline.run("--version").stdout.startswith("warrener ")

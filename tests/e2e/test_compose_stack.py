@@ -17,9 +17,9 @@ from random import SystemRandom
 
 import pytest
 
-from tests.chaos.compose.docker import Engine, StackError
+from tests.chaos.compose.docker import DockerCompose, StackError
 from tests.support.sampling import SEED
-from tests.support.servers.process import FleetError, Process
+from tests.support.servers.process import ManagedProcess, ServerError
 
 ROOT = Path(__file__).parents[2]
 DATA = Path(os.environ.get("STACK_DOCKER_DATA", "/var/lib/docker"))
@@ -27,7 +27,7 @@ IMAGES = ("rabbitmq:4-management", "postgres:17", os.environ.get("STACK_BASE", "
 
 
 @pytest.fixture
-def stack(monkeypatch: pytest.MonkeyPatch, docker_host: str | None) -> Iterator[Engine]:
+def stack(monkeypatch: pytest.MonkeyPatch, docker_host: str | None) -> Iterator[DockerCompose]:
     """Lend a stack of its own name and port; nothing of it is left."""
     if docker_host is not None:
         monkeypatch.setenv("DOCKER_HOST", docker_host)
@@ -53,18 +53,18 @@ def docker_host() -> Iterator[str | None]:
         yield None
         return
     with tempfile.TemporaryDirectory(prefix="warrener-docker-") as name:
-        folder = Path(name)
+        directory = Path(name)
         command = [
-            "dockerd", "--data-root", str(DATA), "--exec-root", str(folder / "exec"), "-H", f"unix://{folder}/sock",
-            "--pidfile", str(folder / "pid"),
+            "dockerd", "--data-root", str(DATA), "--exec-root", str(directory / "exec"), "-H", f"unix://{directory}/sock",
+            "--pidfile", str(directory / "pid"),
         ]  # fmt: skip
-        daemon = Process.start("dockerd", command, log=folder / "log")
+        daemon = ManagedProcess.start("dockerd", command, log=directory / "log")
         try:
             try:
-                daemon.wait_until((folder / "sock").exists, timeout_s=60)
-            except FleetError as error:
+                daemon.wait_until((directory / "sock").exists, timeout_s=60)
+            except ServerError as error:
                 pytest.skip(f"the Docker engine does not start here: {error}")
-            yield f"unix://{folder}/sock"
+            yield f"unix://{directory}/sock"
         finally:
             daemon.stop(grace_s=30)
 
@@ -74,12 +74,12 @@ def _has_images() -> bool:
     return any(all(f'"{image}"' in path.read_text() for image in IMAGES) for path in lists)
 
 
-def _engine() -> Engine:
+def _engine() -> DockerCompose:
     """Return the engine that answers; skip when there is none, or when it would have to ask a registry."""
     if shutil.which("docker") is None:
         pytest.skip("there is no program docker; on Debian: apt-get install docker.io docker-compose")
     try:
-        engine = Engine.found()
+        engine = DockerCompose.detect()
         for image in IMAGES:
             engine.docker("image", "inspect", image)
     except StackError as error:
@@ -87,27 +87,27 @@ def _engine() -> Engine:
     return engine
 
 
-def _stack(*words: str) -> subprocess.CompletedProcess[str]:
+def _stack(*args: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [ROOT / "scripts/stack", *words], capture_output=True, text=True, check=False, timeout=400, cwd=ROOT
+        [ROOT / "scripts/stack", *args], capture_output=True, text=True, check=False, timeout=400, cwd=ROOT
     )
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(480)
-def test_the_stack_comes_up_and_loses_and_doubles_nothing_under_faults(stack: Engine) -> None:
+def test_the_stack_comes_up_and_loses_and_doubles_nothing_under_faults(stack: DockerCompose) -> None:
     up = _stack("up")
     assert up.returncode == 0, up.stdout + up.stderr
     assert "The stack is up" in up.stdout
 
     token = (ROOT / ".warrener/stack/token").read_text().strip()
     gateway = f"http://127.0.0.1:{os.environ['STACK_PORT']}"
-    asked = subprocess.run(
+    request = subprocess.run(
         [sys.executable, "-m", "warrener_services.cli", "alerts", "test"],
         env={**os.environ, "WARRENER_GATEWAY": gateway, "WARRENER_TOKEN": token},
         capture_output=True, text=True, check=False, timeout=60,
     )  # fmt: skip
-    assert asked.returncode == 0, asked.stdout + asked.stderr
+    assert request.returncode == 0, request.stdout + request.stderr
     assert "Subject: [warrener] Test" in _stack("mail").stdout
 
     trial = _stack("test", "--short", "--no-build", "--seed", str(SEED))
@@ -115,10 +115,10 @@ def test_the_stack_comes_up_and_loses_and_doubles_nothing_under_faults(stack: En
     assert trial.returncode == 0, f"--seed {SEED}\n{trial.stdout}{trial.stderr}"
     assert "every run is accounted for" in trial.stdout
 
-    told = _stack("ps")
-    assert told.returncode == 0, told.stdout
-    assert {line.split()[0] for line in told.stdout.splitlines()} == set(stack.services())
-    for name, container in stack.containers().items():
+    reported = _stack("ps")
+    assert reported.returncode == 0, reported.stdout
+    assert {line.split()[0] for line in reported.stdout.splitlines()} == set(stack.list_services())
+    for name, container in stack.list_containers().items():
         user = stack.docker("exec", container.id, "id", "-u").strip()
         if name not in ("broker", "database"):
             assert user == "10001", name

@@ -13,7 +13,7 @@ from warrener import Client, Workflow
 
 pytestmark = pytest.mark.slow
 
-COURSE = """\
+CONTROL_FLOW_WORKFLOW = """\
 workflow: course
 params: {items: [1, 2, 3, 4, 5]}
 tasks:
@@ -34,33 +34,33 @@ tasks:
 
 @pytest.fixture(scope="module")
 def terminal() -> Iterator[Terminal]:
-    with tempfile.TemporaryDirectory(prefix="warrener-") as folder:
-        terminal = Terminal.at(Path(folder))
-        with terminal.beside_up("--slots", "4"):
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
+        terminal = Terminal.create(Path(directory))
+        with terminal.run_up("--slots", "4"):
             yield terminal
 
 
 @pytest.fixture
 def client(terminal: Terminal) -> Iterator[Client]:
-    with Client(f"unix:{terminal.folder}/state/gateway.sock") as client:
+    with Client(f"unix:{terminal.directory}/state/gateway.sock") as client:
         yield client
 
 
 def test_a_run_takes_its_way_through_branches_and_items(terminal: Terminal, client: Client) -> None:
-    (terminal.folder / "course.yaml").write_text(COURSE)
-    run = client.submit(terminal.folder / "course.yaml")
+    (terminal.directory / "course.yaml").write_text(CONTROL_FLOW_WORKFLOW)
+    run = client.submit(terminal.directory / "course.yaml")
     assert run.wait(60).state == "succeeded"
-    detail = client.status(run.id)
+    detail = client.get_status(run.id)
     states = {task.name: str(task.state) for task in detail.tasks}
     assert states == {
         "each": "succeeded", "choose": "succeeded", "many": "succeeded", "none": "skipped", "after": "succeeded",
         "breaks": "failed", "handler": "succeeded", "maybe": "skipped", "each[2]": "failed",
     }  # fmt: skip
-    shown = terminal.gets("status", run.id)
-    assert "choose has chosen many" in shown
-    assert "its condition does not hold: params.items | length > 9" in shown
-    assert client.task(run.id, "each[2]").exit_code == 1
-    assert "4/5 done, 1 failed" in terminal.gets("status", f"{run.id}/each")
+    displayed = terminal.check_output("status", run.id)
+    assert "choose has chosen many" in displayed
+    assert "its condition does not hold: params.items | length > 9" in displayed
+    assert client.get_task(run.id, "each[2]").exit_code == 1
+    assert "4/5 done, 1 failed" in terminal.check_output("status", f"{run.id}/each")
 
 
 def test_a_person_pauses_skips_and_runs_again(terminal: Terminal, client: Client) -> None:
@@ -69,30 +69,30 @@ def test_a_person_pauses_skips_and_runs_again(terminal: Terminal, client: Client
     second = wf.task("second", needs=[first], job={"shell": "test -e fixed"})
     wf.task("third", needs=[second], job={"argv": ["true"]})
     run = client.submit(wf)
-    assert "begins nothing new" in terminal.gets("pause", run.id, "--reason", "lunch")
-    folder = terminal.folder / "state/site/runs" / run.id
-    while not folder.exists():
-        assert client.status(run.id, wait_s=5).state == "running"
-    (folder / "go").touch()
-    while client.task(run.id, "first").state != "succeeded":
-        client.status(run.id, wait_s=1, seen="")
-    assert client.task(run.id, "second").state == "waiting"
-    assert "is paused since" in terminal.gets("why", f"{run.id}/second")
-    terminal.gets("resume", run.id)
+    assert "begins nothing new" in terminal.check_output("pause", run.id, "--reason", "lunch")
+    directory = terminal.directory / "state/site/runs" / run.id
+    while not directory.exists():
+        assert client.get_status(run.id, wait_s=5).state == "running"
+    (directory / "go").touch()
+    while client.get_task(run.id, "first").state != "succeeded":
+        client.get_status(run.id, wait_s=1, etag="")
+    assert client.get_task(run.id, "second").state == "waiting"
+    assert "is paused since" in terminal.check_output("why", f"{run.id}/second")
+    terminal.check_output("resume", run.id)
     assert run.wait(60).state == "failed"
-    terminal.gets("skip", f"{run.id}/second", "--as", "succeeded", "--output", "7")
+    terminal.check_output("skip", f"{run.id}/second", "--as", "succeeded", "--output", "7")
     assert run.wait(60).state == "succeeded"
-    assert client.task(run.id, "second").output == 7
-    nothing = terminal.types("rerun", run.id)
+    assert client.get_task(run.id, "second").output == 7
+    nothing = terminal.run("rerun", run.id)
     assert (nothing.returncode, "stays as it is: no task of it failed" in nothing.stderr) == (2, True)
-    terminal.gets("rerun", run.id, "--only", "first", "--reason", "once more")
-    while client.task(run.id, "first").attempt == 1:
-        client.status(run.id, wait_s=1, seen="")
+    terminal.check_output("rerun", run.id, "--only", "first", "--reason", "once more")
+    while client.get_task(run.id, "first").attempt == 1:
+        client.get_status(run.id, wait_s=1, etag="")
     assert run.wait(60).state == "succeeded"
-    assert (folder / "ran").read_text() == "1\n1\n"
-    shown = terminal.gets("status", run.id)
-    assert "pause by token (" in shown
-    assert "once more" in shown
+    assert (directory / "ran").read_text() == "1\n1\n"
+    displayed = terminal.check_output("status", run.id)
+    assert "pause by token (" in displayed
+    assert "once more" in displayed
 
 
 def test_a_person_changes_a_run_while_it_goes_on(terminal: Terminal, client: Client) -> None:
@@ -100,40 +100,40 @@ def test_a_person_changes_a_run_while_it_goes_on(terminal: Terminal, client: Cli
     first = wf.task("first", job={"shell": "until test -e go; do sleep 0.1; done"})
     wf.task("second", needs=[first], job={"shell": "echo $YEAR > year", "env": {"YEAR": wf.params["year"]}})
     run = client.submit(wf)
-    folder = terminal.folder / "state/site/runs" / run.id
-    while not folder.exists():
-        assert client.status(run.id, wait_s=5).state in ("accepted", "running")
-    terminal.gets("change", run.id, "-p", "year=2014", "--reason", "a slip")
-    (terminal.folder / "more.yaml").write_text(
+    directory = terminal.directory / "state/site/runs" / run.id
+    while not directory.exists():
+        assert client.get_status(run.id, wait_s=5).state in ("accepted", "running")
+    terminal.check_output("change", run.id, "-p", "year=2014", "--reason", "a slip")
+    (terminal.directory / "more.yaml").write_text(
         'tasks: {third: {needs: [second], job: {shell: "cat year > copy; test -e mended"}}}'
     )
-    terminal.gets("add", run.id, "more.yaml")
-    while len(client.status(run.id).tasks) < 3:
-        client.status(run.id, wait_s=1, seen="")
-    (folder / "go").touch()
+    terminal.check_output("add", run.id, "more.yaml")
+    while len(client.get_status(run.id).tasks) < 3:
+        client.get_status(run.id, wait_s=1, etag="")
+    (directory / "go").touch()
     assert run.wait(60).state == "failed"
-    assert (folder / "copy").read_text() == "2014\n"
+    assert (directory / "copy").read_text() == "2014\n"
     wf.task("third", needs=["second"], job={"argv": ["test", "-e", "copy"]})
-    (terminal.folder / "mended.yaml").write_text(wf.to_yaml())
-    terminal.gets("rerun", run.id, "--with", "mended.yaml")
-    while client.task(run.id, "third").attempt == 1:
-        client.status(run.id, wait_s=1, seen="")
+    (terminal.directory / "mended.yaml").write_text(wf.to_yaml())
+    terminal.check_output("rerun", run.id, "--with", "mended.yaml")
+    while client.get_task(run.id, "third").attempt == 1:
+        client.get_status(run.id, wait_s=1, etag="")
     assert run.wait(60).state == "succeeded"
-    assert (client.task(run.id, "first").attempt, client.task(run.id, "second").attempt) == (1, 1)
+    assert (client.get_task(run.id, "first").attempt, client.get_task(run.id, "second").attempt) == (1, 1)
 
 
 def test_a_person_answers_and_a_clean_up_follows(terminal: Terminal, client: Client) -> None:
     wf = Workflow("asking")
-    ask = wf.task("ask", approve={"fields": {"limit": {"type": "integer", "min": 1}}})
-    use = wf.task("use", job={"shell": 'test "$N" = 3 && touch used', "env": {"N": ask.output["limit"]}})
+    make_request = wf.task("ask", approve={"fields": {"limit": {"type": "integer", "min": 1}}})
+    use = wf.task("use", job={"shell": 'test "$N" = 3 && touch used', "env": {"N": make_request.output["limit"]}})
     wf.task("tidy", cleanup={"of": use}, job={"argv": ["rm", "used"]})
     run = client.submit(wf)
-    while "deferred" not in {task.state for task in client.status(run.id).tasks}:
-        client.status(run.id, wait_s=1, seen="")
-    assert f"warrener approve {run.id}/ask -a limit=…" in terminal.gets("why", f"{run.id}/ask")
-    terminal.gets("approve", f"{run.id}/ask", "-a", "limit=3")
+    while "deferred" not in {task.state for task in client.get_status(run.id).tasks}:
+        client.get_status(run.id, wait_s=1, etag="")
+    assert f"warrener approve {run.id}/ask -a limit=…" in terminal.check_output("why", f"{run.id}/ask")
+    terminal.check_output("approve", f"{run.id}/ask", "-a", "limit=3")
     assert run.wait(60).state == "succeeded"
-    assert {task.name: str(task.state) for task in client.status(run.id).tasks} == dict.fromkeys(
+    assert {task.name: str(task.state) for task in client.get_status(run.id).tasks} == dict.fromkeys(
         ("ask", "use", "tidy"), "succeeded"
     )
 
@@ -151,7 +151,7 @@ def test_a_job_goes_on_from_the_state_that_it_has_saved(client: Client) -> None:
     wf.task("solve", timeout=1, job={"shell": solve, "checkpoint": {"exit": 85, "grace": 20}})
     run = client.submit(wf)
     assert run.wait(60).state == "succeeded"
-    task = client.task(run.id, "solve")
+    task = client.get_task(run.id, "solve")
     assert (task.attempt, [one.ended for one in task.attempts]) == (3, ["repeat", "repeat"])
 
 
@@ -162,12 +162,12 @@ def test_a_map_runs_over_the_file_of_a_job_and_again_with_fresh_items(terminal: 
     wf.task("each", for_each=each, job={"argv": ["touch", wf.item[0]]})
     run = client.submit(wf)
     assert run.wait(60).state == "succeeded"
-    assert "2/2 done" in terminal.gets("status", run.id)
-    folder = terminal.folder / "state/site/runs" / run.id
-    (folder / "names").write_text("new.png")
-    terminal.gets("rerun", run.id, "--from", "each", "--fresh-items")
+    assert "2/2 done" in terminal.check_output("status", run.id)
+    directory = terminal.directory / "state/site/runs" / run.id
+    (directory / "names").write_text("new.png")
+    terminal.check_output("rerun", run.id, "--from", "each", "--fresh-items")
     assert run.wait(60).state == "succeeded"
-    assert {file.name for file in folder.glob("*.png")} == {"photo-1.png", "photo-15001.png", "new.png"}
+    assert {file.name for file in directory.glob("*.png")} == {"photo-1.png", "photo-15001.png", "new.png"}
 
 
 WITH_CODE = """\
@@ -189,12 +189,12 @@ def test_a_run_keeps_its_code_and_its_values_until_it_is_given_others(
     log, script = tmp_path / "log", tmp_path / "go"
     (tmp_path / "flow.yaml").write_text(WITH_CODE)
     script.write_text(f"touch $1; echo old-$1 >>{log}")
-    run = client.run(terminal.submits(f"{tmp_path}/flow.yaml", "--folder", str(tmp_path), "--env", "prod"))
+    run = client.get_run(terminal.submit(f"{tmp_path}/flow.yaml", "--folder", str(tmp_path), "--env", "prod"))
     assert run.wait(60).state == "succeeded"
     script.write_text(script.read_text().replace("old-", "new-"))
     client.rerun(run.id, ["plain"], workflow=client.prepare(tmp_path / "flow.yaml"))
     assert run.wait(60).state == "succeeded"
     client.rerun(run.id, workflow=client.prepare(tmp_path / "flow.yaml", code=tmp_path))
     assert run.wait(60).state == "succeeded"
-    both = [f"{age}-{word}" for age in ("new", "old") for word in ("inner", "item", "own", "there")]
+    both = [f"{age}-{token}" for age in ("new", "old") for token in ("inner", "item", "own", "there")]
     assert sorted(log.read_text().split()) == [*both, "old-there"]

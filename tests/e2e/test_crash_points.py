@@ -16,30 +16,30 @@ import pytest
 import warrener.worker  # noqa: F401 - registers its points
 import warrener_services.gateway.run_commands  # registers its point
 import warrener_services.scheduler.loop.crash_points  # noqa: F401 - registers its points
-from tests.chaos.kill_loop.campaign import watched
-from tests.chaos.kill_loop.installations import PACE, FleetPlace
-from tests.simulation.attacker import ODD
-from tests.support.history.log import SHELL_START, History, now_s
+from tests.chaos.kill_loop.campaign import observe_traffic
+from tests.chaos.kill_loop.installations import FAST_SETTINGS, MultiProcessInstallation
+from tests.simulation.attacker import MALFORMED_BODIES
+from tests.support.history.log import SHELL_PREAMBLE, HistoryLog, now_s
 from tests.support.load import workflows
-from tests.support.load.generator import Load
-from tests.support.sampling import SEED, some
-from tests.support.waiting import until
+from tests.support.load.generator import LoadGenerator
+from tests.support.sampling import SEED, sample
+from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import GatewayUnavailable
+from warrener.core.errors import GatewayUnavailableError
 from warrener.core.ids import RunId
 from warrener.db.base import Store
 from warrener.db.store import open_store
-from warrener.messages.dispatches import Orders
-from warrener.messages.reports import Reports
-from warrener.messages.submissions import Submit
-from warrener.messages.topology import ORDERS, REPORTS
+from warrener.messages.dispatches import DispatchBatch
+from warrener.messages.reports import ReportBatch
+from warrener.messages.submissions import SubmitMessage
+from warrener.messages.topology import DISPATCH_EXCHANGE, REPORTS_EXCHANGE
 from warrener.runtime.crash_points import CRASH_POINTS
 
 RUNS = 12
 CRASH_WITHIN_S, END_WITHIN_S = 45.0, 40.0
-SETTINGS = {**PACE, "WARRENER_LEASE": "3s", "WARRENER_ORDER_TIMEOUT": "6s"}
+SETTINGS = {**FAST_SETTINGS, "WARRENER_LEASE": "3s", "WARRENER_ORDER_TIMEOUT": "6s"}
 FIRST_PASS_ONLY = ("scheduler.taken", "scheduler.loaded", "scheduler.leaving")
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow]
@@ -52,10 +52,10 @@ def program_of(point: str) -> str:
 
 
 @dataclass(frozen=True)
-class Scene:
+class CrashScenario:
     """One run that is led to a crash point which a load does not pass, or only by chance."""
 
-    place: FleetPlace
+    place: MultiProcessInstallation
     client: AsyncClient
     store: Store
     point: str
@@ -65,29 +65,33 @@ class Scene:
         """Let the program die of what is done within, and start it again."""
         name, fleet = program_of(self.point), self.place.fleet
         await asyncio.to_thread(arm, self.place, name, f"{self.point}:{times}")
-        await until(self.client.runs, lambda _: True, despite=GatewayUnavailable, within_s=END_WITHIN_S)
+        await wait_until(self.client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
         yield
-        await until(lambda: not fleet.running(name), within_s=CRASH_WITHIN_S)
+        await wait_until(lambda: not fleet.is_running(name), timeout_s=CRASH_WITHIN_S)
         assert fleet.returncode(name) == 137
-        await asyncio.to_thread(fleet.again, name)
+        await asyncio.to_thread(fleet.restart, name)
 
-    async def submit(self, flavour: str, code: int = 0, **more: Any) -> RunId:
-        return RunId((await self.client.submit(getattr(workflows, flavour)(""), {"code": code}, **more)).id)
+    async def submit(self, workflow_kind: str, code: int = 0, **more: Any) -> RunId:
+        return RunId((await self.client.submit(getattr(workflows, workflow_kind)(""), {"code": code}, **more)).id)
 
     async def reaches(self, run: RunId, state: str) -> dict[str, tuple[str, int]]:
         """Wait until a run is in this state; return the state and the attempt of each task."""
-        await until(lambda: self.store.read(lambda tx: tx.runs.load([run])[run].state == state), within_s=END_WITHIN_S)
-        return {row.name: (row.state, row.attempt) for row in await self.store.read(lambda tx: tx.tasks.of_run(run))}
+        await wait_until(
+            lambda: self.store.read(lambda tx: tx.runs.load([run])[run].state == state), timeout_s=END_WITHIN_S
+        )
+        return {
+            row.name: (row.state, row.attempt) for row in await self.store.read(lambda tx: tx.tasks.list_by_run(run))
+        }
 
 
-async def a_large_run(scene: Scene) -> None:
+async def a_large_run(scene: CrashScenario) -> None:
     async with scene.crashing(1 + SEED % 2):
         run = await scene.submit("large")
     tasks = await scene.reaches(run, "succeeded")
     assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 11, ("skipped", 0): 4_990}
 
 
-async def a_large_rerun(scene: Scene) -> None:
+async def a_large_rerun(scene: CrashScenario) -> None:
     run = await scene.submit("large", code=3)
     await scene.reaches(run, "failed")
     async with scene.crashing():
@@ -97,36 +101,36 @@ async def a_large_rerun(scene: Scene) -> None:
     assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 10, ("skipped", 0): 4_990}
 
 
-async def a_rescue(scene: Scene) -> None:
+async def a_rescue(scene: CrashScenario) -> None:
     failed = await scene.submit("jobs", code=3)
     await scene.reaches(failed, "failed")
     async with scene.crashing():
-        run = await scene.submit("jobs", code=3, rescue=await scene.client.rescue_file(failed))
+        run = await scene.submit("jobs", code=3, rescue=await scene.client.get_rescue_file(failed))
     assert await scene.reaches(run, "failed") == {"first": ("succeeded", 0), "second": ("failed", 1)}
 
 
-async def an_abort(scene: Scene) -> None:
+async def an_abort(scene: CrashScenario) -> None:
     async with scene.crashing(1 + SEED % 2):  # the halt, or the cancel of the inner run
         run = await scene.submit("halts", code=3)
     tasks = await scene.reaches(run, "failed")
     assert tasks == {"first": ("failed", 1), "within": ("cancelled", 1), "t1": ("succeeded", 1)}
 
 
-async def a_revision(scene: Scene) -> None:
+async def a_revision(scene: CrashScenario) -> None:
     run = await scene.submit("asks")
     await scene.reaches(run, "running")
     async with scene.crashing():
-        with pytest.raises(GatewayUnavailable):
+        with pytest.raises(GatewayUnavailableError):
             await scene.client.add(run, {"tasks": {"more": {"needs": ["first"], "job": {"argv": ["true"]}}}})
-    await until(lambda: scene.client.approve(run, "first"), despite=GatewayUnavailable, within_s=END_WITHIN_S)
+    await wait_until(lambda: scene.client.approve(run, "first"), ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
     assert await scene.reaches(run, "succeeded") == {"first": ("succeeded", 1), "more": ("succeeded", 1)}
 
 
-async def a_continued_job(scene: Scene) -> None:
+async def a_continued_job(scene: CrashScenario) -> None:
     async with scene.crashing():
         run = await scene.submit("parts")
     await scene.reaches(run, "succeeded")
-    assert (await scene.client.task(run, "first")).tries == 0
+    assert (await scene.client.get_task(run, "first")).tries == 0
 
 
 SCENES = [
@@ -145,85 +149,93 @@ _ONLY_IN_SCENES = {point for point, _ in SCENES if not point.startswith("worker.
 POINTS = sorted(name for name in CRASH_POINTS.keys() - _ONLY_IN_SCENES if not name.startswith("gossip."))
 
 
-@pytest.mark.parametrize(("point", "story"), some(SCENES, 1))
-async def test_a_run_keeps_its_course_through_a_crash(point: str, story: Any, place: FleetPlace) -> None:
-    async with AsyncClient(place.settings.listen_url) as client, open_store(place.settings.store_url) as store:
-        await until(client.runs, lambda _: True, despite=GatewayUnavailable, within_s=END_WITHIN_S)
-        await story(Scene(place, client, store, point))
+@pytest.mark.parametrize(("point", "story"), sample(SCENES, 1))
+async def test_a_run_keeps_its_course_through_a_crash(
+    point: str, story: Any, testbed: MultiProcessInstallation
+) -> None:
+    async with AsyncClient(testbed.settings.listen_url) as client, open_store(testbed.settings.store_url) as store:
+        await wait_until(client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
+        await story(CrashScenario(testbed, client, store, point))
 
 
-@pytest.mark.parametrize("point", some(POINTS, 4))
-async def test_a_crash_there_loses_and_doubles_nothing(point: str, place: FleetPlace, tmp_path: Path) -> None:
+@pytest.mark.parametrize("point", sample(POINTS, 4))
+async def test_a_crash_there_loses_and_doubles_nothing(
+    point: str, testbed: MultiProcessInstallation, tmp_path: Path
+) -> None:
     rng = Random(f"{SEED} {point}")
-    name, fleet = program_of(point), place.fleet
+    name, fleet = program_of(point), testbed.fleet
     times = 1 if point in FIRST_PASS_ONLY else rng.randint(1, 3)
-    about = f"{point}:{times}, TEST_SEED={SEED}, logs in {place.logs}"
-    await asyncio.to_thread(arm, place, name, f"{point}:{times}")
-    async with watched(place, tmp_path, rng, owner=point.replace(".", "-")) as seen:
-        load, traffic = Load(seen.history.path, rng).winding(), seen.traffic
-        await publish_rubbish(place)
+    about = f"{point}:{times}, TEST_SEED={SEED}, logs in {testbed.logs}"
+    await asyncio.to_thread(arm, testbed, name, f"{point}:{times}")
+    async with observe_traffic(testbed, tmp_path, rng, owner=point.replace(".", "-")) as seen:
+        load, traffic = LoadGenerator(seen.history.path, rng).generate_complex(), seen.traffic
+        await publish_rubbish(testbed)
         if point == "scheduler.leaving":  # a second scheduler gets its share, of one that has all by then
-            await traffic.one(next(load), "broker")  # which a scheduler answers, the gateway would by itself
+            await traffic.submit(next(load), "broker")  # which a scheduler answers, the gateway would by itself
             await asyncio.to_thread(fleet.start, "scheduler@2")
         async with asyncio.TaskGroup() as tasks:
             sent = 0
-            begun_s = now_s()
-            while sent < RUNS or fleet.running(name):
-                assert now_s() - begun_s < CRASH_WITHIN_S, f"was never there: {about}"
+            started_s = now_s()
+            while sent < RUNS or fleet.is_running(name):
+                assert now_s() - started_s < CRASH_WITHIN_S, f"was never there: {about}"
                 if sent < 10 * RUNS:
-                    tasks.create_task(traffic.one(next(load)))
+                    tasks.create_task(traffic.submit(next(load)))
                     sent += 1
                 await asyncio.sleep(0.05)
             assert fleet.returncode(name) == 137, about
-            await asyncio.to_thread(fleet.again, name)
-        verdict = await seen.verdict(within_s=END_WITHIN_S)
-        assert not verdict.complaints, f"{about}\n" + "\n".join(verdict.complaints)
+            await asyncio.to_thread(fleet.restart, name)
+        verdict = await seen.wait_for_report(within_s=END_WITHIN_S)
+        assert not verdict.messages, f"{about}\n" + "\n".join(verdict.messages)
     if point == "scheduler.leaving":
         await asyncio.to_thread(fleet.stop, "scheduler@2")
 
 
-def arm(place: FleetPlace, name: str, where: str) -> None:
+def arm(testbed: MultiProcessInstallation, name: str, where: str) -> None:
     """Replace a program by one that dies at a point."""
-    command = place.fleet.command(name)
-    place.fleet.kill(name)
-    place.fleet.run(name, command, WARRENER_CRASH_AT=where)
+    command = testbed.fleet.command(name)
+    testbed.fleet.kill(name)
+    testbed.fleet.run(name, command, WARRENER_CRASH_AT=where)
 
 
-async def publish_rubbish(place: FleetPlace) -> None:
+async def publish_rubbish(testbed: MultiProcessInstallation) -> None:
     """Say to workers and schedulers what no program of this deployment would, and nobody has signed."""
-    broker = open_broker(place.settings.broker, name="vandal")
-    places = ((ORDERS, "job", Orders.KIND), (REPORTS, "submissions", Submit.KIND), (REPORTS, "0", Reports.KIND))
+    broker = open_broker(testbed.settings.broker, name="vandal")
+    places = (
+        (DISPATCH_EXCHANGE, "job", DispatchBatch.KIND),
+        (REPORTS_EXCHANGE, "submissions", SubmitMessage.KIND),
+        (REPORTS_EXCHANGE, "0", ReportBatch.KIND),
+    )
     try:
-        for number, body in enumerate(ODD):
+        for number, body in enumerate(MALFORMED_BODIES):
             for exchange, key, kind in places:
-                said = Message(exchange, key, kind, body, f"rubbish-{key}-{number}", mandatory=False)  # if it is heard
-                await broker.publish(said)
+                text = Message(exchange, key, kind, body, f"rubbish-{key}-{number}", mandatory=False)  # if it is heard
+                await broker.publish(text)
     finally:
         await broker.close()
 
 
 async def test_the_work_of_a_worker_that_stays_away_is_placed_anew_within_40_s(
-    place: FleetPlace, tmp_path: Path
+    testbed: MultiProcessInstallation, tmp_path: Path
 ) -> None:
-    fleet = place.fleet
+    fleet = testbed.fleet
     fleet.start("job_submission@2")
-    history = History(tmp_path / "history.jsonl")
-    script = SHELL_START + (
+    history = HistoryLog(tmp_path / "history.jsonl")
+    script = SHELL_PREAMBLE + (
         'if [ "$WARRENER_ATTEMPT" = 1 ]; then echo $$ >pid; sleep 300; fi; '
         'if kill -0 "$(cat pid)"; then exit 9; fi'  # the first attempt must be gone by now
     )
     task = {"job": {"shell": script, "env": {"HISTORY": str(history.path)}}, "lease": "30s"}
-    async with AsyncClient(place.settings.listen_url) as client:
+    async with AsyncClient(testbed.settings.listen_url) as client:
         run = await client.submit({"workflow": "away", "tasks": {"first": task}})
-        await history.has_begun(1)
+        await history.wait_for_starts(1)
         holder = "job_submission@2" if await worker_of(client, run.id) == "job-submission-2" else "job_submission"
         killed_s = now_s()
         fleet.kill(holder)
-        await history.has_begun(2)
+        await history.wait_for_starts(2)
         took_s = history.starts[-1]["at"] - killed_s
-        fleet.again(holder)
+        fleet.restart(holder)
         await run.wait()
-        ended = await client.task(run.id, "first")
+        ended = await client.get_task(run.id, "first")
     fleet.stop("job_submission@2")
     print(f"placed anew after {took_s:.1f} s")  # noqa: T201 - a figure worth having in the report
     assert (ended.state, ended.attempt, ended.tries) == ("succeeded", 2, 0), ended.message
@@ -232,5 +244,5 @@ async def test_the_work_of_a_worker_that_stays_away_is_placed_anew_within_40_s(
 
 async def worker_of(client: AsyncClient, run: str) -> str | None:
     """Wait until the store has the start of the task, and return who does it."""
-    task = await until(lambda: client.task(run, "first"), lambda task: task.state == "running", within_s=60)
+    task = await wait_until(lambda: client.get_task(run, "first"), lambda task: task.state == "running", timeout_s=60)
     return task.worker

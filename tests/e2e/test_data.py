@@ -17,8 +17,8 @@ import httpx
 import pytest
 
 from tests.support.terminal import Terminal
-from tests.support.waiting import until_now
-from warrener import Client, Refused
+from tests.support.waiting import wait_until_sync
+from warrener import Client, InvalidRequestError
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +26,7 @@ TOKEN, SECRET = "0123456789abcdefghijklmnopqrstuvwxyz", b"between us"
 DOCS = Path(__file__).parents[2] / "docs"
 
 
-class Outside(BaseHTTPRequestHandler):
+class ScriptedHttpHandler(BaseHTTPRequestHandler):
     """A server that answers each path with its next status, and then with 200."""
 
     statuses: ClassVar = {"/ready": [404, 503], "/hook": [500]}
@@ -49,7 +49,7 @@ def signed(body: bytes) -> str:
 
 @pytest.fixture(scope="module")
 def outside() -> Iterator[str]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), Outside) as server:
+    with ThreadingHTTPServer(("127.0.0.1", 0), ScriptedHttpHandler) as server:
         Thread(target=server.serve_forever).start()
         yield f"127.0.0.1:{server.server_port}"
         server.shutdown()
@@ -63,15 +63,15 @@ def address() -> str:
 
 @pytest.fixture(scope="module")
 def terminal(tmp_path_factory: pytest.TempPathFactory, outside: str, address: str) -> Iterator[Terminal]:
-    folder, secrets = map(tmp_path_factory.mktemp, ("data", "secrets"))
+    directory, secrets = map(tmp_path_factory.mktemp, ("data", "secrets"))
     (secrets / "s").touch(0o600)
     (secrets / "s").write_bytes(SECRET)
-    settings = {"LISTEN": address, "TOKEN": TOKEN, "SECRETS": secrets, "STAGE_HOSTS": outside, "STAGE_ROOTS": folder}
-    terminal = Terminal.at(folder, **{f"WARRENER_{name}": str(value) for name, value in settings.items()})
+    settings = {"LISTEN": address, "TOKEN": TOKEN, "SECRETS": secrets, "STAGE_HOSTS": outside, "STAGE_ROOTS": directory}
+    terminal = Terminal.create(directory, **{f"WARRENER_{name}": str(value) for name, value in settings.items()})
     for page in ("data", "events"):
         for n, text in enumerate(re.findall(r"```yaml\n(.*?)```", (DOCS / f"{page}.md").read_text(), re.DOTALL)):
-            (folder / f"{page}{n}.yaml").write_text(text)
-    with terminal.beside_up():
+            (directory / f"{page}{n}.yaml").write_text(text)
+    with terminal.run_up():
         yield terminal
 
 
@@ -83,26 +83,26 @@ def client(terminal: Terminal, address: str) -> Iterator[Client]:
 
 def ended(client: Client, **tasks: Any) -> dict[str, Any]:
     run = client.submit({"workflow": "w", "tasks": tasks}).id
-    client.run(run).wait()
-    return {name: client.task(run, name) for name in tasks}
+    client.get_run(run).wait()
+    return {name: client.get_task(run, name) for name in tasks}
 
 
 def test_the_examples_of_the_pages(terminal: Terminal, client: Client) -> None:
-    assert "Announcements of sst/* start it." in terminal.gets("deploy", "data0.yaml", "data1.yaml")
-    client.submit(terminal.folder / "data0.yaml")
-    until_now(lambda: client.dataset("maps").versions)
-    assert "← sst/2026-03-01 v1  checked, by fetch" in terminal.gets("datasets", "show", "maps", "--upstream")
-    terminal.gets("sources", "apply", "events0.yaml")
-    terminal.gets("ingest", "granules", '{"id": 7, "size": 12, "day": "2026-03-01"}', "no JSON")
-    until_now(lambda: client.uptakes("source", "granules"))
-    assert "the event is no JSON" in terminal.gets("sources", "history", "granules")
-    assert "Version 2 of sst/2026-03-01 is retracted" in terminal.gets("retract", "sst/2026-03-01")
+    assert "Announcements of sst/* start it." in terminal.check_output("deploy", "data0.yaml", "data1.yaml")
+    client.submit(terminal.directory / "data0.yaml")
+    wait_until_sync(lambda: client.get_dataset("maps").versions)
+    assert "← sst/2026-03-01 v1  checked, by fetch" in terminal.check_output("datasets", "show", "maps", "--upstream")
+    terminal.check_output("sources", "apply", "events0.yaml")
+    terminal.check_output("ingest", "granules", '{"id": 7, "size": 12, "day": "2026-03-01"}', "no JSON")
+    wait_until_sync(lambda: client.list_deliveries("source", "granules"))
+    assert "the event is no JSON" in terminal.check_output("sources", "history", "granules")
+    assert "Version 2 of sst/2026-03-01 is retracted" in terminal.check_output("retract", "sst/2026-03-01")
 
 
 def test_a_signed_webhook_comes_in_once_and_goes_out_in_order(client: Client, address: str, outside: str) -> None:
     rule = {"map": {"announce": "hooked/{{ event }}"}}
     client.apply_sources({"sources": {"signed": {**rule, "secret": "secret://s"}, "closed": rule}})
-    with pytest.raises(Refused, match="not public"):
+    with pytest.raises(InvalidRequestError, match="not public"):
         client.subscribe("out", webhook=address, secret="secret://s")
     client.subscribe("out", about=["data"], datasets=["hooked"], webhook=f"http://{outside}/hook", secret="secret://s")
     with httpx.Client(base_url=address, headers={"Content-Type": "application/json"}, timeout=60) as stranger:
@@ -112,35 +112,35 @@ def test_a_signed_webhook_comes_in_once_and_goes_out_in_order(client: Client, ad
             ("hooks/signed", b"2", b"2", 202),
         ]:  # fmt: skip
             assert stranger.post(path, content=body, headers={"X-Warrener-Signature": signed(of)}).status_code == status
-        until_now(lambda: len(Outside.events) >= 2)
-        assert [one["partition"] for one in Outside.events] == ["1", "2"]
-        headers = {"Authorization": f"Bearer {TOKEN}", "Last-Event-ID": str(Outside.events[0]["offset"])}
+        wait_until_sync(lambda: len(ScriptedHttpHandler.events) >= 2)
+        assert [one["partition"] for one in ScriptedHttpHandler.events] == ["1", "2"]
+        headers = {"Authorization": f"Bearer {TOKEN}", "Last-Event-ID": str(ScriptedHttpHandler.events[0]["offset"])}
         with stranger.stream("GET", "subscriptions/out/stream", headers=headers) as stream:
-            assert next(stream.iter_lines()) == f"id: {Outside.events[1]['offset']}"
+            assert next(stream.iter_lines()) == f"id: {ScriptedHttpHandler.events[1]['offset']}"
 
 
 def test_sensors_wait_and_are_guarded(terminal: Terminal, client: Client, outside: str, address: str) -> None:
     awaits = [
-        {"file": f"{terminal.folder}/in", "done": "_SUCCESS", "every": 1},
+        {"file": f"{terminal.directory}/in", "done": "_SUCCESS", "every": 1},
         {"http": f"http://{outside}/ready", "every": 1},
     ]
     tasks = ended(
         client,
-        makes={"job": {"shell": f"cd {terminal.folder}; mkdir in; sleep 1; echo ab > in/f; touch in/_SUCCESS"}},
+        makes={"job": {"shell": f"cd {terminal.directory}; mkdir in; sleep 1; echo ab > in/f; touch in/_SUCCESS"}},
         waits={"awaits": awaits, "job": {"argv": ["test", "{{ awaited[0].size_bytes }}", "=", "3"]}},
         file={"awaits": {"file": "/etc/passwd"}, "job": {"argv": ["true"]}},
         http={"awaits": {"http": f"{address}/health"}, "job": {"argv": ["true"]}},
     )
     assert (tasks["waits"].state, tasks["file"].cause, tasks["http"].cause) == ("succeeded", "refused", "refused")
-    assert Outside.statuses["/ready"] == []
+    assert ScriptedHttpHandler.statuses["/ready"] == []
 
 
 def test_a_job_defers_and_a_stranger_with_its_token_ends_it(client: Client, address: str, tmp_path: Path) -> None:
     job = {"shell": f"{sys.executable} -m warrener defer > {tmp_path}/token"}
     run = client.submit({"workflow": "w", "tasks": {"a": {"defer": True, "job": job}}}).id
-    until_now(lambda: client.task(run, "a").state == "deferred", despite=Refused)
+    wait_until_sync(lambda: client.get_task(run, "a").state == "deferred", ignore=InvalidRequestError)
     httpx.post(f"{address}/callbacks/{(tmp_path / 'token').read_text().strip()}", json={"output": 7}).raise_for_status()
-    until_now(lambda: client.task(run, "a").output == 7)
+    wait_until_sync(lambda: client.get_task(run, "a").output == 7)
 
 
 def test_a_cached_job_goes_by_its_files(terminal: Terminal, client: Client, tmp_path: Path) -> None:
@@ -157,4 +157,4 @@ def test_a_cached_job_goes_by_its_files(terminal: Terminal, client: Client, tmp_
         )
         assert tasks["uses"].state == "succeeded", tasks
     assert (tmp_path / "log").read_text().split() == ["a", "b", "b"]
-    assert "4 asked = 1 returned + 0 waited + 3 executed" in terminal.gets("cache")
+    assert "4 asked = 1 returned + 0 waited + 3 executed" in terminal.check_output("cache")

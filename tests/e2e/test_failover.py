@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.campaigns.failover import Crew
-from tests.support.servers.virtual_hosts import missing
-from tests.support.waiting import until
+from tests.chaos.campaigns.failover import FailoverGroup
+from tests.support.servers.virtual_hosts import get_skip_reason
+from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient, AsyncRun
-from warrener.core.errors import Unavailable
+from warrener.core.errors import UnavailableError
 
 pytestmark = [
     pytest.mark.ssh,
@@ -27,45 +27,49 @@ SCRIPT = 'echo "$WARRENER_ATTEMPT" >> ran; while [ ! -e go ]; do sleep 0.2; done
 
 
 @pytest.fixture
-async def crew() -> AsyncIterator[Crew]:
-    if why := missing():
+async def failover_group() -> AsyncIterator[FailoverGroup]:
+    if why := get_skip_reason():
         pytest.skip(why)
-    with tempfile.TemporaryDirectory(prefix="warrener-keepers-") as folder:  # PostgreSQL's user must reach it
-        async with Crew(Path(folder), size=2) as crew:
-            yield crew
+    with tempfile.TemporaryDirectory(prefix="warrener-keepers-") as directory:  # PostgreSQL's user must reach it
+        async with FailoverGroup(Path(directory), size=2) as worker_group:
+            yield worker_group
 
 
-async def test_a_job_outlives_a_killed_a_frozen_and_a_cut_off_worker_and_runs_once(crew: Crew) -> None:
+async def test_a_job_outlives_a_killed_a_frozen_and_a_cut_off_worker_and_runs_once(
+    failover_group: FailoverGroup,
+) -> None:
     async def taken_over(from_: int, silence: Callable[[int], object]) -> int:
-        await until(lambda: crew.stands_by(1 - from_), within_s=60)
+        await wait_until(lambda: failover_group.is_standby(1 - from_), timeout_s=60)
         silence(from_)
-        return await crew.keeper(but=from_)
+        return await failover_group.wait_for_active_worker(excluding=from_)
 
     async def ends(n: int) -> None:
-        await until(lambda: crew.has_ended(n), within_s=60)
-        assert "another worker is called hpc, and has taken over its jobs" in crew.log_of(n)
+        await wait_until(lambda: failover_group.has_ended(n), timeout_s=60)
+        assert "another worker is called hpc, and has taken over its jobs" in failover_group.read_log(n)
 
-    async with crew.client() as client:
+    async with failover_group.make_client() as client:
         run = await submitted(client, {"job": {"argv": ["sh", "-c", SCRIPT]}})
-        (ran,) = await until(lambda: list(crew.place.glob("runs/*/ran")), within_s=60)
+        (ran,) = await wait_until(lambda: list(failover_group.remote_dir.glob("runs/*/ran")), timeout_s=60)
 
-        killed = await crew.keeper()
-        frozen = await taken_over(killed, lambda n: crew.kill(n, with_its_disk=True))
-        crew.start(killed)
-        cut_off = await taken_over(frozen, crew.freeze)
-        crew.thaw(frozen)
+        killed = await failover_group.wait_for_active_worker()
+        frozen = await taken_over(killed, lambda n: failover_group.kill(n, wipe_disk=True))
+        failover_group.start(killed)
+        cut_off = await taken_over(frozen, failover_group.freeze)
+        failover_group.thaw(frozen)
         await ends(frozen)
-        crew.start(frozen)
-        last = await taken_over(cut_off, lambda n: crew.ways[n].cut())
-        crew.ways[cut_off].heal()
+        failover_group.start(frozen)
+        last = await taken_over(cut_off, lambda n: failover_group.proxies[n].cut())
+        failover_group.proxies[cut_off].heal()
         await ends(cut_off)
 
         ran.with_name("go").touch()
         assert await run.result(timeout=60) == {"once": 7}
     assert ran.read_text() == "1\n"
-    assert not crew.has_ended(last)
+    assert not failover_group.has_ended(last)
 
 
 async def submitted(client: AsyncClient, task: dict[str, object]) -> AsyncRun:
     """Submit a run of one task, as soon as the gateway is there."""
-    return await until(lambda: client.submit({"workflow": "once", "tasks": {"once": task}}), despite=(Unavailable,))
+    return await wait_until(
+        lambda: client.submit({"workflow": "once", "tasks": {"once": task}}), ignore=(UnavailableError,)
+    )

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.mail_server import Authority, mail_server
-from tests.support.servers.installation import Fleet
-from tests.support.waiting import until
+from tests.support.mail_server import CertificateAuthority, run_mail_server
+from tests.support.servers.installation import LocalInstallation
+from tests.support.waiting import wait_until
 from warrener import AsyncClient
-from warrener.core.errors import Unavailable
+from warrener.core.errors import UnavailableError
 
 ROOT = Path(__file__).parents[2]
 RUNS = 30
@@ -25,8 +25,8 @@ VICTIM = "job-submission"
 async def test_killed_worker_loses_no_run_and_causes_an_alert_email(
     tmp_path: Path, amqp_url: str, postgresql_url: str
 ) -> None:
-    authority = Authority(tmp_path)
-    async with mail_server(tls=authority.server("127.0.0.1")) as smtp:
+    authority = CertificateAuthority(tmp_path)
+    async with run_mail_server(tls=authority.make_server_context("127.0.0.1")) as smtp:
         settings = {
             "WARRENER_BROKER": amqp_url,
             "WARRENER_STORE": postgresql_url,
@@ -39,10 +39,12 @@ async def test_killed_worker_loses_no_run_and_causes_an_alert_email(
             "WARRENER_MAIL_TO": "admin@lab.example",
         }
         # "sqlite" only keeps the fleet from starting a private PostgreSQL; WARRENER_STORE names the database.
-        with Fleet(tmp_path / "fleet", database="sqlite", with_serf=True, settings=settings) as fleet:
+        with LocalInstallation(tmp_path / "fleet", database="sqlite", with_serf=True, settings=settings) as fleet:
             fleet.start()
             async with AsyncClient(settings["WARRENER_LISTEN"]) as client:
-                await until(client.workers, lambda workers: len(workers) == 3, despite=Unavailable, within_s=90)
+                await wait_until(
+                    client.list_workers, lambda workers: len(workers) == 3, ignore=UnavailableError, timeout_s=90
+                )
                 orchestrator = await asyncio.create_subprocess_exec(
                     *[sys.executable, "-m", "tests.chaos.mock_orchestrator", "--on", "settings", "--runs", str(RUNS)],
                     *["--slow", "0.3", "--timeout", "200", "--history", str(tmp_path / "history.jsonl")],
@@ -52,7 +54,7 @@ async def test_killed_worker_loses_no_run_and_causes_an_alert_email(
                     stderr=asyncio.subprocess.PIPE,
                 )
                 try:
-                    await until(lambda: _has_running_job(client), within_s=90)
+                    await wait_until(lambda: _has_running_job(client), timeout_s=90)
                     await asyncio.to_thread(fleet.kill, "job_submission")
                     fleet.start("job_submission@2")
                     output, errors = await orchestrator.communicate()
@@ -60,7 +62,7 @@ async def test_killed_worker_loses_no_run_and_causes_an_alert_email(
                     if orchestrator.returncode is None:
                         orchestrator.kill()
                         await orchestrator.communicate()
-            (alert, *_) = await smtp.until_mails(1)
+            (alert, *_) = await smtp.wait_for_mails(1)
 
     assert orchestrator.returncode == 0, errors.decode()
     totals = json.loads(output.splitlines()[-1])
@@ -70,7 +72,7 @@ async def test_killed_worker_loses_no_run_and_causes_an_alert_email(
 
 
 async def _has_running_job(client: AsyncClient) -> bool:
-    for run in (await client.runs(state=["running"])).runs:
-        if any(task.state == "running" for task in (await client.status(run.id)).tasks):
+    for run in (await client.list_runs(state=["running"])).runs:
+        if any(task.state == "running" for task in (await client.get_status(run.id)).tasks):
             return True
     return False

@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.waiting import until, until_now
-from warrener import AsyncClient, Client, TaskFailed
-from warrener.client.executor import CallExecutor
-from warrener.core.errors import Cause, GatewayUnavailable, InvalidWorkflow
+from tests.support.waiting import wait_until, wait_until_sync
+from warrener import AsyncClient, Client, TaskFailedError
+from warrener.client.executor import RemoteExecutor
+from warrener.core.errors import FailureCause, GatewayUnavailableError, InvalidWorkflowError
 
 ROOT = Path(__file__).parents[2]
 APP = """\
@@ -64,24 +64,24 @@ def breaks(how: str):
 """
 
 
-class Up:
+class UpProcess:
     """A `warrener up` that serves the app above and the README's, and can be killed and started again."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.gateway = f"unix:{folder / 'state/gateway.sock'}"
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.gateway = f"unix:{directory / 'state/gateway.sock'}"
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
         ours = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")}
-        screen = self.folder / "screen"
+        screen = self.directory / "screen"
         with screen.open("wb") as file:
             self._process = subprocess.Popen(
                 [Path(sys.executable).with_name("warrener"), "up", "--app", "sums", "--app", "images", "--slots", "8"],
-                cwd=self.folder, stdout=file, stderr=subprocess.STDOUT,
-                env=ours | {"WARRENER_STATE": str(self.folder / "state"), "WARRENER_HONOUR_LOAD": "false"},
+                cwd=self.directory, stdout=file, stderr=subprocess.STDOUT,
+                env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_HONOUR_LOAD": "false"},
             )  # fmt: skip
-        until_now(lambda: "Ctrl-C stops it" in screen.read_text(), within_s=240)
+        wait_until_sync(lambda: "Ctrl-C stops it" in screen.read_text(), timeout_s=240)
 
     def kill(self) -> None:
         assert self._process is not None
@@ -90,19 +90,19 @@ class Up:
 
 
 @pytest.fixture(scope="module")
-def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
-    up = Up(tmp_path_factory.mktemp("calls"))
+def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpProcess]:
+    up = UpProcess(tmp_path_factory.mktemp("calls"))
     readme = (ROOT / "README.md").read_text()
     (images,) = re.findall(r"^```python\n(from warrener import Worker\n.*?)^```$", readme, re.MULTILINE | re.DOTALL)
-    (up.folder / "images.py").write_text(images)
-    (up.folder / "sums.py").write_text(APP)
+    (up.directory / "images.py").write_text(images)
+    (up.directory / "sums.py").write_text(APP)
     up.start()
     yield up
     up.kill()
 
 
 @pytest.fixture
-def client(up: Up) -> Iterator[Client]:
+def client(up: UpProcess) -> Iterator[Client]:
     with Client(up.gateway) as client:
         yield client
 
@@ -114,48 +114,50 @@ def test_a_call_returns_what_the_function_returns(client: Client) -> None:
 
 
 def test_a_failure_comes_back_with_its_cause_and_message(client: Client) -> None:
-    with pytest.raises(TaskFailed, match=r"sums\.breaks \(run \w{16}\): ValueError: no such plot: x") as raised:
+    with pytest.raises(TaskFailedError, match=r"sums\.breaks \(run \w{16}\): ValueError: no such plot: x") as raised:
         client.call("sums.breaks", how="x").result(60)
-    assert raised.value.cause is Cause.ERROR
-    with pytest.raises(TaskFailed, match="the output has 70,002 bytes as JSON; at most 65,536 travel: write the data"):
+    assert raised.value.cause is FailureCause.ERROR
+    with pytest.raises(
+        TaskFailedError, match="the output has 70,002 bytes as JSON; at most 65,536 travel: write the data"
+    ):
         client.call("sums.breaks", how="large").result(60)
-    with pytest.raises(TaskFailed, match=r"no function 'sums\.ad'; did you mean sums\.add") as raised:
+    with pytest.raises(TaskFailedError, match=r"no function 'sums\.ad'; did you mean sums\.add") as raised:
         client.call("sums.ad", a=1).result(60)
-    assert raised.value.cause is Cause.REFUSED
-    with pytest.raises(TaskFailed) as raised:
+    assert raised.value.cause is FailureCause.REFUSED
+    with pytest.raises(TaskFailedError) as raised:
         client.call("sums.wait_for", name="never", task={"timeout": 0.2}).result(60)
-    assert raised.value.cause is Cause.TIMEOUT
-    with pytest.raises(InvalidWorkflow, match=r"'add' is no function such as images\.thumbnail"):
+    assert raised.value.cause is FailureCause.TIMEOUT
+    with pytest.raises(InvalidWorkflowError, match=r"'add' is no function such as images\.thumbnail"):
         client.call("add", a=1).result(60)
-    with pytest.raises(InvalidWorkflow, match="JSON cannot hold it"):
+    with pytest.raises(InvalidWorkflowError, match="JSON cannot hold it"):
         client.call("sums.add", a=object()).result(60)
 
 
-def test_a_cancelled_future_stops_its_function(client: Client, up: Up) -> None:
+def test_a_cancelled_future_stops_its_function(client: Client, up: UpProcess) -> None:
     call = client.call("sums.wait_for", name="cancelled")
-    until_now((up.folder / "cancelled.begun").exists)
+    wait_until_sync((up.directory / "cancelled.begun").exists)
     with pytest.raises(futures.TimeoutError):
         call.result(0.01)
-    assert not (up.folder / "cancelled.stopped").exists()
+    assert not (up.directory / "cancelled.stopped").exists()
     assert call.cancel()
-    until_now((up.folder / "cancelled.stopped").exists)
+    wait_until_sync((up.directory / "cancelled.stopped").exists)
 
 
-def test_a_client_that_is_closed_cancels_what_was_cancelled_and_leaves_the_rest(up: Up) -> None:
+def test_a_client_that_is_closed_cancels_what_was_cancelled_and_leaves_the_rest(up: UpProcess) -> None:
     with Client(up.gateway) as client:
         unwanted, wanted = (client.call("sums.wait_for", name=name) for name in ("unwanted", "wanted"))
-        until_now((up.folder / "unwanted.begun").exists)
-        until_now((up.folder / "wanted.begun").exists)
+        wait_until_sync((up.directory / "unwanted.begun").exists)
+        wait_until_sync((up.directory / "wanted.begun").exists)
         unwanted.cancel()
     with pytest.raises(RuntimeError, match="the client is closed"):
         client.call("sums.add", a=1)
-    with pytest.raises(GatewayUnavailable, match=r"the client was closed; run \w{16} goes on") as raised:
+    with pytest.raises(GatewayUnavailableError, match=r"the client was closed; run \w{16} goes on") as raised:
         wanted.result(1)
-    until_now((up.folder / "unwanted.stopped").exists)
-    (up.folder / "wanted").touch()
+    wait_until_sync((up.directory / "unwanted.stopped").exists)
+    (up.directory / "wanted").touch()
     run = str(raised.value).split("run ")[1].split()[0]
     with Client(up.gateway) as client:
-        assert client.run(run).result(60) == {"wait_for": "wanted"}
+        assert client.get_run(run).result(60) == {"wait_for": "wanted"}
 
 
 def test_a_map_keeps_order_and_holds_a_bounded_number_in_flight(client: Client) -> None:
@@ -174,13 +176,13 @@ def test_a_map_keeps_order_and_holds_a_bounded_number_in_flight(client: Client) 
     results.close()
 
 
-def test_calls_come_back_as_they_end_whatever_the_others_do(client: Client, up: Up) -> None:
+def test_calls_come_back_as_they_end_whatever_the_others_do(client: Client, up: UpProcess) -> None:
     slow = client.call("sums.wait_for", name="slow")
-    until_now((up.folder / "slow.begun").exists)
+    wait_until_sync((up.directory / "slow.begun").exists)
     quick = [client.call("sums.add", a=n) for n in range(20)]
     ended = futures.as_completed([slow, *quick], timeout=60)
     assert sorted(next(ended).result() for _ in quick) == list(range(20))
-    (up.folder / "slow").touch()
+    (up.directory / "slow").touch()
     assert next(ended) is slow
 
 
@@ -198,35 +200,35 @@ def test_threads_share_a_client(client: Client) -> None:
     assert totals == {n: 1225 + 50 * n for n in range(8)}
 
 
-def test_an_executor_runs_functions_elsewhere(client: Client, up: Up, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.syspath_prepend(up.folder)
+def test_an_executor_runs_functions_elsewhere(client: Client, up: UpProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(up.directory)
     import sums  # type: ignore[import-not-found]
 
-    with client.executor() as pool:
-        assert isinstance(pool, CallExecutor)
+    with client.create_executor() as pool:
+        assert isinstance(pool, RemoteExecutor)
         assert list(pool.map(sums.add, range(5), range(5))) == [0, 2, 4, 6, 8]
         assert pool.submit("sums.add", a=1).result(60) == 1
         last = pool.submit(sums.add, 2, b=3)
     assert last.done()
     with pytest.raises(RuntimeError, match="after shutdown"):
         pool.submit(sums.add, 1)
-    pool = client.executor()
+    pool = client.create_executor()
     stuck = pool.submit(sums.wait_for, "stuck")
-    until_now((up.folder / "stuck.begun").exists)
+    wait_until_sync((up.directory / "stuck.begun").exists)
     pool.shutdown(cancel_futures=True)
     assert stuck.cancelled()
-    until_now((up.folder / "stuck.stopped").exists)
+    wait_until_sync((up.directory / "stuck.stopped").exists)
 
 
-async def test_on_asyncio_a_call_is_awaited(up: Up) -> None:
+async def test_on_asyncio_a_call_is_awaited(up: UpProcess) -> None:
     async with AsyncClient(up.gateway) as client:
         assert await client.call("sums.add", a=1) == 1
         assert [n async for n in client.map("sums.add", a=range(300), in_flight=40)] == list(range(300))
         call = client.call("sums.wait_for", name="awaited")
-        await until((up.folder / "awaited.begun").exists)
+        await wait_until((up.directory / "awaited.begun").exists)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(call, 0.01)
-        await until((up.folder / "awaited.stopped").exists)
+        await wait_until((up.directory / "awaited.stopped").exists)
 
 
 async def test_a_waiting_client_works_within_a_running_loop_as_in_a_notebook(client: Client) -> None:
@@ -234,7 +236,7 @@ async def test_a_waiting_client_works_within_a_running_loop_as_in_a_notebook(cli
     assert await asyncio.wrap_future(client.call("sums.add", a=2)) == 2
 
 
-def test_calls_outlive_the_death_of_everything_and_none_is_lost_or_made_twice(client: Client, up: Up) -> None:
+def test_calls_outlive_the_death_of_everything_and_none_is_lost_or_made_twice(client: Client, up: UpProcess) -> None:
     results = client.map("sums.note", name=repeat("notes"), n=range(1_000), in_flight=500)
     seen = [next(results) for _ in range(200)]
     up.kill()
@@ -244,15 +246,15 @@ def test_calls_outlive_the_death_of_everything_and_none_is_lost_or_made_twice(cl
 
 
 def _runs(client: Client, workflow: str) -> int:
-    page = client.runs(workflow=workflow, limit=400)
+    page = client.list_runs(workflow=workflow, limit=400)
     number = len(page.runs)
     while page.next:
-        page = client.runs(workflow=workflow, limit=400, before=page.next)
+        page = client.list_runs(workflow=workflow, limit=400, before=page.next)
         number += len(page.runs)
     return number
 
 
-def test_the_example_does_what_it_says(up: Up) -> None:
+def test_the_example_does_what_it_says(up: UpProcess) -> None:
     done = subprocess.run(
         [sys.executable, ROOT / "examples/calls.py"],
         env=os.environ | {"WARRENER_GATEWAY": up.gateway}, capture_output=True, text=True, timeout=240, check=True,

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.kill_loop.campaign import storm_on
-from tests.support.sampling import ALL, SEED
+from tests.chaos.kill_loop.campaign import run_kill_loop
+from tests.support.sampling import RUN_ALL, SEED
 
-KILLS = 20 if ALL else 8
+KILLS = 20 if RUN_ALL else 8
 RATE_PER_S = 3.0
 
 
@@ -21,13 +21,13 @@ RATE_PER_S = 3.0
 @pytest.mark.postgresql
 @pytest.mark.parametrize("where", ["fleet", "embedded"])
 async def test_a_storm_of_kills_loses_and_doubles_nothing(where: str) -> None:
-    folder = Path(tempfile.mkdtemp(prefix=f"warrener-storm-{where}-"))
-    folder.chmod(0o755)
-    about = f"TEST_SEED={SEED}, logs in {folder}"
+    directory = Path(tempfile.mkdtemp(prefix=f"warrener-storm-{where}-"))
+    directory.chmod(0o755)
+    about = f"TEST_SEED={SEED}, logs in {directory}"
     print(about)  # noqa: T201 - also when the test is ended from outside
-    verdict = await storm_on(where, folder, kills=KILLS, seed=SEED, rate=RATE_PER_S, within_s=330)
-    print(verdict.table())  # noqa: T201 - worth having in the report
-    assert not verdict.complaints, "\n".join([about, *verdict.complaints])
+    verdict = await run_kill_loop(where, directory, kills=KILLS, seed=SEED, rate=RATE_PER_S, within_s=330)
+    print(verdict.format_table())  # noqa: T201 - worth having in the report
+    assert not verdict.messages, "\n".join([about, *verdict.messages])
     assert verdict.trials == KILLS, about
     assert verdict.runs > KILLS, about
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.terminal import Terminal
-from tests.support.waiting import until_now
+from tests.support.waiting import wait_until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -23,24 +23,24 @@ tasks:
 
 
 def test_a_limit_holds_over_all_runs_and_says_who_has_it(tmp_path: Path) -> None:
-    terminal = Terminal.at(tmp_path)
+    terminal = Terminal.create(tmp_path)
     log, go = tmp_path / "all", tmp_path / "go"
     (tmp_path / "work.yaml").write_text(WORK.replace("ALL", str(log)).replace("GO", str(go)))
-    with terminal.beside_up("--slots", "6"):
+    with terminal.run_up("--slots", "6"):
         for command in ("validate", "submit"):
-            assert "there is no limit licence" in terminal.types(command, "work.yaml").stderr
-        terminal.gets("limits", "set", "licence", "2", "--reason", "two seats")
-        runs = [terminal.submits("work.yaml").split()[0] for _ in range(2)]
-        until_now(lambda: log.exists() and log.read_text().count("+") == 2)
-        (limit,) = json.loads(terminal.gets("limits", "--json"))
+            assert "there is no limit licence" in terminal.run(command, "work.yaml").stderr
+        terminal.check_output("limits", "set", "licence", "2", "--reason", "two seats")
+        runs = [terminal.submit("work.yaml").split()[0] for _ in range(2)]
+        wait_until_sync(lambda: log.exists() and log.read_text().count("+") == 2)
+        (limit,) = json.loads(terminal.check_output("limits", "--json"))
         assert (limit["most"], limit["used"], limit["waiting"]) == (2, 2, 6)
-        assert "2 of 2 of its limit licence are taken" in terminal.gets("why", runs[1])
-        assert f"{runs[0]}/each" in terminal.gets("limits", "show", "licence")
+        assert "2 of 2 of its limit licence are taken" in terminal.check_output("why", runs[1])
+        assert f"{runs[0]}/each" in terminal.check_output("limits", "show", "licence")
         go.touch()
         for run in runs:
-            assert "succeeded" in terminal.gets("status", run, "--watch")
-    lines, going, most = log.read_text().split(), 0, 0
+            assert "succeeded" in terminal.check_output("status", run, "--watch")
+    lines, active, maximum = log.read_text().split(), 0, 0
     for line in lines:
-        going += 1 if line == "+" else -1
-        most = max(most, going)
-    assert (len(lines), most) == (16, 2)
+        active += 1 if line == "+" else -1
+        maximum = max(maximum, active)
+    assert (len(lines), maximum) == (16, 2)

@@ -16,16 +16,16 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.chaos.kill_loop.campaign import LONG_JOBS, watched
-from tests.chaos.kill_loop.installations import FleetPlace
+from tests.chaos.kill_loop.campaign import LONG_JOBS, observe_traffic
+from tests.chaos.kill_loop.installations import MultiProcessInstallation
 from tests.support import waiting
-from tests.support.load.generator import Load
+from tests.support.load.generator import LoadGenerator
 from tests.support.sampling import SEED
-from tests.support.waiting import until_now
+from tests.support.waiting import wait_until_sync
 from warrener import AsyncClient
 from warrener.api.admin import WorkerView
-from warrener.api.tasks import TaskDetail
-from warrener.core.errors import NotFound, Unavailable
+from warrener.api.tasks import TaskDetailView
+from warrener.core.errors import NotFoundError, UnavailableError
 
 RATE_PER_S = 2.0
 WITHIN_S = 120.0  # on a machine that may be busy
@@ -40,34 +40,34 @@ pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, py
 
 
 @pytest.fixture(scope="module")
-def place(place: FleetPlace) -> FleetPlace:
+def testbed(testbed: MultiProcessInstallation) -> MultiProcessInstallation:
     """Have everything run that is stopped here: a program that is stopped before it can say so ends by the signal."""
-    place.fleet.start("scheduler@2", "gossip")
+    testbed.fleet.start("scheduler@2", "gossip")
     for name in ROLLING:
-        if says := WORKS.get(name.partition("@")[0], "worker starts"):
-            says_so(place, name, says)
-    return place
+        if description := WORKS.get(name.partition("@")[0], "worker starts"):
+            wait_for_log(testbed, name, description)
+    return testbed
 
 
 @pytest_asyncio.fixture
-async def client(place: FleetPlace) -> AsyncIterator[AsyncClient]:
-    async with AsyncClient(place.settings.listen_url) as client:
-        await until(client.workers, lambda found: sum(one.state == "up" for one in found) >= 4)
+async def client(testbed: MultiProcessInstallation) -> AsyncIterator[AsyncClient]:
+    async with AsyncClient(testbed.settings.listen_url) as client:
+        await until(client.list_workers, lambda found: sum(one.state == "up" for one in found) >= 4)
         yield client
 
 
-async def until(look: Callable[[], Any], good: Callable[[Any], Any], within_s: float = WITHIN_S) -> Any:
+async def until(poll: Callable[[], Any], good: Callable[[Any], Any], within_s: float = WITHIN_S) -> Any:
     """Look at what other processes do until it is good."""
-    return await waiting.until(look, good, despite=(Unavailable, NotFound), within_s=within_s)
+    return await waiting.wait_until(poll, good, ignore=(UnavailableError, NotFoundError), timeout_s=within_s)
 
 
-async def state_of(client: AsyncClient, run: str, task: str, *states: str) -> TaskDetail:
-    found: TaskDetail = await until(lambda: client.task(run, task), lambda one: one.state in states)
+async def state_of(client: AsyncClient, run: str, task: str, *states: str) -> TaskDetailView:
+    found: TaskDetailView = await until(lambda: client.get_task(run, task), lambda one: one.state in states)
     return found
 
 
 async def worker(client: AsyncClient, name: str) -> WorkerView:
-    return next(one for one in await client.workers() if one.name == name)
+    return next(one for one in await client.list_workers() if one.name == name)
 
 
 def sleepers(mark: str) -> list[int]:
@@ -76,52 +76,58 @@ def sleepers(mark: str) -> list[int]:
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             try:
-                words = (entry / "cmdline").read_bytes().split(b"\0")
+                args = (entry / "cmdline").read_bytes().split(b"\0")
             except OSError:
                 continue
-            if words[:1] == [b"sleep"] and mark.encode() in words:
+            if args[:1] == [b"sleep"] and mark.encode() in args:
                 found.append(int(entry.name))
     return found
 
 
-def says_so(place: FleetPlace, name: str, says: str, since: int = 0) -> None:
+def wait_for_log(testbed: MultiProcessInstallation, name: str, description: str, since: int = 0) -> None:
     """Block until a program has said something."""
-    fleet = place.fleet
-    until_now(lambda: fleet.log_of(name)[since:], lambda log: says in log or not fleet.running(name), within_s=WITHIN_S)
-    assert says in fleet.log_of(name)[since:]
+    fleet = testbed.fleet
+    wait_until_sync(
+        lambda: fleet.read_log(name)[since:],
+        lambda log: description in log or not fleet.is_running(name),
+        timeout_s=WITHIN_S,
+    )
+    assert description in fleet.read_log(name)[since:]
 
 
-async def restart(place: FleetPlace, name: str) -> None:
+async def restart(testbed: MultiProcessInstallation, name: str) -> None:
     """Stop a program as its administrator would, start it again, and wait until it works."""
-    before = len(place.fleet.log_of(name))
-    await asyncio.to_thread(place.fleet.stop, name)
-    assert place.fleet.returncode(name) == 0, place.fleet.log_of(name)[-2000:]
-    said_before = len(place.fleet.log_of(name))
-    await asyncio.to_thread(place.fleet.again, name)
-    says = WORKS.get(name.partition("@")[0], "worker starts")
-    await asyncio.to_thread(says_so, place, name, says, said_before)
-    assert said_before >= before
+    before = len(testbed.fleet.read_log(name))
+    await asyncio.to_thread(testbed.fleet.stop, name)
+    assert testbed.fleet.returncode(name) == 0, testbed.fleet.read_log(name)[-2000:]
+    log_offset = len(testbed.fleet.read_log(name))
+    await asyncio.to_thread(testbed.fleet.restart, name)
+    description = WORKS.get(name.partition("@")[0], "worker starts")
+    await asyncio.to_thread(wait_for_log, testbed, name, description, log_offset)
+    assert log_offset >= before
 
 
-async def test_a_rolling_restart_of_everything_loses_and_doubles_nothing(place: FleetPlace, tmp_path: Path) -> None:
+async def test_a_rolling_restart_of_everything_loses_and_doubles_nothing(
+    testbed: MultiProcessInstallation, tmp_path: Path
+) -> None:
     rng = Random(SEED)
-    async with watched(place, tmp_path, rng, owner="rolling") as seen:
-        load = Load(seen.history.path, rng, LONG_JOBS)
-        async with seen.traffic.flowing(load.mixed(), rate=RATE_PER_S):
-            await seen.history.goes_on(5)
+    async with observe_traffic(testbed, tmp_path, rng, owner="rolling") as seen:
+        load = LoadGenerator(seen.history.path, rng, LONG_JOBS)
+        async with seen.traffic.submit_in_background(load.generate_mixed(), rate=RATE_PER_S):
+            await seen.history.wait_for_more_starts(5)
             for name in ROLLING:
-                await restart(place, name)
-                await seen.history.goes_on(3)
-        verdict = await seen.verdict(within_s=WITHIN_S)
-        assert not verdict.complaints, f"TEST_SEED={SEED}, logs in {place.logs}\n" + "\n".join(verdict.complaints)
-        seen.history.look()
+                await restart(testbed, name)
+                await seen.history.wait_for_more_starts(3)
+        verdict = await seen.wait_for_report(within_s=WITHIN_S)
+        assert not verdict.messages, f"TEST_SEED={SEED}, logs in {testbed.logs}\n" + "\n".join(verdict.messages)
+        seen.history.poll()
         started = Counter((line["run"], line["task"]) for line in seen.history.starts if line["kind"] == "job")
         assert [job for job, times in started.items() if times > 1] == [], "a running job was lost, and begun anew"
         assert verdict.runs > RATE_PER_S * len(ROLLING)
 
 
 async def test_on_lost_says_what_becomes_of_the_work_of_a_killed_worker(
-    place: FleetPlace, client: AsyncClient, tmp_path: Path
+    testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
 ) -> None:
     mark, go = f"11{os.getpid()}.5", tmp_path / "go"
     wait = {"shell": f"while [ ! -e {go} ]; do sleep 0.1; done; echo done"}
@@ -138,7 +144,7 @@ async def test_on_lost_says_what_becomes_of_the_work_of_a_killed_worker(
     for task in ("again", "fails", "held"):
         await state_of(client, run.id, task, "running")
     await until(_sleeping(mark), bool)
-    await asyncio.to_thread(place.kill, "job_submission")
+    await asyncio.to_thread(testbed.kill, "job_submission")
     try:
         fails = await state_of(client, run.id, "fails", "failed")
         assert fails.cause == "lost"
@@ -150,40 +156,40 @@ async def test_on_lost_says_what_becomes_of_the_work_of_a_killed_worker(
         assert "held" in (held.message or "")
         go.touch()
     finally:
-        await asyncio.to_thread(place.again, "job_submission")
+        await asyncio.to_thread(testbed.restart, "job_submission")
     assert (await state_of(client, run.id, "held", "succeeded")).attempt == 1
     await state_of(client, run.id, "again", "running")
-    assert (await client.task(run.id, "fails")).state == "failed"
+    assert (await client.get_task(run.id, "fails")).state == "failed"
     await client.cancel(run.id)
     await until(_sleeping(mark), lambda left: not left)
 
 
 async def test_a_job_that_died_with_its_host_is_begun_anew_and_costs_no_retry(
-    place: FleetPlace, client: AsyncClient
+    testbed: MultiProcessInstallation, client: AsyncClient
 ) -> None:
     mark = f"13{os.getpid()}.5"
     job = {"shell": f"[ $WARRENER_ATTEMPT -gt 1 ] || exec sleep {mark}; echo $WARRENER_ATTEMPT >$WARRENER_OUTPUT"}
     run = await client.submit({"workflow": "restarted", "tasks": {"job": {"job": job}}})
     (command,) = await until(_sleeping(mark), bool)
     runner = int(Path(f"/proc/{command}/stat").read_text().rpartition(")")[2].split()[1])
-    await asyncio.to_thread(place.kill, "job_submission")
+    await asyncio.to_thread(testbed.kill, "job_submission")
     for pid in (runner, command):
         os.kill(pid, signal.SIGKILL)
-    await asyncio.to_thread(place.again, "job_submission")
+    await asyncio.to_thread(testbed.restart, "job_submission")
     job_view = await state_of(client, run.id, "job", "succeeded")
     assert (job_view.attempt, job_view.tries, job_view.output) == (2, 0, 2)
     assert [one.cause for one in job_view.attempts][:1] == ["lost"]
 
 
 def _sleeping(mark: str) -> Callable[[], Any]:
-    async def look() -> list[int]:
+    async def poll() -> list[int]:
         return sleepers(mark)
 
-    return look
+    return poll
 
 
 async def test_a_frozen_worker_is_fenced_and_what_it_says_late_is_not_applied(
-    place: FleetPlace, client: AsyncClient, tmp_path: Path
+    testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
 ) -> None:
     mark, tries = f"12{os.getpid()}.5", tmp_path / "tries"
     script = f'echo "$WARRENER_ATTEMPT" >> {tries}; [ "$WARRENER_ATTEMPT" != 1 ] || exec sleep {mark}'
@@ -191,66 +197,70 @@ async def test_a_frozen_worker_is_fenced_and_what_it_says_late_is_not_applied(
     running = await state_of(client, run.id, "job", "running")
     assert running.worker == "job-submission"
     await until(_sleeping(mark), bool)
-    frozen = place.fleet.pid("job_submission")
+    frozen = testbed.fleet.pid("job_submission")
     os.kill(frozen, signal.SIGSTOP)
     try:
         await until(_sleeping(mark), lambda left: not left, within_s=30)
-        await asyncio.to_thread(place.fleet.start, "job_submission@2")
+        await asyncio.to_thread(testbed.fleet.start, "job_submission@2")
         done = await state_of(client, run.id, "job", "succeeded")
     finally:
         os.kill(frozen, signal.SIGCONT)
-        if place.fleet.started("job_submission@2"):
-            await asyncio.to_thread(place.fleet.stop, "job_submission@2")  # the next tests expect one worker
+        if testbed.fleet.was_started("job_submission@2"):
+            await asyncio.to_thread(testbed.fleet.stop, "job_submission@2")  # the next tests expect one worker
     assert done.worker == "job-submission-2"  # if that starts slowly, one more order lapses at the frozen worker
-    await until(client.workers, lambda found: all(one.state == "up" for one in found if one.name == "job-submission"))
-    later = await client.task(run.id, "job")
+    await until(
+        client.list_workers, lambda found: all(one.state == "up" for one in found if one.name == "job-submission")
+    )
+    later = await client.get_task(run.id, "job")
     assert (later.state, later.attempt, later.output) == (done.state, done.attempt, done.output)
     assert tries.read_text().split() == ["1", str(done.attempt)]
 
 
 async def test_a_drained_worker_stays_drained_and_ends_what_it_has(
-    place: FleetPlace, client: AsyncClient, tmp_path: Path
+    testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
 ) -> None:
     go = tmp_path / "go"
     tasks = {"job": {"job": {"shell": f"while [ ! -e {go} ]; do sleep 0.1; done"}}}
     first = await client.submit({"workflow": "first", "tasks": tasks})
     await state_of(client, first.id, "job", "running")
-    told = await asyncio.to_thread(warrener, place, "drain", "job-submision")
-    assert (told.returncode, "did you mean 'job-submission'?" in told.stderr) == (2, True)
-    await asyncio.to_thread(warrener, place, "drain", "job-submission", "--reason", "new disk")
+    reported = await asyncio.to_thread(warrener, testbed, "drain", "job-submision")
+    assert (reported.returncode, "did you mean 'job-submission'?" in reported.stderr) == (2, True)
+    await asyncio.to_thread(warrener, testbed, "drain", "job-submission", "--reason", "new disk")
     draining = await until(
         lambda: worker(client, "job-submission"), lambda one: one.state == "draining" and not one.free
     )
     assert draining.note.endswith(": new disk")
-    waiting = asyncio.create_task(asyncio.to_thread(warrener, place, "drain", "job-submission", "--wait"))
+    waiting = asyncio.create_task(asyncio.to_thread(warrener, testbed, "drain", "job-submission", "--wait"))
     second = await client.submit({"workflow": "second", "tasks": tasks})
     await state_of(client, second.id, "job", "ready")
-    why = await client.why(second.id)
+    why = await client.explain_run(second.id)
     assert "no worker of kind job takes orders (job-submission is draining: drained by" in why.tasks[0].why
     go.touch()
     await state_of(client, first.id, "job", "succeeded")
     assert (await waiting).returncode == 0
     for name in ("job_submission", "scheduler", "scheduler@2"):
-        await restart(place, name)
+        await restart(testbed, name)
     await until(lambda: worker(client, "job-submission"), lambda one: one.state == "drained" and one.limit == 0)
-    assert (await client.task(second.id, "job")).state == "ready"
-    await asyncio.to_thread(warrener, place, "undrain", "job-submission")
+    assert (await client.get_task(second.id, "job")).state == "ready"
+    await asyncio.to_thread(warrener, testbed, "undrain", "job-submission")
     await state_of(client, second.id, "job", "succeeded")
 
 
-async def test_a_call_that_kills_its_worker_is_given_up_after_three(place: FleetPlace, client: AsyncClient) -> None:
+async def test_a_call_that_kills_its_worker_is_given_up_after_three(
+    testbed: MultiProcessInstallation, client: AsyncClient
+) -> None:
     call = {"call": {"function": "load.die", "once": True}, "retry": 5}
     run = await client.submit({"workflow": "poison", "tasks": {"die": call}})
     deaths = 0
 
-    async def look() -> TaskDetail:
+    async def poll() -> TaskDetailView:
         nonlocal deaths
-        if not place.fleet.running("app"):
+        if not testbed.fleet.is_running("app"):
             deaths += 1
-            await asyncio.to_thread(place.again, "app")
-        return await client.task(run.id, "die")
+            await asyncio.to_thread(testbed.restart, "app")
+        return await client.get_task(run.id, "die")
 
-    task = await until(look, lambda one: one.state == "failed")
+    task = await until(poll, lambda one: one.state == "failed")
     assert (task.cause, task.tries, deaths) == ("poison", 0, 3)
     assert "workers died 3 times while they did this (app)" in task.message
     fine = await client.submit({"workflow": "fine", "tasks": {"f": {"job": {"argv": ["true"]}}}})
@@ -258,23 +268,23 @@ async def test_a_call_that_kills_its_worker_is_given_up_after_three(place: Fleet
 
 
 async def test_a_worker_on_a_host_without_memory_takes_nothing_and_says_so(
-    place: FleetPlace, client: AsyncClient
+    testbed: MultiProcessInstallation, client: AsyncClient
 ) -> None:
     name, thirsty = "job_submission@3", {"WARRENER_MEMORY_FROM": "1", "WARRENER_MEMORY_FULL": "0.999"}
     command = [sys.executable, "-m", "warrener_services.job_submission"]
-    await asyncio.to_thread(lambda: place.fleet.run(name, command, WARRENER_HONOUR_LOAD="true", **thirsty))
+    await asyncio.to_thread(lambda: testbed.fleet.run(name, command, WARRENER_HONOUR_LOAD="true", **thirsty))
     try:
         found = await until(
-            client.workers, lambda all_: any(one.name == "job-submission-3" and one.withheld for one in all_)
+            client.list_workers, lambda all_: any(one.name == "job-submission-3" and one.withheld for one in all_)
         )
         one = next(one for one in found if one.name == "job-submission-3")
         assert (one.slots, one.withheld, one.free, one.state) == (8, 8, 0, "up")
         assert one.note == "8 slots kept empty for the load of its host (WARRENER_HONOUR_LOAD)"
     finally:
-        await asyncio.to_thread(place.fleet.stop, name)
+        await asyncio.to_thread(testbed.fleet.stop, name)
 
 
-def warrener(place: FleetPlace, *words: str) -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, **place.fleet.settings}
-    command = [sys.executable, "-m", "warrener_services.cli", *words]
+def warrener(testbed: MultiProcessInstallation, *args: str) -> subprocess.CompletedProcess[str]:
+    environment = {**os.environ, **testbed.fleet.settings}
+    command = [sys.executable, "-m", "warrener_services.cli", *args]
     return subprocess.run(command, capture_output=True, text=True, env=environment, timeout=WITHIN_S, check=False)

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import httpx
 
-from tests.support.servers.process import Process
+from tests.support.servers.process import ManagedProcess
 from tests.support.terminal import WARRENER
 
 
 def test_up_is_healthy_only_when_it_accepts_and_executes_runs(tmp_path: Path) -> None:
     state = tmp_path / "state"
-    up = Process.start("up", [WARRENER, "up"], log=tmp_path / "up.log", env={"WARRENER_STATE": str(state)})
+    up = ManagedProcess.start("up", [WARRENER, "up"], log=tmp_path / "up.log", env={"WARRENER_STATE": str(state)})
     health_socket = state / "health/up.sock"
     health = httpx.Client(transport=httpx.HTTPTransport(uds=str(health_socket)), timeout=60)
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sampling import some
-from tests.support.servers.installation import Fleet
-from tests.support.waiting import until_now
+from tests.support.sampling import sample
+from tests.support.servers.installation import LocalInstallation
+from tests.support.waiting import wait_until_sync
 from warrener import Client
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow]
@@ -24,44 +24,44 @@ KNOWN, UNKNOWN = 8, 4
 JOB = 'echo "$WARRENER_RUN $WARRENER_ATTEMPT begins" >>{0}; sleep 3; echo "$WARRENER_RUN $WARRENER_ATTEMPT ends" >>{0}'
 
 
-@pytest.fixture(params=some(STORES, 1))
-def fleet(request: pytest.FixtureRequest) -> Iterator[Fleet]:
-    with tempfile.TemporaryDirectory(prefix="wr-") as folder:
-        Path(folder).chmod(0o755)
+@pytest.fixture(params=sample(STORES, 1))
+def fleet(request: pytest.FixtureRequest) -> Iterator[LocalInstallation]:
+    with tempfile.TemporaryDirectory(prefix="wr-") as directory:
+        Path(directory).chmod(0o755)
         settings = {"WARRENER_SLOTS": "3", "WARRENER_LEASE": "6s", "WARRENER_TOKEN": ""}
-        with Fleet(Path(folder) / "fleet", database=request.param, settings=settings) as fleet:
+        with LocalInstallation(Path(directory) / "fleet", database=request.param, settings=settings) as fleet:
             yield fleet
 
 
-def types(fleet: Fleet, *words: str) -> None:
+def types(fleet: LocalInstallation, *args: str) -> None:
     done = subprocess.run(
-        [str(Path(sys.executable).with_name("warrener")), *words],
+        [str(Path(sys.executable).with_name("warrener")), *args],
         env=os.environ | fleet.settings, capture_output=True, text=True, timeout=90, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_what_a_backup_knew_is_done_and_never_twice_at_once(fleet: Fleet) -> None:
-    ledger = fleet.folder / "ledger"
+def test_what_a_backup_knew_is_done_and_never_twice_at_once(fleet: LocalInstallation) -> None:
+    ledger = fleet.directory / "ledger"
     ledger.touch()
     workflow = {"workflow": "w", "tasks": {"a": {"job": {"shell": JOB.format(ledger)}}}}
     programs = ("scheduler", "gateway")
     fleet.start(*programs, "job_submission")
-    fleet.wait_until("gateway", lambda: '"listening"' in fleet.log_of("gateway"))
+    fleet.wait_until("gateway", lambda: '"listening"' in fleet.read_log("gateway"))
     with Client(f"unix:{fleet.state}/gateway.sock") as client:
         known = {client.submit(workflow, key=f"known-{n}").id for n in range(KNOWN)}
-        until_now(lambda: "ends" in ledger.read_text(), within_s=90)
-        types(fleet, "backup", str(fleet.folder / "backup"))
+        wait_until_sync(lambda: "ends" in ledger.read_text(), timeout_s=90)
+        types(fleet, "backup", str(fleet.directory / "backup"))
         unknown = {client.submit(workflow, key=f"unknown-{n}", priority=9).id for n in range(UNKNOWN)}
-        until_now(lambda: any(run in ledger.read_text() for run in unknown), within_s=90)
+        wait_until_sync(lambda: any(run in ledger.read_text() for run in unknown), timeout_s=90)
         for name in programs:
             fleet.stop(name)
-        types(fleet, "restore", str(fleet.folder / "backup"))
+        types(fleet, "restore", str(fleet.directory / "backup"))
         for name in programs:
-            fleet.again(name)
-        fleet.wait_until("gateway", lambda: fleet.log_of("gateway").count('"listening"') == 2)
-        until_now(lambda: {run.state for run in client.runs().runs} == {"succeeded"}, within_s=90)
-        assert {run.id for run in client.runs().runs} == known
+            fleet.restart(name)
+        fleet.wait_until("gateway", lambda: fleet.read_log("gateway").count('"listening"') == 2)
+        wait_until_sync(lambda: {run.state for run in client.list_runs().runs} == {"succeeded"}, timeout_s=90)
+        assert {run.id for run in client.list_runs().runs} == known
     assert overlapping(ledger) == []
 
 

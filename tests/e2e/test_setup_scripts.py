@@ -39,24 +39,24 @@ NEEDED = ("scripts/setup", "common/warrener/environments/pip_config.py")
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
     """Return a checkout whose one requirement is in its folder `simple/probe`, and on no public server."""
-    folder = tmp_path / "checkout"
+    directory = tmp_path / "checkout"
     for name in NEEDED:
-        (folder / name).parent.mkdir(parents=True)
-        shutil.copy(ROOT / name, folder / name)
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder / ".venv"], check=True)
-    (folder / ".venv/bin/uv").symlink_to(find_uv_bin())
-    wheel = folder / "simple/probe/probe-1-py3-none-any.whl"
+        (directory / name).parent.mkdir(parents=True)
+        shutil.copy(ROOT / name, directory / name)
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", directory / ".venv"], check=True)
+    (directory / ".venv/bin/uv").symlink_to(find_uv_bin())
+    wheel = directory / "simple/probe/probe-1-py3-none-any.whl"
     wheel.parent.mkdir(parents=True)
     with zipfile.ZipFile(wheel, "w") as files:
         files.writestr("probe.py", "")
         files.writestr("probe-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: probe\nVersion: 1\n")
         files.writestr("probe-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
         files.writestr("probe-1.dist-info/RECORD", "")
-    (folder / "requirements").mkdir()
+    (directory / "requirements").mkdir()
     digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
-    (folder / "requirements/run.lock").write_text(f"probe==1 --hash=sha256:{digest}\n")
-    (folder / "pyproject.toml").write_text('[project]\nname = "nothing"\nversion = "1"\n')
-    return folder
+    (directory / "requirements/run.lock").write_text(f"probe==1 --hash=sha256:{digest}\n")
+    (directory / "pyproject.toml").write_text('[project]\nname = "nothing"\nversion = "1"\n')
+    return directory
 
 
 @pytest.fixture
@@ -80,15 +80,15 @@ def by_file(home: Path, index: str, _wheels: Path) -> dict[str, str]:
     return {}
 
 
-def by_folder_alone(_home: Path, _index: str, wheels: Path) -> dict[str, str]:
+def by_find_links_only(_home: Path, _index: str, wheels: Path) -> dict[str, str]:
     return {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels)}
 
 
-@pytest.mark.parametrize("told", [by_variable, by_file, by_folder_alone])
+@pytest.mark.parametrize("reported", [by_variable, by_file, by_find_links_only])
 def test_what_is_installed_comes_from_where_pip_is_told(
-    checkout: Path, index: str, tmp_path: Path, told: Callable[[Path, str, Path], dict[str, str]]
+    checkout: Path, index: str, tmp_path: Path, reported: Callable[[Path, str, Path], dict[str, str]]
 ) -> None:
-    environ = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), **told(tmp_path, index, checkout / "simple/probe")}
+    environ = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), **reported(tmp_path, index, checkout / "simple/probe")}
     done = subprocess.run(
         [checkout / "scripts/setup", "run"], env=environ, capture_output=True, text=True, check=False, timeout=60
     )  # fails in the end: this checkout has no Warrener to install
@@ -100,13 +100,13 @@ def test_an_earlier_commit_takes_its_packages_from_there_too(tmp_path: Path, mon
     (repository / "scripts").mkdir(parents=True)
     (repository / "scripts/setup").write_text('#!/bin/sh\necho "$UV_DEFAULT_INDEX" >"${0%/*}/index"\n')
     (repository / "scripts/setup").chmod(0o755)
-    for words in ("init -q", "add .", "-c user.name=ada -c user.email=ada@burrow.example commit -q -m first"):
-        subprocess.run(["git", *words.split()], cwd=repository, check=True)
+    for args in ("init -q", "add .", "-c user.name=ada -c user.email=ada@burrow.example commit -q -m first"):
+        subprocess.run(["git", *args.split()], cwd=repository, check=True)
     monkeypatch.setattr(commit, "_ROOT", repository)
     for name in ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_NO_INDEX"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("PIP_INDEX_URL", "http://mirror.example/simple")
-    laid_out = commit.lay_out("HEAD", tmp_path / "earlier")
+    laid_out = commit.export_commit("HEAD", tmp_path / "earlier")
     assert (laid_out / "scripts/index").read_text() == "http://mirror.example/simple\n"
 
 

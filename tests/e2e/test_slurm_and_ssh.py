@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.installation import Fleet
+from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
-from tests.support.ssh import shared_sshd
-from tests.support.terminal import Terminal, until_ready
-from tests.support.waiting import until_now
-from warrener import Client, InvalidWorkflow, Workflow
+from tests.support.ssh import get_shared_sshd
+from tests.support.terminal import Terminal, wait_until_ready
+from tests.support.waiting import wait_until_sync
+from warrener import Client, InvalidWorkflowError, Workflow
 
 EXPERIMENT = Path(__file__).parents[2] / "examples/experiment.yaml"
 COUNT = """\
@@ -72,19 +72,19 @@ LEFT = {
 }  # fmt: skip
 
 
-def files_of_run(folder: Path) -> dict[str, object]:
+def files_of_run(directory: Path) -> dict[str, object]:
     """Return what a run has left: the modes of folders, the modes and texts of files, and where links lead."""
     found: dict[str, object] = {}
-    for path in folder.rglob("*"):
+    for path in directory.rglob("*"):
         mode = path.lstat().st_mode & 0o7777
         there = mode if path.is_dir() else (mode, path.read_text())
-        found[str(path.relative_to(folder))] = str(path.readlink()) if path.is_symlink() else there
+        found[str(path.relative_to(directory))] = str(path.readlink()) if path.is_symlink() else there
     return found
 
 
 PLACES = {
     "slurm": lambda folder: {"WARRENER_BATCH_SYSTEM": "slurm"},
-    "ssh": lambda folder: {"WARRENER_JOBS_AT": f"ssh://127.0.0.1:{shared_sshd().port}{folder}/there"},
+    "ssh": lambda folder: {"WARRENER_JOBS_AT": f"ssh://127.0.0.1:{get_shared_sshd().port}{folder}/there"},
     "here": lambda folder: {},
     "slurm by ssh": lambda folder: PLACES["slurm"](folder) | PLACES["ssh"](folder),
 }
@@ -93,7 +93,7 @@ PLACES = {
 
 @pytest.fixture
 def terminal(request: pytest.FixtureRequest, tmp_path: Path, sshd: SshServer, slurm: SlurmServer) -> Terminal:
-    terminal, cluster = Terminal.at(tmp_path), slurm.env if "slurm" in request.param else {}
+    terminal, cluster = Terminal.create(tmp_path), slurm.env if "slurm" in request.param else {}
     python = tmp_path / "python"  # a login by SSH does not know the private Slurm
     python.write_text("\n".join(["#!/bin/sh", *(f"export {name}='{value}'" for name, value in cluster.items())]))
     python.write_text(f'{python.read_text()}\nexec {sys.executable} "$@"\n')
@@ -106,36 +106,36 @@ def terminal(request: pytest.FixtureRequest, tmp_path: Path, sshd: SshServer, sl
 
 @pytest.mark.parametrize("terminal", ["slurm", "ssh"], indirect=True)
 def test_a_workflow_runs_elsewhere_and_its_jobs_outlive_their_worker(terminal: Terminal) -> None:
-    up = terminal.starts("up")
+    up = terminal.start("up")
     try:
-        until_ready(up)
-        run = terminal.submits("count.yaml").split()[0]
-        (count,) = until_now(lambda: list(terminal.folder.glob("**/runs/*/count")))
+        wait_until_ready(up)
+        run = terminal.submit("count.yaml").split()[0]
+        (count,) = wait_until_sync(lambda: list(terminal.directory.glob("**/runs/*/count")))
     finally:
         up.kill()
         up.communicate()
     count.with_name("go").touch()
-    with terminal.beside_up():
-        assert "succeeded" in terminal.gets("status", run, "--watch")
-        assert "it is done" in terminal.gets("logs", run, "one")
+    with terminal.run_up():
+        assert "succeeded" in terminal.check_output("status", run, "--watch")
+        assert "it is done" in terminal.check_output("logs", run, "one")
         assert count.read_text() == "ran\n"
-        assert f"run {run}" in terminal.gets("targets", "clean", "--older-than", "1ms", "--yes")
+        assert f"run {run}" in terminal.check_output("targets", "clean", "--older-than", "1ms", "--yes")
     assert not count.exists()
 
 
 @pytest.mark.parametrize("terminal", PLACES, indirect=True)
 def test_a_workflow_that_names_its_files_gives_the_same_everywhere(terminal: Terminal) -> None:
-    (terminal.folder / "files.yaml").write_text(FILES)
-    (terminal.folder / "words").write_text("b\nc\na\n")
-    (terminal.folder / "samples.txt").write_text("1\n2\n6\n")
-    with terminal.beside_up(), Client(f"unix:{terminal.folder}/state/gateway.sock") as client:
+    (terminal.directory / "files.yaml").write_text(FILES)
+    (terminal.directory / "words").write_text("b\nc\na\n")
+    (terminal.directory / "samples.txt").write_text("1\n2\n6\n")
+    with terminal.run_up(), Client(f"unix:{terminal.directory}/state/gateway.sock") as client:
         experiment = client.submit(Workflow.from_yaml(EXPERIMENT.read_text()))
-        run = terminal.submits("files.yaml").split()[0]
+        run = terminal.submit("files.yaml").split()[0]
         experiment.result(timeout=90)
-        assert (terminal.folder / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"
-        assert "succeeded" in terminal.gets("status", run, "--watch")
-        assert "its output nothing is not there" in terminal.gets("status", f"{run}/forgets")
-    assert files_of_run(terminal.folder / "state/site/runs" / run) == LEFT
+        assert (terminal.directory / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"
+        assert "succeeded" in terminal.check_output("status", run, "--watch")
+        assert "its output nothing is not there" in terminal.check_output("status", f"{run}/forgets")
+    assert files_of_run(terminal.directory / "state/site/runs" / run) == LEFT
 
 
 @pytest.mark.rabbitmq
@@ -144,7 +144,7 @@ def test_it_gives_the_same_on_sites_that_share_no_folder(tmp_path: Path, slurm: 
     text = FILES.replace("file:words", f"file:{tmp_path}/words").replace("[bring]", "[bring]\n    site: west")
     text = text.replace("inputs: [data, done]", "inputs: [data, done]\n      target: hpc")
     text = text.replace("[go-on]", "[go-on]\n    site: west")
-    with Fleet(tmp_path, database="sqlite", settings={"WARRENER_STAGE_ROOTS": str(tmp_path)}) as fleet:
+    with LocalInstallation(tmp_path, database="sqlite", settings={"WARRENER_STAGE_ROOTS": str(tmp_path)}) as fleet:
         fleet.start("scheduler", "gateway", "data_staging")
         hpc = {"WARRENER_TARGET": "hpc", "WARRENER_BATCH_SYSTEM": "slurm", **slurm.env}
         for site, more in ("west", {}), ("login", hpc):
@@ -189,41 +189,46 @@ tasks:
 
 
 def test_users_name_what_admins_have_described_of_a_cluster(tmp_path: Path, slurm: SlurmServer) -> None:
-    terminal = Terminal.at(tmp_path)
+    terminal = Terminal.create(tmp_path)
     slurm.run("scontrol", "create", "PartitionName=large", "Nodes=ALL", "State=UP")
     terminal.environment.update(slurm.env, WARRENER_BATCH_SYSTEM="slurm", WARRENER_TARGET="hpc")
     (tmp_path / "targets.yaml").write_text(TARGETS)
     (tmp_path / "named.yaml").write_text(NAMED)
     (tmp_path / "wrong.yaml").write_text(NAMED.replace("partition: large", "partition: small"))
-    with terminal.beside_up():
-        assert "Version 1 holds" in terminal.gets("targets", "apply", "targets.yaml")
-        refused = terminal.types("submit", "wrong.yaml")
+    with terminal.run_up():
+        assert "Version 1 holds" in terminal.check_output("targets", "apply", "targets.yaml")
+        refused = terminal.run("submit", "wrong.yaml")
         assert refused.returncode == 2
         assert "jobs on hpc cannot have the partition 'small'; there are large" in refused.stderr
-        run = terminal.submits("named.yaml").split()[0]
-        assert "succeeded" in terminal.gets("status", run, "--watch")
-        assert terminal.gets("logs", run, "sim").split() == ["loaded", "large", "50"]
-        assert "the module sim/2 cannot be loaded on this host" in terminal.gets("status", f"{run}/broken")
-        checked = terminal.types("targets", "check", "hpc")
+        run = terminal.submit("named.yaml").split()[0]
+        assert "succeeded" in terminal.check_output("status", run, "--watch")
+        assert terminal.check_output("logs", run, "sim").split() == ["loaded", "large", "50"]
+        assert "the module sim/2 cannot be loaded on this host" in terminal.check_output("status", f"{run}/broken")
+        checked = terminal.run("targets", "check", "hpc")
         assert checked.returncode == 1
-        for says in ("it takes the partition large", "each line succeeds", "sim is there", "sim/2 cannot be loaded"):
-            assert says in checked.stdout
-        assert "these settings lead to the target hpc" in terminal.types("targets", "check", "other").stderr
+        for description in (
+            "it takes the partition large",
+            "each line succeeds",
+            "sim is there",
+            "sim/2 cannot be loaded",
+        ):
+            assert description in checked.stdout
+        assert "these settings lead to the target hpc" in terminal.run("targets", "check", "other").stderr
 
 
 def test_the_worker_of_an_account_runs_the_jobs_of_its_owner_alone(tmp_path: Path) -> None:
-    terminal = Terminal.at(tmp_path)
+    terminal = Terminal.create(tmp_path)
     terminal.environment.update(WARRENER_TARGET="hpc", WARRENER_ACCOUNT="ada42")
     hpc = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob": "chem"}}
     workflow = {"workflow": "own", "tasks": {"t": {"job": {"argv": ["true"], "target": "hpc"}}}}
     workflow["tasks"]["items"] = {**workflow["tasks"]["t"], "for_each": [1, 2]}
-    with terminal.beside_up(), Client(f"unix:{tmp_path}/state/gateway.sock") as client:
+    with terminal.run_up(), Client(f"unix:{tmp_path}/state/gateway.sock") as client:
         client.apply_targets({"targets": {"hpc": hpc}}, after=0)
-        with pytest.raises(InvalidWorkflow, match="has no account on hpc"):
+        with pytest.raises(InvalidWorkflowError, match="has no account on hpc"):
             client.submit(workflow, owner="eve")
         waiting = client.submit(workflow, owner="bob")
         client.submit(workflow, owner="ada").result(timeout=60)
         client.add(waiting.id, {"workflow": "own", "tasks": {"more": workflow["tasks"]["t"]}})
-        assert "WARRENER_TARGET=hpc WARRENER_ACCOUNT=chem" in terminal.gets("why", f"{waiting.id}/more")
+        assert "WARRENER_TARGET=hpc WARRENER_ACCOUNT=chem" in terminal.check_output("why", f"{waiting.id}/more")
         client.pause_target("hpc")
-        until_now(lambda: any(worker.state == "drained" for worker in client.workers()))
+        wait_until_sync(lambda: any(worker.state == "drained" for worker in client.list_workers()))

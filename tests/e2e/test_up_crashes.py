@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.waiting import until_now
+from tests.support.waiting import wait_until_sync
 from warrener import Client
-from warrener.api.runs import RunDetail
-from warrener.core.errors import Unavailable
+from warrener.api.runs import RunDetailView
+from warrener.core.errors import UnavailableError
 
 pytestmark = pytest.mark.slow
 
@@ -46,23 +46,23 @@ WITHIN_S = 240.0
 
 
 @dataclass
-class Place:
+class UpTestbed:
     """A folder with an app, where `up` is started again and again."""
 
-    folder: Path
+    directory: Path
 
     @cached_property
     def client(self) -> Client:
-        return Client(f"unix:{self.folder / 'state/gateway.sock'}")
+        return Client(f"unix:{self.directory / 'state/gateway.sock'}")
 
     @contextmanager
     def up(self) -> Iterator[subprocess.Popen[bytes]]:
         ours = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")}
         command = [Path(sys.executable).with_name("warrener"), "up", "--app", "deadly"]
-        with (self.folder / "screen").open("wb") as screen:
+        with (self.directory / "screen").open("wb") as screen:
             process = subprocess.Popen(
-                command, cwd=self.folder, stdout=screen, stderr=subprocess.STDOUT,
-                env=ours | {"WARRENER_STATE": str(self.folder / "state"), "WARRENER_HONOUR_LOAD": "false"},
+                command, cwd=self.directory, stdout=screen, stderr=subprocess.STDOUT,
+                env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_HONOUR_LOAD": "false"},
             )  # fmt: skip
         try:
             yield process
@@ -72,23 +72,25 @@ class Place:
 
     @property
     def screen(self) -> str:
-        return (self.folder / "screen").read_text()
+        return (self.directory / "screen").read_text()
 
     def until(self, process: subprocess.Popen[bytes], seen: Callable[[], bool]) -> bool:
         """Wait until something is seen; tell whether the process lived to see it."""
 
-        def look() -> str:
+        def poll() -> str:
             if process.poll() is not None:
                 return "ended"
             return "seen" if "Ctrl-C stops it" in self.screen and seen() else self.screen
 
-        return until_now(look, ("ended", "seen").__contains__, despite=Unavailable, within_s=WITHIN_S) == "seen"
+        return (
+            wait_until_sync(poll, ("ended", "seen").__contains__, ignore=UnavailableError, timeout_s=WITHIN_S) == "seen"
+        )
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Iterator[Place]:
+def testbed(tmp_path: Path) -> Iterator[UpTestbed]:
     (tmp_path / "deadly.py").write_text(APP)
-    place = Place(tmp_path)
+    place = UpTestbed(tmp_path)
     yield place
     place.client.close()
     gc.collect()  # now, while this test may leave sockets open
@@ -96,24 +98,24 @@ def place(tmp_path: Path) -> Iterator[Place]:
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # sockets of connections refused
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-def test_a_function_that_ends_up_three_times_is_poison_and_its_neighbours_succeed(place: Place) -> None:
+def test_a_function_that_ends_up_three_times_is_poison_and_its_neighbours_succeed(testbed: UpTestbed) -> None:
     calls = {"dies": {"call": {"function": "deadly.dies"}}, "near": _sleeps(1.0), "next": _sleeps(0.0)}
-    seen: list[RunDetail] = []
+    seen: list[RunDetailView] = []
 
     def is_over() -> bool:
-        run = place.client.submit({"workflow": "w", "tasks": calls}, key="k")  # the same one, however often
+        run = testbed.client.submit({"workflow": "w", "tasks": calls}, key="k")  # the same one, however often
         seen[:] = [run.status()]
         return seen[0].finished_at is not None
 
     deaths = 0
     while True:
-        with place.up() as process:
-            if place.until(process, is_over):
+        with testbed.up() as process:
+            if testbed.until(process, is_over):
                 break
         deaths += 1
-        assert deaths <= 3, place.screen
-    assert "ended without a goodbye" in place.screen
-    assert "/dies" in place.screen
+        assert deaths <= 3, testbed.screen
+    assert "ended without a goodbye" in testbed.screen
+    assert "/dies" in testbed.screen
     ends = {task.name: (str(task.state), task.cause) for task in seen[0].tasks}
     assert ends == {"dies": ("failed", "poison"), "near": ("succeeded", None), "next": ("succeeded", None)}
 

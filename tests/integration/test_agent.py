@@ -18,59 +18,61 @@ from random import Random
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.servers.process import free_port
-from tests.support.waiting import until
+from tests.support.servers.process import find_free_port
+from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
-from warrener.core.errors import GossipUnavailable, InvalidSettings
-from warrener.membership.base import Gossip, Member, Status
-from warrener.membership.factory import open_gossip
-from warrener.membership.serf.agent import Agent, AgentPatience, agent_of, running_agent
-from warrener.membership.serf.agent_config import AgentPlan, GossipAddress, seed_of
-from warrener.messages.signing import make_keys
+from warrener.core.errors import InvalidSettingsError, MembershipUnavailableError
+from warrener.membership.base import Member, Membership, MemberStatus
+from warrener.membership.factory import open_membership
+from warrener.membership.serf.agent import AgentTimeouts, SerfAgentSupervisor, run_agent, run_configured_agent
+from warrener.membership.serf.agent_config import GossipAddress, SerfAgentConfig, parse_seed
+from warrener.messages.signing import create_keys
 
 pytestmark = pytest.mark.serf
 
 KEY, OTHER_KEY = b"k" * 32, b"o" * 32
-QUICK = AgentPatience(
-    check_every_s=0.2, answer_within_s=0.3, rejoin_every_s=0.5, first_pause_s=0.05, longest_pause_s=0.2
+QUICK = AgentTimeouts(
+    check_interval_s=0.2, response_timeout_s=0.3, rejoin_interval_s=0.5, initial_backoff_s=0.05, max_backoff_s=0.2
 )
 
 
 def plan(
-    folder: Path, host: str = "hare", *, key: bytes = KEY, seeds: tuple[str, ...] = (), port: int = 0
-) -> AgentPlan:
-    return AgentPlan(GossipAddress("127.0.0.1", port or free_port()), host, folder, key, seeds, profile="local")
+    directory: Path, host: str = "hare", *, key: bytes = KEY, seeds: tuple[str, ...] = (), port: int = 0
+) -> SerfAgentConfig:
+    return SerfAgentConfig(
+        GossipAddress("127.0.0.1", port or find_free_port()), host, directory, key, seeds, profile="local"
+    )
 
 
-def where(agent: Agent) -> str:
-    return str(agent.plan.bind)
+def where(agent: SerfAgentSupervisor) -> str:
+    return str(agent.config.bind)
 
 
 @asynccontextmanager
-async def gossip_at(url: str) -> AsyncIterator[Gossip]:
-    gossip = open_gossip(url)
+async def gossip_at(url: str) -> AsyncIterator[Membership]:
+    gossip = open_membership(url)
     try:
         yield gossip
     finally:
         await gossip.close()
 
 
-async def until_seen(gossip: Gossip, name: str, status: Status, *, within_s: float = 20.0) -> None:
+async def until_seen(gossip: Membership, name: str, status: MemberStatus, *, within_s: float = 20.0) -> None:
     def seen(members: Iterable[Member]) -> bool:
         return any(member.name == name and member.status is status for member in members)
 
-    await until(gossip.members, seen, despite=GossipUnavailable, within_s=within_s)
+    await wait_until(gossip.list_members, seen, ignore=MembershipUnavailableError, timeout_s=within_s)
 
 
-async def living(gossip: Gossip) -> set[str]:
+async def living(gossip: Membership) -> set[str]:
     try:
-        return {member.name for member in await gossip.members() if member.status is Status.ALIVE}
-    except GossipUnavailable:
+        return {member.name for member in await gossip.list_members() if member.status is MemberStatus.ALIVE}
+    except MembershipUnavailableError:
         return set()
 
 
-def process_of(agent: Agent) -> int:
-    return int((agent.folder.path / "pid").read_text())
+def process_of(agent: SerfAgentSupervisor) -> int:
+    return int((agent.directory.path / "pid").read_text())
 
 
 def runs(pid: int) -> bool:
@@ -82,70 +84,70 @@ def runs(pid: int) -> bool:
 
 async def test_two_agents_find_one_another_and_one_leaves_as_planned(tmp_path):
     async with AsyncExitStack() as stack:
-        first = await stack.enter_async_context(running_agent(plan(tmp_path / "1", "hare"), patience=QUICK))
+        first = await stack.enter_async_context(run_agent(plan(tmp_path / "1", "hare"), timeouts=QUICK))
         gossip = await stack.enter_async_context(gossip_at(first.url))
-        async with running_agent(plan(tmp_path / "2", "Do.e", seeds=(where(first),)), patience=QUICK) as second:
+        async with run_agent(plan(tmp_path / "2", "Do.e", seeds=(where(first),)), timeouts=QUICK) as second:
             assert second.name.startswith("Do-e-")
-            await until_seen(gossip, second.name, Status.ALIVE)
-            assert await gossip.own_name() == first.name
-        await until_seen(gossip, second.name, Status.LEFT)
+            await until_seen(gossip, second.name, MemberStatus.ALIVE)
+            assert await gossip.get_local_name() == first.name
+        await until_seen(gossip, second.name, MemberStatus.LEFT)
         assert not runs(process_of(second))
 
 
 async def test_its_files_are_its_owners_only_and_hold_no_handler(tmp_path):
-    async with running_agent(plan(tmp_path / "agent"), patience=QUICK) as agent:
-        folder = agent.folder.path
-        assert stat.S_IMODE(folder.stat().st_mode) == 0o700
+    async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK) as agent:
+        directory = agent.directory.path
+        assert stat.S_IMODE(directory.stat().st_mode) == 0o700
         for name in ("agent.json", "url", "name"):
-            assert stat.S_IMODE((folder / name).stat().st_mode) == 0o600
-        told = json.loads((folder / "agent.json").read_text())
-        assert told["rpc_addr"].startswith("127.0.0.1:")
-        assert len(told["rpc_auth"]) >= 16
-        assert told["event_handlers"] == []
-        assert told["rejoin_after_leave"]
-        assert told["leave_on_terminate"]
+            assert stat.S_IMODE((directory / name).stat().st_mode) == 0o600
+        reported = json.loads((directory / "agent.json").read_text())
+        assert reported["rpc_addr"].startswith("127.0.0.1:")
+        assert len(reported["rpc_auth"]) >= 16
+        assert reported["event_handlers"] == []
+        assert reported["rejoin_after_leave"]
+        assert reported["leave_on_terminate"]
         command = Path(f"/proc/{process_of(agent)}/cmdline").read_bytes()
-        assert told["rpc_auth"].encode() not in command
-        assert told["encrypt_key"].encode() not in command
+        assert reported["rpc_auth"].encode() not in command
+        assert reported["encrypt_key"].encode() not in command
 
 
 async def test_an_agent_that_dies_is_started_again_as_the_same_member(tmp_path):
-    async with running_agent(plan(tmp_path / "agent"), patience=QUICK) as agent, gossip_at(agent.url) as gossip:
+    async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK) as agent, gossip_at(agent.url) as gossip:
         before, name = process_of(agent), agent.name
         os.kill(before, signal.SIGKILL)
-        await until(lambda: process_of(agent) != before)
-        await until_seen(gossip, name, Status.ALIVE)
-        assert await gossip.own_name() == name
+        await wait_until(lambda: process_of(agent) != before)
+        await until_seen(gossip, name, MemberStatus.ALIVE)
+        assert await gossip.get_local_name() == name
 
 
 async def test_an_agent_that_does_not_answer_three_times_is_started_again(tmp_path):
-    async with running_agent(plan(tmp_path / "agent"), patience=QUICK) as agent, gossip_at(agent.url) as gossip:
+    async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK) as agent, gossip_at(agent.url) as gossip:
         frozen = process_of(agent)
         os.kill(frozen, signal.SIGSTOP)
-        await until(lambda: process_of(agent) != frozen)
-        await until_seen(gossip, agent.name, Status.ALIVE)
+        await wait_until(lambda: process_of(agent) != frozen)
+        await until_seen(gossip, agent.name, MemberStatus.ALIVE)
         assert not runs(frozen)
 
 
 async def test_a_seed_that_is_down_is_named_and_joined_when_it_comes(tmp_path):
     seed = plan(tmp_path / "seed", "late")
     with capture_logs() as logs:
-        async with running_agent(plan(tmp_path / "1", seeds=(str(seed.bind),)), patience=QUICK) as agent:
-            await until(lambda: f"the seed {seed.bind} does not answer (connection refused)" in str(logs))
-            async with running_agent(seed, patience=QUICK) as late, gossip_at(agent.url) as gossip:
-                await until_seen(gossip, late.name, Status.ALIVE)
-    said = [line for line in logs if line.get("problem") == "seed"]
-    assert len(said) == 1, "said once, not at every try"
+        async with run_agent(plan(tmp_path / "1", seeds=(str(seed.bind),)), timeouts=QUICK) as agent:
+            await wait_until(lambda: f"the seed {seed.bind} does not answer (connection refused)" in str(logs))
+            async with run_agent(seed, timeouts=QUICK) as late, gossip_at(agent.url) as gossip:
+                await until_seen(gossip, late.name, MemberStatus.ALIVE)
+    text = [line for line in logs if line.get("problem") == "seed"]
+    assert len(text) == 1, "said once, not at every try"
 
 
 async def test_another_key_is_told_on_both_sides(tmp_path):
     with capture_logs() as logs:
         async with (
-            running_agent(plan(tmp_path / "1"), patience=QUICK) as agent,
-            running_agent(plan(tmp_path / "2", key=OTHER_KEY, seeds=(where(agent),)), patience=QUICK),
+            run_agent(plan(tmp_path / "1"), timeouts=QUICK) as agent,
+            run_agent(plan(tmp_path / "2", key=OTHER_KEY, seeds=(where(agent),)), timeouts=QUICK),
         ):
             for problem in ("key", "stranger"):
-                await until(lambda problem=problem: any(line.get("problem") == problem for line in logs))
+                await wait_until(lambda problem=problem: any(line.get("problem") == problem for line in logs))
     assert "WARRENER_GOSSIP_KEY" in str(logs)
     assert KEY.hex() not in str(logs)
 
@@ -156,31 +158,31 @@ async def test_a_taken_port_is_named_and_taken_when_it_is_free(tmp_path):
         holder.bind((wanted.bind.host, wanted.bind.port))
         holder.listen()
         starting = asyncio.create_task(run_until_ready(wanted))
-        await until(lambda: f"another program listens on {wanted.bind}" in str(logs))
+        await wait_until(lambda: f"another program listens on {wanted.bind}" in str(logs))
         assert not starting.done()
         holder.close()
         async with asyncio.timeout(20):
             await starting
 
 
-async def run_until_ready(wanted: AgentPlan) -> None:
-    async with running_agent(wanted, patience=QUICK) as agent:
+async def run_until_ready(wanted: SerfAgentConfig) -> None:
+    async with run_agent(wanted, timeouts=QUICK) as agent:
         await agent.ready.wait()
 
 
 async def test_a_member_whose_name_is_taken_takes_another(tmp_path):
     first, second = plan(tmp_path / "1"), plan(tmp_path / "2")
     for one in (first, second):
-        one.folder.mkdir()
-        (one.folder / "name").write_text("hare-000000\n")
+        one.directory.mkdir()
+        (one.directory / "name").write_text("hare-000000\n")
     with capture_logs() as logs:
         async with AsyncExitStack() as stack:
-            one = await stack.enter_async_context(running_agent(first, patience=QUICK))
-            seeded = AgentPlan(second.bind, "hare", second.folder, KEY, (where(one),), profile="local")
-            two = await stack.enter_async_context(running_agent(seeded, patience=QUICK))
+            one = await stack.enter_async_context(run_agent(first, timeouts=QUICK))
+            seeded = SerfAgentConfig(second.bind, "hare", second.directory, KEY, (where(one),), profile="local")
+            two = await stack.enter_async_context(run_agent(seeded, timeouts=QUICK))
             gossip = await stack.enter_async_context(gossip_at(two.url))
             # Both take new names, and not at the same moment.
-            await until(lambda: living(gossip), lambda names: len({one.name, two.name} & names) == 2, within_s=60)
+            await wait_until(lambda: living(gossip), lambda names: len({one.name, two.name} & names) == 2, timeout_s=60)
     assert "has this one's name" in str(logs)
 
 
@@ -196,7 +198,7 @@ async def test_an_agent_dies_with_its_program(tmp_path):
         "asyncio.run(main())\n"
     )
     program = subprocess.Popen(
-        [sys.executable, "-c", code, tmp_path / "agent", str(free_port())], stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", code, tmp_path / "agent", str(find_free_port())], stdout=subprocess.PIPE, text=True
     )
     with program:
         try:
@@ -207,22 +209,22 @@ async def test_an_agent_dies_with_its_program(tmp_path):
             assert runs(pid)
         finally:
             program.kill()
-    await until(lambda: not runs(pid))
+    await wait_until(lambda: not runs(pid))
 
 
 async def test_what_a_killed_program_left_is_ended_by_the_next(tmp_path, monkeypatch):
-    monkeypatch.setattr("warrener.membership.serf.agent._dying_with_us", list)
+    monkeypatch.setattr("warrener.membership.serf.agent._build_pdeathsig_prefix", list)
     there = plan(tmp_path / "agent")
-    there.folder.mkdir()
-    config = there.folder / "agent.json"
+    there.directory.mkdir()
+    config = there.directory / "agent.json"
     config.write_text(
-        json.dumps({"node_name": "left", "bind": str(there.bind), "rpc_addr": f"127.0.0.1:{free_port()}"})
+        json.dumps({"node_name": "left", "bind": str(there.bind), "rpc_addr": f"127.0.0.1:{find_free_port()}"})
     )
     left = subprocess.Popen(["serf", "agent", f"-config-file={config}"], stdout=subprocess.DEVNULL)
     try:
-        await until(lambda: b"serf" in Path(f"/proc/{left.pid}/cmdline").read_bytes())
-        (there.folder / "pid").write_text(str(left.pid))
-        async with running_agent(there, patience=QUICK) as agent:
+        await wait_until(lambda: b"serf" in Path(f"/proc/{left.pid}/cmdline").read_bytes())
+        (there.directory / "pid").write_text(str(left.pid))
+        async with run_agent(there, timeouts=QUICK) as agent:
             await agent.ready.wait()
             assert left.wait(10) == -signal.SIGKILL
     finally:
@@ -231,25 +233,25 @@ async def test_what_a_killed_program_left_is_ended_by_the_next(tmp_path, monkeyp
 
 
 async def test_one_folder_has_one_agent(tmp_path):
-    async with running_agent(plan(tmp_path / "agent"), patience=QUICK):
-        with pytest.raises(InvalidSettings, match="WARRENER_GOSSIP=agent://"):
-            async with running_agent(plan(tmp_path / "agent"), patience=QUICK):
+    async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK):
+        with pytest.raises(InvalidSettingsError, match="WARRENER_GOSSIP=agent://"):
+            async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK):
                 pass
 
 
 async def test_settings_make_an_agent_for_a_program(tmp_path):
-    make_keys(tmp_path / "keys")
-    told = Settings(state=tmp_path, agent=f"localhost:{free_port()}", host="doe")
-    async with agent_of(told) as settings:
+    create_keys(tmp_path / "keys")
+    reported = Settings(state=tmp_path, agent=f"localhost:{find_free_port()}", host="doe")
+    async with run_configured_agent(reported) as settings:
         assert settings.gossip == f"agent://{tmp_path}/agent"
-        assert settings.stop_timeout < told.stop_timeout
+        assert settings.stop_timeout < reported.stop_timeout
         async with gossip_at(settings.gossip) as gossip:
-            assert str(await gossip.own_name()).startswith("doe-")
-            assert await gossip.told() == {"site": "local"}
+            assert str(await gossip.get_local_name()).startswith("doe-")
+            assert await gossip.get_local_tags() == {"site": "local"}
     async with gossip_at(settings.gossip) as gossip:
-        with pytest.raises(GossipUnavailable, match="there is no Serf agent in"):
-            await gossip.own_name()
-    async with agent_of(Settings(state=tmp_path)) as settings:
+        with pytest.raises(MembershipUnavailableError, match="there is no Serf agent in"):
+            await gossip.get_local_name()
+    async with run_configured_agent(Settings(state=tmp_path)) as settings:
         assert settings.gossip == "static://"
 
 
@@ -264,50 +266,50 @@ async def test_settings_make_an_agent_for_a_program(tmp_path):
     ],
 )
 async def test_wrong_settings_are_named(tmp_path, wrong, part):
-    make_keys(tmp_path / "keys")
-    with pytest.raises(InvalidSettings, match=part):
-        async with agent_of(Settings(state=tmp_path, **{"agent": "127.0.0.1:7946", **wrong})):
+    create_keys(tmp_path / "keys")
+    with pytest.raises(InvalidSettingsError, match=part):
+        async with run_configured_agent(Settings(state=tmp_path, **{"agent": "127.0.0.1:7946", **wrong})):
             pass
 
 
 async def test_a_host_without_serf_is_told_so(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(InvalidSettings, match="apt-get install serf"):
-        async with running_agent(plan(tmp_path / "agent")):
+    with pytest.raises(InvalidSettingsError, match="apt-get install serf"):
+        async with run_agent(plan(tmp_path / "agent")):
             pass
 
 
 def test_seeds_are_read_with_and_without_ports():
-    assert [seed_of(text) for text in ("meadow", "meadow:1", "10.0.0.1", "[::1]:5", "[::1]", "::1")] == [
+    assert [parse_seed(text) for text in ("meadow", "meadow:1", "10.0.0.1", "[::1]:5", "[::1]", "::1")] == [
         "meadow:7946", "meadow:1", "10.0.0.1:7946", "[::1]:5", "[::1]:7946", "[::1]:7946",
     ]  # fmt: skip
 
 
 def test_a_name_stays_with_its_folder_and_host(tmp_path):
-    from warrener.membership.serf.agent_dir import AgentFolder
+    from warrener.membership.serf.agent_dir import AgentDirectory
 
-    folder = AgentFolder(tmp_path)
-    name = folder.name("hare", Random(1))
-    assert folder.name("hare", Random(2)) == name
-    assert folder.name("doe", Random(2)).startswith("doe-")
+    directory = AgentDirectory(tmp_path)
+    name = directory.get_member_name("hare", Random(1))
+    assert directory.get_member_name("hare", Random(2)) == name
+    assert directory.get_member_name("doe", Random(2)).startswith("doe-")
 
 
 async def test_the_doctor_looks_at_the_agent_of_a_program(tmp_path, monkeypatch):
     from warrener_services.cli.doctor import membership as doctor
-    from warrener_services.cli.doctor.findings import Condition
+    from warrener_services.cli.doctor.findings import CheckStatus
 
-    told = Settings(state=tmp_path, agent=f"127.0.0.1:{free_port()}", agent_profile="local")
-    (unready,) = await doctor.look(told)
-    assert unready.health is Condition.FAULT
-    assert "gossip.key" in unready.says
-    make_keys(tmp_path / "keys")
-    (not_yet,) = await doctor.look(told)
-    assert "no program has run its agent" in not_yet.says
-    async with agent_of(told):
-        well, *_ = await doctor.look(told)
-        assert well.health is Condition.WELL
-    (gone,) = await doctor.look(told)
-    assert gone.health is Condition.FAULT
+    reported = Settings(state=tmp_path, agent=f"127.0.0.1:{find_free_port()}", agent_profile="local")
+    (unready,) = await doctor.check_membership(reported)
+    assert unready.status is CheckStatus.FAULT
+    assert "gossip.key" in unready.message
+    create_keys(tmp_path / "keys")
+    (not_yet,) = await doctor.check_membership(reported)
+    assert "no program has run its agent" in not_yet.message
+    async with run_configured_agent(reported):
+        well, *_ = await doctor.check_membership(reported)
+        assert well.status is CheckStatus.OK
+    (gone,) = await doctor.check_membership(reported)
+    assert gone.status is CheckStatus.FAULT
     monkeypatch.setenv("PATH", str(tmp_path))
-    (no_serf,) = await doctor.look(told)
-    assert "apt-get install serf" in no_serf.says
+    (no_serf,) = await doctor.check_membership(reported)
+    assert "apt-get install serf" in no_serf.message

@@ -16,34 +16,36 @@ from typing import Any
 
 import pytest
 
-from tests.support.background import beside
-from tests.support.mail_server import PASSWORD, USER, Authority, MailServer, mail_server, private_file
-from tests.support.waiting import until
+from tests.support.background import run_in_background
+from tests.support.mail_server import PASSWORD, USER, CertificateAuthority, MailServer, private_file, run_mail_server
+from tests.support.waiting import wait_until
 from warrener.broker.memory import MemoryBroker
 from warrener.config.settings import Settings
-from warrener.core.clock import SharedClock, SystemClock
-from warrener.core.errors import StoreUnavailable
-from warrener.db.base import Changes
-from warrener.db.rows.alerts import AlertFilter, AlertRow, Letter
+from warrener.core.clock import DatabaseSyncedClock, SystemClock
+from warrener.core.errors import StoreUnavailableError
+from warrener.db.base import ChangeSet
+from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.db.store import SqlStore, open_store
-from warrener.membership.base import Member, Status
-from warrener.membership.snapshot import MemberNews, Notice
-from warrener.messages.topology import ALERTS
-from warrener.runtime.messaging import alert_message
+from warrener.membership.base import Member, MemberStatus
+from warrener.membership.snapshot import MembershipEvent, MembershipEventType
+from warrener.messages.topology import ALERTS_QUEUE
+from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.gossip.alerting.channels import Channels, Webhooks
-from warrener_services.gossip.alerting.health_alerts import PartsAway, parts_seen_from
-from warrener_services.gossip.alerting.processor import AlertDesk, DeskLimits, Means
-from warrener_services.gossip.alerting.routes import read_routes
-from warrener_services.gossip.alerting.smtp import MailServers
+from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
+from warrener_services.gossip.alerting.health_alerts import OutageAlerts, get_monitored_components
+from warrener_services.gossip.alerting.processor import AlertProcessor, AlertProcessorConfig, AlertProcessorDependencies
+from warrener_services.gossip.alerting.routes import load_alert_router
+from warrener_services.gossip.alerting.smtp import SmtpSender
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS"),
     pytest.mark.filterwarnings("ignore:Session.login_data is deprecated"),
 ]
 NOW = datetime.now(UTC)
-DEAD = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer", site="lab", cause="It burns.", look="ping")
-BACK = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", over=True)
+DEAD = Alert(
+    AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer", site="lab", cause="It burns.", suggested_command="ping"
+)
+BACK = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
 
 
 def failed(n: int, **more: Any) -> Alert:
@@ -51,7 +53,7 @@ def failed(n: int, **more: Any) -> Alert:
 
 
 @dataclass
-class Place:
+class AlertingTestbed:
     """Where desks of a test work."""
 
     url: str
@@ -63,52 +65,60 @@ class Place:
         self.stores.append(open_store(self.url))
         return self.stores[-1]
 
-    def desk(self, who: str = "desk-1", store: Any = None, lease_s: float = 120.0, **settings: Any) -> AlertDesk:
+    def make_processor(
+        self, who: str = "desk-1", store: Any = None, lease_s: float = 120.0, **settings: Any
+    ) -> AlertProcessor:
         given = self.settings.model_copy(update=settings)
-        routes = read_routes(given)
+        routes = load_alert_router(given)
         store = store or self.store()
-        return AlertDesk(
-            Means(store, self.broker, SharedClock(SystemClock(), store.now), Random(who), who), routes,
-            Channels(MailServers(given), Webhooks(given, routes.webhooks)), PartsAway(parts_seen_from("here")),
-            DeskLimits(shards=4, lease_s=lease_s),
-        )  # fmt: skip
+        return AlertProcessor(
+            AlertProcessorDependencies(
+                store, self.broker, DatabaseSyncedClock(SystemClock(), store.now), Random(who), who
+            ),
+            routes,
+            NotificationChannels(SmtpSender(given), WebhookSender(given, routes.webhooks)),
+            OutageAlerts(get_monitored_components("here")),
+            AlertProcessorConfig(shards=4, lease_s=lease_s),
+        )
 
-    def working(self, *desks: AlertDesk) -> AbstractAsyncContextManager[None]:
-        return beside(*(desk.run() for desk in desks))
+    def working(self, *processors: AlertProcessor) -> AbstractAsyncContextManager[None]:
+        return run_in_background(*(processor.run() for processor in processors))
 
     async def raised(self, *alerts: Alert) -> None:
         """Write alerts as a scheduler does."""
         store = self.stores[0] if self.stores else self.store()
         await store.migrate(shards=4)
-        await store.transact(lambda tx: tx.write(Changes(alerts=[(alert, datetime.now(UTC)) for alert in alerts])))
+        await store.transact(lambda tx: tx.write(ChangeSet(alerts=[(alert, datetime.now(UTC)) for alert in alerts])))
 
     async def alerts(self) -> Sequence[AlertRow]:
         return await self.stores[0].read(lambda tx: tx.alerts.list(AlertFilter(limit=1000)))
 
-    async def until_letter(self, condition: Callable[[Letter], bool]) -> Letter:
+    async def wait_for_notification(self, condition: Callable[[NotificationRow], bool]) -> NotificationRow:
         far = datetime(2100, 1, 1, tzinfo=UTC)
 
-        async def look() -> Letter | None:
-            letters = await self.stores[0].read(lambda tx: tx.letters.waiting(far, 100))
-            return next(filter(condition, letters), None)
+        async def poll() -> NotificationRow | None:
+            notifications = await self.stores[0].read(lambda tx: tx.notifications.list_due(far, 100))
+            return next(filter(condition, notifications), None)
 
-        return await until(look)
-
-
-@pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+        return await wait_until(poll)
 
 
 @pytest.fixture
-async def server(authority: Authority) -> AsyncIterator[MailServer]:
-    async with mail_server(tls=authority.server("127.0.0.1")) as server:
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
+
+
+@pytest.fixture
+async def server(authority: CertificateAuthority) -> AsyncIterator[MailServer]:
+    async with run_mail_server(tls=authority.make_server_context("127.0.0.1")) as server:
         yield server
 
 
 @pytest.fixture
-async def place(tmp_path: Path, server: MailServer, authority: Authority) -> AsyncIterator[Place]:
-    place = Place(
+async def testbed(
+    tmp_path: Path, server: MailServer, authority: CertificateAuthority
+) -> AsyncIterator[AlertingTestbed]:
+    place = AlertingTestbed(
         f"sqlite:///{tmp_path / 'alerts.db'}",
         Settings(
             mail_servers=(f"smtp://127.0.0.1:{server.port}",), mail_ca=authority.file, mail_from="warrener@lab.example",
@@ -124,12 +134,18 @@ async def place(tmp_path: Path, server: MailServer, authority: Authority) -> Asy
 # ── what arrives ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_hosts_death_is_in_a_mail_within_seconds(place: Place, server: MailServer) -> None:
-    desk = place.desk()
-    async with place.working(desk):
+async def test_a_hosts_death_is_in_a_mail_within_seconds(testbed: AlertingTestbed, server: MailServer) -> None:
+    processor = testbed.make_processor()
+    async with testbed.working(processor):
         begun = asyncio.get_running_loop().time()
-        desk.news([Notice(MemberNews.FAILED, Member("host-1", Status.FAILED, "10.0.0.1:7946", {"site": "lab"}))])
-        (mail,) = await server.until_mails(1)
+        processor.on_member_changes(
+            [
+                MembershipEvent(
+                    MembershipEventType.FAILED, Member("host-1", MemberStatus.FAILED, "10.0.0.1:7946", {"site": "lab"})
+                )
+            ]
+        )
+        (mail,) = await server.wait_for_mails(1)
 
     assert asyncio.get_running_loop().time() - begun < 5
     assert mail["Subject"] == "[warrener] Host failed: host-1, site lab"
@@ -137,48 +153,50 @@ async def test_a_hosts_death_is_in_a_mail_within_seconds(place: Place, server: M
     assert mail["Auto-Submitted"] == "auto-generated"
     for part in ("plain", "html"):
         body = mail.get_body((part,)).get_content()
-        for word in ("host-1 (10.0.0.1:7946) does not answer", "Probable cause", "warrener workers", "alerts ack 1"):
-            assert word in body
+        for token in ("host-1 (10.0.0.1:7946) does not answer", "Probable cause", "warrener workers", "alerts ack 1"):
+            assert token in body
 
 
-async def test_what_a_scheduler_wrote_and_what_came_by_message_is_told(place: Place, server: MailServer) -> None:
-    await place.raised(failed(1))
-    async with place.working(place.desk()):
-        await server.until_mails(1)
+async def test_what_a_scheduler_wrote_and_what_came_by_message_is_told(
+    testbed: AlertingTestbed, server: MailServer
+) -> None:
+    await testbed.raised(failed(1))
+    async with testbed.working(testbed.make_processor()):
+        await server.wait_for_mails(1)
         for _ in range(2):  # a message that comes twice
-            await place.broker.publish(alert_message(DEAD, NOW, message_id="m1"))
-        first, second = await server.until_mails(2)
+            await testbed.broker.publish(build_alert_message(DEAD, NOW, message_id="m1"))
+        first, second = await server.wait_for_mails(2)
 
     assert first["Subject"] == "[warrener] Task failed: run/1"
     assert second["Subject"] == "[warrener] Host failed: host-1, site lab"
-    rows = await place.alerts()
+    rows = await testbed.alerts()
     assert [row.repeats for row in rows] == [0, 0]
 
 
 async def test_an_alert_at_an_impossible_moment_is_dropped_and_the_next_is_told(
-    place: Place, server: MailServer
+    testbed: AlertingTestbed, server: MailServer
 ) -> None:
-    await place.broker.declare([ALERTS])
-    async with place.working(place.desk()):
-        told = alert_message(failed(1), NOW, message_id="m1")
+    await testbed.broker.declare([ALERTS_QUEUE])
+    async with testbed.working(testbed.make_processor()):
+        reported = build_alert_message(failed(1), NOW, message_id="m1")
         for moment in ("9999-12-31T23:59:59-14:00", "0001-01-01T00:00:00+23:59"):
-            body = json.dumps({**json.loads(told.body), "at": moment}).encode()
-            await place.broker.publish(replace(told, body=body))
-        await place.broker.publish(alert_message(DEAD, NOW, message_id="m2"))
-        (mail,) = await server.until_mails(1)
+            body = json.dumps({**json.loads(reported.body), "at": moment}).encode()
+            await testbed.broker.publish(replace(reported, body=body))
+        await testbed.broker.publish(build_alert_message(DEAD, NOW, message_id="m2"))
+        (mail,) = await server.wait_for_mails(1)
 
     assert mail["Subject"] == "[warrener] Host failed: host-1, site lab"
-    assert [row.alert.subject for row in await place.alerts()] == ["host-1"]
+    assert [row.alert.subject for row in await testbed.alerts()] == ["host-1"]
 
 
-async def test_ten_thousand_failures_are_few_mails(place: Place, server: MailServer) -> None:
-    def told() -> int:
+async def test_ten_thousand_failures_are_few_mails(testbed: AlertingTestbed, server: MailServer) -> None:
+    def reported() -> int:
         subjects = [mail["Subject"].split() for mail in server.mails]
-        return sum(int(words[1].replace(",", "")) for words in subjects if words[2:4] == ["tasks", "failed"])
+        return sum(int(args[1].replace(",", "")) for args in subjects if args[2:4] == ["tasks", "failed"])
 
-    await place.raised(*(failed(n) for n in range(10_000)))
-    async with place.working(place.desk()):
-        await server.until(lambda: told() == 10_000)
+    await testbed.raised(*(failed(n) for n in range(10_000)))
+    async with testbed.working(testbed.make_processor()):
+        await server.wait_until(lambda: reported() == 10_000)
 
     assert len(server.mails) <= 3  # two, unless the machine is so slow that sorting outlasts the window of 2 s
     assert len({mail["Message-ID"] for mail in server.mails}) == len(server.mails)
@@ -189,41 +207,43 @@ async def test_ten_thousand_failures_are_few_mails(place: Place, server: MailSer
     assert len(bytes(largest)) < 64 * 1024
 
 
-async def test_a_recovery_within_the_window_is_told_together(place: Place, server: MailServer) -> None:
-    await place.raised(failed(1))
-    async with place.working(place.desk()):
-        await server.until_mails(1)
-        await place.raised(failed(2), failed(2, over=True), failed(1, over=True))
-        mail = (await server.until_mails(2))[1]
+async def test_a_recovery_within_the_window_is_told_together(testbed: AlertingTestbed, server: MailServer) -> None:
+    await testbed.raised(failed(1))
+    async with testbed.working(testbed.make_processor()):
+        await server.wait_for_mails(1)
+        await testbed.raised(failed(2), failed(2, resolved=True), failed(1, resolved=True))
+        mail = (await server.wait_for_mails(2))[1]
 
     assert mail["Subject"] == "[warrener] 1 task failed (2 given another go)"
     body = mail.get_body(("plain",)).get_content()
     assert body.count("OVER  task failed") == 2
 
 
-async def test_what_is_open_is_told_once_and_its_end_once(place: Place, server: MailServer) -> None:
-    await place.raised(DEAD, DEAD)
-    async with place.working(place.desk()):
-        await server.until_mails(1)
-        await place.raised(DEAD)
-        await place.raised(BACK, BACK)
-        first, second = await server.until_mails(2)
+async def test_what_is_open_is_told_once_and_its_end_once(testbed: AlertingTestbed, server: MailServer) -> None:
+    await testbed.raised(DEAD, DEAD)
+    async with testbed.working(testbed.make_processor()):
+        await server.wait_for_mails(1)
+        await testbed.raised(DEAD)
+        await testbed.raised(BACK, BACK)
+        first, second = await server.wait_for_mails(2)
 
     assert first["Subject"] == "[warrener] Host failed: host-1, site lab"
     assert second["Subject"] == "[warrener] Host failed: host-1 (over), site lab"
-    (row,) = await place.alerts()
+    (row,) = await testbed.alerts()
     assert row.repeats == 2
     assert row.over_text == "host-1 is back"
     assert len(server.mails) == 2
 
 
 async def test_a_new_line_in_a_name_neither_forges_a_header_nor_loses_the_alert(
-    place: Place, server: MailServer
+    testbed: AlertingTestbed, server: MailServer
 ) -> None:
     name = "plot\r\nBcc: eve@example.org\r\n\r\n<script>alert(1)</script>\x1b[31m"
-    await place.raised(Alert(AlertKind.TASK_FAILED, name, f"{name} failed", owner=name, cause=name, excerpt=name * 900))
-    async with place.working(place.desk()):
-        (mail,) = await server.until_mails(1)
+    await testbed.raised(
+        Alert(AlertKind.TASK_FAILED, name, f"{name} failed", owner=name, cause=name, excerpt=name * 900)
+    )
+    async with testbed.working(testbed.make_processor()):
+        (mail,) = await server.wait_for_mails(1)
 
     assert mail["Bcc"] is None
     assert server.recipients == ["ada@example.org"]
@@ -238,75 +258,83 @@ async def test_a_new_line_in_a_name_neither_forges_a_header_nor_loses_the_alert(
 
 
 async def test_a_wrong_certificate_gets_nothing_and_another_server_gets_the_mail(
-    place: Place, server: MailServer, authority: Authority
+    testbed: AlertingTestbed, server: MailServer, authority: CertificateAuthority
 ) -> None:
-    async with mail_server(tls=authority.server("elsewhere.example")) as wrong:
-        urls = (f"smtp://127.0.0.1:{wrong.port}", *place.settings.mail_servers)
-        await place.raised(DEAD)
-        async with place.working(place.desk(mail_servers=urls)):
-            await server.until_mails(1)
+    async with run_mail_server(tls=authority.make_server_context("elsewhere.example")) as wrong:
+        urls = (f"smtp://127.0.0.1:{wrong.port}", *testbed.settings.mail_servers)
+        await testbed.raised(DEAD)
+        async with testbed.working(testbed.make_processor(mail_servers=urls)):
+            await server.wait_for_mails(1)
     assert wrong.mails == []
     assert wrong.tries == 0
 
 
-async def test_alerts_wait_while_the_mail_server_is_away_and_then_come_once(place: Place, authority: Authority) -> None:
-    async with mail_server() as server:
+async def test_alerts_wait_while_the_mail_server_is_away_and_then_come_once(
+    testbed: AlertingTestbed, authority: CertificateAuthority
+) -> None:
+    async with run_mail_server() as server:
         port = server.port
-    await place.raised(DEAD)
+    await testbed.raised(DEAD)
     url = (f"plain://127.0.0.1:{port}",)
-    async with place.working(place.desk(mail_servers=url)):
-        letter = await place.until_letter(lambda letter: letter.tries > 0 and letter.taken_by is None)
-        assert letter.outcome == f"waits: 127.0.0.1:{port}: cannot be reached: Connection refused"
-        await place.raised(Alert(AlertKind.MEMBER_FAILED, "host-2", "host-2 does not answer"))
-        async with mail_server(port=port) as server:
-            (mail,) = await server.until_mails(1)
+    async with testbed.working(testbed.make_processor(mail_servers=url)):
+        notification = await testbed.wait_for_notification(
+            lambda notification: notification.tries > 0 and notification.taken_by is None
+        )
+        assert notification.outcome == f"waits: 127.0.0.1:{port}: cannot be reached: Connection refused"
+        await testbed.raised(Alert(AlertKind.MEMBER_FAILED, "host-2", "host-2 does not answer"))
+        async with run_mail_server(port=port) as server:
+            (mail,) = await server.wait_for_mails(1)
             assert mail["Subject"] == "[warrener] 2 hosts failed"
 
 
-async def test_a_refused_login_is_said_and_the_mail_waits(place: Place, authority: Authority, tmp_path: Path) -> None:
-    context = authority.server("127.0.0.1")
-    async with mail_server(tls=context, implicit=True, auth=True) as server:
+async def test_a_refused_login_is_said_and_the_mail_waits(
+    testbed: AlertingTestbed, authority: CertificateAuthority, tmp_path: Path
+) -> None:
+    context = authority.make_server_context("127.0.0.1")
+    async with run_mail_server(tls=context, implicit=True, auth=True) as server:
         with private_file(tmp_path / "password", "wrong") as secret:
             url = (f"smtps://{USER}@127.0.0.1:{server.port}",)
-            await place.raised(DEAD)
-            async with place.working(place.desk(mail_servers=url, mail_secret=secret)):
-                letter = await place.until_letter(lambda letter: bool(letter.outcome))
-                assert "refused the login of warrener: 535" in (letter.outcome or "")
+            await testbed.raised(DEAD)
+            async with testbed.working(testbed.make_processor(mail_servers=url, mail_secret=secret)):
+                notification = await testbed.wait_for_notification(lambda notification: bool(notification.outcome))
+                assert "refused the login of warrener: 535" in (notification.outcome or "")
                 secret.write_text(f"{PASSWORD}\n")  # read anew for each mail
-                await server.until_mails(1)
+                await server.wait_for_mails(1)
 
 
 async def test_greylisting_is_waited_out_and_a_refused_recipient_blocks_nobody(
-    place: Place, server: MailServer
+    testbed: AlertingTestbed, server: MailServer
 ) -> None:
     server.answers = {"ada@example.org": "450 4.2.0 come again", "gone@example.org": "550 5.1.1 no such user"}
-    await place.raised(DEAD)
+    await testbed.raised(DEAD)
     to = ("ada@example.org", "gone@example.org", "eve@example.org")
-    async with place.working(place.desk(mail_to=to)):
-        await server.until(lambda: server.recipients == ["eve@example.org"] and server.tries >= 3)
-        refused = await place.until_letter(lambda letter: (letter.outcome or "").startswith("refused"))
+    async with testbed.working(testbed.make_processor(mail_to=to)):
+        await server.wait_until(lambda: server.recipients == ["eve@example.org"] and server.tries >= 3)
+        refused = await testbed.wait_for_notification(
+            lambda notification: (notification.outcome or "").startswith("refused")
+        )
         assert "550 5.1.1 no such user" in (refused.outcome or "")
         server.answers = {}
-        await server.until_mails(2)
+        await server.wait_for_mails(2)
     assert server.recipients == ["eve@example.org", "ada@example.org"]
 
 
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgresql)])
 async def test_three_desks_send_every_letter_once(
-    place: Place, server: MailServer, url: str, request: pytest.FixtureRequest
+    testbed: AlertingTestbed, server: MailServer, url: str, request: pytest.FixtureRequest
 ) -> None:
     if url == "postgresql":
-        place.url = request.getfixturevalue("postgresql_url")
+        testbed.url = request.getfixturevalue("postgresql_url")
     to = tuple(f"admin{n}@example.org" for n in range(10))
-    desks = [place.desk(f"desk-{n}", mail_to=to) for n in range(3)]
-    await place.raised(DEAD)
-    async with place.working(*desks):
-        for desk in desks:  # each of them sees it
-            desk.raise_(DEAD)
-            desk.raise_(Alert(AlertKind.BACKLOG, "all", "too much"))
-        await server.until_mails(20)
-        await place.raised(BACK)
-        await server.until_mails(30)
+    processors = [testbed.make_processor(f"desk-{n}", mail_to=to) for n in range(3)]
+    await testbed.raised(DEAD)
+    async with testbed.working(*processors):
+        for processor in processors:  # each of them sees it
+            processor.raise_alert(DEAD)
+            processor.raise_alert(Alert(AlertKind.BACKLOG, "all", "too much"))
+        await server.wait_for_mails(20)
+        await testbed.raised(BACK)
+        await server.wait_for_mails(30)
     assert sorted(server.recipients) == sorted(to * 3)
     assert len({mail["Message-ID"] for mail in server.mails}) == 30
 
@@ -314,40 +342,40 @@ async def test_three_desks_send_every_letter_once(
 class CutOff(SqlStore):
     """A store that cannot be reached when a test wants."""
 
-    away = False
+    is_unavailable = False
 
     async def transact(self, work: Any) -> Any:
-        if self.away:
-            raise StoreUnavailable("cut off")
+        if self.is_unavailable:
+            raise StoreUnavailableError("cut off")
         return await super().transact(work)
 
     async def read(self, work: Any) -> Any:
-        if self.away:
-            raise StoreUnavailable("cut off")
+        if self.is_unavailable:
+            raise StoreUnavailableError("cut off")
         return await super().read(work)
 
 
 async def test_a_database_that_is_away_is_told_without_it_and_its_return_as_well(
-    place: Place, server: MailServer, monkeypatch: pytest.MonkeyPatch
+    testbed: AlertingTestbed, server: MailServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.gossip.alerting.health_alerts.LASTS", timedelta(seconds=1))
-    store = place.store()
+    monkeypatch.setattr("warrener_services.gossip.alerting.health_alerts.MIN_OUTAGE_DURATION", timedelta(seconds=1))
+    store = testbed.store()
     store.__class__ = CutOff
-    desk = place.desk(store=store)
-    async with place.working(desk):
-        desk.raise_(failed(1))
-        await server.until_mails(1)
+    processor = testbed.make_processor(store=store)
+    async with testbed.working(processor):
+        processor.raise_alert(failed(1))
+        await server.wait_for_mails(1)
         store.away = True  # type: ignore[attr-defined]
-        desk.raise_(failed(2))
-        mail = (await server.until_mails(2))[1]
+        processor.raise_alert(failed(2))
+        mail = (await server.wait_for_mails(2))[1]
         assert mail["Subject"] == "[warrener] Trouble with the database: database"
         assert "alerts ack" not in mail.get_body(("plain",)).get_content()
         store.away = False  # type: ignore[attr-defined]
-        await server.until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
-        await server.until(lambda: any("run/2" in mail["Subject"] for mail in server.mails))
+        await server.wait_until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
+        await server.wait_until(lambda: any("run/2" in mail["Subject"] for mail in server.mails))
 
 
-_ONE_DESK = """
+_PROCESSOR_SCRIPT = """
 import asyncio, sys
 from warrener.runtime.crash_points import arm_from_environment
 from warrener_services.gossip.__main__ import run
@@ -359,16 +387,16 @@ asyncio.run(run(Settings.read(broker="memory://", gossip="static://")))
 
 @pytest.mark.parametrize("point", ["gossip.taken", "gossip.handed-over", "gossip.sent"])
 async def test_a_crash_anywhere_loses_no_mail_and_repeats_only_the_same_one(
-    place: Place, server: MailServer, point: str, tmp_path: Path
+    testbed: AlertingTestbed, server: MailServer, point: str, tmp_path: Path
 ) -> None:
-    await place.raised(DEAD)
-    given = place.settings
+    await testbed.raised(DEAD)
+    given = testbed.settings
     environment = {
-        **os.environ, "WARRENER_STORE": place.url, "WARRENER_STATE": str(tmp_path / "state"),
+        **os.environ, "WARRENER_STORE": testbed.url, "WARRENER_STATE": str(tmp_path / "state"),
         "WARRENER_MAIL_SERVERS": given.mail_servers[0], "WARRENER_MAIL_CA": str(given.mail_ca),
         "WARRENER_MAIL_FROM": given.mail_from, "WARRENER_MAIL_TO": given.mail_to[0], "WARRENER_CRASH_AT": point,
     }  # fmt: skip
-    process = await asyncio.create_subprocess_exec(sys.executable, "-c", _ONE_DESK, env=environment)
+    process = await asyncio.create_subprocess_exec(sys.executable, "-c", _PROCESSOR_SCRIPT, env=environment)
     try:
         async with asyncio.timeout(150):  # a busy machine takes long to import everything
             assert await process.wait() == 137
@@ -379,11 +407,11 @@ async def test_a_crash_anywhere_loses_no_mail_and_repeats_only_the_same_one(
     before = len(server.mails)
     assert before == (point in ("gossip.handed-over", "gossip.sent"))
 
-    async with place.working(place.desk("desk-2", lease_s=2.0)):
+    async with testbed.working(testbed.make_processor("desk-2", lease_s=2.0)):
         expected = {"gossip.handed-over": 2}.get(point, 1)
-        await server.until_mails(expected)
-        await place.raised(BACK)
-        await server.until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
+        await server.wait_for_mails(expected)
+        await testbed.raised(BACK)
+        await server.wait_until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
     deaths = [mail for mail in server.mails if "(over)" not in mail["Subject"]]
     assert len(deaths) == expected
     assert len({mail["Message-ID"] for mail in deaths}) == 1

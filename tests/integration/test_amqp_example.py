@@ -16,12 +16,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from tests.support.servers.installation import Fleet
+from tests.support.servers.installation import LocalInstallation
 from warrener import Client
 from warrener.core.ids import new_run_id
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
-WORDS = {
+EXAMPLE_WORKFLOW = {
     "workflow": "words",
     "tasks": {
         "one": {"call": {"function": "words.count", "args": {"text": "all hares are quick"}}},
@@ -35,20 +35,20 @@ WORDS = {
 
 
 @pytest.fixture(scope="module")
-def fleet() -> Iterator[Fleet]:
+def fleet() -> Iterator[LocalInstallation]:
     with (
-        tempfile.TemporaryDirectory(prefix="warrener-amqp-") as folder,
-        Fleet(Path(folder), database="sqlite") as fleet,
+        tempfile.TemporaryDirectory(prefix="warrener-amqp-") as directory,
+        LocalInstallation(Path(directory), database="sqlite") as fleet,
     ):
         fleet.start("scheduler", "job_submission", "gateway")
-        fleet.wait_until("job_submission", lambda: '"scheduling"' in fleet.log_of("scheduler"))
+        fleet.wait_until("job_submission", lambda: '"scheduling"' in fleet.read_log("scheduler"))
         yield fleet
 
 
 @pytest.mark.rabbitmq
-def test_a_client_without_warrener_submits_a_run_and_hears_of_its_end(fleet: Fleet) -> None:
+def test_a_client_without_warrener_submits_a_run_and_hears_of_its_end(fleet: LocalInstallation) -> None:
     own = _own(fleet)
-    told = subprocess.run(
+    reported = subprocess.run(
         [sys.executable, EXAMPLES / "submit_by_amqp.py"],
         env={**os.environ, **own},
         capture_output=True,
@@ -57,21 +57,21 @@ def test_a_client_without_warrener_submits_a_run_and_hears_of_its_end(fleet: Fle
         check=False,
     )
 
-    assert told.returncode == 0, told.stderr
-    answer, *states = told.stdout.splitlines()
+    assert reported.returncode == 0, reported.stderr
+    answer, *states = reported.stdout.splitlines()
     assert "'run': " in answer
     assert states[-1] == "succeeded"
 
 
 @pytest.mark.rabbitmq
-def test_a_worker_without_warrener_does_calls(fleet: Fleet) -> None:
+def test_a_worker_without_warrener_does_calls(fleet: LocalInstallation) -> None:
     socket = fleet.state / "gateway.sock"
     fleet.wait_until("gateway", socket.exists)
     fleet.run("words", [sys.executable, "-u", str(EXAMPLES / "worker_by_amqp.py")], **_own(fleet))
     with Client(f"unix:{socket}") as client:
-        run = client.submit(WORDS, owner="ada")
+        run = client.submit(EXAMPLE_WORKFLOW, owner="ada")
         ended = run.wait(timeout=90)
-        assert (run.outputs(), fleet.log_of("words")) == ({"one": 4, "two": 2}, "")
+        assert (run.outputs(), fleet.read_log("words")) == ({"one": 4, "two": 2}, "")
     (bad,) = (task for task in ended.tasks if task.name == "bad")
     assert (bad.state, bad.message) == ("failed", "KeyError: 'words.none'")
 
@@ -92,5 +92,5 @@ async def test_that_worker_takes_an_answer_that_is_quicker_than_the_confirm() ->
     assert await worker.claim(one)
 
 
-def _own(fleet: Fleet) -> dict[str, str]:
+def _own(fleet: LocalInstallation) -> dict[str, str]:
     return {"WARRENER_KEYS": str(fleet.state / "keys"), "WARRENER_BROKER": fleet.rabbitmq.url}

@@ -13,12 +13,12 @@ from typer.testing import CliRunner
 
 from warrener.config.settings import Settings
 from warrener.core.ids import RunId, new_run_id
-from warrener.db.base import Changes
+from warrener.db.base import ChangeSet
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.store import open_store
-from warrener.maintenance.archive import Archive
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
+from warrener.maintenance.archive import ArchiveWriter
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
 from warrener_services.cli.__main__ import app
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -28,7 +28,9 @@ async def archive_runs(settings: Settings) -> list[RunId]:
     """Archive two runs that were cancelled before they had tasks, and drop them."""
     store = open_store(settings.store_url)
     await store.migrate(shards=4)
-    definition = definition_row(Definition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}}}}), NOW)
+    definition = build_definition_row(
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}}}}), NOW
+    )
     runs = [
         RunRow(
             new_run_id(NOW, 1, Random(n)), 1, "me", f"k{n}", f"w{n}", definition.digest, "{}", None, None,
@@ -36,11 +38,11 @@ async def archive_runs(settings: Settings) -> list[RunId]:
         )
         for n in range(2)
     ]  # fmt: skip
-    await store.apply(lambda _: (None, Changes(definitions=[definition], new_runs=runs)))
+    await store.apply(lambda _: (None, ChangeSet(definitions=[definition], new_runs=runs)))
     before = NOW + timedelta(days=9)
-    rows = await store.read(lambda tx: tx.past.find(1, before, 500))
-    Archive(settings.archive_folder, "one").append(rows)
-    await store.transact(lambda tx: tx.past.drop(rows, before))
+    rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, before, 500))
+    ArchiveWriter(settings.archive_dir, "one").append(rows)
+    await store.transact(lambda tx: tx.retention.delete_rows(rows, before))
     await store.close()
     return [run.id for run in runs]
 
@@ -57,8 +59,8 @@ def test_runs_come_back_and_go_elsewhere(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setenv("WARRENER_STATE", str(here))
     first, second = asyncio.run(archive_runs(Settings(state=here)))
 
-    def run(*words: str, code: int = 0) -> str:
-        result = CliRunner().invoke(app, ["archive", *words])
+    def run(*args: str, code: int = 0) -> str:
+        result = CliRunner().invoke(app, ["archive", *args])
         assert result.exit_code == code, result.output
         return result.output
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.installation import Fleet
-from tests.support.waiting import until_now
+from tests.support.servers.installation import LocalInstallation
+from tests.support.waiting import wait_until_sync
 from warrener.api.admin import PoolView
 from warrener.client.sync_client import Client
 
@@ -32,10 +32,10 @@ pools:
 """
 
 
-class Place:
+class AutoscalerTestbed:
     """A fleet with an elastic program, and a client."""
 
-    def __init__(self, fleet: Fleet, client: Client) -> None:
+    def __init__(self, fleet: LocalInstallation, client: Client) -> None:
         self.fleet, self.client = fleet, client
 
     def serve(self, name: str = "elastic") -> None:
@@ -43,7 +43,7 @@ class Place:
 
     def pool(self, true: Callable[[PoolView], bool], within_s: float = 60) -> PoolView:
         """Wait until the pool is like this; return it."""
-        return until_now(self.client.pools, lambda pools: pools and true(pools[0]), within_s=within_s)[0]
+        return wait_until_sync(self.client.list_pools, lambda pools: pools and true(pools[0]), timeout_s=within_s)[0]
 
     def submit(self, number: int, seconds: str, key: str = "a") -> str:
         tasks = {f"t{n}": {"job": {"argv": ["sleep", seconds]}} for n in range(number)}
@@ -56,100 +56,100 @@ class Place:
             if not entry.name.isdigit():
                 continue
             try:
-                said = (entry / "environ").read_bytes().split(b"\0")
+                text = (entry / "environ").read_bytes().split(b"\0")
                 command = (entry / "cmdline").read_bytes().split(b"\0")
             except OSError:
                 continue
-            names = [word[16:].decode() for word in said if word.startswith(b"WARRENER_WORKER=burst-")]
-            if names and b"job_submission" in command and f"WARRENER_STATE={self.fleet.state}".encode() in said:
+            names = [token[16:].decode() for token in text if token.startswith(b"WARRENER_WORKER=burst-")]
+            if names and b"job_submission" in command and f"WARRENER_STATE={self.fleet.state}".encode() in text:
                 assert names[0] not in found, f"two processes are {names[0]}"
                 found[names[0]] = int(entry.name)
         return found
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Iterator[Place]:
+def testbed(tmp_path: Path) -> Iterator[AutoscalerTestbed]:
     rules = tmp_path / "elastic.yaml"
     rules.write_text(RULES)
     settings = {"WARRENER_ELASTIC": str(rules), "WARRENER_HOST": "here"}
-    with Fleet(tmp_path / "fleet", database="sqlite", settings=settings) as fleet:
+    with LocalInstallation(tmp_path / "fleet", database="sqlite", settings=settings) as fleet:
         fleet.start("scheduler", "gateway")
-        fleet.wait_until("gateway", lambda: '"listening"' in fleet.log_of("gateway"))
+        fleet.wait_until("gateway", lambda: '"listening"' in fleet.read_log("gateway"))
         with Client(f"unix:{fleet.state}/gateway.sock") as client:
-            place = Place(fleet, client)
+            place = AutoscalerTestbed(fleet, client)
             try:
                 yield place
             finally:
                 for name in ("elastic", "elastic2"):
-                    if name in fleet._programs:
+                    if name in fleet._processes:
                         fleet.stop(name)
                 for pid in place.pids().values():
                     os.kill(pid, signal.SIGKILL)
 
 
-def test_a_burst_brings_workers_and_calm_sends_them_home(place: Place) -> None:
-    place.serve()
-    place.pool(lambda pool: pool.running == 0)
-    run = place.submit(40, "0.5")
-    grown = place.pool(lambda pool: pool.running == 3)
+def test_a_burst_brings_workers_and_calm_sends_them_home(testbed: AutoscalerTestbed) -> None:
+    testbed.serve()
+    testbed.pool(lambda pool: pool.running == 0)
+    run = testbed.submit(40, "0.5")
+    grown = testbed.pool(lambda pool: pool.running == 3)
     assert "40 queued and 0 in flight, of unknown length: 40 slots drain it within 5.0 s" in grown.action
-    ended = place.client.run(run).wait(timeout=90)
+    ended = testbed.client.get_run(run).wait(timeout=90)
     assert ended.state == "succeeded"
     assert {task.attempt for task in ended.tasks} == {1}
-    calm = place.pool(lambda pool: pool.running == pool.leaving == 0)
+    calm = testbed.pool(lambda pool: pool.running == pool.leaving == 0)
     assert calm.action.startswith(("3 → ", "2 → ", "1 → "))
-    assert place.pids() == {}
+    assert testbed.pids() == {}
 
 
-def test_what_runs_long_is_never_interrupted_by_a_shrink(place: Place, tmp_path: Path) -> None:
-    place.serve()
-    run = place.submit(5, "2")  # long enough that a second worker is seen on a busy machine
+def test_what_runs_long_is_never_interrupted_by_a_shrink(testbed: AutoscalerTestbed, tmp_path: Path) -> None:
+    testbed.serve()
+    run = testbed.submit(5, "2")  # long enough that a second worker is seen on a busy machine
     waits = {"job": {"argv": ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.2; done', str(tmp_path / "shrunk")]}}
-    long = place.client.submit({"workflow": "w", "tasks": {"t0": {**waits, "timeout": "3m"}}}, key="b").id
-    place.pool(lambda pool: pool.running >= 2)
-    place.pool(lambda pool: pool.running + pool.leaving == 1)  # by an old heartbeat, its worker may have seemed idle
+    long = testbed.client.submit({"workflow": "w", "tasks": {"t0": {**waits, "timeout": "3m"}}}, key="b").id
+    testbed.pool(lambda pool: pool.running >= 2)
+    testbed.pool(lambda pool: pool.running + pool.leaving == 1)  # by an old heartbeat, its worker may have seemed idle
     (tmp_path / "shrunk").touch()
-    assert place.client.run(run).wait(timeout=60).state == "succeeded"
-    ended = place.client.run(long).wait(timeout=60)
+    assert testbed.client.get_run(run).wait(timeout=60).state == "succeeded"
+    ended = testbed.client.get_run(long).wait(timeout=60)
     assert (ended.state, ended.tasks[0].attempt) == ("succeeded", 1)
-    place.pool(lambda pool: pool.running == pool.leaving == 0)
+    testbed.pool(lambda pool: pool.running == pool.leaving == 0)
 
 
-def test_a_killed_program_comes_back_and_doubles_nobody(place: Place) -> None:
-    place.serve()
-    run = place.submit(6, "8")
-    place.pool(lambda pool: pool.running == 3)
-    before = place.pids()
-    place.fleet.kill("elastic")
-    place.fleet.again("elastic")
-    place.pool(lambda pool: pool.running == 3 and not pool.action)
-    assert place.pids() == before
-    assert place.client.run(run).wait(timeout=60).state == "succeeded"
-    place.pool(lambda pool: pool.running == pool.leaving == 0)
+def test_a_killed_program_comes_back_and_doubles_nobody(testbed: AutoscalerTestbed) -> None:
+    testbed.serve()
+    run = testbed.submit(6, "8")
+    testbed.pool(lambda pool: pool.running == 3)
+    before = testbed.pids()
+    testbed.fleet.kill("elastic")
+    testbed.fleet.restart("elastic")
+    testbed.pool(lambda pool: pool.running == 3 and not pool.action)
+    assert testbed.pids() == before
+    assert testbed.client.get_run(run).wait(timeout=60).state == "succeeded"
+    testbed.pool(lambda pool: pool.running == pool.leaving == 0)
 
 
-def test_of_two_programs_one_acts_and_the_other_takes_over(place: Place) -> None:
-    place.serve()
-    place.pool(lambda _: True)
-    place.serve("elastic2")
-    place.fleet.wait_until("elastic2", lambda: "it is another program's turn" in place.fleet.log_of("elastic2"))
-    place.submit(60, "1")
-    place.pool(lambda pool: pool.running == 3)
-    assert "started a worker" not in place.fleet.log_of("elastic2")
-    place.fleet.kill("elastic")
-    place.fleet.wait_until("elastic2", lambda: "it is this program's turn" in place.fleet.log_of("elastic2"))
-    for pid in place.pids().values():
+def test_of_two_programs_one_acts_and_the_other_takes_over(testbed: AutoscalerTestbed) -> None:
+    testbed.serve()
+    testbed.pool(lambda _: True)
+    testbed.serve("elastic2")
+    testbed.fleet.wait_until("elastic2", lambda: "it is another program's turn" in testbed.fleet.read_log("elastic2"))
+    testbed.submit(60, "1")
+    testbed.pool(lambda pool: pool.running == 3)
+    assert "started a worker" not in testbed.fleet.read_log("elastic2")
+    testbed.fleet.kill("elastic")
+    testbed.fleet.wait_until("elastic2", lambda: "it is this program's turn" in testbed.fleet.read_log("elastic2"))
+    for pid in testbed.pids().values():
         os.kill(pid, signal.SIGKILL)  # the other one must replace them
-    place.fleet.wait_until("elastic2", lambda: place.fleet.log_of("elastic2").count('"started a worker"') >= 3)
-    until_now(place.pids, lambda pids: len(pids) == 3, within_s=5)  # /proc shows a command only after its exec
+    testbed.fleet.wait_until("elastic2", lambda: testbed.fleet.read_log("elastic2").count('"started a worker"') >= 3)
+    wait_until_sync(testbed.pids, lambda pids: len(pids) == 3, timeout_s=5)  # /proc shows a command only after its exec
 
 
-def test_a_wrong_file_of_rules_is_refused_with_a_sentence(place: Place) -> None:
-    path = Path(place.fleet.settings["WARRENER_ELASTIC"])
+def test_a_wrong_file_of_rules_is_refused_with_a_sentence(testbed: AutoscalerTestbed) -> None:
+    path = Path(testbed.fleet.settings["WARRENER_ELASTIC"])
     path.write_text(RULES.replace("maximum", "maximun"))
-    for words in (["elastic", "check", str(path)], ["serve", "elastic"]):
+    for args in (["elastic", "check", str(path)], ["serve", "elastic"]):
         done = subprocess.run(
-            [sys.executable, "-m", "warrener_services.cli", *words], env={**os.environ, **place.fleet.settings},
+            [sys.executable, "-m", "warrener_services.cli", *args], env={**os.environ, **testbed.fleet.settings},
             capture_output=True, text=True, timeout=30, check=False,
         )  # fmt: skip
         assert done.returncode == 2

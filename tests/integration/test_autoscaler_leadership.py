@@ -15,39 +15,39 @@ from warrener.broker.memory import MemoryBroker, MemoryNode
 from warrener.config.settings import Settings
 from warrener.core.ids import new_token
 from warrener.messages.base import decode, encode
-from warrener.messages.control import Demand, Elastic, LaneDemand
-from warrener.messages.events import AlertNote
-from warrener.messages.topology import ALERTS, CONTROL, control
+from warrener.messages.control import AutoscalerStatus, QueueDemand, SchedulerDemand
+from warrener.messages.events import AlertMessage
+from warrener.messages.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, get_control_queue
 from warrener_services.autoscaler import service as turn
-from warrener_services.autoscaler.config import Pool, Processes, Rules
-from warrener_services.autoscaler.drivers.base import Crew, DriverFailed
-from warrener_services.autoscaler.service import ElasticService
+from warrener_services.autoscaler.config import AutoscalerConfig, PoolConfig, ProcessDriverConfig
+from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers
+from warrener_services.autoscaler.service import AutoscalerService
 
 
-class Hand:
+class FakeDriver:
     """A driver that keeps a number. `fails`: what is wrong with it."""
 
-    exclusive_to = "jobs"
+    lock_name = "jobs"
 
     def __init__(self) -> None:
         self.count = 0
         self.scaled = asyncio.Event()
         self.fails = ""
-        self.may_look = asyncio.Event()
-        self.may_look.set()
+        self.may_list = asyncio.Event()
+        self.may_list.set()
 
-    async def look(self) -> Crew:
-        await self.may_look.wait()
-        return Crew(frozenset(str(number) for number in range(self.count)))
+    async def list_members(self) -> PoolMembers:
+        await self.may_list.wait()
+        return PoolMembers(frozenset(str(number) for number in range(self.count)))
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         if self.fails:
-            raise DriverFailed(self.fails)
+            raise PoolDriverError(self.fails)
         self.count = count
         self.scaled.set()
 
 
-class Place:
+class AutoscalerTestbed:
     """A broker, with elastic programs on it, and a scheduler that says its demand."""
 
     def __init__(self, tmp_path: Path) -> None:
@@ -57,12 +57,12 @@ class Place:
         self.settings = Settings(state=tmp_path, host="here")
         self._tasks: dict[str, tuple[asyncio.Task[None], MemoryBroker]] = {}
 
-    def start(self, who: str, driver: Hand, *, every: str = "50ms") -> None:
-        pool = Pool(serves=("job",), maximum=3, slots=1, processes=Processes())
-        rules = Rules(every=every, pools={"jobs": pool})
+    def start(self, who: str, driver: FakeDriver, *, every: str = "50ms") -> None:
+        pool = PoolConfig(serves=("job",), maximum=3, slots=1, processes=ProcessDriverConfig())
+        rules = AutoscalerConfig(every=every, pools={"jobs": pool})
         broker = MemoryBroker(self.node)
-        service = ElasticService(
-            rules, {"jobs": driver}, broker=broker, clock=LoopClock(), settings=self.settings, who=who,
+        service = AutoscalerService(
+            rules, {"jobs": driver}, broker=broker, clock=LoopClock(), settings=self.settings, instance_name=who,
             rng=Random(who),
         )  # fmt: skip
         self._tasks[who] = asyncio.create_task(service.run()), broker
@@ -74,24 +74,34 @@ class Place:
         await broker.close()
 
     async def demand(self, queued: int) -> None:
-        lanes = {"job": LaneDemand(in_flight=0, ready=queued, queued=queued)} if queued else {}
-        body = encode(Demand(scheduler="s", lanes=lanes))
+        task_queues = {"job": QueueDemand(in_flight=0, ready=queued, queued=queued)} if queued else {}
+        body = encode(SchedulerDemand(scheduler="s", lanes=task_queues))
         await self.broker.publish(
-            Message(CONTROL, "demand", Demand.KIND, body, new_token(self.rng), durable=False, mandatory=False)
+            Message(
+                CONTROL_EXCHANGE,
+                "demand",
+                SchedulerDemand.KIND,
+                body,
+                new_token(self.rng),
+                durable=False,
+                mandatory=False,
+            )
         )
 
-    async def words(self, true: Callable[[Elastic], bool]) -> Elastic:
+    async def wait_for_status(self, true: Callable[[AutoscalerStatus], bool]) -> AutoscalerStatus:
         """Wait for what a program says."""
-        subscription = await self.broker.subscribe([control(f"test-{new_token(self.rng)}", "elastic")], prefetch=100)
+        subscription = await self.broker.subscribe(
+            [get_control_queue(f"test-{new_token(self.rng)}", "elastic")], prefetch=100
+        )
         try:
             async with asyncio.timeout(20):
                 while True:
-                    deliveries = await subscription.take(100)
-                    await subscription.settle(deliveries)
+                    deliveries = await subscription.receive(100)
+                    await subscription.ack(deliveries)
                     for delivery in deliveries:
-                        word = decode(delivery.kind, delivery.body, Elastic)
-                        if true(word):
-                            return word
+                        token = decode(delivery.kind, delivery.body, AutoscalerStatus)
+                        if true(token):
+                            return token
         finally:
             await subscription.close()
 
@@ -102,72 +112,78 @@ class Place:
 
 
 @pytest.fixture
-async def place(tmp_path: Path) -> AsyncIterator[Place]:
-    place = Place(tmp_path)
+async def testbed(tmp_path: Path) -> AsyncIterator[AutoscalerTestbed]:
+    place = AutoscalerTestbed(tmp_path)
     try:
         yield place
     finally:
         await place.close()
 
 
-async def test_one_acts_and_the_next_takes_over(place: Place) -> None:
-    first, second = Hand(), Hand()
-    place.start("a", first)
-    await place.words(lambda word: word.acting)
-    place.start("b", second)
-    await place.demand(9)
+async def test_one_acts_and_the_next_takes_over(testbed: AutoscalerTestbed) -> None:
+    first, second = FakeDriver(), FakeDriver()
+    testbed.start("a", first)
+    await testbed.wait_for_status(lambda token: token.acting)
+    testbed.start("b", second)
+    await testbed.demand(9)
     async with asyncio.timeout(10):
         await first.scaled.wait()
     assert (first.count, second.count) == (3, 0)
-    await place.end("a")
-    await place.words(lambda word: word.who == "b" and word.acting)
-    await place.demand(9)  # schedulers say it again and again
-    said = await place.words(lambda word: word.who == "b" and word.acting and bool(word.action))
-    assert said.action.startswith("0 → 3: 9 queued")
+    await testbed.end("a")
+    await testbed.wait_for_status(lambda token: token.who == "b" and token.acting)
+    await testbed.demand(9)  # schedulers say it again and again
+    text = await testbed.wait_for_status(lambda token: token.who == "b" and token.acting and bool(token.action))
+    assert text.action.startswith("0 → 3: 9 queued")
     assert second.count == 3
 
 
-async def test_a_pool_that_is_seldom_looked_at_keeps_its_turn(place: Place) -> None:
-    driver = Hand()
-    place.start("a", driver, every="1h")
-    await place.words(lambda word: word.acting)
-    await place.demand(9)
+async def test_a_pool_that_is_seldom_looked_at_keeps_its_turn(testbed: AutoscalerTestbed) -> None:
+    driver = FakeDriver()
+    testbed.start("a", driver, every="1h")
+    await testbed.wait_for_status(lambda token: token.acting)
+    await testbed.demand(9)
     async with asyncio.timeout(10):
         await driver.scaled.wait()
 
 
-async def test_a_pool_whose_looks_take_long_keeps_its_turn(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turn, "HEARD_S", 2.0)
-    driver = Hand()
-    driver.may_look.clear()
-    place.start("a", driver)
-    await place.words(lambda word: word.acting)
+async def test_a_pool_whose_looks_take_long_keeps_its_turn(
+    testbed: AutoscalerTestbed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(turn, "LEADERSHIP_TTL_S", 2.0)
+    driver = FakeDriver()
+    driver.may_list.clear()
+    testbed.start("a", driver)
+    await testbed.wait_for_status(lambda token: token.acting)
     first = asyncio.get_running_loop().time()
-    await place.words(lambda word: word.acting and asyncio.get_running_loop().time() - first > turn.HEARD_S)
-    await place.demand(9)
-    driver.may_look.set()
+    await testbed.wait_for_status(
+        lambda token: token.acting and asyncio.get_running_loop().time() - first > turn.LEADERSHIP_TTL_S
+    )
+    await testbed.demand(9)
+    driver.may_list.set()
     async with asyncio.timeout(10):
         await driver.scaled.wait()
 
 
-async def test_trouble_with_a_driver_is_told_and_ends(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener_services.autoscaler.service._FIRST_REST_S", 0.1)
-    monkeypatch.setattr("warrener_services.autoscaler.service._WELL_AFTER_S", 0.1)
-    alerts = await place.broker.subscribe([ALERTS], prefetch=10)
+async def test_trouble_with_a_driver_is_told_and_ends(
+    testbed: AutoscalerTestbed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("warrener_services.autoscaler.service._FIRST_BACKOFF_S", 0.1)
+    monkeypatch.setattr("warrener_services.autoscaler.service._HEALTHY_AFTER_S", 0.1)
+    alerts = await testbed.broker.subscribe([ALERTS_QUEUE], prefetch=10)
 
-    async def next_alert() -> AlertNote:
+    async def next_alert() -> AlertMessage:
         async with asyncio.timeout(20):
-            (delivery,) = await alerts.take(1)
-        await alerts.settle([delivery])
-        return decode(delivery.kind, delivery.body, AlertNote)
+            (delivery,) = await alerts.receive(1)
+        await alerts.ack([delivery])
+        return decode(delivery.kind, delivery.body, AlertMessage)
 
-    driver = Hand()
+    driver = FakeDriver()
     driver.fails = "the pond is frozen"
-    place.start("a", driver)
-    await place.words(lambda word: word.acting)
-    await place.demand(9)
-    said = await place.words(lambda word: bool(word.trouble))
-    assert (said.trouble, said.running, said.wanted) == ("the pond is frozen", 0, 3)
+    testbed.start("a", driver)
+    await testbed.wait_for_status(lambda token: token.acting)
+    await testbed.demand(9)
+    text = await testbed.wait_for_status(lambda token: bool(token.trouble))
+    assert (text.trouble, text.running, text.wanted) == ("the pond is frozen", 0, 3)
     alert = await next_alert()
     assert (alert.alert_kind, alert.subject, alert.text, alert.over) == (
         "workers-trouble", "jobs on here", "the pond is frozen", False,

@@ -11,16 +11,16 @@ from random import Random
 import pytest
 
 from warrener.config.settings import Settings
-from warrener.core.errors import Refused, StoreUnavailable
+from warrener.core.errors import InvalidRequestError, StoreUnavailableError
 from warrener.core.ids import RunId, new_run_id
-from warrener.db.backup import bring_store_back
-from warrener.db.base import Changes, Deployment
-from warrener.db.rows.retention import PastRow
+from warrener.db.backup import restore_store
+from warrener.db.base import ChangeSet, Installation
+from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.store import open_store
-from warrener.maintenance.archive import Archive, Archived
-from warrener.maintenance.backup import back_up, bring_back, read_backup
-from warrener.messages.signing import make_keys
+from warrener.maintenance.archive import ArchiveReader, ArchiveWriter
+from warrener.maintenance.backup import create_backup, restore_backup, verify_backup
+from warrener.messages.signing import create_keys
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 RNG = Random(1)
@@ -30,8 +30,8 @@ RNG = Random(1)
 def settings(request: pytest.FixtureRequest, tmp_path: Path) -> Settings:
     store = request.getfixturevalue("postgresql_url") if request.param == "postgresql" else ""
     settings = Settings(state=tmp_path / "a state?", store=store)
-    make_keys(settings.keys_folder)
-    Archive(settings.archive_folder, "one").append([PastRow("runs", RunId("x"), NOW, {"id": "x"})])
+    create_keys(settings.keys_dir)
+    ArchiveWriter(settings.archive_dir, "one").append([ArchiveRow("runs", RunId("x"), NOW, {"id": "x"})])
     return settings
 
 
@@ -40,12 +40,12 @@ async def accept(settings: Settings, key: str) -> RunId:
     store = open_store(settings.store_url)
     await store.migrate(shards=4)
     run = RunRow(new_run_id(NOW, 1, RNG), 1, "me", key, "w", "d", "{}", None, None, "accepted", NOW)
-    await store.apply(lambda _: (None, Changes(new_runs=[run])))
+    await store.apply(lambda _: (None, ChangeSet(new_runs=[run])))
     await store.close()
     return run.id
 
 
-async def found(settings: Settings) -> tuple[list[str], Deployment]:
+async def found(settings: Settings) -> tuple[list[str], Installation]:
     store = open_store(settings.store_url)
     deployment = await store.migrate(shards=4)
     runs = await store.read(lambda tx: tx.runs.list(RunFilter()))
@@ -56,68 +56,68 @@ async def found(settings: Settings) -> tuple[list[str], Deployment]:
 async def test_a_deployment_comes_back_as_it_was(settings: Settings, tmp_path: Path) -> None:
     last = await accept(settings, "before")
     open_elsewhere = open_store(settings.store_url)  # a backup needs nobody to stop
-    await open_elsewhere.read(lambda tx: tx.shards.all())
-    backup = await back_up(settings, tmp_path / "backup")
+    await open_elsewhere.read(lambda tx: tx.shards.list_all())
+    backup = await create_backup(settings, tmp_path / "backup")
     await accept(settings, "after")
     assert {path.name for path in tmp_path.iterdir()} >= {"backup"}
     assert not list(tmp_path.glob(".*"))
     assert (tmp_path / "backup").stat().st_mode & 0o777 == 0o700
     assert all(path.stat().st_mode & 0o777 == 0o600 for path in (tmp_path / "backup/keys").iterdir())
 
-    with pytest.raises(Refused, match=r"stop .* first"):
-        await bring_back(settings, backup)
+    with pytest.raises(InvalidRequestError, match=r"stop .* first"):
+        await restore_backup(settings, backup)
     await open_elsewhere.close()
-    (settings.keys_folder / "claims.key").unlink()
-    numbers = [await bring_back(settings, read_backup(tmp_path / "backup")) for _ in range(2)]
+    (settings.keys_dir / "claims.key").unlink()
+    numbers = [await restore_backup(settings, verify_backup(tmp_path / "backup")) for _ in range(2)]
     assert numbers[1] > numbers[0]
     keys, deployment = await found(settings)
     assert keys == ["before"]
     assert [(one.number, one.last_run) for one in deployment.incarnations] == [(numbers[1], last)]
-    assert (settings.keys_folder / "claims.key").stat().st_mode & 0o777 == 0o600
-    assert [run for run, _ in Archived(settings.archive_folder).runs()] == ["x"]
+    assert (settings.keys_dir / "claims.key").stat().st_mode & 0o777 == 0o600
+    assert [run for run, _ in ArchiveReader(settings.archive_dir).iter_runs()] == ["x"]
 
 
 async def test_a_damaged_backup_changes_nothing(tmp_path: Path) -> None:
     settings = Settings(state=tmp_path / "state")
-    make_keys(settings.keys_folder)
+    create_keys(settings.keys_dir)
     await accept(settings, "one")
-    await back_up(settings, tmp_path / "backup")
-    with pytest.raises(Refused, match="is there already"):
-        await back_up(settings, tmp_path / "backup")
+    await create_backup(settings, tmp_path / "backup")
+    with pytest.raises(InvalidRequestError, match="is there already"):
+        await create_backup(settings, tmp_path / "backup")
     with (tmp_path / "backup/store.db").open("r+b") as file:
         file.seek(5000)
         file.write(b"?")
-    with pytest.raises(Refused, match=r"store\.db is missing, or is not as it was written"):
-        read_backup(tmp_path / "backup")
+    with pytest.raises(InvalidRequestError, match=r"store\.db is missing, or is not as it was written"):
+        verify_backup(tmp_path / "backup")
     (tmp_path / "backup/manifest.json").write_text("[]")
-    with pytest.raises(Refused, match="is no backup"):
-        read_backup(tmp_path / "backup")
+    with pytest.raises(InvalidRequestError, match="is no backup"):
+        verify_backup(tmp_path / "backup")
     assert (await found(settings))[0] == ["one"]
 
 
 async def test_nothing_changes_while_programs_run(settings: Settings, tmp_path: Path) -> None:
     await accept(settings, "one")
-    backup = await back_up(settings, tmp_path / "backup")
-    key = settings.keys_folder / "claims.key"
+    backup = await create_backup(settings, tmp_path / "backup")
+    key = settings.keys_dir / "claims.key"
     key.write_text("ab" * 32)
     store = open_store(settings.store_url)
     await store.now()
-    with pytest.raises(Refused, match="stop"):
-        await bring_back(settings, backup)
+    with pytest.raises(InvalidRequestError, match="stop"):
+        await restore_backup(settings, backup)
     await store.close()
     assert key.read_text() == "ab" * 32
 
 
 async def test_a_copy_of_another_product_is_refused_with_what_to_set(settings: Settings, tmp_path: Path) -> None:
-    with pytest.raises(Refused, match=r"has a copy of .*; set (it|WARRENER_STORE) to"):
-        await bring_store_back(settings.store_url, tmp_path)
+    with pytest.raises(InvalidRequestError, match=r"has a copy of .*; set (it|WARRENER_STORE) to"):
+        await restore_store(settings.store_url, tmp_path)
 
 
 async def test_a_replaced_database_keeps_what_a_killed_program_had_written(tmp_path: Path) -> None:
     settings = Settings(state=tmp_path / "state")
-    make_keys(settings.keys_folder)
+    create_keys(settings.keys_dir)
     await accept(settings, "one")
-    backup = await back_up(settings, tmp_path / "backup")
+    backup = await create_backup(settings, tmp_path / "backup")
     path = settings.state / "warrener.db"
     with closing(sqlite3.connect(path)) as program:
         program.execute("UPDATE runs SET key = 'last'")
@@ -125,7 +125,7 @@ async def test_a_replaced_database_keeps_what_a_killed_program_had_written(tmp_p
         left = {Path(f"{path}{end}"): Path(f"{path}{end}").read_bytes() for end in ("", "-wal")}
     for file, content in left.items():
         file.write_bytes(content)
-    await bring_back(settings, backup)
+    await restore_backup(settings, backup)
     assert (await found(settings))[0] == ["one"]
     with closing(sqlite3.connect(path.with_name("warrener.db.replaced"))) as replaced:
         assert replaced.execute("SELECT key FROM runs").fetchall() == [("last",)]
@@ -133,14 +133,14 @@ async def test_a_replaced_database_keeps_what_a_killed_program_had_written(tmp_p
 
 async def test_a_damaged_database_is_no_reason_to_keep_it(tmp_path: Path) -> None:
     settings = Settings(state=tmp_path / "state")
-    make_keys(settings.keys_folder)
+    create_keys(settings.keys_dir)
     await accept(settings, "one")
-    backup = await back_up(settings, tmp_path / "backup")
+    backup = await create_backup(settings, tmp_path / "backup")
     path = settings.state / "warrener.db"
     path.write_bytes(b"SQLite format 3\0" + b"?" * 9000)
-    with pytest.raises(StoreUnavailable, match="not a database"):
-        await back_up(settings, tmp_path / "other")
+    with pytest.raises(StoreUnavailableError, match="not a database"):
+        await create_backup(settings, tmp_path / "other")
     assert not (tmp_path / "other").exists()
-    await bring_back(settings, backup)
+    await restore_backup(settings, backup)
     assert (await found(settings))[0] == ["one"]
     assert sqlite3.connect(path).execute("PRAGMA integrity_check").fetchone() == ("ok",)

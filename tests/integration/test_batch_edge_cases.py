@@ -16,27 +16,47 @@ from typing import Any
 
 import pytest
 
-from tests.support.attempts import ENV, REF, alive, end_of, is_running, printed, python, shell, start, text_of
+from tests.support.attempts import (
+    ENV,
+    REF,
+    is_alive,
+    is_running,
+    python,
+    read_output,
+    read_text_or_empty,
+    shell,
+    start,
+    wait_for_end,
+)
 from tests.support.servers.slurm import SlurmServer
-from tests.support.slurm import QUICK, batch_target, shared_slurm
-from tests.support.waiting import until
+from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
+from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef
-from warrener.targets.base import FULL, CannotTell, Ended, Job, Lost, Postponed, Seen, Started
+from warrener.targets.base import (
+    DISK_FULL,
+    Job,
+    JobActive,
+    JobFinished,
+    JobHandle,
+    JobLost,
+    JobPostponed,
+    JobStatusUnknown,
+)
 from warrener.targets.batch import member
-from warrener.targets.batch.base import Answer, Batch, Question
-from warrener.targets.batch.command_runner import Here
-from warrener.targets.batch.slurm import Slurm
-from warrener.targets.batch.store import BatchFolders
+from warrener.targets.batch.base import BatchCommand, CommandResult, JobArray
+from warrener.targets.batch.command_runner import LocalCommandRunner
+from warrener.targets.batch.slurm import SlurmBatchSystem
+from warrener.targets.batch.store import BatchStore
 from warrener.targets.batch.target import BatchTarget
-from warrener.targets.failover import KeeperFolder
+from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.local import LocalTarget
 
-GOES = "echo ran >> count; while [ ! -e go ]; do sleep 0.1; done; wc -l < count"
+WAIT_FOR_GO_SCRIPT = "echo ran >> count; while [ ! -e go ]; do sleep 0.1; done; wc -l < count"
 
 
 @pytest.fixture
 def slurm() -> Iterator[SlurmServer]:
-    server = shared_slurm()
+    server = get_shared_slurm()
     yield server
     server.run("scancel", "--user=root")
 
@@ -46,7 +66,7 @@ def again(slurm: SlurmServer, tmp_path: Path) -> Callable[..., BatchTarget]:
     """Make a target as each life of its worker does."""
 
     def make(**how: Any) -> BatchTarget:
-        return batch_target(tmp_path / "site", slurm.env, **how)
+        return make_batch_target(tmp_path / "site", slurm.env, **how)
 
     return make
 
@@ -54,7 +74,7 @@ def again(slurm: SlurmServer, tmp_path: Path) -> Callable[..., BatchTarget]:
 @pytest.fixture
 def job(tmp_path: Path) -> Callable[..., Job]:
     def make(*argv: str, **fields: Any) -> Job:
-        return Job(argv=argv, folder=tmp_path / "run", env=ENV, **fields)
+        return Job(argv=argv, directory=tmp_path / "run", env=ENV, **fields)
 
     return make
 
@@ -63,38 +83,38 @@ def refs(number: int) -> list[AttemptRef]:
     return [AttemptRef(REF.run, n, 1) for n in range(number)]
 
 
-def batches(folder: Path) -> list[Path]:
-    return list((folder / "site" / "batches").glob("wr*"))
+def batches(directory: Path) -> list[Path]:
+    return list((directory / "site" / "batches").glob("wr*"))
 
 
-async def begins(target: BatchTarget, started: Started) -> None:
-    await until(lambda: target.look([started], 0), lambda seen: is_running(seen[started.ref]))
+async def begins(target: BatchTarget, started: JobHandle) -> None:
+    await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[started.ref]))
 
 
-class Meddled(Here):
+class InterceptingRunner(LocalCommandRunner):
     """A way on which `instead` answers some questions itself; None: it does not."""
 
-    def __init__(self, env: Mapping[str, str], instead: Callable[[Question[Any]], Answer | None]) -> None:
+    def __init__(self, env: Mapping[str, str], instead: Callable[[BatchCommand[Any]], CommandResult | None]) -> None:
         super().__init__(env)
         self._instead = instead
 
-    async def ask(self, question: Question[Any]) -> Any:
-        answer = self._instead(question)
-        return await super().ask(question) if answer is None else question.read(answer)
+    async def run(self, command: BatchCommand[Any]) -> Any:
+        answer = self._instead(command)
+        return await super().run(command) if answer is None else command.parse(answer)
 
 
-def knows_nothing(question: Question[Any]) -> Answer | None:
+def knows_nothing(query: BatchCommand[Any]) -> CommandResult | None:
     """Answer as a controller that has lost its jobs."""
-    return Answer(0, "JOBID|STATE|REASON|NODELIST|NAME\n") if question.argv[0] == "squeue" else None
+    return CommandResult(0, "JOBID|STATE|REASON|NODELIST|NAME\n") if query.argv[0] == "squeue" else None
 
 
-def wrapped(folder: Path, env: Mapping[str, str], **scripts: str) -> dict[str, str]:
+def wrapped(directory: Path, env: Mapping[str, str], **scripts: str) -> dict[str, str]:
     """Put scripts of a site before Slurm's own commands."""
-    folder.mkdir()
+    directory.mkdir()
     for name, script in scripts.items():
-        (folder / name).write_text(f"#!/bin/sh\n{script}\n")
-        (folder / name).chmod(0o755)
-    return {**env, "PATH": f"{folder}:{os.environ['PATH']}"}
+        (directory / name).write_text(f"#!/bin/sh\n{script}\n")
+        (directory / name).chmod(0o755)
+    return {**env, "PATH": f"{directory}:{os.environ['PATH']}"}
 
 
 # ── batches that are there more than once, or less ───────────────────────────────────────────────────────────────
@@ -104,109 +124,117 @@ async def test_what_waits_of_a_batch_that_is_over_is_cancelled_by_its_own_site_a
     again, job, slurm, tmp_path
 ) -> None:
     for name, site in (("wr000000000001", "site"), ("wr000000000002", "another site")):
-        gone = Batch(name, tmp_path / site / "batches" / name, 2, "true", ["--hold"])
-        gone.folder.mkdir(parents=True)
-        folders = BatchFolders(Path(gone.folder.parent))
-        folders.note_submitted(name, (await Here(slurm.env).ask(Slurm().submit(gone))).id)
-        folders.remove(name)
+        gone = JobArray(name, tmp_path / site / "batches" / name, 2, "true", ["--hold"])
+        gone.directory.mkdir(parents=True)
+        directories = BatchStore(Path(gone.directory.parent))
+        directories.record_submitted(
+            name, (await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(gone))).id
+        )
+        directories.remove(name)
 
     async def held() -> set[str]:
-        rows = await Here(slurm.env).ask(Slurm().look())
-        assert not isinstance(rows, CannotTell)
+        rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        assert not isinstance(rows, JobStatusUnknown)
         return {row.member.batch for row in rows if row.phase == "held"}
 
     assert len(await held()) == 2
     target = again()
-    assert (await end_of(target, await start(target, job("true")))).exit_code == 0
-    assert await until(held, lambda names: len(names) < 2) == {"wr000000000002"}
+    assert (await wait_for_end(target, await start(target, job("true")))).exit_code == 0
+    assert await wait_until(held, lambda names: len(names) < 2) == {"wr000000000002"}
 
 
-@pytest.mark.parametrize("by_a_new_life", [False, True])
+@pytest.mark.parametrize("by_new_instance", [False, True])
 async def test_a_batch_that_loses_its_folder_fails_no_attempt(
-    again, job, slurm, tmp_path, monkeypatch, *, by_a_new_life: bool
+    again, job, slurm, tmp_path, monkeypatch, *, by_new_instance: bool
 ) -> None:
-    monkeypatch.setattr("warrener.targets.batch.submitter.MOST_MEMBERS", 2)  # submitted when both are there
-    asked: list[str] = []
-    reach = Meddled(slurm.env, lambda question: asked.append(question.argv[0]))
-    target = again(patience=QUICK._replace(gather=600), options=["--exclusive"], reach=reach)  # the second one waits
-    started = await asyncio.gather(*(start(target, job(*shell(GOES)), ref=ref) for ref in refs(2)))
-    await until((tmp_path / "run" / "count").exists)
+    monkeypatch.setattr("warrener.targets.batch.submitter.MAX_BATCH_SIZE", 2)  # submitted when both are there
+    request: list[str] = []
+    reach = InterceptingRunner(slurm.env, lambda query: request.append(query.argv[0]))
+    target = again(
+        patience=FAST_TIMEOUTS._replace(batch_window_s=600), options=["--exclusive"], reach=reach
+    )  # the second one waits
+    started = await asyncio.gather(*(start(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)))
+    await wait_until((tmp_path / "run" / "count").exists)
     (batch,) = batches(tmp_path)
     shutil.rmtree(batch)
-    if by_a_new_life:
+    if by_new_instance:
         target = again(reach=reach)
-        started = [await start(target, job(*shell(GOES)), ref=ref) for ref in refs(2)]
-    asked.clear()
-    await until(lambda: target.look(started, 0), lambda _: asked.count("squeue") >= 3)
+        started = [await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)]
+    request.clear()
+    await wait_until(lambda: target.look(started, 0), lambda _: request.count("squeue") >= 3)
     (tmp_path / "run" / "go").touch()
-    ends = [await end_of(target, one) for one in started]
-    assert [end.exit_code for end in ends if isinstance(end, Ended)] == ([0, 0] if by_a_new_life else [0])
+    ends = [await wait_for_end(target, one) for one in started]
+    assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == ([0, 0] if by_new_instance else [0])
 
 
 async def test_other_jobs_cannot_forge_the_state_of_ours_or_get_cancelled(slurm, again, job, tmp_path) -> None:
     target = again(options=["--hold"])
     started = await start(target, job("true"))
-    (kept,) = target._folders.all()
+    (stored,) = target._folders.all()
 
     def submit(*options: str) -> str:
         return slurm.run("sbatch", "--parsable", "--hold", "--output=/dev/null", *options, "--wrap=true").strip()
 
     victim = submit("--array=0")
-    for number in (victim, kept.id):
-        line = f"\n{number}_0|PENDING|PartitionTimeLimit||{kept.batch.name}"
+    for number in (victim, stored.id):
+        line = f"\n{number}_0|PENDING|PartitionTimeLimit||{stored.batch.name}"
         submit(f"--chdir=/x{line}|/y", f"--job-name={line}")
-    namesake = submit("--array=0", f"--job-name={kept.batch.name}")
-    rows = await Here(slurm.env).ask(Slurm().look())
+    namesake = submit("--array=0", f"--job-name={stored.batch.name}")
+    rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
     assert not [row for row in rows if row.phase == "never"]
     await target.end(started, "cancelled")
-    await end_of(target, started)
+    await wait_for_end(target, started)
     await target.forget(started)
     pending = slurm.run("squeue", "-h", "-t", "pending", "-o", "%F").split()
     assert {victim, namesake} <= {*pending}
-    assert kept.id not in pending
+    assert stored.id not in pending
 
 
 async def test_attempt_whose_owner_file_is_gone_still_counts_as_begun(again, job, tmp_path) -> None:
     first = again()
-    started = await start(first, job(*shell(GOES)))
-    await until((tmp_path / "run" / "count").exists)
+    started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    await wait_until((tmp_path / "run" / "count").exists)
     for name in ("owner", "runner"):
         (first.folder_of(REF) / name).unlink()
     later = again()
     assert is_running((await later.look([started], 0))[REF])
     (tmp_path / "run" / "go").touch()
-    assert (await end_of(later, started)).exit_code == 0
+    assert (await wait_for_end(later, started)).exit_code == 0
 
 
 async def test_a_second_copy_that_has_ended_ends_no_attempt(slurm, again, job, tmp_path) -> None:
     target = again()
-    started = await start(target, job(*shell(GOES)))
+    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await begins(target, started)
-    (kept,) = target._folders.all()
-    await Here(slurm.env).ask(Slurm().submit(kept.batch))
-    await until(lambda: "is another job's" in text_of(batches(tmp_path)[0] / "log"))
+    (stored,) = target._folders.all()
+    await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
+    await wait_until(lambda: "is another job's" in read_text_or_empty(batches(tmp_path)[0] / "log"))
     for _ in range(3):
-        seen = await target.look([started], 2 * QUICK.settle)
+        seen = await target.look([started], 2 * FAST_TIMEOUTS.report_wait_s)
         assert is_running(seen[REF])
     (tmp_path / "run" / "go").touch()
-    assert (await end_of(target, started)).exit_code == 0
-    assert (await printed(target, started))["stdout"] == "1\n"
+    assert (await wait_for_end(target, started)).exit_code == 0
+    assert (await read_output(target, started))["stdout"] == "1\n"
 
 
 async def test_one_that_was_put_back_into_the_queue_is_lost(slurm, again, job) -> None:
     target = again()
-    started = await start(target, job(*shell(GOES)))
+    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await begins(target, started)
-    (row,) = [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "running"]
+    (row,) = [
+        row
+        for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        if row.phase == "running"
+    ]
     slurm.run("scontrol", "requeuehold", row.id)
-    assert "put back into the queue" in str(await end_of(target, started))
+    assert "put back into the queue" in str(await wait_for_end(target, started))
 
 
 async def test_nothing_is_left_though_a_life_ends_between_two_that_are_forgotten(again, job, tmp_path) -> None:
-    first = again(patience=QUICK._replace(gather=0.5))
+    first = again(patience=FAST_TIMEOUTS._replace(batch_window_s=0.5))
     both = await asyncio.gather(*(start(first, job("true"), ref=ref) for ref in refs(2)))
     for one in both:
-        await end_of(first, one)
+        await wait_for_end(first, one)
     await first.forget(both[0])
     assert batches(tmp_path)
     later = again()
@@ -216,107 +244,117 @@ async def test_nothing_is_left_though_a_life_ends_between_two_that_are_forgotten
 
 
 async def test_all_attempts_of_a_batch_in_doubt_wait_if_slurm_takes_none(slurm, again, job, tmp_path) -> None:
-    loses = Meddled(slurm.env, lambda question: Answer(None) if question.argv[0] == "sbatch" else None)
-    first = again(patience=QUICK._replace(gather=0.5), reach=loses)
+    loses = InterceptingRunner(slurm.env, lambda query: CommandResult(None) if query.argv[0] == "sbatch" else None)
+    first = again(patience=FAST_TIMEOUTS._replace(batch_window_s=0.5), reach=loses)
     starting = [asyncio.create_task(start(first, job("true"), ref=ref)) for ref in refs(2)]
-    await until(lambda: batches(tmp_path))
+    await wait_until(lambda: batches(tmp_path))
     for one in starting:
         one.cancel()
-    full = Answer(1, err="sbatch: error: Slurm temporarily unable to accept job, sleeping and retrying")
+    full = CommandResult(1, stderr="sbatch: error: Slurm temporarily unable to accept job, sleeping and retrying")
     answers = [full]
     later = again(
-        reach=Meddled(slurm.env, lambda asked: answers.pop() if asked.argv[0] == "sbatch" and answers else None)
+        reach=InterceptingRunner(
+            slurm.env, lambda request: answers.pop() if request.argv[0] == "sbatch" and answers else None
+        )
     )
     answered = await asyncio.gather(*(later.start(ref, job("true"), note="note") for ref in refs(2)))
-    assert [type(one) for one in answered] == [Postponed, Postponed]
+    assert [type(one) for one in answered] == [JobPostponed, JobPostponed]
     for ref in refs(2):
-        assert (await end_of(later, await start(later, job("true"), ref=ref))).exit_code == 0
+        assert (await wait_for_end(later, await start(later, job("true"), ref=ref))).exit_code == 0
 
 
 async def test_a_job_that_has_begun_ends_the_doubt_of_its_batch_at_once(again, job, tmp_path) -> None:
     first = again()
-    await end_of(first, await start(first, job("true")))
+    await wait_for_end(first, await start(first, job("true")))
     submitted = batches(tmp_path)[0] / "submitted"
     number = submitted.read_text()
     submitted.unlink()
-    later = again(patience=QUICK._replace(doubt=3600))
+    later = again(patience=FAST_TIMEOUTS._replace(confirm_poll_s=3600))
     starting = asyncio.create_task(start(later, job("true")))
-    await until(starting.done)
-    assert (await end_of(later, await starting)).exit_code == 0
+    await wait_until(starting.done)
+    assert (await wait_for_end(later, await starting)).exit_code == 0
     assert submitted.read_text() == number
 
 
 async def test_a_forgotten_batch_that_has_begun_loses_only_waiting_attempts(slurm, again, job, tmp_path) -> None:
-    first = again(patience=QUICK._replace(gather=0.5), options=["--hold"])
+    first = again(patience=FAST_TIMEOUTS._replace(batch_window_s=0.5), options=["--hold"])
     counts = job(*shell("echo ran >> count"))
     await asyncio.gather(*(start(first, counts, ref=ref) for ref in refs(2)))
     submitted = batches(tmp_path)[0] / "submitted"
     slurm.run("scontrol", "release", f"{submitted.read_text()}_0")
-    await until(lambda: any((first.folder_of(ref) / "end.json").exists() for ref in refs(2)))
+    await wait_until(lambda: any((first.folder_of(ref) / "end.json").exists() for ref in refs(2)))
     submitted.unlink()
-    later = again(reach=Meddled(slurm.env, knows_nothing))
+    later = again(reach=InterceptingRunner(slurm.env, knows_nothing))
     started = [await start(later, counts, ref=ref) for ref in refs(2)]
-    await until(lambda: later.look(started, 0), lambda seen: {*map(type, seen.values())} == {Ended, Lost})
+    await wait_until(lambda: later.look(started, 0), lambda seen: {*map(type, seen.values())} == {JobFinished, JobLost})
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
 
 async def test_one_that_has_run_does_not_run_again_though_its_batch_is_refused(slurm, again, job, tmp_path) -> None:
     first = again()
-    await end_of(first, await start(first, job(*shell("echo ran >> count"))))
+    await wait_for_end(first, await start(first, job(*shell("echo ran >> count"))))
     (batches(tmp_path)[0] / "submitted").unlink()
     (first.folder_of(REF) / "owner").write_text("damaged")
 
-    def forgets(question: Question[Any]) -> Answer | None:
-        return Answer(1, err="Slurm temporarily unable") if question.argv[0] == "sbatch" else knows_nothing(question)
+    def forgets(query: BatchCommand[Any]) -> CommandResult | None:
+        return (
+            CommandResult(1, stderr="Slurm temporarily unable") if query.argv[0] == "sbatch" else knows_nothing(query)
+        )
 
-    later = again(reach=Meddled(slurm.env, forgets))
-    assert (await end_of(later, await start(later, job(*shell("echo ran >> count"))))).exit_code == 0
+    later = again(reach=InterceptingRunner(slurm.env, forgets))
+    assert (await wait_for_end(later, await start(later, job(*shell("echo ran >> count"))))).exit_code == 0
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
 
 async def test_a_site_that_takes_few_jobs_at_a_time_gets_few(slurm, again, job, tmp_path) -> None:
-    says = "sbatch: error: Batch job submission failed: Invalid job array specification"
+    description = "sbatch: error: Batch job submission failed: Invalid job array specification"
 
-    def limit(question: Question[Any]) -> Answer | None:
-        sizes = [int(word.rpartition("-")[2]) + 1 for word in question.argv if word.startswith("--array=")]
-        return Answer(1, err=says) if sizes and sizes[0] > 3 else None
+    def limit(query: BatchCommand[Any]) -> CommandResult | None:
+        sizes = [int(token.rpartition("-")[2]) + 1 for token in query.argv if token.startswith("--array=")]
+        return CommandResult(1, stderr=description) if sizes and sizes[0] > 3 else None
 
-    target = again(patience=QUICK._replace(gather=0.5), reach=Meddled(slurm.env, limit))
+    target = again(patience=FAST_TIMEOUTS._replace(batch_window_s=0.5), reach=InterceptingRunner(slurm.env, limit))
     started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(10)))
-    assert [(await end_of(target, one)).exit_code for one in started] == [0] * 10
+    assert [(await wait_for_end(target, one)).exit_code for one in started] == [0] * 10
     assert len(batches(tmp_path)) in (4, 5)  # of two and of three
 
 
 async def test_one_whose_batch_is_damaged_still_runs_once(again, job, tmp_path) -> None:
     first = again()
-    await begins(first, await start(first, job(*shell(GOES))))
+    await begins(first, await start(first, job(*shell(WAIT_FOR_GO_SCRIPT))))
     (batches(tmp_path)[0] / "batch.json").write_text('{"members": 1')
     later = again()
-    started = await start(later, job(*shell(GOES)))
-    assert is_running((await later.look([started], 3 * QUICK.settle))[REF])
+    started = await start(later, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    assert is_running((await later.look([started], 3 * FAST_TIMEOUTS.report_wait_s))[REF])
     (tmp_path / "run" / "go").touch()
-    assert (await end_of(later, started)).exit_code == 0
-    assert (await printed(later, started))["stdout"] == "1\n"
+    assert (await wait_for_end(later, started)).exit_code == 0
+    assert (await read_output(later, started))["stdout"] == "1\n"
 
 
 async def test_one_that_is_lost_before_it_began_never_begins(slurm, again, job, tmp_path) -> None:
     """Slurm hides it, and lets it begin when its loss has been told."""
-    target = again(options=["--hold"], reach=Meddled(slurm.env, knows_nothing))
-    started = await start(target, job(*shell(GOES)))
-    assert isinstance(await end_of(target, started), Lost)
-    (row,) = [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "held"]
+    target = again(options=["--hold"], reach=InterceptingRunner(slurm.env, knows_nothing))
+    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    assert isinstance(await wait_for_end(target, started), JobLost)
+    (row,) = [
+        row
+        for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        if row.phase == "held"
+    ]
     slurm.run("scontrol", "release", row.batch_id)
-    await until(lambda: "is another job's" in text_of(batches(tmp_path)[0] / "log"))
+    await wait_until(lambda: "is another job's" in read_text_or_empty(batches(tmp_path)[0] / "log"))
     assert not (tmp_path / "run" / "count").exists()
 
 
 async def test_one_that_slurm_has_forgotten_runs_on(slurm, again, job, tmp_path) -> None:
-    target = again(patience=QUICK._replace(settle=3.0), reach=Meddled(slurm.env, knows_nothing))
-    started = await start(target, job(*shell(GOES)))
-    await until((tmp_path / "run" / "count").exists)
+    target = again(
+        patience=FAST_TIMEOUTS._replace(report_wait_s=3.0), reach=InterceptingRunner(slurm.env, knows_nothing)
+    )
+    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    await wait_until((tmp_path / "run" / "count").exists)
     assert is_running((await target.look([started], 9))[REF])
     (tmp_path / "run" / "go").touch()
-    assert (await end_of(target, started)).exit_code == 0
+    assert (await wait_for_end(target, started)).exit_code == 0
 
 
 # ── what a site does to jobs ─────────────────────────────────────────────────────────────────────────────────────
@@ -324,9 +362,9 @@ async def test_one_that_slurm_has_forgotten_runs_on(slurm, again, job, tmp_path)
 
 @contextmanager
 def slurm_with(more: Mapping[str, object]) -> Iterator[SlurmServer]:
-    with TemporaryDirectory(prefix="warrener-slurm-") as folder:
-        Path(folder).chmod(0o755)
-        server = SlurmServer(Path(folder), more=more)
+    with TemporaryDirectory(prefix="warrener-slurm-") as directory:
+        Path(directory).chmod(0o755)
+        server = SlurmServer(Path(directory), extra_config=more)
         try:
             server.start()
             yield server
@@ -340,15 +378,17 @@ async def test_one_that_a_node_cannot_start_is_lost_and_takes_no_other_one_with_
     prolog.write_text('#!/bin/sh\n[ "$SLURM_JOB_ID" != 1 ]\n')  # the last member has the number of the whole array
     prolog.chmod(0o755)
     with slurm_with({"Prolog": prolog}) as slurm:
-        target = batch_target(tmp_path / "site", slurm.env, QUICK._replace(gather=0.5))
+        target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(batch_window_s=0.5))
         started = await asyncio.gather(*(start(target, job("sleep", "3"), ref=ref) for ref in refs(3)))
-        ends = [await end_of(target, one) for one in started]
+        ends = [await wait_for_end(target, one) for one in started]
         assert sorted(type(end).__name__ for end in ends) == ["Ended", "Ended", "Lost"]
-        assert [end.exit_code for end in ends if isinstance(end, Ended)] == [0, 0]
+        assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == [0, 0]
         for one in started:
-            await target.forget(one)
-        look = partial(Here(slurm.env).ask, Slurm().look())
-        await until(look, lambda rows: all(row.phase == "ended" for row in rows))  # a job completes after its report
+            await target.clean_up(one)
+        poll = partial(LocalCommandRunner(slurm.env).run, SlurmBatchSystem().build_status_command())
+        await wait_until(
+            poll, lambda rows: all(row.phase == "ended" for row in rows)
+        )  # a job completes after its report
 
 
 @pytest.mark.slurm
@@ -356,11 +396,11 @@ async def test_one_that_yields_its_node_to_an_urgent_job_is_lost(job, tmp_path) 
     urgent = "urgent Nodes=ALL PriorityTier=9"
     preempts = {"PreemptType": "preempt/partition_prio", "PreemptMode": "CANCEL", "PartitionName": urgent}
     with slurm_with(preempts) as slurm:
-        target = batch_target(tmp_path / "site", slurm.env, options=["--exclusive"])
+        target = make_batch_target(tmp_path / "site", slurm.env, options=["--exclusive"])
         started = await start(target, job("sleep", "300"))
         await begins(target, started)
         slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")
-        assert "was ended by the site on node n1 (PREEMPTED)" in str(await end_of(target, started))
+        assert "was ended by the site on node n1 (PREEMPTED)" in str(await wait_for_end(target, started))
 
 
 async def test_one_that_will_never_start_is_given_up_and_says_what_to_change(slurm, again, job) -> None:
@@ -368,107 +408,115 @@ async def test_one_that_will_never_start_is_given_up_and_says_what_to_change(slu
     try:
         target = again()
         started = await start(target, job("true", timeout_s=3600))
-        end = await end_of(target, started)
-        assert isinstance(end, Ended)
-        assert end.stopped == "refused"
+        end = await wait_for_end(target, started)
+        assert isinstance(end, JobFinished)
+        assert end.stop_reason == "refused"
         assert "it asks for more time than it may have there (PartitionTimeLimit)" in str(end.error)
         assert "lower its `timeout`" in str(end.error)
         await target.forget(started)
-        assert not [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "never"]
+        assert not [
+            row
+            for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+            if row.phase == "never"
+        ]
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
 
 
 async def test_the_next_attempt_avoids_the_node_that_has_lost_one_unless_there_is_no_other(slurm, again, job) -> None:
-    asked: list[str] = []
+    request: list[str] = []
 
-    def note(question: Question[Any]) -> None:
-        if question.argv[0] == "sbatch":
-            asked.append(next((word for word in question.argv if word.startswith("--exclude")), ""))
+    def note(query: BatchCommand[Any]) -> None:
+        if query.argv[0] == "sbatch":
+            request.append(next((token for token in query.argv if token.startswith("--exclude")), ""))
 
-    target = again(reach=Meddled(slurm.env, note))
+    target = again(reach=InterceptingRunner(slurm.env, note))
     started = await start(target, job("sleep", "60"))
     await begins(target, started)
     slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
-    assert isinstance(await end_of(target, started), Lost)
+    assert isinstance(await wait_for_end(target, started), JobLost)
     later = await start(target, job("true"), ref=REF._replace(attempt=2))
-    assert asked == ["", "--exclude=n1", ""]
-    assert (await end_of(target, later)).exit_code == 0
+    assert request == ["", "--exclude=n1", ""]
+    assert (await wait_for_end(target, later)).exit_code == 0
 
 
 # ── cancelling ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 async def test_a_cancel_whose_command_is_lost_is_repeated(slurm, again, job) -> None:
-    lost = [Answer(None), Answer(None)]
-    reach = Meddled(slurm.env, lambda asked: lost.pop() if asked.argv[0] == "scancel" and lost else None)
+    lost = [CommandResult(None), CommandResult(None)]
+    reach = InterceptingRunner(slurm.env, lambda request: lost.pop() if request.argv[0] == "scancel" and lost else None)
     target = again(options=["--hold"], reach=reach)
     started = await start(target, job("true"))
     await target.end(started, "cancelled")
-    assert await end_of(target, started) == Lost("it was ended before it began")
+    assert await wait_for_end(target, started) == JobLost("it was ended before it began")
     assert not lost
-    assert not [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "waiting"]
+    assert not [
+        row
+        for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        if row.phase == "waiting"
+    ]
 
 
 async def test_all_that_wait_are_cancelled_by_one_request(slurm, again, job) -> None:
-    asked: list[Sequence[str]] = []
-    reach = Meddled(slurm.env, lambda question: asked.append(question.argv))
-    target = again(options=["--hold"], patience=QUICK._replace(gather=0.5), reach=reach)
+    request: list[Sequence[str]] = []
+    reach = InterceptingRunner(slurm.env, lambda query: request.append(query.argv))
+    target = again(options=["--hold"], patience=FAST_TIMEOUTS._replace(batch_window_s=0.5), reach=reach)
     started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(20)))
     await asyncio.gather(*(target.end(one, "cancelled") for one in started))
     for one in started:
-        assert await end_of(target, one) == Lost("it was ended before it began")
-    assert len([argv for argv in asked if argv[0] == "scancel"]) == 1
+        assert await wait_for_end(target, one) == JobLost("it was ended before it began")
+    assert len([argv for argv in request if argv[0] == "scancel"]) == 1
 
 
 async def test_one_that_no_life_has_submitted_can_be_ended(again, job) -> None:
     first = again()
-    first._starter.record_intent(first.folder_of(REF), job("true"), "note")
+    first._starter.create_attempt_dir(first.folder_of(REF), job("true"), "note")
     later = again()
     (found,) = await later.found()
     await later.end(found, "cancelled")
-    assert await end_of(later, found) == Lost("it was ended before it began")
+    assert await wait_for_end(later, found) == JobLost("it was ended before it began")
     await later.forget(found)
 
 
 async def test_one_that_waits_for_its_secrets_heeds_a_stop(again, job, tmp_path) -> None:
     first = again()
     started = await start(first, job("true", secrets={"PASSWORD": "canary"}))
-    await until((first.folder_of(REF) / "asks").exists)
+    await wait_until((first.folder_of(REF) / "asks").exists)
     later = again()
     await later.end(started, "cancelled")
-    assert (await end_of(later, started)).stopped == "cancelled"
+    assert (await wait_for_end(later, started)).stopped == "cancelled"
 
 
 async def test_one_whose_runner_stands_still_is_cancelled_there(again, job) -> None:
-    target = again(patience=QUICK._replace(end=1.0))
+    target = again(patience=FAST_TIMEOUTS._replace(stop_grace_s=1.0))
     started = await start(target, job(*shell("kill -STOP $PPID; sleep 300"), grace_s=0.5))
     await begins(target, started)
     await target.end(started, "cancelled")
-    assert await end_of(target, started)
+    assert await wait_for_end(target, started)
 
 
 # ── a controller that takes its words back ───────────────────────────────────────────────────────────────────────
 
 
-class Stale(Here):
+class StaleControllerRunner(LocalCommandRunner):
     """A controller that was killed before it had saved the ends of its jobs."""
 
-    async def ask(self, question: Question[Any]) -> Any:
-        rows = await super().ask(question)
-        if question.argv[0] != "squeue" or isinstance(rows, CannotTell):
+    async def run(self, command: BatchCommand[Any]) -> Any:
+        rows = await super().run(command)
+        if command.argv[0] != "squeue" or isinstance(rows, JobStatusUnknown):
             return rows
-        return [row._replace(phase="running", word="RUNNING", reason="", ended_by="") for row in rows]
+        return [row._replace(phase="running", word="RUNNING", reason="", termination_cause="") for row in rows]
 
 
 async def test_one_that_was_cancelled_there_stays_so_in_the_next_life(slurm, again, job, tmp_path) -> None:
     first = again()
-    started = await start(first, job(*shell(GOES)))
-    await until((tmp_path / "run" / "count").exists)
+    started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
-    told = await end_of(first, started)
-    assert "was cancelled there" in told.error
-    assert await end_of(again(reach=Stale(slurm.env)), started) == told
+    reported = await wait_for_end(first, started)
+    assert "was cancelled there" in reported.error
+    assert await wait_for_end(again(reach=StaleControllerRunner(slurm.env)), started) == reported
 
 
 async def test_one_that_was_refused_stays_so_in_the_next_life(slurm, again, job) -> None:
@@ -476,50 +524,54 @@ async def test_one_that_was_refused_stays_so_in_the_next_life(slurm, again, job)
     try:
         first = again()
         started = await start(first, job("true", timeout_s=3600))
-        told = await end_of(first, started)
+        reported = await wait_for_end(first, started)
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
-    assert told.stopped == "refused"
-    assert await end_of(again(reach=Stale(slurm.env)), started) == told
+    assert reported.stopped == "refused"
+    assert await wait_for_end(again(reach=StaleControllerRunner(slurm.env)), started) == reported
 
 
 async def test_one_that_was_ended_before_it_began_is_not_waited_for(slurm, again, job) -> None:
     first = again(options=["--hold"])
     started = await start(first, job("true"))
     await first.end(started, "cancelled")
-    await end_of(first, started)
-    assert await end_of(again(reach=Stale(slurm.env)), started) == Lost("it was ended before it began")
+    await wait_for_end(first, started)
+    assert await wait_for_end(again(reach=StaleControllerRunner(slurm.env)), started) == JobLost(
+        "it was ended before it began"
+    )
 
 
 async def test_the_next_life_cancels_one_that_was_to_end_and_only_seems_to_run(slurm, again, job, tmp_path) -> None:
     hangs = f"""sed '2i sleep 300' | {shutil.which("sbatch")} "$@" """
-    first = again(reach=Here(wrapped(tmp_path / "bin", slurm.env, sbatch=hangs)))
+    first = again(reach=LocalCommandRunner(wrapped(tmp_path / "bin", slurm.env, sbatch=hangs)))
     started = await start(first, job("true"))
-    await until(lambda: slurm.run("squeue", "-h", "-t", "running"))
+    await wait_until(lambda: slurm.run("squeue", "-h", "-t", "running"))
     await first.end(started, "cancelled")
-    assert await end_of(again(patience=QUICK._replace(end=1.0)), started) == Lost("it was ended before it began")
+    assert await wait_for_end(again(patience=FAST_TIMEOUTS._replace(stop_grace_s=1.0)), started) == JobLost(
+        "it was ended before it began"
+    )
     assert not slurm.run("squeue", "-h", "-t", "running")
 
 
 async def test_a_keeper_that_was_replaced_leaves_no_verdict(slurm, again, job, tmp_path) -> None:
-    old, new = KeeperFolder(tmp_path / "keeper"), KeeperFolder(tmp_path / "keeper")
-    await old.take(1)
-    deaf = Meddled(slurm.env, lambda asked: Answer(1) if asked.argv[0] == "squeue" else None)
+    old, new = FailoverLeaseDirectory(tmp_path / "keeper"), FailoverLeaseDirectory(tmp_path / "keeper")
+    await old.acquire(1)
+    deaf = InterceptingRunner(slurm.env, lambda request: CommandResult(1) if request.argv[0] == "squeue" else None)
     first = again(keeper=old, reach=deaf)
-    started = await start(first, job(*shell(GOES)))
-    await until((tmp_path / "run" / "count").exists)
-    await new.take(2)
+    started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    await wait_until((tmp_path / "run" / "count").exists)
+    await new.acquire(2)
     slurm.run("scancel", "--user=root")
-    await end_of(first, started)
-    assert "was cancelled there" in (await end_of(again(keeper=new), started)).error
+    await wait_for_end(first, started)
+    assert "was cancelled there" in (await wait_for_end(again(keeper=new), started)).error
 
 
 async def test_one_whose_end_nobody_explains_is_lost_and_says_so(slurm, again, job, tmp_path) -> None:
-    target = again(reach=Stale(slurm.env))
-    started = await start(target, job(*shell(GOES)))
-    await until((tmp_path / "run" / "count").exists)
+    target = again(reach=StaleControllerRunner(slurm.env))
+    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
-    assert (await end_of(target, started)).why.endswith("the batch system does not say by whom (RUNNING)")
+    assert (await wait_for_end(target, started)).why.endswith("the batch system does not say by whom (RUNNING)")
 
 
 # ── words and files of any kind ──────────────────────────────────────────────────────────────────────────────────
@@ -529,16 +581,16 @@ async def test_arguments_are_bytes_of_any_kind(again, job) -> None:
     odd = ["", "a\nb", "'\"`$(id)\\", "\udcff\udc80", "ü%j%%", "x" * 100_000]
     target = again()
     started = await start(target, job(*python("import os, sys; os.write(1, ascii(sys.argv[1:]).encode())"), *odd))
-    assert (await end_of(target, started)).exit_code == 0
-    assert (await printed(target, started))["stdout"] == ascii(odd)
+    assert (await wait_for_end(target, started)).exit_code == 0
+    assert (await read_output(target, started))["stdout"] == ascii(odd)
 
 
 @pytest.mark.parametrize("name", ['it\'s "50%j" $off', "a\\b %u", "ü\udcff"])
 async def test_folders_have_names_of_any_kind(slurm, job, tmp_path, name: str) -> None:
-    target = batch_target(tmp_path / name, slurm.env)
+    target = make_batch_target(tmp_path / name, slurm.env)
     started = await start(target, job(*shell("echo here")))
-    assert (await end_of(target, started)).exit_code == 0
-    assert (await printed(target, started))["stdout"] == "here\n"
+    assert (await wait_for_end(target, started)).exit_code == 0
+    assert (await read_output(target, started))["stdout"] == "here\n"
     assert [path.name for path in (tmp_path / name / "batches").glob("wr*/log")] == ["log"]
 
 
@@ -550,7 +602,7 @@ async def test_folders_have_names_of_any_kind(slurm, job, tmp_path, name: str) -
 async def test_an_attempt_ends_whatever_its_job_does_to_its_files(again, job, tmp_path, does: str) -> None:
     target = again()
     started = await start(target, job(*shell(f"cd {shlex.quote(str(tmp_path))}/run; {does}")))
-    assert isinstance(await end_of(target, started), Ended | Lost)
+    assert isinstance(await wait_for_end(target, started), JobFinished | JobLost)
     await target.forget(started)
     assert await target.found() == []
 
@@ -560,42 +612,42 @@ async def test_words_of_the_site_around_the_answers_do_no_harm(slurm, again, job
     commands = ("sbatch", "squeue")
     env = wrapped(tmp_path / "bin", slurm.env, **{one: noisy.format(f"/usr/bin/{one}") for one in commands})
     slurm.run("sbatch", "--hold", "--job-name=a|b\n7_0|RUNNING|None|n1|c", "--wrap=true")
-    target = again(reach=Here(env))
+    target = again(reach=LocalCommandRunner(env))
     started = await start(target, job(*shell("sleep 1; exit 3")))
-    assert (await end_of(target, started)).exit_code == 3
+    assert (await wait_for_end(target, started)).exit_code == 3
 
 
 async def test_a_question_without_an_answer_and_without_an_error_ends_nothing(slurm, again, job, tmp_path) -> None:
-    silent = Meddled(slurm.env, lambda question: Answer(0) if question.argv[0] == "squeue" else None)
+    silent = InterceptingRunner(slurm.env, lambda query: CommandResult(0) if query.argv[0] == "squeue" else None)
     target = again(reach=silent, options=["--hold"])
     started = await start(target, job("true"))
-    seen = await target.look([started], 4 * QUICK.settle)
-    assert isinstance(seen[REF], Seen)
+    seen = await target.look([started], 4 * FAST_TIMEOUTS.report_wait_s)
+    assert isinstance(seen[REF], JobActive)
 
 
 async def test_a_command_that_is_given_up_leaves_no_process(slurm, tmp_path) -> None:
     env = wrapped(tmp_path / "bin", slurm.env, squeue='sleep 300 & echo $! > "$HOME/pid"; wait') | {
         "HOME": str(tmp_path)
     }
-    question = Question(("squeue",), lambda answer: answer, within_s=1)
+    query = BatchCommand(("squeue",), lambda answer: answer, timeout_s=1)
     async with asyncio.timeout(20):
-        assert (await Here(env).ask(question)).code is None
-    await until(lambda: not alive(int(text_of(tmp_path / "pid"))))
+        assert (await LocalCommandRunner(env).run(query)).code is None
+    await wait_until(lambda: not is_alive(int(read_text_or_empty(tmp_path / "pid"))))
 
 
 async def test_the_jobs_of_this_user_are_asked_for_whatever_the_environment_says(
     slurm, job, tmp_path, monkeypatch
 ) -> None:
     monkeypatch.setenv("LOGNAME", "nobody")
-    target = batch_target(tmp_path / "site", slurm.env)
+    target = make_batch_target(tmp_path / "site", slurm.env)
     started = await start(target, job(*shell("sleep 4; exit 3")))
-    assert (await end_of(target, started)).exit_code == 3
+    assert (await wait_for_end(target, started)).exit_code == 3
 
 
 async def test_without_a_batch_system_attempts_wait(again, job) -> None:
-    answer = await again(reach=Here({"PATH": "/nowhere"})).start(REF, job("true"), note="note")
-    assert isinstance(answer, Postponed)
-    assert "sbatch cannot be started" in answer.why
+    answer = await again(reach=LocalCommandRunner({"PATH": "/nowhere"})).start(REF, job("true"), note="note")
+    assert isinstance(answer, JobPostponed)
+    assert "sbatch cannot be started" in answer.reason
 
 
 # ── disks ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -603,15 +655,15 @@ async def test_without_a_batch_system_attempts_wait(again, job) -> None:
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    folder = tmp_path / "small"
-    folder.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1M", "small", folder], check=True)
-    yield folder
-    subprocess.run(["umount", "--lazy", folder], check=True)
+    directory = tmp_path / "small"
+    directory.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1M", "small", directory], check=True)
+    yield directory
+    subprocess.run(["umount", "--lazy", directory], check=True)
 
 
-def fill(folder: Path) -> None:
-    with (folder / "fill").open("wb", buffering=0) as file:
+def fill(directory: Path) -> None:
+    with (directory / "fill").open("wb", buffering=0) as file:
         try:
             while True:
                 file.write(bytes(4096))
@@ -620,28 +672,28 @@ def fill(folder: Path) -> None:
 
 
 async def test_a_disk_that_is_full_after_the_submission_fails_nothing(slurm, job, small_disk) -> None:
-    def fills(question: Question[Any]) -> Answer | None:
-        if question.argv[0] == "sbatch":
+    def fills(query: BatchCommand[Any]) -> CommandResult | None:
+        if query.argv[0] == "sbatch":
             fill(small_disk)
         return None
 
-    target = batch_target(small_disk, slurm.env, reach=Meddled(slurm.env, fills), options=["--hold"])
+    target = make_batch_target(small_disk, slurm.env, runner=InterceptingRunner(slurm.env, fills), options=["--hold"])
     started = await start(target, job("true"))
     (small_disk / "fill").unlink()
-    await target.end(started, "cancelled")
-    assert isinstance(await end_of(target, started), Lost)
+    await target.kill(started, "cancelled")
+    assert isinstance(await wait_for_end(target, started), JobLost)
 
 
 @pytest.mark.parametrize("files", [{}, {"own": "text"}])
 @pytest.mark.parametrize("by_slurm", [True, False])
 async def test_a_job_elsewhere_waits_while_the_disk_is_full(slurm, small_disk, by_slurm, files) -> None:
-    plain = LocalTarget(small_disk / "attempts", keeper=KeeperFolder(small_disk / "keepers/hpc"))
-    target = batch_target(small_disk, slurm.env) if by_slurm else plain
-    work = Job(argv=["true"], folder=small_disk / "run", env=ENV, files=files)
+    plain = LocalTarget(small_disk / "attempts", lease_dir=FailoverLeaseDirectory(small_disk / "keepers/hpc"))
+    target = make_batch_target(small_disk, slurm.env) if by_slurm else plain
+    work = Job(argv=["true"], directory=small_disk / "run", env=ENV, files=files)
     fill(small_disk)
-    assert await target.start(REF, work, note="") == FULL
+    assert await target.start(REF, work, metadata="") == DISK_FULL
     (small_disk / "fill").unlink()
-    assert (await end_of(target, await start(target, work))).exit_code == 0
+    assert (await wait_for_end(target, await start(target, work))).exit_code == 0
 
 
 async def test_a_member_that_has_its_link_knows_it_though_nfs_denies_it(tmp_path, monkeypatch) -> None:
@@ -653,7 +705,7 @@ async def test_a_member_that_has_its_link_knows_it_though_nfs_denies_it(tmp_path
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(os, "link", linked_before)
-    assert member.take("first")
+    assert member.claim_attempt("first")
     monkeypatch.setattr(os, "link", link)
-    assert not member.take("second")
+    assert not member.claim_attempt("second")
     assert [path.name for path in tmp_path.iterdir()] == ["owner"]

@@ -10,39 +10,48 @@ from typing import Any
 
 import pytest
 
-from tests.support.attempts import ENV, REF, end_of, is_running, printed, shell, start
-from tests.support.job_executor_harness import Worker
-from tests.support.sampling import some
-from tests.support.servers.process import aside
+from tests.support.attempts import ENV, REF, is_running, read_output, shell, start, wait_for_end
+from tests.support.job_executor_harness import JobExecutorHarness
+from tests.support.sampling import sample
+from tests.support.servers.process import run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
-from tests.support.slurm import QUICK, batch_target, shared_slurm
-from tests.support.ssh import close_hosts, remote_target
-from tests.support.waiting import until
-from warrener.core.errors import Cause, TaskFailed
+from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
+from tests.support.ssh import close_hosts, make_remote_target
+from tests.support.waiting import wait_until
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.targets.base import CannotTell, Job, Lost, Postponed, Resources, Seen, Started, Target
-from warrener.targets.batch.base import Answer, Question
-from warrener.targets.batch.command_runner import Here
-from warrener.targets.batch.slurm import Slurm
+from warrener.targets.base import (
+    Job,
+    JobActive,
+    JobHandle,
+    JobLost,
+    JobPostponed,
+    JobResources,
+    JobStatusUnknown,
+    Target,
+)
+from warrener.targets.batch.base import BatchCommand, CommandResult
+from warrener.targets.batch.command_runner import LocalCommandRunner
+from warrener.targets.batch.slurm import SlurmBatchSystem
 
 
 @pytest.fixture
 def slurm() -> Iterator[SlurmServer]:
-    server = shared_slurm()
+    server = get_shared_slurm()
     yield server
     server.run("scancel", "--user=root")
 
 
 @pytest.fixture
 def target(slurm: SlurmServer, tmp_path: Path) -> Target:
-    return batch_target(tmp_path / "site", slurm.env)
+    return make_batch_target(tmp_path / "site", slurm.env)
 
 
 @pytest.fixture
 def job(tmp_path: Path) -> Callable[..., Job]:
     def make(script: str, **fields: Any) -> Job:
-        return Job(argv=shell(script), folder=tmp_path / "run", env=ENV, **fields)
+        return Job(argv=shell(script), directory=tmp_path / "run", env=ENV, **fields)
 
     return make
 
@@ -50,26 +59,26 @@ def job(tmp_path: Path) -> Callable[..., Job]:
 COUNTS = "echo ran >> count; sleep 0.5; wc -l < count"
 
 
-async def wait_for(target: Target, started: Started, text: str) -> None:
+async def wait_for(target: Target, started: JobHandle, text: str) -> None:
     async def reason() -> str:
-        state = (await target.look([started], 0))[started.ref]
-        return state.reason if isinstance(state, Seen) else repr(state)
+        state = (await target.poll([started], 0))[started.ref]
+        return state.reason if isinstance(state, JobActive) else repr(state)
 
-    await until(reason, lambda said: text in said)
+    await wait_until(reason, lambda output: text in output)
 
 
-@pytest.mark.parametrize("frozen_s", some((0.0, 1.0, 2.0, 3.0, 4.0, 6.0, 9.0), 2))
+@pytest.mark.parametrize("frozen_s", sample((0.0, 1.0, 2.0, 3.0, 4.0, 6.0, 9.0), 2))
 async def test_a_controller_that_stands_still_makes_nothing_run_twice(slurm, target, job, frozen_s: float) -> None:
     slurm.controller.freeze()
     starting = asyncio.create_task(start(target, job(COUNTS)))
     await asyncio.sleep(frozen_s)
     slurm.controller.thaw()
     started = await starting
-    assert (await end_of(target, started)).exit_code == 0
-    assert (await printed(target, started))["stdout"] == "1\n"
+    assert (await wait_for_end(target, started)).exit_code == 0
+    assert (await read_output(target, started))["stdout"] == "1\n"
 
 
-class Broken(Here):
+class Broken(LocalCommandRunner):
     """A way on which the answer to the first submission is lost, before or after it had its effect."""
 
     def __init__(self, env: Any, *, arrives: bool) -> None:
@@ -77,69 +86,69 @@ class Broken(Here):
         self.submitted, self._arrives = 0, arrives
         self.has_lost = asyncio.Event()
 
-    async def ask(self, question: Question[Any]) -> Any:
-        if question.argv[0] == "sbatch":
+    async def run(self, command: BatchCommand[Any]) -> Any:
+        if command.argv[0] == "sbatch":
             self.submitted += 1
             if self.submitted == 1:
                 if self._arrives:
-                    await super().ask(question)
+                    await super().run(command)
                 self.has_lost.set()
-                return question.read(Answer(None))
-        return await super().ask(question)
+                return command.parse(CommandResult(None))
+        return await super().run(command)
 
 
 @pytest.mark.parametrize("arrives", [False, True])
 async def test_a_submission_whose_answer_is_lost_is_looked_for(slurm, tmp_path, job, *, arrives: bool) -> None:
     reach = Broken(slurm.env, arrives=arrives)
-    target = batch_target(tmp_path / "site", slurm.env, reach=reach)
+    target = make_batch_target(tmp_path / "site", slurm.env, runner=reach)
     started = await start(target, job(COUNTS))
-    assert (await end_of(target, started)).exit_code == 0
-    assert (await printed(target, started))["stdout"] == "1\n"
+    assert (await wait_for_end(target, started)).exit_code == 0
+    assert (await read_output(target, started))["stdout"] == "1\n"
     assert reach.submitted == (1 if arrives else 2)
 
 
 @pytest.mark.parametrize("arrives", [False, True])
 async def test_another_life_settles_a_submission_that_was_left_in_doubt(slurm, tmp_path, job, *, arrives: bool) -> None:
     reach = Broken(slurm.env, arrives=arrives)
-    first = batch_target(tmp_path / "site", slurm.env, reach=reach)
+    first = make_batch_target(tmp_path / "site", slurm.env, runner=reach)
     starting = asyncio.create_task(start(first, job(COUNTS)))
     await reach.has_lost.wait()
     starting.cancel()
-    later = batch_target(tmp_path / "site", slurm.env)
-    (found,) = await later.found()
-    assert isinstance((await later.look([found], 0))[REF], Seen)
+    later = make_batch_target(tmp_path / "site", slurm.env)
+    (found,) = await later.list_jobs()
+    assert isinstance((await later.poll([found], 0))[REF], JobActive)
     started = await start(later, job(COUNTS))
-    assert (await end_of(later, started)).exit_code == 0
-    assert (await printed(later, started))["stdout"] == "1\n"
+    assert (await wait_for_end(later, started)).exit_code == 0
+    assert (await read_output(later, started))["stdout"] == "1\n"
 
 
 async def test_a_batch_in_doubt_that_has_not_begun_is_found_by_its_name(slurm, tmp_path, job) -> None:
     reach = Broken(slurm.env, arrives=True)
-    target = batch_target(tmp_path / "site", slurm.env, reach=reach, options=["--hold"])
+    target = make_batch_target(tmp_path / "site", slurm.env, runner=reach, options=["--hold"])
     await start(target, job(COUNTS))
-    assert not (target.folder_of(REF) / "owner").exists()
+    assert not (target.get_attempt_dir(REF) / "owner").exists()
     assert reach.submitted == 1
 
 
 async def test_a_batch_that_is_submitted_again_by_hand_runs_once(slurm, target, job, tmp_path) -> None:
     started = await start(target, job(COUNTS))
     (batch,) = (tmp_path / "site" / "batches").glob("wr*")
-    (kept,) = target._folders.all()
-    await Here(slurm.env).ask(Slurm().submit(kept.batch))
-    assert (await end_of(target, started)).exit_code == 0
-    await until(lambda: "is another job's" in (batch / "log").read_text())
-    assert (await printed(target, started))["stdout"] == "1\n"
+    (stored,) = target._folders.all()
+    await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
+    assert (await wait_for_end(target, started)).exit_code == 0
+    await wait_until(lambda: "is another job's" in (batch / "log").read_text())
+    assert (await read_output(target, started))["stdout"] == "1\n"
 
 
 async def test_attempts_that_come_together_are_submitted_together(slurm, job, tmp_path) -> None:
-    target = batch_target(tmp_path / "site", slurm.env, QUICK._replace(gather=1.0))
+    target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(batch_window_s=1.0))
     refs = [AttemptRef(REF.run, n, 1) for n in range(20)]
     all_started = await asyncio.gather(*(start(target, job(f"exit {ref.n}"), ref=ref) for ref in refs))
-    ends = [await end_of(target, started) for started in all_started]
+    ends = [await wait_for_end(target, started) for started in all_started]
     assert [ended.exit_code for ended in ends] == list(range(20))
     assert len(list((tmp_path / "site" / "batches").glob("wr*"))) == 1
     for started in all_started:
-        await target.forget(started)
+        await target.clean_up(started)
     assert not list((tmp_path / "site" / "batches").glob("wr*"))
 
 
@@ -147,139 +156,145 @@ async def test_while_slurm_takes_no_jobs_an_attempt_waits_and_has_not_failed(slu
     slurm.run("scontrol", "update", "PartitionName=main", "State=DRAIN")
     try:
         answer = await target.start(REF, job("true"), note="note")
-        assert isinstance(answer, Postponed)
-        assert "Slurm takes no job now" in answer.why
+        assert isinstance(answer, JobPostponed)
+        assert "Slurm takes no job now" in answer.reason
         assert await target.found() == []
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "State=UP")
-    assert (await end_of(target, await start(target, job("true")))).exit_code == 0
+    assert (await wait_for_end(target, await start(target, job("true")))).exit_code == 0
 
 
 async def test_what_slurm_will_never_take_fails_with_its_words(slurm, tmp_path, job) -> None:
-    target = batch_target(tmp_path / "site", slurm.env, options=["--partition=nowhere"])
-    with pytest.raises(TaskFailed, match=r"Slurm refuses it: .*partition") as failed:
+    target = make_batch_target(tmp_path / "site", slurm.env, options=["--partition=nowhere"])
+    with pytest.raises(TaskFailedError, match=r"Slurm refuses it: .*partition") as failed:
         await start(target, job("true"))
-    assert failed.value.cause is Cause.REFUSED
-    assert await target.found() == []
+    assert failed.value.cause is FailureCause.REFUSED
+    assert await target.list_jobs() == []
 
 
 async def test_one_that_waits_says_for_what_and_can_be_cancelled(slurm, tmp_path, job) -> None:
-    target = batch_target(tmp_path / "site", slurm.env, options=["--hold"])
+    target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
     started = await start(target, job("true"))
     await wait_for(target, started, "is held there (JobHeldUser)")
-    await target.end(started, "cancelled")
-    assert await end_of(target, started) == Lost("it was ended before it began")
+    await target.kill(started, "cancelled")
+    assert await wait_for_end(target, started) == JobLost("it was ended before it began")
 
 
 async def test_one_that_another_person_cancels_says_so(slurm, tmp_path, job) -> None:
-    target = batch_target(tmp_path / "site", slurm.env, options=["--hold"])
+    target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
     started = await start(target, job("true"))
     await wait_for(target, started, "is held there")
     slurm.run("scancel", "--user=root")
     # Without accounting, Slurm forgets at once a member that is cancelled before it begins; not always the last one.
-    assert re.search("was cancelled there|knows nothing of its end", str(await end_of(target, started)))
+    assert re.search("was cancelled there|knows nothing of its end", str(await wait_for_end(target, started)))
 
 
 async def test_one_whose_node_fails_is_lost(slurm, target, job) -> None:
     started = await start(target, job("sleep 60"))
-    await until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
+    await wait_until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
     slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
-    assert isinstance(await end_of(target, started), Lost)  # the node comes back by itself
+    assert isinstance(await wait_for_end(target, started), JobLost)  # the node comes back by itself
 
 
 async def test_a_controller_that_does_not_answer_ends_nothing(slurm, target, job) -> None:
     started = await start(target, job("while [ ! -e go ]; do sleep 0.1; done"))
-    await until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
+    await wait_until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
     slurm.controller.freeze()
     try:
         seen = await target.look([started], 5)
         assert is_running(seen[REF])
     finally:
         slurm.controller.thaw()
-    await asyncio.to_thread((Path(started_folder(job)) / "go").touch)
-    assert (await end_of(target, started)).exit_code == 0
+    await asyncio.to_thread((Path(get_job_dir(job)) / "go").touch)
+    assert (await wait_for_end(target, started)).exit_code == 0
 
 
-def started_folder(job: Callable[..., Job]) -> str:
-    return str(job("true").folder)
+def get_job_dir(job: Callable[..., Job]) -> str:
+    return str(job("true").directory)
 
 
 async def test_secrets_are_on_disk_for_a_moment_only(target, job, tmp_path) -> None:
     started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
-    await end_of(target, started)
-    assert (await printed(target, started))["stdout"] == "6\n"
+    await wait_for_end(target, started)
+    assert (await read_output(target, started))["stdout"] == "6\n"
     files = [path for path in (tmp_path / "site").rglob("*") if path.is_file()]
     assert files
     assert not [path for path in files if b"canary" in path.read_bytes()]
 
 
 async def test_the_progress_of_an_attempt_says_for_what_it_waits(slurm, tmp_path) -> None:
-    target = batch_target(tmp_path / "site", slurm.env, options=["--hold"])
-    worker = Worker(tmp_path, target=target)
-    assignment = worker.assignment("while [ ! -e go ]; do sleep 0.1; done")
-    performing = asyncio.create_task(worker.performer.perform(assignment))
+    target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
+    worker = JobExecutorHarness(tmp_path, target=target)
+    assignment = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done")
+    performing = asyncio.create_task(worker.executor.execute(assignment))
 
-    def told() -> str:
-        return assignment.progress.words if assignment.progress is not None else "nothing"
+    def reported() -> str:
+        return assignment.progress.message if assignment.progress is not None else "nothing"
 
-    await until(told, lambda words: "is held there (JobHeldUser)" in words)
-    (row,) = [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "held"]
+    await wait_until(reported, lambda args: "is held there (JobHeldUser)" in args)
+    (row,) = [
+        row
+        for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        if row.phase == "held"
+    ]
     slurm.run("scontrol", "release", row.batch_id)
-    await until(told, lambda words: not words)
-    (worker.run_folder / "go").touch()
+    await wait_until(reported, lambda args: not args)
+    (worker.run_dir / "go").touch()
     assert await performing == {"exit_code": 0}
 
 
 async def test_secrets_reach_a_job_that_begins_after_its_worker_was_cut_off(
     sshd: SshServer, slurm, job, tmp_path
 ) -> None:
-    said = {
+    text = {
         "root": str(tmp_path / "site"), "batch_system": "slurm", "options": ["--hold"], "env": slurm.env,
-        "patience": QUICK._asdict(), "heeds_s": 0.1,
+        "patience": FAST_TIMEOUTS._asdict(), "heeds_s": 0.1,
     }  # fmt: skip
-    target = remote_target(sshd.client, sshd.port, said)
+    target = make_remote_target(sshd.client, sshd.port, text)
     started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
     await wait_for(target, started, "is held there")
-    sshd.drop()
+    sshd.drop_connections()
     sshd.start()
-    rows = await Here(slurm.env).ask(Slurm().look())
-    assert not isinstance(rows, CannotTell)
+    rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+    assert not isinstance(rows, JobStatusUnknown)
     slurm.run("scontrol", "release", next(row.batch_id for row in rows if row.phase in ("waiting", "held")))
-    await end_of(target, started)
-    assert (await printed(target, started))["stdout"] == "6\n"
+    await wait_for_end(target, started)
+    assert (await read_output(target, started))["stdout"] == "6\n"
     await close_hosts()
 
 
 async def test_the_time_of_a_job_counts_only_once_it_has_left_the_queue(slurm: SlurmServer, tmp_path: Path) -> None:
-    worker = Worker(tmp_path, target=batch_target(tmp_path / "site", slurm.env, options=["--hold"]))
-    job = worker.assignment("while [ ! -e go ]; do sleep 0.1; done", timeout_s=60)
-    performing = asyncio.create_task(worker.performer.perform(job))
-    held = await until(lambda: job.progress and re.search(r"job (\S+) is held", job.progress.words))
-    assert job.runs_since_s == float("inf")
+    worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env, options=["--hold"]))
+    job = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done", timeout_s=60)
+    performing = asyncio.create_task(worker.executor.execute(job))
+    held = await wait_until(lambda: job.progress and re.search(r"job (\S+) is held", job.progress.message))
+    assert job.timeout_start_s == float("inf")
     released_s = asyncio.get_running_loop().time()
     slurm.run("scontrol", "release", held[1])
-    await until(lambda: released_s <= job.runs_since_s < float("inf"))
-    (worker.run_folder / "go").touch()
+    await wait_until(lambda: released_s <= job.timeout_start_s < float("inf"))
+    (worker.run_dir / "go").touch()
     await performing
 
 
 async def test_a_parallel_program_runs_on_all_nodes_of_its_job(slurm: SlurmServer, tmp_path: Path) -> None:
-    cluster = SlurmServer(slurm.folder / "two", nodes=2, cpus=2)
-    async with aside(cluster):
-        worker = Worker(tmp_path, target=batch_target(tmp_path / "site", cluster.env))
-        job = worker.assignment("srun printenv SLURMD_NODENAME", resources={"nodes": 2, "tasks": 4})
-        await worker.performer.perform(job)
-    assert sorted(worker.said["stdout"].split()) == ["n1", "n1", "n2", "n2"]
+    cluster = SlurmServer(slurm.directory / "two", nodes=2, cpus=2)
+    async with run_server(cluster):
+        worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", cluster.env))
+        job = worker.make_assignment("srun printenv SLURMD_NODENAME", resources={"nodes": 2, "tasks": 4})
+        await worker.executor.execute(job)
+    assert sorted(worker.output["stdout"].split()) == ["n1", "n1", "n2", "n2"]
 
 
 @pytest.mark.parametrize("name", ["nodes", "tasks"])
 async def test_a_host_without_a_batch_system_refuses_a_parallel_program(name: str, tmp_path: Path) -> None:
-    worker = Worker(tmp_path)
-    refusal = await worker.failure(worker.assignment(resources={name: 2}))
-    assert refusal.cause == Cause.REFUSED
+    worker = JobExecutorHarness(tmp_path)
+    refusal = await worker.expect_failure(worker.make_assignment(resources={name: 2}))
+    assert refusal.cause == FailureCause.REFUSED
     assert f"it asks for 2 {name}" in str(refusal)
 
 
 def test_the_kind_of_gpu_and_the_tasks_of_a_job_reach_slurm(job: Callable[..., Job]) -> None:
-    asks = Slurm().asks_for(job("true", resources=Resources(gpus=2, tasks=8), options={"gpu": "a100", "qos": "long"}))
-    assert asks == ["--qos=long", "--nodes=1", "--ntasks=8", "--gres=gpu:a100:2"]
+    requests = SlurmBatchSystem().build_resource_options(
+        job("true", resources=JobResources(gpus=2, tasks=8), options={"gpu": "a100", "qos": "long"})
+    )
+    assert requests == ["--qos=long", "--nodes=1", "--ntasks=8", "--gres=gpu:a100:2"]

@@ -15,22 +15,22 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize(
-    ("words", "by"), [("--by rest", "rest"), ("--by rest --plain", "rest, plain"), ("--by amqp", "amqp")]
+    ("args", "by"), [("--by rest", "rest"), ("--by rest --plain", "rest, plain"), ("--by amqp", "amqp")]
 )
-def test_every_way_in_has_its_line(words: str, by: str) -> None:
-    command = [sys.executable, "-m", "benchmarks", "submit", *words.split(), "--clients", "3", "--tasks", "7"]
+def test_every_way_in_has_its_line(args: str, by: str) -> None:
+    command = [sys.executable, "-m", "benchmarks", "submit", *args.split(), "--clients", "3", "--tasks", "7"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=100)
     assert done.returncode == 0, done.stderr
     (line,) = done.stdout.splitlines()
-    said = json.loads(line)
-    assert [said[name] for name in ("bench", "on", "by", "clients", "runs")] == ["submit", "embedded", by, 3, 7]
-    assert min(said[name] for name in ("runs_per_s", "accepted_per_s", "cpu_ms_per_run", "p50_ms", "p99_ms")) > 0
+    text = json.loads(line)
+    assert [text[name] for name in ("bench", "on", "by", "clients", "runs")] == ["submit", "embedded", by, 3, 7]
+    assert min(text[name] for name in ("runs_per_s", "accepted_per_s", "cpu_ms_per_run", "p50_ms", "p99_ms")) > 0
 
 
 def test_jobs_have_their_line() -> None:
     command = [sys.executable, "-m", "benchmarks", "jobs", "--tasks", "5"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=100)
     assert done.returncode == 0, done.stderr
-    said = json.loads(done.stdout)
-    assert [said[name] for name in ("bench", "on", "tasks")] == ["jobs", "embedded", 5]
-    assert said["jobs_per_s"] > 0
+    text = json.loads(done.stdout)
+    assert [text[name] for name in ("bench", "on", "tasks")] == ["jobs", "embedded", 5]
+    assert text["jobs_per_s"] > 0

@@ -10,18 +10,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.installation import Fleet
+from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.rabbitmq import RabbitMQNode
-from tests.support.waiting import until, until_it_goes
+from tests.support.waiting import retry_until_success, wait_until
 from warrener.broker.base import Message, Subscription
-from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.client.async_client import AsyncClient, AsyncRun
-from warrener.core.errors import BrokerBlocked, GatewayUnavailable
-from warrener.messages.topology import ORDERS, orders
+from warrener.core.errors import BrokerBlockedError, GatewayUnavailableError
+from warrener.messages.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 
 pytestmark = pytest.mark.rabbitmq
 
-JOBS = orders("job")
+JOBS = get_dispatch_queue("job")
 WORKFLOW = {
     "workflow": "w",
     "params": {"code": 0},
@@ -31,15 +31,15 @@ MEMORY = ("set_vm_memory_high_watermark", "0.00001", "0.4")
 DISK = ("set_disk_free_limit", "1000GB", "50MB")
 _numbers = itertools.count()
 
-Connect = Callable[[str], RabbitMQ]
+Connect = Callable[[str], RabbitMQBroker]
 
 
 @pytest.fixture
 async def connect() -> AsyncIterator[Connect]:
-    made: list[RabbitMQ] = []
+    made: list[RabbitMQBroker] = []
 
-    def connect(url: str) -> RabbitMQ:
-        made.append(RabbitMQ.connect(url, name="test", timeout_s=1.0))
+    def connect(url: str) -> RabbitMQBroker:
+        made.append(RabbitMQBroker.connect(url, name="test", timeout_s=1.0))
         return made[-1]
 
     yield connect
@@ -60,7 +60,7 @@ async def alarm(node: RabbitMQNode, what: tuple[str, str, str] = MEMORY) -> Asyn
 
 
 def order(text: str) -> Message:
-    return Message(ORDERS, "job", "orders/1", text.encode(), f"m{next(_numbers)}")
+    return Message(DISPATCH_EXCHANGE, "job", "orders/1", text.encode(), f"m{next(_numbers)}")
 
 
 async def take_until(subscription: Subscription, *wanted: str) -> list[str]:
@@ -68,9 +68,9 @@ async def take_until(subscription: Subscription, *wanted: str) -> list[str]:
     seen: list[str] = []
     async with asyncio.timeout(10):
         while not set(wanted) <= set(seen):
-            deliveries = await subscription.take(100)
+            deliveries = await subscription.receive(100)
             seen += [delivery.body.decode() for delivery in deliveries]
-            await subscription.settle(deliveries)
+            await subscription.ack(deliveries)
     return seen
 
 
@@ -83,15 +83,15 @@ async def test_during_an_alarm_publishers_are_told_the_reason_and_consumers_go_o
     await broker.publish(order("before"))
     await broker.publish(order("waits in its queue"))
     async with alarm(rabbitmq, what):
-        with pytest.raises(BrokerBlocked, match=rf"orders/1.*is blocked: {name} \(low on"):
+        with pytest.raises(BrokerBlockedError, match=rf"orders/1.*is blocked: {name} \(low on"):
             await broker.publish(order("on its way when the alarm began"))
-        assert not await broker.ready()
-        assert f"is blocked: {name}" in broker.trouble()
+        assert not await broker.is_ready()
+        assert f"is blocked: {name}" in broker.get_error()
         async with asyncio.timeout(5):
             await take_until(jobs, "before", "waits in its queue")
     await broker.publish(order("after"))
-    assert await broker.ready()
-    assert not broker.trouble()
+    assert await broker.is_ready()
+    assert not broker.get_error()
     await take_until(jobs, "after")
 
 
@@ -101,11 +101,11 @@ async def test_what_is_tried_again_and_again_during_an_alarm_does_not_pile_up(
     broker = connect(amqp_url)
     jobs = await broker.subscribe([JOBS], prefetch=1000)
     async with alarm(rabbitmq):
-        with pytest.raises(BrokerBlocked):
+        with pytest.raises(BrokerBlockedError):
             await broker.publish(order("first"))
         tries = [asyncio.create_task(broker.publish(order(f"try {number}"))) for number in range(500)]
         answers = await asyncio.gather(*tries, return_exceptions=True)
-        assert all(isinstance(answer, BrokerBlocked) for answer in answers)
+        assert all(isinstance(answer, BrokerBlockedError) for answer in answers)
     await broker.publish(order("last"))
     # The first was in the connection when the alarm came; of the 500 others nothing was.
     assert set(await take_until(jobs, "last")) <= {"first", "last"}
@@ -114,7 +114,7 @@ async def test_what_is_tried_again_and_again_during_an_alarm_does_not_pile_up(
 async def test_a_publish_that_waits_is_done_when_the_alarm_ends_in_time(
     rabbitmq: RabbitMQNode, amqp_url: str, connect: Connect
 ) -> None:
-    broker = RabbitMQ.connect(amqp_url, name="patient", timeout_s=60.0)
+    broker = RabbitMQBroker.connect(amqp_url, name="patient", timeout_s=60.0)
     try:
         jobs = await broker.subscribe([JOBS], prefetch=10)
         async with alarm(rabbitmq) as end:
@@ -133,7 +133,7 @@ async def test_a_program_can_connect_and_stop_during_an_alarm(
     async with alarm(rabbitmq):
         broker = connect(amqp_url)
         await broker.declare([JOBS])
-        with pytest.raises(BrokerBlocked):
+        with pytest.raises(BrokerBlockedError):
             await broker.publish(order("a"))
         async with asyncio.timeout(8):
             await broker.close()
@@ -144,7 +144,7 @@ async def test_a_program_can_connect_and_stop_during_an_alarm(
 
 @pytest.mark.slow
 async def test_a_fleet_outlives_an_alarm_and_loses_nothing(tmp_path: Path) -> None:
-    fleet = Fleet(tmp_path, database="sqlite", settings={"WARRENER_ORDER_TIMEOUT": "5s"})
+    fleet = LocalInstallation(tmp_path, database="sqlite", settings={"WARRENER_ORDER_TIMEOUT": "5s"})
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler", "gateway", "job_submission")
@@ -153,17 +153,19 @@ async def test_a_fleet_outlives_an_alarm_and_loses_nothing(tmp_path: Path) -> No
             await first.wait(30)
             async with alarm(fleet.rabbitmq):
                 during = [await client.submit(WORKFLOW, {"code": number % 2}) for number in range(10)]
-                health = await until(client.health, lambda health: not health.broker)
+                health = await wait_until(client.get_health, lambda health: not health.broker)
                 assert health.store
                 assert "is blocked: memory alarm (low on memory)" in health.broker_trouble
                 assert (await during[0].status()).state != "succeeded"
-                await until(lambda: "the broker is blocked" in fleet.log_of("scheduler"))
+                await wait_until(lambda: "the broker is blocked" in fleet.read_log("scheduler"))
             ends = [(await run.wait(30)).state for run in during]
             assert ends == ["succeeded", "failed"] * 5
-            await until(client.health, lambda health: health.broker)  # the gateway keeps an answer for a second
+            await wait_until(
+                client.get_health, lambda health: health.broker
+            )  # the gateway keeps an answer for a second
     finally:
         await asyncio.to_thread(fleet.__exit__, None, None, None)
 
 
 async def _when_up(client: AsyncClient) -> AsyncRun:
-    return await until_it_goes(lambda: client.submit(WORKFLOW), GatewayUnavailable)
+    return await retry_until_success(lambda: client.submit(WORKFLOW), GatewayUnavailableError)

@@ -11,20 +11,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.installation import Fleet
-from tests.support.servers.rabbitmq import RABBITMQ_4, Cluster
-from tests.support.waiting import until, until_it_goes
-from warrener.api.runs import RunAsked
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQCluster
+from tests.support.waiting import retry_until_success, wait_until
+from warrener.api.runs import RunRequest
 from warrener.broker.base import Message, Subscription
-from warrener.broker.rabbitmq.broker import RabbitMQ
-from warrener.broker.rabbitmq.connection import read_place
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.broker.rabbitmq.connection import parse_broker_url
 from warrener.client.async_client import AsyncClient, AsyncRun
-from warrener.core.errors import BrokerUnavailable, GatewayUnavailable, InvalidSettings
-from warrener.messages.topology import ORDERS, PARKED_QUEUE, orders
+from warrener.core.errors import BrokerUnavailableError, GatewayUnavailableError, InvalidSettingsError
+from warrener.messages.topology import DEAD_LETTER_QUEUE, DISPATCH_EXCHANGE, get_dispatch_queue
 
 pytestmark = pytest.mark.rabbitmq
 
-JOBS = orders("job")
+JOBS = get_dispatch_queue("job")
 JOB = {"workflow": "jobs", "tasks": {"true": {"job": {"argv": ["true"]}}}}
 _numbers = itertools.count()
 
@@ -33,13 +33,13 @@ _numbers = itertools.count()
 
 
 def test_a_url_may_name_several_nodes_and_the_kind_of_queues() -> None:
-    place = read_place("amqp://me:se%2Ccret@one,two:5673,three/vhost?queues=quorum")
-    assert place.shown == "one:5672, two:5673, three:5672"
+    place = parse_broker_url("amqp://me:se%2Ccret@one,two:5673,three/vhost?queues=quorum")
+    assert place.display_address == "one:5672, two:5673, three:5672"
     assert place.quorum
     assert [url.password for url in place.urls] == ["se,cret"] * 3
     assert "queues" not in str(place.urls[0])
-    assert not read_place("amqp://one/").quorum
-    bare = read_place("amqp://me:secret@one,two,three?queues=quorum&auth=external")  # the default virtual host
+    assert not parse_broker_url("amqp://one/").quorum
+    bare = parse_broker_url("amqp://me:secret@one,two,three?queues=quorum&auth=external")  # the default virtual host
     assert bare.quorum
     assert [str(url) for url in bare.urls] == [
         f"amqp://me:secret@{at}/?auth=external" for at in ("one", "two", "three")
@@ -48,8 +48,8 @@ def test_a_url_may_name_several_nodes_and_the_kind_of_queues() -> None:
 
 @pytest.mark.parametrize("url", ["amqp://", "amqp:///vhost", "amqp://u:secret@one:x/", "amqp://u:secret@one/?queues=q"])
 def test_a_wrong_url_is_refused_without_its_password(url: str) -> None:
-    with pytest.raises(InvalidSettings, match="WARRENER_BROKER") as caught:
-        read_place(url)
+    with pytest.raises(InvalidSettingsError, match="WARRENER_BROKER") as caught:
+        parse_broker_url(url)
     assert "secret" not in str(caught.value)
 
 
@@ -57,9 +57,9 @@ def test_a_wrong_url_is_refused_without_its_password(url: str) -> None:
 
 
 @asynccontextmanager
-async def fleet_at(folder: Path, url: str) -> AsyncIterator[tuple[Fleet, AsyncClient]]:
+async def fleet_at(directory: Path, url: str) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
     """Run a fleet on a broker that is there already."""
-    fleet = Fleet(folder, database="sqlite", settings={"WARRENER_BROKER": url})
+    fleet = LocalInstallation(directory, database="sqlite", settings={"WARRENER_BROKER": url})
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler", "gateway", "job_submission")
@@ -70,8 +70,8 @@ async def fleet_at(folder: Path, url: str) -> AsyncIterator[tuple[Fleet, AsyncCl
 
 
 async def submitted(client: AsyncClient, count: int) -> list[AsyncRun]:
-    asked = [RunAsked(key=f"r{next(_numbers)}") for _ in range(count)]
-    return list(await until_it_goes(lambda: client.submit_many(JOB, asked), GatewayUnavailable))
+    request = [RunRequest(key=f"r{next(_numbers)}") for _ in range(count)]
+    return list(await retry_until_success(lambda: client.submit_many(JOB, request), GatewayUnavailableError))
 
 
 async def all_succeed(runs: list[AsyncRun], within_s: float) -> None:
@@ -88,14 +88,14 @@ async def test_a_fleet_works_on_rabbitmq_4(tmp_path: Path, amqp4_url: str, queue
 
 
 async def test_a_message_that_always_comes_back_is_put_aside(amqp4_url: str) -> None:
-    broker = RabbitMQ.connect(f"{amqp4_url}?queues=quorum", name="test")
+    broker = RabbitMQBroker.connect(f"{amqp4_url}?queues=quorum", name="test")
     try:
-        parked = await broker.subscribe([PARKED_QUEUE], prefetch=1)
+        dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=1)
         jobs = await broker.subscribe([JOBS], prefetch=1)
         await broker.publish(order("again"))
         givings = asyncio.create_task(give_back_for_ever(jobs))
         async with asyncio.timeout(30):
-            [found] = await parked.take(1)
+            [found] = await dead_letters.receive(1)
         assert found.body == b"again"
         givings.cancel()
         await asyncio.wait([givings])
@@ -105,41 +105,41 @@ async def test_a_message_that_always_comes_back_is_put_aside(amqp4_url: str) -> 
 
 async def give_back_for_ever(subscription: Subscription) -> None:
     while True:
-        await subscription.give_back(await subscription.take(1))
+        await subscription.requeue(await subscription.receive(1))
 
 
 # ── a cluster ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.fixture(scope="module")
-def rabbitmq_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def rabbitmq_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQCluster]:
     """Lend three nodes to the tests of this module."""
-    with Cluster(tmp_path_factory.mktemp("cluster"), RABBITMQ_4) as made:
+    with RabbitMQCluster(tmp_path_factory.mktemp("cluster"), RABBITMQ_4) as made:
         yield made
 
 
 def order(text: str) -> Message:
-    return Message(ORDERS, "job", "orders/1", text.encode(), f"m{next(_numbers)}")
+    return Message(DISPATCH_EXCHANGE, "job", "orders/1", text.encode(), f"m{next(_numbers)}")
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)  # five starts of a node, each of which takes a minute on a busy machine
-async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(rabbitmq_cluster: Cluster) -> None:
+async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(rabbitmq_cluster: RabbitMQCluster) -> None:
     url = f"{rabbitmq_cluster.url}?queues=quorum"
-    brokers = [RabbitMQ.connect(url, name=f"test {number}") for number in range(3)]
+    brokers = [RabbitMQBroker.connect(url, name=f"test {number}") for number in range(3)]
     confirmed: list[str] = []
     seen: set[str] = set()
     stop = asyncio.Event()
     gaps: list[float] = []
 
-    async def publish(broker: RabbitMQ, name: str) -> None:
+    async def publish(broker: RabbitMQBroker, name: str) -> None:
         last_s = time.monotonic()
         for number in itertools.count():
             if stop.is_set():
                 return
             try:
                 await broker.publish(order(f"{name}.{number}"))
-            except BrokerUnavailable:
+            except BrokerUnavailableError:
                 await asyncio.sleep(0.05)
                 continue
             gaps.append(time.monotonic() - last_s)
@@ -149,13 +149,13 @@ async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(rabbitmq
 
     async def consume(subscription: Subscription) -> None:
         while True:
-            deliveries = await subscription.take(100)
+            deliveries = await subscription.receive(100)
             seen.update(delivery.body.decode() for delivery in deliveries)
-            await subscription.settle(deliveries)
+            await subscription.ack(deliveries)
 
     async def enough(more: int) -> None:
         count = len(confirmed) + more
-        await until(lambda: len(confirmed) >= count, within_s=60)
+        await wait_until(lambda: len(confirmed) >= count, timeout_s=60)
 
     try:
         subscriptions = [await broker.subscribe([JOBS], prefetch=50) for broker in brokers]
@@ -168,10 +168,10 @@ async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(rabbitmq
                 await asyncio.to_thread(victim.kill)
                 await enough(300)
                 await asyncio.to_thread(victim.start)
-                await asyncio.to_thread(rabbitmq_cluster.wait_until_whole)
+                await asyncio.to_thread(rabbitmq_cluster.wait_for_all_nodes)
                 await enough(300)
             stop.set()
-            await until(lambda: seen >= set(confirmed))
+            await wait_until(lambda: seen >= set(confirmed))
             for task in consuming:
                 task.cancel()
     finally:
@@ -182,7 +182,9 @@ async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(rabbitmq
 
 
 @pytest.mark.slow
-async def test_a_fleet_on_a_cluster_outlives_the_loss_of_a_node(rabbitmq_cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_fleet_on_a_cluster_outlives_the_loss_of_a_node(
+    rabbitmq_cluster: RabbitMQCluster, tmp_path: Path
+) -> None:
     async with fleet_at(tmp_path, f"{rabbitmq_cluster.url}?queues=quorum") as (_, client):
         await all_succeed(await submitted(client, 20), 90)
         running = await submitted(client, 50)
@@ -193,5 +195,5 @@ async def test_a_fleet_on_a_cluster_outlives_the_loss_of_a_node(rabbitmq_cluster
         print(f"a new run was done {time.monotonic() - began_s:.1f} s after the node was killed")  # noqa: T201
         await all_succeed(running, 60)
         await asyncio.to_thread(victim.start)
-        await asyncio.to_thread(rabbitmq_cluster.wait_until_whole)
+        await asyncio.to_thread(rabbitmq_cluster.wait_for_all_nodes)
         await all_succeed(await submitted(client, 20), 60)

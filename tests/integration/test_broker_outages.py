@@ -16,20 +16,20 @@ import aio_pika
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.servers.installation import Fleet
-from tests.support.servers.proxy import Proxy
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.proxy import FaultyProxy
 from tests.support.servers.rabbitmq import RabbitMQNode
-from tests.support.waiting import until, until_it_goes
-from warrener.api.runs import RunAsked
+from tests.support.waiting import retry_until_success, wait_until
+from warrener.api.runs import RunRequest
 from warrener.broker.base import Message, Subscription
-from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.client.async_client import AsyncClient, AsyncRun
-from warrener.core.errors import BrokerUnavailable, GatewayUnavailable
-from warrener.messages.topology import ORDERS, orders
+from warrener.core.errors import BrokerUnavailableError, GatewayUnavailableError
+from warrener.messages.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 
 pytestmark = pytest.mark.rabbitmq
 
-JOBS = orders("job")
+JOBS = get_dispatch_queue("job")
 _numbers = itertools.count()
 
 AGAIN_S = 30.0
@@ -37,49 +37,49 @@ AGAIN_S = 30.0
 
 
 def order(text: str) -> Message:
-    return Message(ORDERS, "job", "orders/1", text.encode(), f"m{next(_numbers)}")
+    return Message(DISPATCH_EXCHANGE, "job", "orders/1", text.encode(), f"m{next(_numbers)}")
 
 
 async def take_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> None:
     seen: set[str] = set()
     async with asyncio.timeout(within_s):
         while not seen >= set(wanted):
-            deliveries = await subscription.take(100)
+            deliveries = await subscription.receive(100)
             seen.update(delivery.body.decode() for delivery in deliveries)
-            await subscription.settle(deliveries)
+            await subscription.ack(deliveries)
 
 
-async def publish_until_taken(broker: RabbitMQ, text: str, within_s: float = 30) -> None:
-    await until_it_goes(lambda: broker.publish(order(text)), BrokerUnavailable, within_s=within_s)
+async def publish_until_taken(broker: RabbitMQBroker, text: str, within_s: float = 30) -> None:
+    await retry_until_success(lambda: broker.publish(order(text)), BrokerUnavailableError, timeout_s=within_s)
 
 
-def _is_away(fleet: Fleet, since: int) -> bool:
+def _has_noticed_outage(fleet: LocalInstallation, since: int) -> bool:
     """Tell whether the scheduler has noticed, since a place in its log, that nobody answers it."""
-    return "broker is away" in fleet.log_of("scheduler")[since:]
+    return "broker is away" in fleet.read_log("scheduler")[since:]
 
 
 async def seconds_until(condition: Callable[[], Awaitable[bool]]) -> float:
     began_s = time.monotonic()
-    await until(condition)
+    await wait_until(condition)
     return time.monotonic() - began_s
 
 
 @pytest.fixture
-async def proxy(rabbitmq: RabbitMQNode) -> AsyncIterator[Proxy]:
-    async with Proxy(rabbitmq.port) as made:
+async def proxy(rabbitmq: RabbitMQNode) -> AsyncIterator[FaultyProxy]:
+    async with FaultyProxy(rabbitmq.port) as made:
         yield made
 
 
 @asynccontextmanager
-async def connected(url: str) -> AsyncIterator[RabbitMQ]:
-    broker = RabbitMQ.connect(url, name="test")
+async def connected(url: str) -> AsyncIterator[RabbitMQBroker]:
+    broker = RabbitMQBroker.connect(url, name="test")
     try:
         yield broker
     finally:
         await broker.close()
 
 
-def through(proxy: Proxy, rabbitmq: RabbitMQNode, url: str) -> str:
+def through(proxy: FaultyProxy, rabbitmq: RabbitMQNode, url: str) -> str:
     return url.replace(f":{rabbitmq.port}/", f":{proxy.port}/")
 
 
@@ -96,7 +96,7 @@ async def test_a_silent_cut_is_noticed_within_20_s_and_healed_within_10(rabbitmq
         proxy.cut(*directions)
 
         async def noticed() -> bool:
-            return bool(broker.trouble())
+            return bool(broker.get_error())
 
         assert await seconds_until(noticed) < 20
         proxy.heal()
@@ -132,7 +132,7 @@ async def test_who_consumes_hears_of_a_queue_that_is_deleted_under_it(amqp_url):
     lost: list[str] = []
     async with connected(amqp_url) as broker:
         await broker.declare([JOBS])
-        jobs = await broker.subscribe([JOBS], prefetch=10, lost=lost.append)
+        jobs = await broker.subscribe([JOBS], prefetch=10, on_queue_lost=lost.append)
         assert lost == []
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             await channel.queue_delete(JOBS.name)
@@ -145,15 +145,15 @@ async def test_who_consumes_hears_of_a_queue_that_is_deleted_under_it(amqp_url):
 async def test_a_binding_or_an_exchange_that_was_deleted_is_back_within_seconds_and_no_queue_is_lost(amqp_url, what):
     lost: list[str] = []
     async with connected(amqp_url) as broker, connected(amqp_url) as sender:
-        jobs = await broker.subscribe([JOBS], prefetch=10, lost=lost.append)
+        jobs = await broker.subscribe([JOBS], prefetch=10, on_queue_lost=lost.append)
         await sender.publish(order("before"))
         await take_until(jobs, "before")
         lost.clear()
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             if what == "exchange":
-                await channel.exchange_delete(ORDERS)
+                await channel.exchange_delete(DISPATCH_EXCHANGE)
             else:
-                await (await channel.get_queue(JOBS.name)).unbind(ORDERS, "job")
+                await (await channel.get_queue(JOBS.name)).unbind(DISPATCH_EXCHANGE, "job")
         began_s = time.monotonic()
         await publish_until_taken(sender, "after")
         await take_until(jobs, "after")
@@ -165,7 +165,7 @@ async def test_a_queue_with_other_arguments_is_named_and_used_again_when_it_is_p
     async with connected(amqp_url) as broker:
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             await channel.declare_queue(JOBS.name, durable=True, arguments={"x-max-priority": 3})
-        with pytest.raises(BrokerUnavailable, match=r"orders\.job exists with other arguments.*x-max-priority"):
+        with pytest.raises(BrokerUnavailableError, match=r"orders\.job exists with other arguments.*x-max-priority"):
             await broker.subscribe([JOBS], prefetch=10)
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             await channel.queue_delete(JOBS.name)
@@ -195,14 +195,14 @@ JOB = {"workflow": "jobs", "tasks": {"true": {"job": {"argv": ["true"]}}}}
 
 
 @asynccontextmanager
-async def fleet_of_one(folder: Path, *, slots: int = 50) -> AsyncIterator[tuple[Fleet, AsyncClient]]:
+async def fleet_of_one(directory: Path, *, slots: int = 50) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
     """Run a fleet with a worker of calls."""
-    fleet = Fleet(folder, database="sqlite")
+    fleet = LocalInstallation(directory, database="sqlite")
     await asyncio.to_thread(fleet.__enter__)
     try:
-        (folder / "calls.py").write_text(APP)
+        (directory / "calls.py").write_text(APP)
         fleet.start("scheduler", "gateway")
-        fleet.run("calls", [sys.executable, str(folder / "calls.py")], WARRENER_SLOTS=str(slots))
+        fleet.run("calls", [sys.executable, str(directory / "calls.py")], WARRENER_SLOTS=str(slots))
         async with AsyncClient(f"unix:{fleet.state}/gateway.sock", token="") as client:
             await (await submitted(client)).wait(60)
             yield fleet, client
@@ -211,7 +211,7 @@ async def fleet_of_one(folder: Path, *, slots: int = 50) -> AsyncIterator[tuple[
 
 
 async def submitted(client: AsyncClient, workflow: dict[str, object] = CALL) -> AsyncRun:
-    return await until_it_goes(lambda: client.submit(workflow), GatewayUnavailable)
+    return await retry_until_success(lambda: client.submit(workflow), GatewayUnavailableError)
 
 
 async def flow_again_s(client: AsyncClient) -> float:
@@ -228,27 +228,27 @@ async def all_succeed(runs: list[AsyncRun], within_s: float) -> None:
 
 
 async def submit_many(client: AsyncClient, count: int) -> list[AsyncRun]:
-    return list(await client.submit_many(CALL, [RunAsked(key=f"r{next(_numbers)}") for _ in range(count)]))
+    return list(await client.submit_many(CALL, [RunRequest(key=f"r{next(_numbers)}") for _ in range(count)]))
 
 
 @pytest.mark.slow
 async def test_a_fleet_flows_again_after_its_broker_was_killed_stopped_or_frozen(tmp_path: Path) -> None:
     async with fleet_of_one(tmp_path) as (fleet, client):
         node = fleet.rabbitmq
-        for trouble in ("killed", "stopped", "frozen"):
-            len_before = len(fleet.log_of("scheduler"))
-            if trouble == "frozen":
+        for error in ("killed", "stopped", "frozen"):
+            len_before = len(fleet.read_log("scheduler"))
+            if error == "frozen":
                 node.pause()
             else:
-                await asyncio.to_thread(node.kill if trouble == "killed" else node.stop)
+                await asyncio.to_thread(node.kill if error == "killed" else node.stop)
             during = await submit_many(client, 100)
-            if trouble == "frozen":
-                await until(partial(_is_away, fleet, len_before), within_s=60)
+            if error == "frozen":
+                await wait_until(partial(_has_noticed_outage, fleet, len_before), timeout_s=60)
                 node.unpause()
             else:
                 await asyncio.to_thread(node.start)
             took_s = await flow_again_s(client)
-            print(f"{trouble}: flow again after {took_s:.1f} s")  # noqa: T201
+            print(f"{error}: flow again after {took_s:.1f} s")  # noqa: T201
             assert took_s < AGAIN_S
             await all_succeed(during, 30)
 
@@ -258,7 +258,7 @@ async def test_a_fleet_outlives_a_broker_that_comes_back_empty(tmp_path: Path) -
     async with fleet_of_one(tmp_path, slots=4) as (fleet, client):
         before = await submit_many(client, 100)
         await asyncio.to_thread(fleet.rabbitmq.kill)
-        shutil.rmtree(fleet.rabbitmq.folder / "data")
+        shutil.rmtree(fleet.rabbitmq.directory / "data")
         await asyncio.to_thread(fleet.rabbitmq.start)
         took_s = await flow_again_s(client)
         print(f"wiped: flow again after {took_s:.1f} s")  # noqa: T201
@@ -268,7 +268,7 @@ async def test_a_fleet_outlives_a_broker_that_comes_back_empty(tmp_path: Path) -
 
 @pytest.mark.slow
 async def test_a_worker_that_is_cut_off_alone_is_used_again_when_the_cut_is_healed(tmp_path: Path) -> None:
-    async with fleet_of_one(tmp_path) as (fleet, client), Proxy(fleet.rabbitmq.port) as proxy:
+    async with fleet_of_one(tmp_path) as (fleet, client), FaultyProxy(fleet.rabbitmq.port) as proxy:
         url = fleet.rabbitmq.url.replace(f":{fleet.rabbitmq.port}/", f":{proxy.port}/")
         fleet.run("job_submission", [sys.executable, "-m", "warrener_services.job_submission"], WARRENER_BROKER=url)
         await (await submitted(client, JOB)).wait(60)
@@ -277,7 +277,7 @@ async def test_a_worker_that_is_cut_off_alone_is_used_again_when_the_cut_is_heal
         assert await flow_again_s(client) < 5  # of the others
 
         async def noticed() -> bool:
-            return "broker is away" in fleet.log_of("job_submission")
+            return "broker is away" in fleet.read_log("job_submission")
 
         took_s = await seconds_until(noticed)
         print(f"cut off: noticed after {took_s:.1f} s")  # noqa: T201

@@ -8,18 +8,18 @@ import pytest
 
 from tests.chaos.compose.credentials import BROKER_CONF
 from tests.support.servers.rabbitmq import PASSWORD, RABBITMQ_4, RabbitMQNode
-from warrener.broker.rabbitmq.broker import RabbitMQ
-from warrener.messages.topology import PARKED_QUEUE
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.messages.topology import DEAD_LETTER_QUEUE
 
 
 @pytest.mark.rabbitmq4
 @pytest.mark.slow
 async def test_what_workers_park_cannot_fill_its_disk(tmp_path: Path) -> None:
-    node = RabbitMQNode(tmp_path, RABBITMQ_4, more=BROKER_CONF.format(password=PASSWORD))
+    node = RabbitMQNode(tmp_path, RABBITMQ_4, extra_config=BROKER_CONF.format(password=PASSWORD))
     node.start()
     try:
-        async with RabbitMQ.connect(f"{node.url}warrener", name="test") as broker:
-            await broker.declare([PARKED_QUEUE])
+        async with RabbitMQBroker.connect(f"{node.url}warrener", name="test") as broker:
+            await broker.declare([DEAD_LETTER_QUEUE])
             bounds = node.ctl("list_queues", "-p", "warrener", "name", "effective_policy_definition")
         assert "max-length-bytes" in bounds
         assert "67108864" in bounds

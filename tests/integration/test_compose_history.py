@@ -7,20 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.compose.campaign import gather
+from tests.chaos.compose.campaign import collect_history
 from tests.chaos.compose.docker import Container
-from tests.support.databases import run_row, task_row
-from tests.support.history.checker import check
-from tests.support.history.log import History, note
+from tests.support.databases import make_run_row, make_task_row
+from tests.support.history.checker import check_history
+from tests.support.history.log import HistoryLog, append_entry
 from tests.support.servers.postgresql import PostgreSQLServer
-from warrener.core.task_states import State
-from warrener.db.base import Changes
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
 from warrener.db.store import open_store
 
 pytestmark = pytest.mark.postgresql
 
 
-class Here:
+class FakeDockerCompose:
     """An engine whose containers are this host: what it is told to execute reads a file, or asks a database."""
 
     def __init__(self, server: PostgreSQLServer, database: str) -> None:
@@ -39,20 +39,20 @@ class Here:
 async def test_the_accounts_of_a_trial_are_judged_together(
     postgresql: PostgreSQLServer, postgresql_url: str, tmp_path: Path, state: str, wrong: int
 ) -> None:
-    run = run_row("k", state=state, params=json.dumps({"n": 3}))
-    tasks = [task_row(run.id, n, state=State.SUCCEEDED, attempt=1, output="1") for n in range(2)]
+    run = make_run_row("k", state=state, params=json.dumps({"n": 3}))
+    tasks = [make_task_row(run.id, n, state=TaskState.SUCCEEDED, attempt=1, output="1") for n in range(2)]
     async with open_store(postgresql_url) as store:
         await store.migrate(shards=4)
-        await store.transact(lambda tx: tx.write(Changes(new_runs=[run, run_row("another")], new_tasks=tasks)))
-    told = tmp_path / "told"
-    note(told, "campaign", name="orchestrator", seed=1, witness="events")
-    note(told, "submitted", key="k", expected=["succeeded"])
-    note(told, "accepted", key="k", run=run.id)
-    note(told, "start", kind="job", run=run.id, task="t0", attempt=1, host="h")
-    note(told, "heard", key="k", state="succeeded")
+        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[run, make_run_row("another")], new_tasks=tasks)))
+    reported = tmp_path / "told"
+    append_entry(reported, "campaign", name="orchestrator", seed=1, witness="events")
+    append_entry(reported, "submitted", key="k", expected=["succeeded"])
+    append_entry(reported, "accepted", key="k", run=run.id)
+    append_entry(reported, "start", kind="job", run=run.id, task="t0", attempt=1, host="h")
+    append_entry(reported, "heard", key="k", state="succeeded")
 
-    history = History(tmp_path / "history.jsonl")
-    gather(Here(postgresql, postgresql_url.rpartition("/")[2]), str(told), history)
+    history = HistoryLog(tmp_path / "history.jsonl")
+    collect_history(FakeDockerCompose(postgresql, postgresql_url.rpartition("/")[2]), str(reported), history)
 
-    verdict = check(history.path)
-    assert (verdict.runs, verdict.tasks, verdict.failures) == (1, 2, wrong), verdict.complaints
+    verdict = check_history(history.path)
+    assert (verdict.runs, verdict.tasks, verdict.failures) == (1, 2, wrong), verdict.messages

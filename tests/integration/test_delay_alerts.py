@@ -10,17 +10,17 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway import set_state
+from tests.support.gateway import set_run_state
 from warrener.core.ids import RunId, new_run_id
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.alerts import Sorted
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.alerts import ProcessedAlerts
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskChange, TaskRow
 from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import NEVER
-from warrener_services.gossip.alerting.delays import DelayThresholds, DelayWatch
+from warrener_services.gossip.alerting.delays import DelayMonitor, DelayThresholds
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 _rng = Random(1)
@@ -41,106 +41,106 @@ async def add(store: SqlStore, number: int, **task: Any) -> RunId:
             **{
                 "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "lane": "job", "workflow": "w",
                 "section": "{}", "templated": False, "policy": "{}", "priority": 4, "weight": 1, "deadline_at": NEVER,
-                "fanout": 0, "state": State.READY, "unmet": 0, "level": 5, "ready_at": NOW, **task,
+                "fanout": 0, "state": TaskState.READY, "unmet": 0, "level": 5, "ready_at": NOW, **task,
             }
         )
         for n in range(number)
     ]  # fmt: skip
     row = RunRow(run, 1, "ada", str(run), "w", "d", "{}", None, None, "running", NOW, number, number)
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[row], new_tasks=rows)))
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row], new_tasks=rows)))
     return run
 
 
-async def looked(watch: DelayWatch, store: SqlStore, **later: float) -> list[tuple[str, str, bool]]:
+async def poll_and_store(watch: DelayMonitor, store: SqlStore, **later: float) -> list[tuple[str, str, bool]]:
     """Look, and keep what is found as a desk does."""
     now = NOW + timedelta(**later)
-    found = await watch.look(now)
+    found = await watch.poll(now)
 
     def keep(tx: Transaction) -> None:
-        tx.write(Changes(alerts=[(alert, at) for alert, at in found if not alert.over]))
-        tx.alerts.settle(Sorted(kept=[row.id for row in tx.alerts.unsorted(999)]), now)
+        tx.write(ChangeSet(alerts=[(alert, at) for alert, at in found if not alert.resolved]))
+        tx.alerts.save_processed(ProcessedAlerts(kept=[row.id for row in tx.alerts.list_unprocessed(999)]), now)
 
     await store.transact(keep)
-    return [(alert.kind, alert.subject, alert.over) for alert, _ in found if alert.kind != AlertKind.BACKLOG]
+    return [(alert.kind, alert.subject, alert.resolved) for alert, _ in found if alert.kind != AlertKind.BACKLOG]
 
 
-def watching(store: SqlStore, backlog: int = 99) -> DelayWatch:
-    return DelayWatch(store, lambda: DelayThresholds(backlog, timedelta(hours=1)))
+def watching(store: SqlStore, backlog: int = 99) -> DelayMonitor:
+    return DelayMonitor(store, lambda: DelayThresholds(backlog, timedelta(hours=1)))
 
 
 async def test_a_deadline_is_seen_once_when_it_has_passed(store: SqlStore) -> None:
     run = await add(store, 2, deadline_at=NOW + timedelta(minutes=1))
     watch = watching(store)
 
-    assert await looked(watch, store, seconds=50) == []
+    assert await poll_and_store(watch, store, seconds=50) == []
     late = [(AlertKind.DEADLINE_MISSED, f"{run}/t{n}", False) for n in range(2)]
-    assert await looked(watch, store, seconds=60) == late
-    assert await looked(watch, store, seconds=65) == []
+    assert await poll_and_store(watch, store, seconds=60) == late
+    assert await poll_and_store(watch, store, seconds=65) == []
 
 
 async def test_a_run_is_stuck_until_it_moves(store: SqlStore) -> None:
     run = await add(store, 1)
     watch = watching(store)
 
-    assert await looked(watch, store, minutes=59) == []
-    assert await looked(watch, store, minutes=61) == [(AlertKind.RUN_STUCK, run, False)]
-    assert await looked(watch, store, minutes=63) == []
+    assert await poll_and_store(watch, store, minutes=59) == []
+    assert await poll_and_store(watch, store, minutes=61) == [(AlertKind.RUN_STUCK, run, False)]
+    assert await poll_and_store(watch, store, minutes=63) == []
 
     def move(tx: Transaction) -> None:
-        (row,) = tx.tasks.of_run(run)
+        (row,) = tx.tasks.list_by_run(run)
         row.ordered_at = NOW + timedelta(minutes=64)
-        tx.write(Changes(tasks=[TaskChange(row, row.state, row.attempt)]))
+        tx.write(ChangeSet(tasks=[TaskChange(row, row.state, row.attempt)]))
 
     await store.transact(move)
-    assert await looked(watch, store, minutes=65) == [(AlertKind.RUN_STUCK, run, True)]
+    assert await poll_and_store(watch, store, minutes=65) == [(AlertKind.RUN_STUCK, run, True)]
 
 
 async def test_more_stuck_runs_than_fit_a_page_are_told_once_and_over(
     store: SqlStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.gossip.alerting.delays._PAGE_DELAYS", 2)
+    monkeypatch.setattr("warrener_services.gossip.alerting.delays._PAGE_SIZE", 2)
     runs = [await add(store, 1) for _ in range(5)]
     watch = watching(store)
 
-    told = [found for n in range(8) for found in await looked(watch, store, minutes=61 + n)]
-    assert sorted(told) == sorted((AlertKind.RUN_STUCK, run, False) for run in runs)
+    reported = [found for n in range(8) for found in await poll_and_store(watch, store, minutes=61 + n)]
+    assert sorted(reported) == sorted((AlertKind.RUN_STUCK, run, False) for run in runs)
 
     def move(tx: Transaction) -> None:
-        (row,) = tx.tasks.of_run(runs[-1])
+        (row,) = tx.tasks.list_by_run(runs[-1])
         row.ordered_at = NOW + timedelta(minutes=70)
-        tx.write(Changes(tasks=[TaskChange(row, row.state, row.attempt)]))
+        tx.write(ChangeSet(tasks=[TaskChange(row, row.state, row.attempt)]))
 
     await store.transact(move)
-    told = [found for n in range(3) for found in await looked(watch, store, minutes=71 + n)]
-    assert (AlertKind.RUN_STUCK, runs[-1], True) in told
+    reported = [found for n in range(3) for found in await poll_and_store(watch, store, minutes=71 + n)]
+    assert (AlertKind.RUN_STUCK, runs[-1], True) in reported
 
 
 async def test_a_backlog_is_told_now_and_then_and_over_at_half_of_it(store: SqlStore) -> None:
     run = await add(store, 10)
     watch = watching(store, backlog=9)
 
-    async def told(**later: float) -> list[bool]:
-        return [alert.over for alert, _ in await watch.look(NOW + timedelta(**later)) if alert.kind == "backlog"]
+    async def reported(**later: float) -> list[bool]:
+        return [alert.resolved for alert, _ in await watch.poll(NOW + timedelta(**later)) if alert.kind == "backlog"]
 
-    assert await told(seconds=0) == [False]
-    assert await told(seconds=5) == []
-    assert await told(minutes=11) == [False]
+    assert await reported(seconds=0) == [False]
+    assert await reported(seconds=5) == []
+    assert await reported(minutes=11) == [False]
 
     def start(tx: Transaction) -> None:
-        rows = tx.tasks.of_run(run)
+        rows = tx.tasks.list_by_run(run)
         for row in rows[:6]:
-            was, row.state = row.state, State.RUNNING
-            tx.write(Changes(tasks=[TaskChange(row, was, row.attempt)]))
+            was, row.state = row.state, TaskState.RUNNING
+            tx.write(ChangeSet(tasks=[TaskChange(row, was, row.attempt)]))
 
     await store.transact(start)
-    assert await told(minutes=12) == [True]
-    assert await told(minutes=13) == []
+    assert await reported(minutes=12) == [True]
+    assert await reported(minutes=13) == []
 
 
 async def test_a_foreseen_deadline_is_told_once_and_ends_with_its_run(store: SqlStore) -> None:
     run = await add(store, 3, deadline_at=NOW + timedelta(minutes=9), policy='{"expect_s":600}')
     watch = watching(store)
-    assert await looked(watch, store) == [("deadline-foreseen", run, False)]
-    assert await looked(watch, store, minutes=1) == []
-    await set_state(store, run, "succeeded")
-    assert await looked(watch, store, minutes=2) == [("deadline-foreseen", run, True)]
+    assert await poll_and_store(watch, store) == [("deadline-foreseen", run, False)]
+    assert await poll_and_store(watch, store, minutes=1) == []
+    await set_run_state(store, run, "succeeded")
+    assert await poll_and_store(watch, store, minutes=2) == [("deadline-foreseen", run, True)]

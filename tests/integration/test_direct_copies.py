@@ -17,43 +17,45 @@ import structlog
 from structlog.testing import capture_logs
 
 from tests.support.servers.sshd import SshServer
-from tests.support.ssh import noisy_sshd, replaced
-from tests.support.waiting import until
-from warrener.fs.site import Site
-from warrener.ssh.connections import SshHosts
-from warrener.transfers.base import Source
-from warrener.transfers.directories import bring_folder
-from warrener.transfers.sftp.direct_copy import _from
+from tests.support.ssh import get_noisy_sshd, replace_program
+from tests.support.waiting import wait_until
+from warrener.fs.site import SiteLayout
+from warrener.ssh.connections import SshConnectionPool
+from warrener.transfers.base import SourceFile
+from warrener.transfers.directories import transfer_directory
+from warrener.transfers.sftp.direct_copy import _build_from_option
 from warrener.transfers.sftp.transfer import SftpTransfer
 
 DATA = os.urandom(200_000)
 NAME = "a \"$(echo b)' \\"
 
 
-class Pair:
+class HostPair:
     """Two hosts, of which the source has a file, and keys of others."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder, self.source, self.to = folder, noisy_sshd("source"), noisy_sshd("destination")
-        client = shutil.copytree(self.source.client, folder / "client")
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.source, self.to = directory, get_noisy_sshd("source"), get_noisy_sshd("destination")
+        client = shutil.copytree(self.source.client, directory / "client")
         shutil.copy(self.to.client / "id_ed25519", client / "id_other")
         with (client / "known_hosts").open("a") as known:
             known.write((self.to.client / "known_hosts").read_text())
-        self.keys = self.source.folder / "authorized_keys"
+        self.keys = self.source.directory / "authorized_keys"
         self.others = b"# \xff warrener-copy-1-a\r\n\n" + (client / "id_ed25519.pub").read_bytes().rstrip()
         self.keys.write_bytes(self.others)
         self.keys.chmod(0o640)
-        (folder / "data").mkdir()
-        (folder / "data" / NAME).write_bytes(DATA)
-        self.hosts = SshHosts(client)
-        self.roots = [f"127.0.0.1:{server.port}{folder}" for server in (self.source, self.to)]
-        self.allowed = [f"127.0.0.1:{server.port}{server.folder}/authorized_keys" for server in (self.source, self.to)]
+        (directory / "data").mkdir()
+        (directory / "data" / NAME).write_bytes(DATA)
+        self.hosts = SshConnectionPool(client)
+        self.roots = [f"127.0.0.1:{server.port}{directory}" for server in (self.source, self.to)]
+        self.allowed = [
+            f"127.0.0.1:{server.port}{server.directory}/authorized_keys" for server in (self.source, self.to)
+        ]
         self.relayed = 0
 
     def worker(self, allowed: Sequence[str] | None = None) -> SftpTransfer:
-        return SftpTransfer(Site("here", self.folder), self.roots, self.hosts, allowed or self.allowed)
+        return SftpTransfer(SiteLayout("here", self.directory), self.roots, self.hosts, allowed or self.allowed)
 
-    def counted(self, source: Source) -> Source:
+    def counted(self, source: SourceFile) -> SourceFile:
         def read(start: int) -> AsyncIterator[bytes]:
             self.relayed += 1
             return source.read(start)
@@ -61,53 +63,56 @@ class Pair:
         return replace(source, read=read)
 
     async def copy(self, worker: SftpTransfer, name: str = NAME) -> None:
-        async with worker.opened(f"sftp://{self.roots[0]}/data/{quote(NAME)}") as file:
+        async with worker.open(f"sftp://{self.roots[0]}/data/{quote(NAME)}") as file:
             await worker.store(self.counted(file), f"sftp://{self.roots[1]}/{quote(name)}")
-        assert (self.folder / name).read_bytes() == DATA
+        assert (self.directory / name).read_bytes() == DATA
 
     def has_no_key_left(self) -> bool:
-        return self.keys.read_bytes() == self.others and not list(self.to.folder.glob("tmp.*"))
+        return self.keys.read_bytes() == self.others and not list(self.to.directory.glob("tmp.*"))
 
 
 @pytest.fixture
-async def pair(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
-    monkeypatch.setattr("warrener.transfers.sftp.files.LASTING_BYTES", len(DATA))
-    monkeypatch.setattr("warrener.transfers.sftp.direct_copy._PIECE_BYTES", 70_000)
+async def pair(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[HostPair]:
+    monkeypatch.setattr("warrener.transfers.sftp.files.MIN_RESUMABLE_BYTES", len(DATA))
+    monkeypatch.setattr("warrener.transfers.sftp.direct_copy._CHUNK_BYTES", 70_000)
     monkeypatch.setattr("warrener.transfers.sftp.files.log", structlog.get_logger())  # a used one may be cached
-    pair = Pair(tmp_path)
+    pair = HostPair(tmp_path)
     yield pair
     await pair.hosts.close()
 
 
-async def test_copies_of_several_workers_bypass_them_and_leave_other_keys_as_they_were(pair: Pair) -> None:
-    with replaced(pair.source, "mv", 'sleep 0.1; mv "$@"'):  # without a lock, they would overwrite one another
+async def test_copies_of_several_workers_bypass_them_and_leave_other_keys_as_they_were(pair: HostPair) -> None:
+    with replace_program(pair.source, "mv", 'sleep 0.1; mv "$@"'):  # without a lock, they would overwrite one another
         await asyncio.gather(*(pair.copy(pair.worker(), f"{NAME}{number}") for number in range(3)))
     assert pair.relayed == 0
     assert pair.has_no_key_left()
     assert pair.keys.stat().st_mode & 0o777 == 0o640
 
 
-async def test_of_a_folder_only_the_small_files_go_through_the_worker(pair: Pair) -> None:
-    (pair.folder / "data/small").write_bytes(b"small")
+async def test_of_a_folder_only_the_small_files_go_through_the_worker(pair: HostPair) -> None:
+    (pair.directory / "data/small").write_bytes(b"small")
     worker, source, to = pair.worker(), f"sftp://{pair.roots[0]}/data/", f"sftp://{pair.roots[1]}/new/"
-    await bring_folder(worker, source, worker, to, owner="", expect=lambda _: None, along=pair.counted)
-    assert {file.name: file.read_bytes() for file in (pair.folder / "new").iterdir()} == {NAME: DATA, "small": b"small"}
+    await transfer_directory(worker, source, worker, to, owner="", expect=lambda _: None, observer=pair.counted)
+    assert {file.name: file.read_bytes() for file in (pair.directory / "new").iterdir()} == {
+        NAME: DATA,
+        "small": b"small",
+    }
     assert pair.relayed == 1
 
 
-async def test_both_hosts_have_to_be_allowed(pair: Pair) -> None:
+async def test_both_hosts_have_to_be_allowed(pair: HostPair) -> None:
     for alone in pair.allowed:
         await pair.copy(pair.worker([alone]))
     assert pair.relayed == 2
 
 
-async def test_a_key_can_only_read_its_file_and_goes_when_its_worker_dies(pair: Pair) -> None:
-    gate = pair.folder / "gate"
-    with replaced(pair.to, "ssh", f"touch {gate}; while [ -e {gate} ]; do sleep 0.05; done"):
+async def test_a_key_can_only_read_its_file_and_goes_when_its_worker_dies(pair: HostPair) -> None:
+    gate = pair.directory / "gate"
+    with replace_program(pair.to, "ssh", f"touch {gate}; while [ -e {gate} ]; do sleep 0.05; done"):
         copying = asyncio.create_task(pair.copy(pair.worker()))
-        await until(gate.exists)
+        await wait_until(gate.exists)
     assert re.match(rb'restrict,expiry-time="\d{14}",from="[^"]*127.0.0.1[^"]*",command=', pair.keys.read_bytes())
-    stolen = [str(key) for key in pair.to.folder.glob("tmp.*/key")]
+    stolen = [str(key) for key in pair.to.directory.glob("tmp.*/key")]
     async with asyncssh.connect(
         "127.0.0.1", pair.source.port, client_keys=stolen, known_hosts=None, config=None, agent_path=None
     ) as thief:
@@ -119,18 +124,18 @@ async def test_a_key_can_only_read_its_file_and_goes_when_its_worker_dies(pair: 
     copying.cancel()
     await asyncio.gather(copying, return_exceptions=True)
     gate.unlink()
-    await until(pair.has_no_key_left)
+    await wait_until(pair.has_no_key_left)
 
 
-async def test_the_next_copy_removes_expired_keys_and_keeps_those_of_other_copies(pair: Pair) -> None:
+async def test_the_next_copy_removes_expired_keys_and_keeps_those_of_other_copies(pair: HostPair) -> None:
     pair.others = b"restrict,x ssh-ed25519 A warrener-copy-99999999999-ab\n" + pair.others
     pair.keys.write_bytes(b"restrict,x ssh-ed25519 A warrener-copy-1000-cd\n" + pair.others)
     await pair.copy(pair.worker())
     assert pair.has_no_key_left()
 
 
-async def test_a_full_disk_leaves_the_keys_whole(pair: Pair) -> None:
-    with replaced(pair.source, "sed", 'sed "$@" | head -c 5; exit 4'):
+async def test_a_full_disk_leaves_the_keys_whole(pair: HostPair) -> None:
+    with replace_program(pair.source, "sed", 'sed "$@" | head -c 5; exit 4'):
         await pair.copy(pair.worker())
     assert pair.relayed == 1
     assert pair.has_no_key_left()
@@ -146,10 +151,10 @@ async def test_a_full_disk_leaves_the_keys_whole(pair: Pair) -> None:
     ],
 )
 async def test_a_copy_that_fails_goes_through_the_worker_and_no_failed_login_is_repeated(
-    pair: Pair, program: str, script: str, reason: str, relayed: int
+    pair: HostPair, program: str, script: str, reason: str, relayed: int
 ) -> None:
     worker = pair.worker()
-    with replaced(pair.to, program, script), capture_logs() as logs:
+    with replace_program(pair.to, program, script), capture_logs() as logs:
         await pair.copy(worker)
     (line,) = [line for line in logs if line["event"] == "a file goes through the worker"]
     assert reason in line["reason"]
@@ -159,5 +164,5 @@ async def test_a_copy_that_fails_goes_through_the_worker_and_no_failed_login_is_
 
 
 def test_a_key_is_bound_only_to_plain_addresses_that_are_not_translated() -> None:
-    assert _from(["10.0.0.1", "*", '::1%",pty', "fd00::1"], "10.0.0.1") == 'from="10.0.0.1,fd00::1",'
-    assert _from(["10.0.0.1"], "192.0.2.1") == ""
+    assert _build_from_option(["10.0.0.1", "*", '::1%",pty', "fd00::1"], "10.0.0.1") == 'from="10.0.0.1,fd00::1",'
+    assert _build_from_option(["10.0.0.1"], "192.0.2.1") == ""

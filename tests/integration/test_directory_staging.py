@@ -15,95 +15,95 @@ from typing import Any
 import asyncssh
 import pytest
 
-from tests.support.servers.process import descendants
+from tests.support.servers.process import list_descendants
 from tests.support.servers.sshd import SshServer
-from tests.support.waiting import until
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.ids import BootId, RunId
+from tests.support.waiting import wait_until
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
-from warrener.messages.dispatches import Order
-from warrener.ssh.connections import SshHosts
-from warrener.transfers.base import Source, Transfer
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
+from warrener.messages.dispatches import Dispatch
+from warrener.ssh.connections import SshConnectionPool
+from warrener.transfers.base import SourceFile, Transfer
 from warrener.transfers.factory import open_transfers
-from warrener.transfers.paths import below
-from warrener.transfers.receiver import Arrival
-from warrener.transfers.sftp.files import SftpFile
+from warrener.transfers.paths import confine_path
+from warrener.transfers.receiver import IncomingFile
+from warrener.transfers.sftp.files import ResumableSftpFile
 from warrener.worker.executor import Assignment
-from warrener_services.data_staging.executor import StagePerformer
+from warrener_services.data_staging.executor import StageExecutor
 
 RUN = RunId("0123456789abcdef")
 TREE = {"a.csv": b"a", "deep/er/b c#%.csv": b"bb", "deep/empty": b"", "été/日本.txt": os.urandom(70_000)}
 
 
-def write(folder: Path, files: dict[str, bytes]) -> None:
+def write(directory: Path, files: dict[str, bytes]) -> None:
     for name, data in files.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_bytes(data)
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(data)
 
 
-def read(folder: Path) -> dict[str, bytes]:
-    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+def read(directory: Path) -> dict[str, bytes]:
+    return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
 @pytest.fixture(scope="module")
 def other_sshd(sshd: SshServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshServer]:
     """A second host, which runs no programs for us."""
     server = SshServer(tmp_path_factory.mktemp("other"), ForceCommand="internal-sftp")
-    server.folder.chmod(0o755)
+    server.directory.chmod(0o755)
     server.start()
     yield server
     server.stop()
 
 
-class World:
+class StagingTestbed:
     """Folders on this host and on two SSH hosts, and a run beside them."""
 
-    def __init__(self, folder: Path, client: Path, hosts: dict[str, str], *, small: Path | None = None) -> None:
-        self.site = Site("here", folder / "site")
-        self.run = self.site.run_folder(RUN)
-        self.places = {name: folder / name for name in ("file", *hosts)}
-        for place in (self.run, *self.places.values()):
-            place.mkdir(parents=True)
-        self.urls = {"file": f"file:{folder}/file"} | {
-            name: f"sftp://{host}{folder}/{name}" for name, host in hosts.items()
+    def __init__(self, directory: Path, client: Path, hosts: dict[str, str], *, small: Path | None = None) -> None:
+        self.site = SiteLayout("here", directory / "site")
+        self.run = self.site.get_run_dir(RUN)
+        self.places = {name: directory / name for name in ("file", *hosts)}
+        for location in (self.run, *self.places.values()):
+            location.mkdir(parents=True)
+        self.urls = {"file": f"file:{directory}/file"} | {
+            name: f"sftp://{host}{directory}/{name}" for name, host in hosts.items()
         }
         self.transfers: dict[str, Transfer] = dict(
             open_transfers(
                 self.site,
-                roots=[folder / "file", *([small] if small else [])],
+                roots=[directory / "file", *([small] if small else [])],
                 sftp=[
-                    *(f"{host}{folder}/{name}" for name, host in hosts.items()),
+                    *(f"{host}{directory}/{name}" for name, host in hosts.items()),
                     *(f"{host}{small}" for host in hosts.values() if small),
                 ],
-                ssh=SshHosts(client),
+                ssh=SshConnectionPool(client),
             )
         )
         self.printed: list[str] = []
 
     async def stage(self, source: str, to: str, **more: Json) -> dict[str, Json]:
-        order = Order(
-            run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=Kind.STAGE,
+        dispatch = Dispatch(
+            run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
             body={"items": [{"from": source, "to": to, **more}]},
         )  # fmt: skip
         self.assignment = Assignment(
-            order, self.site, "", BootId("b"), None, lambda _stream, text, _missing=0: self.printed.append(text)
+            dispatch, self.site, "", InstanceId("b"), None, lambda _stream, text, _missing=0: self.printed.append(text)
         )
-        output = await StagePerformer(self.transfers).perform(self.assignment)
+        output = await StageExecutor(self.transfers).execute(self.assignment)
         assert isinstance(output, dict)
         return output
 
 
 @pytest.fixture
-async def world(sshd: SshServer, tmp_path: Path, other_sshd: SshServer) -> AsyncIterator[World]:
+async def world(sshd: SshServer, tmp_path: Path, other_sshd: SshServer) -> AsyncIterator[StagingTestbed]:
     client = tmp_path / "client"
     shutil.copytree(sshd.client, client)
     shutil.copy(other_sshd.client / "id_ed25519", client / "id_other")
     with (client / "known_hosts").open("a") as known:
         known.write((other_sshd.client / "known_hosts").read_text())
     hosts = {"one": f"127.0.0.1:{sshd.port}", "two": f"127.0.0.1:{other_sshd.port}"}
-    world = World(tmp_path, client, hosts)
+    world = StagingTestbed(tmp_path, client, hosts)
     yield world
     for transfer in set(world.transfers.values()):
         await transfer.close()
@@ -113,7 +113,7 @@ WAYS = ["file", "one", "two"]
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_folder_arrives_whole_and_leaves_whole(world: World, way: str) -> None:
+async def test_a_folder_arrives_whole_and_leaves_whole(world: StagingTestbed, way: str) -> None:
     write(world.places[way] / "data", TREE)
     output = await world.stage(f"{world.urls[way]}/data/", "in/data/")
     assert read(world.run) == {f"in/data/{name}": data for name, data in TREE.items()}
@@ -126,7 +126,7 @@ async def test_a_folder_arrives_whole_and_leaves_whole(world: World, way: str) -
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_folder_without_files_arrives_too(world: World, way: str) -> None:
+async def test_a_folder_without_files_arrives_too(world: StagingTestbed, way: str) -> None:
     (world.places[way] / "data").mkdir()
     assert (await world.stage(f"{world.urls[way]}/data/", "in/"))["files"] == []
     await world.stage("in/", f"{world.urls[way]}/back/")
@@ -134,16 +134,16 @@ async def test_a_folder_without_files_arrives_too(world: World, way: str) -> Non
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_pattern_brings_the_files_that_fit(world: World, way: str) -> None:
+async def test_a_pattern_brings_the_files_that_fit(world: StagingTestbed, way: str) -> None:
     write(world.places[way], {"2026-01/a.csv": b"1", "2026-01/a.txt": b"2", "2026-02/a.csv": b"3", "2025/a.csv": b"4"})
     await world.stage(f"{world.urls[way]}/2026-*/*.csv", "in/")
     assert read(world.run) == {"in/2026-01/a.csv": b"1", "in/2026-02/a.csv": b"3"}
-    with pytest.raises(TaskFailed, match="no file there has such a name"):
+    with pytest.raises(TaskFailedError, match="no file there has such a name"):
         await world.stage(f"{world.urls[way]}/2027-*/", "in/")
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_what_is_there_already_stays_unless_it_differs(world: World, way: str) -> None:
+async def test_what_is_there_already_stays_unless_it_differs(world: StagingTestbed, way: str) -> None:
     write(world.run / "out", {"a": b"new", "b": b"same", "deep/c": b"c"})
     write(world.places[way] / "out", {"a": b"old", "b": b"same", "mine": b"mine"})
     before = (world.places[way] / "out/b").stat().st_ino
@@ -155,7 +155,7 @@ async def test_what_is_there_already_stays_unless_it_differs(world: World, way: 
 
 
 @pytest.mark.parametrize("way", ["one two", "two one", "one one", "file one", "one file"])
-async def test_files_and_folders_go_from_one_host_to_another(world: World, way: str) -> None:
+async def test_files_and_folders_go_from_one_host_to_another(world: StagingTestbed, way: str) -> None:
     start, end = way.split()
     write(world.places[start] / "data", TREE)
     await world.stage(f"{world.urls[start]}/data/", f"{world.urls[end]}/copy/")
@@ -163,58 +163,58 @@ async def test_files_and_folders_go_from_one_host_to_another(world: World, way: 
     url = f"{world.urls[end]}/table.csv"
     output = await world.stage(f"{world.urls[start]}/data/a.csv", url, sha256=hashlib.sha256(b"a").hexdigest())
     assert output["files"] == [{"url": url, "size_bytes": 1, "sha256": hashlib.sha256(b"a").hexdigest()}]
-    with pytest.raises(TaskFailed, match="was expected"):
+    with pytest.raises(TaskFailedError, match="was expected"):
         await world.stage(f"{world.urls[start]}/data/a.csv", f"{world.urls[end]}/bad", sha256="0" * 64)
     names = {path.name for path in world.places[end].iterdir()}
     assert names - {"data"} == {"copy", "table.csv"}
     assert not read(world.run)
 
 
-async def test_a_link_in_the_place_of_the_runs_folder_is_not_followed(world: World, tmp_path: Path) -> None:
+async def test_a_link_in_the_place_of_the_runs_folder_is_not_followed(world: StagingTestbed, tmp_path: Path) -> None:
     write(world.places["file"], {"data/a": b"a"})
     world.run.rmdir()
     world.run.symlink_to(tmp_path / "one")
     for source, to in ((f"{world.urls['file']}/data/", "in/"), ("in/", f"{world.urls['file']}/out/")):
-        with pytest.raises(TaskFailed, match="symbolic link") as failed:
+        with pytest.raises(TaskFailedError, match="symbolic link") as failed:
             await world.stage(source, to)
-        assert failed.value.cause is Cause.REFUSED
+        assert failed.value.cause is FailureCause.REFUSED
     assert not read(tmp_path / "one")
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_links_and_odd_names_are_refused_before_anything_travels(world: World, way: str) -> None:
+async def test_links_and_odd_names_are_refused_before_anything_travels(world: StagingTestbed, way: str) -> None:
     write(world.places[way] / "data", TREE)
     (world.places[way] / "data/link").symlink_to("/etc")
-    with pytest.raises(TaskFailed, match="symbolic link 'link'") as failed:
+    with pytest.raises(TaskFailedError, match="symbolic link 'link'") as failed:
         await world.stage(f"{world.urls[way]}/data/", "in/")
-    assert failed.value.cause is Cause.REFUSED
+    assert failed.value.cause is FailureCause.REFUSED
     (world.places[way] / "data/link").unlink()
     os.mkfifo(world.places[way] / "data/pipe")
-    with pytest.raises(TaskFailed, match="pipe"):
+    with pytest.raises(TaskFailedError, match="pipe"):
         await world.stage(f"{world.urls[way]}/data/", "in/")
     (world.places[way] / "data/pipe").unlink()
     (world.places[way] / "data" / os.fsdecode(b"caf\xe9")).touch()
-    with pytest.raises(TaskFailed, match="not plain text"):
+    with pytest.raises(TaskFailedError, match="not plain text"):
         await world.stage(f"{world.urls[way]}/data/", "in/")
     assert not read(world.run)
 
 
 @pytest.mark.parametrize("way", WAYS)
 async def test_the_next_try_brings_only_what_is_missing(
-    world: World, way: str, monkeypatch: pytest.MonkeyPatch
+    world: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write(world.places[way] / "data", {f"{number:02}": os.urandom(1000) for number in range(20)})
     transfer = world.transfers["file" if way == "file" else "sftp"]
-    opened, real = [], transfer.opened
+    opened, real = [], transfer.open
 
-    def cut(place: str):
-        opened.append(place)
+    def cut(location: str):
+        opened.append(location)
         if len(opened) == 15:
-            raise TaskFailed(Cause.STAGE, "the line was cut")
-        return real(place)
+            raise TaskFailedError(FailureCause.STAGE, "the line was cut")
+        return real(location)
 
-    monkeypatch.setattr(type(transfer), "opened", lambda _self, place: cut(place))
-    with pytest.raises(TaskFailed, match="the line was cut"):
+    monkeypatch.setattr(type(transfer), "open", lambda _self, location: cut(location))
+    with pytest.raises(TaskFailedError, match="the line was cut"):
         await world.stage(f"{world.urls[way]}/data/", "in/")
     assert not (world.run / "in").exists()
     await world.stage(f"{world.urls[way]}/data/", "in/")
@@ -223,16 +223,18 @@ async def test_the_next_try_brings_only_what_is_missing(
     assert [path.name for path in world.run.iterdir()] == ["in"]
 
 
-async def cut_off(moving: asyncio.Task[object], folder: Path) -> None:
+async def cut_off(moving: asyncio.Task[object], directory: Path) -> None:
     """End a transfer in the middle of its file, as a restart of the worker does."""
-    await until(lambda: any(part.stat().st_size > 25_000_000 for part in folder.rglob(".*.part")))
+    await wait_until(lambda: any(part.stat().st_size > 25_000_000 for part in directory.rglob(".*.part")))
     moving.cancel()
     with suppress(asyncio.CancelledError):
         await moving
 
 
 @pytest.mark.parametrize("way", ["one run", "run one", "one one", "two one"])
-async def test_a_large_file_goes_on_after_a_restart(world: World, way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_large_file_goes_on_after_a_restart(
+    world: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     start, end = way.split()
     data = os.urandom(60_000_000)
     places, urls = {**world.places, "run": world.run}, {**world.urls, "run": "."}
@@ -243,7 +245,7 @@ async def test_a_large_file_goes_on_after_a_restart(world: World, way: str, monk
     await cut_off(asyncio.create_task(world.stage(source, to, **more)), places[end])
 
     written = []
-    for arrival in (Arrival, SftpFile):
+    for arrival in (IncomingFile, ResumableSftpFile):
         write = arrival.write
         monkeypatch.setattr(
             arrival, "write", lambda self, *a, write=write: written.append(len(a[-1])) or write(self, *a)
@@ -263,13 +265,13 @@ def counting(write: Callable[..., Any], written: list[int]) -> Callable[..., Any
 
 
 async def test_what_was_left_by_another_file_does_not_get_into_a_large_one(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: StagingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data = os.urandom(20_000_000)
     (world.places["one"] / "large").write_bytes(data)
     sha256 = hashlib.sha256(data).hexdigest()
-    source = Source("large", unread, len(data), sha256=sha256)
-    arrival = Arrival(source, below(world.run, "arrived"), hidden=False)
+    source = SourceFile("large", unread, len(data), sha256=sha256)
+    arrival = IncomingFile(source, confine_path(world.run, "arrived"), hidden=False)
     arrival.write(os.urandom(5_000_000))
     arrival.close()
     assert len(read(world.run)) == 1
@@ -286,40 +288,40 @@ async def test_room_is_asked_for_before_anything_travels(
     sshd: SshServer, tmp_path: Path, small_disk: Path, way: str
 ) -> None:
     host = f"127.0.0.1:{sshd.port}"
-    world = World(tmp_path, sshd.client, {"one": host}, small=small_disk)
+    world = StagingTestbed(tmp_path, sshd.client, {"one": host}, small=small_disk)
     write(world.run / "out", {"a": bytes(1_500_000), "b": bytes(1_500_000)})
     to = f"file:{small_disk}/x/" if way == "file" else f"sftp://{host}{small_disk}/x/"
-    with pytest.raises(TaskFailed, match=r"MiB are free there, 2\.861 MiB are to come") as failed:
+    with pytest.raises(TaskFailedError, match=r"MiB are free there, 2\.861 MiB are to come") as failed:
         await world.stage("out/", to)
-    assert failed.value.cause is Cause.STAGE
+    assert failed.value.cause is FailureCause.STAGE
     assert not read(small_disk)
     await world.transfers["sftp"].close()
 
 
-async def test_a_host_copies_its_own_files(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_host_copies_its_own_files(world: StagingTestbed, monkeypatch: pytest.MonkeyPatch) -> None:
     write(world.places["one"], {"a": os.urandom(100_000)})
-    monkeypatch.setattr(SftpFile, "pieces", unread)
+    monkeypatch.setattr(ResumableSftpFile, "iter_chunks", unread)
     await world.stage(f"{world.urls['one']}/a", f"{world.urls['one']}/b")
     assert (world.places["one"] / "b").read_bytes() == (world.places["one"] / "a").read_bytes()
 
 
-async def test_a_task_says_how_many_bytes_have_come(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener_services.data_staging.executor._EVERY_S", 0.0)
+async def test_a_task_says_how_many_bytes_have_come(world: StagingTestbed, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("warrener_services.data_staging.executor._PROGRESS_INTERVAL_S", 0.0)
     write(world.places["one"] / "data", {"a": bytes(3_000_000), "b": bytes(1_000_000)})
     await world.stage(f"{world.urls['one']}/data/", "in/")
     assert world.assignment.progress is not None
-    assert (world.assignment.progress.share, world.assignment.progress.words) == (1.0, "4.0 MB of 4.0 MB")
+    assert (world.assignment.progress.fraction, world.assignment.progress.message) == (1.0, "4.0 MB of 4.0 MB")
 
 
 @pytest.mark.parametrize("way", ["one run", "run one"])
-async def test_a_folder_goes_on_though_its_connection_was_cut(sshd: SshServer, world: World, way: str) -> None:
+async def test_a_folder_goes_on_though_its_connection_was_cut(sshd: SshServer, world: StagingTestbed, way: str) -> None:
     start, end = way.split()
     places, urls = {**world.places, "run": world.run}, {**world.urls, "run": "."}
     write(places[start] / "data", {f"{number:03}": os.urandom(50_000) for number in range(300)})
     source, to = f"{urls[start]}/data/".removeprefix("./"), f"{urls[end]}/new/".removeprefix("./")
     moving = asyncio.create_task(world.stage(source, to))
-    await until(lambda: len([path for path in places[end].rglob("*") if path.is_file()]) > 30)
-    for pid in descendants(sshd.process.pid):
+    await wait_until(lambda: len([path for path in places[end].rglob("*") if path.is_file()]) > 30)
+    for pid in list_descendants(sshd.process.pid):
         with suppress(OSError):
             os.kill(pid, signal.SIGKILL)
     await moving
@@ -327,7 +329,9 @@ async def test_a_folder_goes_on_though_its_connection_was_cut(sshd: SshServer, w
     assert not list(places[end].glob(".*.part"))
 
 
-async def test_a_file_arrives_though_its_connection_was_cut_before_it_was_made(world: World, monkeypatch) -> None:
+async def test_a_file_arrives_though_its_connection_was_cut_before_it_was_made(
+    world: StagingTestbed, monkeypatch
+) -> None:
     opens, cuts = asyncssh.SFTPClient.open, [asyncssh.SFTPConnectionLost("cut")]
 
     def cut_once(session, path, mode, **more):

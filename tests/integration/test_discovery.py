@@ -11,111 +11,128 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.servers.process import free_port
-from tests.support.waiting import until
+from tests.support.servers.process import find_free_port
+from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
-from warrener.core.errors import Forged, InvalidMessage, InvalidSettings
-from warrener.membership.factory import open_gossip
-from warrener.membership.serf.agent import agent_of
+from warrener.core.errors import ForgedMessageError, InvalidMessageError, InvalidSettingsError
+from warrener.membership.factory import open_membership
+from warrener.membership.serf.agent import run_configured_agent
 from warrener.membership.serf.discovery import (
-    MAX_BYTES,
-    QUERY,
-    FoundDeployment,
-    answer_for_ever,
-    deployment_of,
-    find,
-    found_by,
-    signed,
-    with_found,
+    DISCOVERY_QUERY,
+    MAX_REPLY_BYTES,
+    InstallationAddresses,
+    apply_discovered_addresses,
+    discover_installation,
+    discover_settings,
+    encode_discovery_reply,
+    get_installation_addresses,
+    serve_discovery,
 )
-from warrener.membership.serf.membership import SerfGossip
-from warrener.messages.signing import make_keys, read_proved, read_signer, read_verifier
+from warrener.membership.serf.membership import SerfMembership
+from warrener.messages.signing import create_keys, decode_signed, read_signer, read_verifier
 from warrener_services.cli.doctor import membership as doctor
 
 BROKER, STORE = "amqp://root:carrot@broker:5672/warrener", "postgresql://root:carrot@db/warrener"
-FOUND = FoundDeployment(broker="amqp://broker:5672/warrener", store="postgresql://db/warrener", gateway="http://gw:80")
+FOUND = InstallationAddresses(
+    broker="amqp://broker:5672/warrener", store="postgresql://db/warrener", gateway="http://gw:80"
+)
 
 
-def settings_in(folder: Path, **given: object) -> Settings:
-    make_keys(folder.parent / "keys")
-    return Settings(state=folder, keys=folder.parent / "keys", agent_profile="local", **given)
+def settings_in(directory: Path, **given: object) -> Settings:
+    create_keys(directory.parent / "keys")
+    return Settings(state=directory, keys=directory.parent / "keys", agent_profile="local", **given)
 
 
 def test_addresses_are_told_without_logins_and_files_of_a_host_not_at_all() -> None:
-    told = deployment_of(Settings(broker=f"{BROKER}?x=1", store=STORE, gateway="http://gw:80", seeds="a:1,b"))
-    assert told == FOUND.model_copy(update={"seeds": ["a:1", "b"]})
-    assert deployment_of(Settings(), [f"h{n}:7946" for n in range(9)]).seeds == [f"h{n}:7946" for n in range(5)]
-    alone = deployment_of(Settings(broker="memory://", store="sqlite:////x", gateway="unix:/x"))
+    reported = get_installation_addresses(
+        Settings(broker=f"{BROKER}?x=1", store=STORE, gateway="http://gw:80", seeds="a:1,b")
+    )
+    assert reported == FOUND.model_copy(update={"seeds": ["a:1", "b"]})
+    assert get_installation_addresses(Settings(), [f"h{n}:7946" for n in range(9)]).seeds == [
+        f"h{n}:7946" for n in range(5)
+    ]
+    alone = get_installation_addresses(Settings(broker="memory://", store="sqlite:////x", gateway="unix:/x"))
     assert (alone.broker, alone.store, alone.gateway) == ("", "", "")
 
 
 @pytest.mark.parametrize("login", ["u:can/ary", "u:can#ary", "u:can?ary", "u:can@ary", "me@srv:canary", "u"])
 def test_no_part_of_an_odd_password_is_told(login: str) -> None:
     store = f"postgresql://{login}@db:5432/w?sslrootcert=/home/me@lab/ca.crt"
-    assert deployment_of(Settings(store=store)).store == "postgresql://db:5432/w"
+    assert get_installation_addresses(Settings(store=store)).store == "postgresql://db:5432/w"
 
 
 def test_an_answer_is_small_and_proved(tmp_path: Path) -> None:
-    make_keys(tmp_path)
-    make_keys(tmp_path / "other")
+    create_keys(tmp_path)
+    create_keys(tmp_path / "other")
     signer, verifier = read_signer(tmp_path), read_verifier(tmp_path)
     many = FOUND.model_copy(update={"seeds": [f"host-{n}.warren.example:7946" for n in range(100)]})
-    answer = signed(many, signer)
-    assert len(answer) <= MAX_BYTES
-    read = read_proved(answer, verifier, FoundDeployment)
+    answer = encode_discovery_reply(many, signer)
+    assert len(answer) <= MAX_REPLY_BYTES
+    read = decode_signed(answer, verifier, InstallationAddresses)
     assert read.broker == FOUND.broker
     assert 10 < len(read.seeds) < 30
     for forged in (
-        signed(FOUND, read_signer(tmp_path / "other")),
+        encode_discovery_reply(FOUND, read_signer(tmp_path / "other")),
         answer.replace(b"broker:5672", b"thieve:5672"),
         b"x",
     ):
-        with pytest.raises(Forged):
-            read_proved(forged, verifier, FoundDeployment)
-    order = b'{"kind":"orders/1"}'
-    with pytest.raises(InvalidMessage):
-        read_proved(signer.sign(order).encode() + b"\n" + order, verifier, FoundDeployment)
-    with pytest.raises(InvalidSettings, match="more than"):
-        signed(FoundDeployment(broker="amqp://" + "x" * 900), signer)
+        with pytest.raises(ForgedMessageError):
+            decode_signed(forged, verifier, InstallationAddresses)
+    dispatch = b'{"kind":"orders/1"}'
+    with pytest.raises(InvalidMessageError):
+        decode_signed(signer.sign(dispatch).encode() + b"\n" + dispatch, verifier, InstallationAddresses)
+    with pytest.raises(InvalidSettingsError, match="more than"):
+        encode_discovery_reply(InstallationAddresses(broker="amqp://" + "x" * 900), signer)
 
 
 def test_what_is_set_stays_and_logins_are_joined_to_what_was_found() -> None:
-    given = with_found(Settings(broker_login="hare:c@rrot/1", store_login="doe:clover"), FOUND)
+    given = apply_discovered_addresses(Settings(broker_login="hare:c@rrot/1", store_login="doe:clover"), FOUND)
     assert given.broker == "amqp://hare:c%40rrot%2F1@broker:5672/warrener"
     assert given.store == "postgresql://doe:clover@db/warrener"
     assert given.gateway == FOUND.gateway
-    own = with_found(Settings(broker="amqp://mine", store="sqlite:////x", gateway="http://mine"), FOUND)
+    own = apply_discovered_addresses(Settings(broker="amqp://mine", store="sqlite:////x", gateway="http://mine"), FOUND)
     assert (own.broker, own.store, own.gateway) == ("amqp://mine", "sqlite:////x", "http://mine")
-    assert with_found(Settings(), FOUND).store == "", "a program without a login for it is no program with a store"
-    with pytest.raises(InvalidSettings, match="WARRENER_BROKER_LOGIN: give user:password"):
-        with_found(Settings(broker_login="hare"), FOUND)
+    assert apply_discovered_addresses(Settings(), FOUND).store == "", (
+        "a program without a login for it is no program with a store"
+    )
+    with pytest.raises(InvalidSettingsError, match="WARRENER_BROKER_LOGIN: give user:password"):
+        apply_discovered_addresses(Settings(broker_login="hare"), FOUND)
 
 
 @pytest.mark.serf
 async def test_a_program_finds_its_deployment_by_one_address_and_passes_over_liars(tmp_path: Path) -> None:
-    here = f"127.0.0.1:{free_port()}"
+    here = f"127.0.0.1:{find_free_port()}"
     known = settings_in(tmp_path / "gossip", agent=here, broker=BROKER, store=STORE, gateway="http://gw:80")
-    liar_settings = settings_in(tmp_path / "liar", agent=f"127.0.0.1:{free_port()}", seeds=(here,))
-    asking = settings_in(tmp_path / "job", agent=f"127.0.0.1:{free_port()}", join=here, broker_login="job:carrot")
-    make_keys(tmp_path / "stolen")
+    liar_settings = settings_in(tmp_path / "liar", agent=f"127.0.0.1:{find_free_port()}", seeds=(here,))
+    requester = settings_in(
+        tmp_path / "job", agent=f"127.0.0.1:{find_free_port()}", join=here, broker_login="job:carrot"
+    )
+    create_keys(tmp_path / "stolen")
     async with AsyncExitStack() as stack:
         tasks: list[asyncio.Task[None]] = []
-        first = await stack.enter_async_context(agent_of(known))
-        liar = await stack.enter_async_context(agent_of(liar_settings))
+        first = await stack.enter_async_context(run_configured_agent(known))
+        liar = await stack.enter_async_context(run_configured_agent(liar_settings))
 
         def answers(settings: Settings, answer: bytes) -> None:
-            gossip = open_gossip(settings.gossip)
-            assert isinstance(gossip, SerfGossip)
+            gossip = open_membership(settings.gossip)
+            assert isinstance(gossip, SerfMembership)
             stack.push_async_callback(gossip.close)
-            tasks.append(asyncio.create_task(answer_for_ever(gossip, lambda: answer)))
+            tasks.append(asyncio.create_task(serve_discovery(gossip, lambda: answer)))
 
-        answers(liar, signed(FoundDeployment(broker="amqp://thief:5672/x"), read_signer(tmp_path / "stolen")))
+        answers(
+            liar,
+            encode_discovery_reply(
+                InstallationAddresses(broker="amqp://thief:5672/x"), read_signer(tmp_path / "stolen")
+            ),
+        )
         with capture_logs() as logs:
-            async with agent_of(asking) as told, asyncio.timeout(60):
-                finding = asyncio.create_task(found_by(told))
-                await until(lambda: "passed over" in str(logs))
+            async with run_configured_agent(requester) as reported, asyncio.timeout(60):
+                finding = asyncio.create_task(discover_settings(reported))
+                await wait_until(lambda: "passed over" in str(logs))
                 assert not finding.done()
-                answers(first, signed(deployment_of(known), read_signer(tmp_path / "keys")))
+                answers(
+                    first, encode_discovery_reply(get_installation_addresses(known), read_signer(tmp_path / "keys"))
+                )
                 found = await finding
         assert found.broker == "amqp://job:carrot@broker:5672/warrener"
         assert found.store == ""
@@ -133,30 +150,32 @@ async def test_a_program_finds_its_deployment_by_one_address_and_passes_over_lia
 
 @pytest.mark.serf
 async def test_the_doctor_looks_at_what_gossip_tells(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    here = f"127.0.0.1:{free_port()}"
+    here = f"127.0.0.1:{find_free_port()}"
     known = settings_in(tmp_path / "gossip", agent=here, broker=BROKER, store=STORE, gateway="http://gw:80")
-    asking = settings_in(tmp_path / "job", agent=f"127.0.0.1:{free_port()}", join=here, broker_login="job:carrot")
-    async with agent_of(known) as first, agent_of(asking):
-        monkeypatch.setattr(doctor, "_PATIENCE_S", 0.5)
-        given, (untold,) = await doctor.found(asking)
-        assert (given, untold.health) == (asking, "warning")
-        assert "no program answered within 0.5 s" in untold.says
+    requester = settings_in(
+        tmp_path / "job", agent=f"127.0.0.1:{find_free_port()}", join=here, broker_login="job:carrot"
+    )
+    async with run_configured_agent(known) as first, run_configured_agent(requester):
+        monkeypatch.setattr(doctor, "_DISCOVERY_TIMEOUT_S", 0.5)
+        given, (untold,) = await doctor.check_discovery(requester)
+        assert (given, untold.status) == (requester, "warning")
+        assert "no program answered within 0.5 s" in untold.message
         monkeypatch.undo()
         async with asyncio.TaskGroup() as group:
-            gossip = open_gossip(first.gossip)
-            assert isinstance(gossip, SerfGossip)
-            answer = signed(deployment_of(known), read_signer(tmp_path / "keys"))
-            answering = group.create_task(answer_for_ever(gossip, lambda: answer))
-            given, (told,) = await doctor.found(asking)
+            gossip = open_membership(first.gossip)
+            assert isinstance(gossip, SerfMembership)
+            answer = encode_discovery_reply(get_installation_addresses(known), read_signer(tmp_path / "keys"))
+            answering = group.create_task(serve_discovery(gossip, lambda: answer))
+            given, (reported,) = await doctor.check_discovery(requester)
             answering.cancel()
         await gossip.close()
     assert given.broker == "amqp://job:carrot@broker:5672/warrener"
-    assert (told.health, told.says) == ("well", "gossip gave the address of: broker, gateway")
+    assert (reported.status, reported.message) == ("well", "gossip gave the address of: broker, gateway")
 
 
 @pytest.mark.serf
 async def test_who_has_no_agent_cannot_ask(tmp_path: Path) -> None:
-    make_keys(tmp_path)
-    with pytest.raises(InvalidSettings, match="no member to ask"):
-        await find(open_gossip("static://"), read_verifier(tmp_path))
-    assert len(QUERY) < 32
+    create_keys(tmp_path)
+    with pytest.raises(InvalidSettingsError, match="no member to ask"):
+        await discover_installation(open_membership("static://"), read_verifier(tmp_path))
+    assert len(DISCOVERY_QUERY) < 32

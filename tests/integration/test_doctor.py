@@ -19,12 +19,12 @@ from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.servers.serf import SerfAgent
 from warrener.broker.base import Message
-from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.config.settings import Settings
-from warrener.core.errors import Refused
+from warrener.core.errors import InvalidRequestError
 from warrener.db import inspection, migrations
 from warrener.db.store import open_store
-from warrener.messages.topology import PARKED_QUEUE
+from warrener.messages.topology import DEAD_LETTER_QUEUE
 from warrener_services.cli.doctor import backends
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.serf]
@@ -52,7 +52,7 @@ def doctor(tmp_path: Path) -> Doctor:
     return call
 
 
-def says(found: dict[str, list[dict[str, str]]], about: str, health: str) -> str:
+def get_messages(found: dict[str, list[dict[str, str]]], about: str, health: str) -> str:
     return " | ".join(one["says"] for one in found.get(about, ()) if one["health"] == health)
 
 
@@ -64,19 +64,19 @@ def test_a_deployment_that_is_well_has_no_fault(
     gossip = f"serf://{serf_agent.rpc_auth}@127.0.0.1:{serf_agent.rpc_port}"
     code, found = doctor(broker=amqp_url, store=postgresql_url, gossip=gossip)
     assert code == 0
-    assert "a message went round" in says(found, "broker", "well")
-    assert "the newest" in says(found, "store", "well")
-    assert "agree within" in says(found, "clocks", "well")
-    assert "warren-1 sees 1 of 1" in says(found, "gossip", "well")
-    assert "no program reads" not in says(found, "broker queues", "warning")  # they are not declared yet
+    assert "a message went round" in get_messages(found, "broker", "well")
+    assert "the newest" in get_messages(found, "store", "well")
+    assert "agree within" in get_messages(found, "clocks", "well")
+    assert "warren-1 sees 1 of 1" in get_messages(found, "gossip", "well")
+    assert "no program reads" not in get_messages(found, "broker queues", "warning")  # they are not declared yet
 
 
 def test_empty_servers_are_no_fault_and_stay_empty(doctor: Doctor, amqp_url: str, postgresql_url: str) -> None:
     for _ in range(2):
         code, found = doctor(broker=amqp_url, store=postgresql_url)
         assert code == 0
-        assert "empty" in says(found, "broker", "well")
-        assert "empty" in says(found, "store", "well")
+        assert "empty" in get_messages(found, "broker", "well")
+        assert "empty" in get_messages(found, "store", "well")
 
 
 def test_wrong_addresses_and_passwords_are_told_without_showing_them(
@@ -90,10 +90,10 @@ def test_wrong_addresses_and_passwords_are_told_without_showing_them(
         token="sesame",
     )
     assert code == 1
-    assert "refused the user or the password" in says(found, "broker", "fault")
-    assert "password authentication failed" in says(found, "store", "fault")
-    assert "refused the key" in says(found, "gossip", "fault")
-    assert "127.0.0.1:1" in says(found, "gateway", "fault")
+    assert "refused the user or the password" in get_messages(found, "broker", "fault")
+    assert "password authentication failed" in get_messages(found, "store", "fault")
+    assert "refused the key" in get_messages(found, "gossip", "fault")
+    assert "127.0.0.1:1" in get_messages(found, "gateway", "fault")
     assert "sesame" not in json.dumps(found)
 
 
@@ -112,10 +112,10 @@ async def test_no_user_with_the_documented_permissions_is_at_fault(
     url = await asyncio.to_thread(
         rabbitmq.add_user, amqp_url, f"doctor-{user[:6]}", configure=configure, write=write, read=read
     )
-    found = await backends.look(Settings(broker=url, host="hare"))
-    about = [finding for finding in found if finding.about == "broker"]
-    assert [finding.health for finding in about] == [may], about
-    assert ("went round" in about[0].says) == (may == "well")
+    found = await backends.check_broker(Settings(broker=url, host="hare"))
+    about = [finding for finding in found if finding.subject == "broker"]
+    assert [finding.status for finding in about] == [may], about
+    assert ("went round" in about[0].message) == (may == "well")
 
 
 def documented(user: str, *, worker: str) -> list[str]:
@@ -130,8 +130,8 @@ def test_each_node_of_a_cluster_is_looked_at(doctor: Doctor, rabbitmq: RabbitMQN
     several = amqp_url.replace("@", "@127.0.0.1:1,")
     code, found = doctor(broker=several)
     assert code == 0
-    assert "127.0.0.1:1: connection refused" in says(found, "broker", "warning")
-    assert f"at 127.0.0.1:{rabbitmq.port}" in says(found, "broker", "well")
+    assert "127.0.0.1:1: connection refused" in get_messages(found, "broker", "warning")
+    assert f"at 127.0.0.1:{rabbitmq.port}" in get_messages(found, "broker", "well")
     code, found = doctor(broker="amqp://hare@127.0.0.1:1,127.0.0.1:2/")
     assert (code, len(found["broker"])) == (1, 2)
 
@@ -140,7 +140,7 @@ def test_parked_messages_and_lonely_queues_are_shown(doctor: Doctor, amqp_url: s
     asyncio.run(_declare(amqp_url, park=True))
     code, found = doctor(broker=amqp_url)
     assert code == 0
-    assert "1 parked messages" in says(found, "broker queues", "warning")
+    assert "1 parked messages" in get_messages(found, "broker queues", "warning")
 
 
 def test_a_database_that_a_newer_version_has_migrated_is_refused_by_name(doctor: Doctor, postgresql_url: str) -> None:
@@ -148,26 +148,26 @@ def test_a_database_that_a_newer_version_has_migrated_is_refused_by_name(doctor:
     asyncio.run(_let_a_newer_version_have_been_here(postgresql_url))
     code, found = doctor(store=postgresql_url)
     assert code == 1
-    assert "9999" in says(found, "store", "fault")
-    with pytest.raises(Refused, match="schema revision 9999"):
+    assert "9999" in get_messages(found, "store", "fault")
+    with pytest.raises(InvalidRequestError, match="schema revision 9999"):
         asyncio.run(_migrate(postgresql_url))
 
 
 async def test_a_slow_host_is_not_taken_for_a_slow_clock(postgresql_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    known = migrations.of_this_version()
+    known = migrations.get_known_revisions()
 
     def slowly() -> tuple[str, frozenset[str]]:
         time.sleep(1.0)  # as a busy host does
         return known
 
-    monkeypatch.setattr(migrations, "of_this_version", slowly)
-    assert abs((await inspection.examine(postgresql_url)).clock_s) < 0.5
+    monkeypatch.setattr(migrations, "get_known_revisions", slowly)
+    assert abs((await inspection.inspect_store(postgresql_url)).clock_skew_s) < 0.5
 
 
 async def _declare(url: str, *, park: bool = False) -> None:
-    link = RabbitMQ.connect(url, name="test")
+    link = RabbitMQBroker.connect(url, name="test")
     try:
-        await link.declare([PARKED_QUEUE])
+        await link.declare([DEAD_LETTER_QUEUE])
         if park:
             await link.publish(Message("warrener.parked", "", "x/1", b"{}", "m1"))
     finally:

@@ -9,58 +9,62 @@ from typing import Any
 
 import pytest
 
-from tests.support.servers.process import aside
+from tests.support.servers.process import run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
-from tests.support.ssh import behind_ssh
-from tests.support.waiting import until
+from tests.support.ssh import make_ssh_settings
+from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
-from warrener.ssh.connections import SshHosts
-from warrener.targets.failover import KeeperFolder
-from warrener.targets.remote.diagnostics import HostFacts
-from warrener.worker.failover import Keeper
+from warrener.ssh.connections import SshConnectionPool
+from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.remote.diagnostics import HostDiagnostics
+from warrener.worker.failover import FailoverCoordinator
 from warrener_services.cli.doctor.findings import Finding
 from warrener_services.cli.doctor.targets import checks
-from warrener_services.cli.doctor.targets.checks import judge_host
-from warrener_services.cli.doctor.targets.slurm import judge_config
+from warrener_services.cli.doctor.targets.checks import evaluate_host
+from warrener_services.cli.doctor.targets.slurm import evaluate_slurm_config
 
 
 def text(findings: Iterable[Finding]) -> str:
-    return "\n".join(f"{one.health} {one.about}: {one.says}" for one in findings)
+    return "\n".join(f"{one.status} {one.subject}: {one.message}" for one in findings)
 
 
 async def seen(settings: Settings) -> str:
-    return text(await checks.look(settings))
+    return text(await checks.check_target_host(settings))
 
 
 async def checked(settings: Settings, within_s: float = 60) -> str:
-    return text([finding async for finding in checks.check(settings, job_within_s=within_s)])
+    return text([finding async for finding in checks.check_target(settings, job_timeout_s=within_s)])
 
 
 @pytest.mark.usefixtures("sshd")
 async def test_it_logs_in_at_the_host_of_the_jobs(tmp_path: Path) -> None:
-    url = behind_ssh(tmp_path).jobs_at
-    assert f"well host of the jobs: {url} answers" in await seen(behind_ssh(tmp_path))
-    assert "known_hosts is missing" in await seen(behind_ssh(tmp_path, ssh=tmp_path))
-    assert "Python 3.11 or newer does not answer there" in await seen(behind_ssh(tmp_path, jobs_python="no-python"))
+    url = make_ssh_settings(tmp_path).jobs_at
+    assert f"well host of the jobs: {url} answers" in await seen(make_ssh_settings(tmp_path))
+    assert "known_hosts is missing" in await seen(make_ssh_settings(tmp_path, ssh=tmp_path))
+    assert "Python 3.11 or newer does not answer there" in await seen(
+        make_ssh_settings(tmp_path, jobs_python="no-python")
+    )
     (tmp_path / "file").touch()
-    assert "Not a directory" in await seen(behind_ssh(tmp_path, jobs_at=f"{url}/../file/x"))
+    assert "Not a directory" in await seen(make_ssh_settings(tmp_path, jobs_at=f"{url}/../file/x"))
 
 
 @pytest.mark.usefixtures("sshd")
 async def test_a_missing_python_is_named_though_its_command_has_ended_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begin = SshHosts.begin
+    begin = SshConnectionPool.start_process
 
     async def begun_and_over(*given: Any) -> Any:
         process = await begin(*given)
         await process.wait_closed()
         return process
 
-    monkeypatch.setattr(SshHosts, "begin", begun_and_over)
-    assert "Python 3.11 or newer does not answer there" in await seen(behind_ssh(tmp_path, jobs_python="no-python"))
+    monkeypatch.setattr(SshConnectionPool, "start_process", begun_and_over)
+    assert "Python 3.11 or newer does not answer there" in await seen(
+        make_ssh_settings(tmp_path, jobs_python="no-python")
+    )
 
 
 async def test_it_asks_slurm(slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,12 +82,14 @@ async def test_it_says_who_looks_after_the_jobs(
     slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
-    by_ssh = behind_ssh(tmp_path, worker="hpc")
+    by_ssh = make_ssh_settings(tmp_path, worker="hpc")
     by_slurm = Settings(state=tmp_path, site_root=tmp_path / "there", batch_system="slurm", worker="hpc")
     assert "no worker hpc has been at work there yet" in await seen(by_ssh)
-    keeper = Keeper(KeeperFolder(tmp_path / "there/keepers/hpc"), SystemClock(), name="hpc", host="one", lease_s=30)
-    async with keeper.held():
-        await keeper._tell()
+    active_worker = FailoverCoordinator(
+        FailoverLeaseDirectory(tmp_path / "there/keepers/hpc"), SystemClock(), name="hpc", host="one", lease_s=30
+    )
+    async with active_worker.hold_active_role():
+        await active_worker._renew()
         for given in (by_ssh, by_slurm):
             assert "worker hpc on one looks after the jobs" in await seen(given)
     for given in (by_ssh, by_slurm):
@@ -99,12 +105,12 @@ async def test_a_check_runs_a_job_by_one_login_at_a_noisy_host_with_one_session(
         tmp_path / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}", MaxSessions="1",
         ForceCommand='echo Welcome; eval "$SSH_ORIGINAL_COMMAND"',
     )  # fmt: skip
-    async with aside(server):
-        found = await checked(behind_ssh(tmp_path, server, batch_system="slurm"))
+    async with run_server(server):
+        found = await checked(make_ssh_settings(tmp_path, server, batch_system="slurm"))
     assert "warning login shell: its start files print 8 bytes" in found
     assert "warning sessions: a connection gets only one" in found
     assert "well test job: it ran on " in found
-    assert (server.folder / "sshd.log").read_text().count("Accepted publickey") == 1
+    assert (server.directory / "sshd.log").read_text().count("Accepted publickey") == 1
     assert not [*tmp_path.glob("there/attempts/*"), *tmp_path.glob("there/batches/w*")]
 
 
@@ -116,23 +122,23 @@ async def test_a_check_leaves_no_job_in_the_queue(
     assert re.search(r"fault options: .*nvalid partition.*\nfault test job: Slurm refuses it", found)
     found = await checked(Settings(state=tmp_path, batch_system="slurm", batch_options="--hold"), within_s=0.01)
     assert "warning test job: it has not ended" in found
-    await until(lambda: f"CANCELLED {tmp_path}" in slurm.run("squeue", "-t", "all", "-o", "%T %Z"))
+    await wait_until(lambda: f"CANCELLED {tmp_path}" in slurm.run("squeue", "-t", "all", "-o", "%T %Z"))
 
 
-@pytest.mark.parametrize(("facts", "says"), [
+@pytest.mark.parametrize(("facts", "description"), [
     ({"free_files": 12}, "warning jobs' folder: /scratch has 50.0 GB free, for 12 more files"),
     ({"free_bytes": 12}, "warning jobs' folder: /scratch has 12 B free"),
     ({"has_links": False}, "fault jobs' folder: its file system has no hard links"),
     ({"is_private": False}, "warning jobs' folder: other accounts there can enter it"),
     ({"now_s": 700.0}, "warning clock there: it is 300 s behind ours"),
 ])  # fmt: skip
-def test_each_flaw_of_a_host_is_named(facts: dict[str, Any], says: str) -> None:
-    sound = HostFacts("ada", 1000, "3.12.1", 1000.0, 50 * 10**9, None, has_links=True, is_private=True)
-    assert [one.health for one in judge_host(sound, Path("/scratch"), 1000.0)] == ["well"]
-    assert says in text(judge_host(sound._replace(**facts), Path("/scratch"), 1000.0))
+def test_each_flaw_of_a_host_is_named(facts: dict[str, Any], description: str) -> None:
+    sound = HostDiagnostics("ada", 1000, "3.12.1", 1000.0, 50 * 10**9, None, has_links=True, is_private=True)
+    assert [one.status for one in evaluate_host(sound, Path("/scratch"), 1000.0)] == ["well"]
+    assert description in text(evaluate_host(sound._replace(**facts), Path("/scratch"), 1000.0))
 
 
 def test_a_slurm_without_arrays_or_memory_is_named() -> None:
-    found = text(judge_config({"MaxArraySize": "0", "MinJobAge": "2"}, 10, "it keeps no accounts"))
+    found = text(evaluate_slurm_config({"MaxArraySize": "0", "MinJobAge": "2"}, 10, "it keeps no accounts"))
     assert "fault its limits: it takes no arrays" in found
     assert "warning accounting: it keeps no accounts, and ended jobs are forgotten soon" in found

@@ -8,19 +8,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.mail_server import Authority, mail_server
-from tests.support.sampling import some
-from tests.support.servers.installation import Fleet
-from tests.support.servers.process import aside
+from tests.support.mail_server import CertificateAuthority, run_mail_server
+from tests.support.sampling import sample
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.process import run_server
 from tests.support.servers.serf import SerfAgent
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 from warrener import AsyncClient
 from warrener.broker.memory import MemoryBroker
 from warrener.config.settings import Settings
-from warrener.core.errors import Unavailable
+from warrener.core.errors import UnavailableError
 from warrener.messages.base import decode
-from warrener.messages.control import Members
-from warrener.messages.topology import control
+from warrener.messages.control import MembershipUpdate
+from warrener.messages.topology import get_control_queue
 from warrener_services.gossip.__main__ import run
 
 MAILED_WITHIN_S = 20.0
@@ -30,11 +30,11 @@ KNOWN_FOR = timedelta(seconds=18)
 @pytest.mark.serf
 @pytest.mark.slow
 async def test_a_hosts_death_is_in_a_mail_within_20_s(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     async with (
-        aside(SerfAgent(tmp_path / "a", "warren-1")) as first,
-        aside(SerfAgent(tmp_path / "b", "warren-2", join=first.address, tags={"site": "lab"})) as second,
-        mail_server(tls=authority.server("127.0.0.1")) as server,
+        run_server(SerfAgent(tmp_path / "a", "warren-1")) as first,
+        run_server(SerfAgent(tmp_path / "b", "warren-2", join=first.address, tags={"site": "lab"})) as second,
+        run_mail_server(tls=authority.make_server_context("127.0.0.1")) as server,
     ):
         settings = Settings(
             state=tmp_path / "state", broker="memory://", gossip=first.rpc_url, store=f"sqlite:///{tmp_path / 'a.db'}",
@@ -47,11 +47,11 @@ async def test_a_hosts_death_is_in_a_mail_within_20_s(tmp_path: Path) -> None:
             await _until_seen(broker, "warren-1", "warren-2")
             await asyncio.to_thread(second.kill)
             died_s = asyncio.get_running_loop().time()
-            (mail,) = await server.until_mails(1)
+            (mail,) = await server.wait_for_mails(1)
             assert asyncio.get_running_loop().time() - died_s < MAILED_WITHIN_S
             assert mail["Subject"] == "[warrener] Host failed: warren-2, site lab"
             await asyncio.to_thread(second.start)
-            await server.until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
+            await server.wait_until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
         finally:
             program.cancel()
             await asyncio.wait([program])
@@ -62,49 +62,49 @@ async def test_a_hosts_death_is_in_a_mail_within_20_s(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "with_serf",
-    some([pytest.param(True, marks=pytest.mark.serf, id="gossip"), pytest.param(False, id="no-gossip")], 1),
+    sample([pytest.param(True, marks=pytest.mark.serf, id="gossip"), pytest.param(False, id="no-gossip")], 1),
 )
 async def test_a_workers_death_is_in_a_mail_within_20_s_though_its_host_lives(with_serf: bool, tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
-    async with mail_server(tls=authority.server("127.0.0.1")) as server:
+    authority = CertificateAuthority(tmp_path)
+    async with run_mail_server(tls=authority.make_server_context("127.0.0.1")) as server:
         settings = {
             "WARRENER_MAIL_SERVERS": f"smtp://127.0.0.1:{server.port}", "WARRENER_MAIL_CA": str(authority.file),
             "WARRENER_MAIL_FROM": "warrener@lab.example", "WARRENER_MAIL_TO": "ada@example.org",
             "WARRENER_LISTEN": f"unix:{tmp_path}/g",
         }  # fmt: skip
-        with Fleet(tmp_path / "fleet", database="sqlite", with_serf=with_serf, settings=settings) as fleet:
+        with LocalInstallation(tmp_path / "fleet", database="sqlite", with_serf=with_serf, settings=settings) as fleet:
             fleet.start("scheduler", "gateway", "gossip", "job_submission")
             async with AsyncClient(settings["WARRENER_LISTEN"]) as client:
                 await _until_known(client, "job-submission")
             await asyncio.to_thread(fleet.kill, "job_submission")
             died_s = asyncio.get_running_loop().time()
-            (mail,) = await server.until_mails(1)
+            (mail,) = await server.wait_for_mails(1)
             assert asyncio.get_running_loop().time() - died_s < MAILED_WITHIN_S
             assert mail["Subject"].startswith("[warrener] Worker lost: job-submission")
-            fleet.again("job_submission")
-            _, back = await server.until_mails(2)
+            fleet.restart("job_submission")
+            _, back = await server.wait_for_mails(2)
             assert "job-submission" in back["Subject"]
 
 
 async def _until_known(client: AsyncClient, name: str) -> None:
     """Wait until a worker has been heard for a while: a scheduler that has just begun blames nobody."""
-    heard: set[datetime] = set()
+    received: set[datetime] = set()
 
     async def known() -> bool:
-        heard.update(worker.heard_at for worker in await client.workers() if worker.name == name)
-        return bool(heard) and max(heard) - min(heard) >= KNOWN_FOR
+        received.update(worker.heard_at for worker in await client.list_workers() if worker.name == name)
+        return bool(received) and max(received) - min(received) >= KNOWN_FOR
 
-    await until(known, despite=Unavailable, within_s=90)
+    await wait_until(known, ignore=UnavailableError, timeout_s=90)
 
 
 async def _until_seen(broker: MemoryBroker, *names: str) -> None:
     """Wait until the gossip program tells of these members."""
-    ear = await broker.subscribe([control("a-scheduler", "member")], prefetch=10)
+    listener = await broker.subscribe([get_control_queue("a-scheduler", "member")], prefetch=10)
     seen: set[str] = set()
     async with asyncio.timeout(30):
         while not seen.issuperset(names):
-            for delivery in await ear.take(10):
-                message = decode(delivery.kind, delivery.body, Members)
+            for delivery in await listener.receive(10):
+                message = decode(delivery.kind, delivery.body, MembershipUpdate)
                 seen |= {member.name for member in message.members if member.status == "alive"}
-                await ear.settle([delivery])
-    await ear.close()
+                await listener.ack([delivery])
+    await listener.close()

@@ -8,26 +8,26 @@ from random import Random
 
 import pytest
 
-from tests.support.scheduler_harness import Rig, call
-from tests.support.waiting import until
-from tests.support.worker_harness import Life, Owner
+from tests.support.scheduler_harness import SchedulerHarness, call
+from tests.support.waiting import wait_until
+from tests.support.worker_harness import FakeScheduler, WorkerHarness
 from warrener.broker.memory import MemoryBroker
-from warrener.core.clock import SharedClock, SystemClock
-from warrener.core.errors import NotFound
+from warrener.core.clock import DatabaseSyncedClock, SystemClock
+from warrener.core.errors import NotFoundError
 from warrener.core.ids import AttemptRef, WorkerName
-from warrener.fs.site import Site
-from warrener.messages.reports import WholeLog
+from warrener.fs.site import SiteLayout
+from warrener.messages.reports import FullLogPage
 from warrener.targets.local import LocalTarget
 from warrener_services.gateway import full_logs
-from warrener_services.gateway.context import Gateway
-from warrener_services.job_submission.executor import JobPerformer
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.job_submission.executor import JobExecutor
 
 
-async def everything(gateway: Gateway, worker: str, ref: AttemptRef) -> str:
+async def everything(gateway: GatewayContext, worker: str, ref: AttemptRef) -> str:
     text, start = "", 0
     while start is not None:
-        page = await full_logs._ask(gateway, WorkerName(worker), ref, start)
-        assert isinstance(page, WholeLog)
+        page = await full_logs._request_page(gateway, WorkerName(worker), ref, start)
+        assert isinstance(page, FullLogPage)
         assert page.kept
         text += "".join(piece.text for piece in page.pieces if piece.stream == "stdout")
         start = page.next
@@ -35,31 +35,31 @@ async def everything(gateway: Gateway, worker: str, ref: AttemptRef) -> str:
 
 
 async def test_it_is_there_while_the_job_runs_and_after_its_receipt(tmp_path: Path, monkeypatch) -> None:
-    owner = Owner()
+    owner = FakeScheduler()
     await owner.listen()
-    site = Site("s1", tmp_path)
-    performer = JobPerformer(LocalTarget(site.attempts), tmp_path, site=site, worker=WorkerName("w1"))
-    clock = SharedClock(SystemClock(), None)  # type: ignore[arg-type]
-    gateway = Gateway(None, MemoryBroker(owner.broker.node), clock, Random(2), "gateway-1")  # type: ignore[arg-type]
-    async with asyncio.timeout(100), Life(owner, performer, site, clock=SystemClock()):
+    site = SiteLayout("s1", tmp_path)
+    executor = JobExecutor(LocalTarget(site.attempts_dir), tmp_path, site=site, worker=WorkerName("w1"))
+    clock = DatabaseSyncedClock(SystemClock(), None)  # type: ignore[arg-type]
+    gateway = GatewayContext(None, MemoryBroker(owner.broker.node), clock, Random(2), "gateway-1")  # type: ignore[arg-type]
+    async with asyncio.timeout(100), WorkerHarness(owner, executor, site, clock=SystemClock()):
         script = "echo first; while [ ! -e go ]; do sleep 0.05; done; seq 1 300000"
-        order = owner.make(0, body={"argv": ["/bin/sh", "-c", script]})
-        await owner.order(order)
-        await owner.grant(await owner.claims())
-        await owner.logs()
-        assert await everything(gateway, "w1", order.ref) == "first\n"
-        (site.run_folder(order.run) / "go").touch()
-        await owner.receive(await owner.report())
-        await until(lambda: not site.attempts.joinpath(order.ref.file_name).exists())
-        assert (await everything(gateway, "w1", order.ref)).split() == ["first", *map(str, range(1, 300_001))]
-        other = await full_logs._ask(gateway, WorkerName("w1"), AttemptRef(order.run, 0, 2), 0)
-        assert other == WholeLog(kept=False)
-        monkeypatch.setattr(full_logs, "ANSWER_S", 0.2)
-        assert await full_logs._ask(gateway, WorkerName("away"), order.ref, 0) is None
+        dispatch = owner.make_dispatch(0, body={"argv": ["/bin/sh", "-c", script]})
+        await owner.send_dispatches(dispatch)
+        await owner.grant(await owner.next_claims())
+        await owner.next_logs()
+        assert await everything(gateway, "w1", dispatch.ref) == "first\n"
+        (site.get_run_dir(dispatch.run) / "go").touch()
+        await owner.send_receipts(await owner.next_report())
+        await wait_until(lambda: not site.attempts_dir.joinpath(dispatch.ref.file_name).exists())
+        assert (await everything(gateway, "w1", dispatch.ref)).split() == ["first", *map(str, range(1, 300_001))]
+        other = await full_logs._request_page(gateway, WorkerName("w1"), AttemptRef(dispatch.run, 0, 2), 0)
+        assert other == FullLogPage(kept=False)
+        monkeypatch.setattr(full_logs, "REPLY_TIMEOUT_S", 0.2)
+        assert await full_logs._request_page(gateway, WorkerName("away"), dispatch.ref, 0) is None
     await owner.close()
 
 
-def test_of_a_long_log_of_a_call_the_store_has_parts(rig: Rig) -> None:
-    run = rig.submit({"a": call()})
-    with pytest.raises(NotFound, match=r"jobs alone are kept whole: the store has the first and the newest part"):
-        rig.do(lambda tx: full_logs._where(tx, run, "a", None))
+def test_of_a_long_log_of_a_call_the_store_has_parts(harness: SchedulerHarness) -> None:
+    run = harness.submit({"a": call()})
+    with pytest.raises(NotFoundError, match=r"jobs alone are kept whole: the store has the first and the newest part"):
+        harness.transact(lambda tx: full_logs._locate_attempt(tx, run, "a", None))

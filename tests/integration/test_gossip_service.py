@@ -8,16 +8,16 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from tests.support.servers.serf import SerfAgent
-from tests.support.waiting import until_it_goes
+from tests.support.waiting import retry_until_success
 from warrener.broker.base import Broker, Message, Subscription
 from warrener.broker.factory import open_broker
 from warrener.broker.memory import MemoryBroker
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings, Unroutable
+from warrener.core.errors import InvalidSettingsError, UnroutableError
 from warrener.messages.base import decode, encode
-from warrener.messages.control import Members
-from warrener.messages.heartbeats import RollCall
-from warrener.messages.topology import CONTROL, control
+from warrener.messages.control import MembershipUpdate
+from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener_services.gossip.__main__ import run
 
 
@@ -31,20 +31,20 @@ async def running(settings: Settings, **parts: object):
         await asyncio.wait([program])
 
 
-async def full_picture(ear: Subscription) -> list[str]:
+async def full_picture(listener: Subscription) -> list[str]:
     async with asyncio.timeout(30):
         while True:
-            (delivery,) = await ear.take(1)
-            await ear.settle([delivery])
-            message = decode(delivery.kind, delivery.body, Members)
+            (delivery,) = await listener.receive(1)
+            await listener.ack([delivery])
+            message = decode(delivery.kind, delivery.body, MembershipUpdate)
             if message.full:
                 return [member.name for member in message.members]
 
 
 async def call_the_roll(broker: Broker) -> None:
     """Call as soon as somebody listens."""
-    call = Message(CONTROL, "rollcall", RollCall.KIND, encode(RollCall()), "m1", durable=False)
-    await until_it_goes(lambda: broker.publish(call), Unroutable)
+    call = Message(CONTROL_EXCHANGE, "rollcall", HeartbeatRequest.KIND, encode(HeartbeatRequest()), "m1", durable=False)
+    await retry_until_success(lambda: broker.publish(call), UnroutableError)
 
 
 @pytest.mark.rabbitmq
@@ -53,14 +53,14 @@ async def test_gossip_reaches_schedulers_over_rabbitmq_and_roll_calls_are_answer
     async with AsyncExitStack() as stack:
         broker = open_broker(amqp_url, name="scheduler-1")
         stack.push_async_callback(broker.close)
-        ear = await broker.subscribe([control("scheduler-1", "member")], prefetch=10)
-        stack.push_async_callback(ear.close)
+        listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=10)
+        stack.push_async_callback(listener.close)
         settings = Settings.read(broker=amqp_url, gossip=serf_agent.rpc_url)
         program = await stack.enter_async_context(running(settings))
-        assert await full_picture(ear) == [serf_agent.name]
+        assert await full_picture(listener) == [serf_agent.name]
         await call_the_roll(broker)
         called_at = asyncio.get_running_loop().time()
-        assert await full_picture(ear) == [serf_agent.name]
+        assert await full_picture(listener) == [serf_agent.name]
         assert asyncio.get_running_loop().time() - called_at < 5  # well before the next one is due
         assert not program.done()
 
@@ -71,29 +71,29 @@ async def test_a_broker_that_is_killed_and_started_again_gets_gossip_and_calls_a
     async with AsyncExitStack() as stack:
         broker = open_broker(amqp_url, name="scheduler-1")
         stack.push_async_callback(broker.close)
-        ear = await broker.subscribe([control("scheduler-1", "member")], prefetch=10)
-        stack.push_async_callback(ear.close)
+        listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=10)
+        stack.push_async_callback(listener.close)
         settings = Settings.read(broker=amqp_url, gossip="static://")
         program = await stack.enter_async_context(running(settings))
-        await full_picture(ear)
+        await full_picture(listener)
         await asyncio.to_thread(rabbitmq.kill)
         await asyncio.to_thread(rabbitmq.start)
-        await full_picture(ear)
+        await full_picture(listener)
         await call_the_roll(open_again := open_broker(amqp_url, name="scheduler-2"))
         await open_again.close()
-        await full_picture(ear)
+        await full_picture(listener)
         assert not program.done()
 
 
 async def test_without_agents_an_empty_picture_is_published_and_the_lent_broker_stays_open():
     broker = MemoryBroker()
-    ear = await broker.subscribe([control("scheduler-1", "member")], prefetch=10)
+    listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=10)
     async with running(Settings.read(gossip="static://"), broker=broker):
-        assert await full_picture(ear) == []
-    assert await broker.ready()
+        assert await full_picture(listener) == []
+    assert await broker.is_ready()
     await broker.close()
 
 
 async def test_a_gossip_that_does_not_exist_ends_the_program_with_the_setting_named():
-    with pytest.raises(InvalidSettings, match="WARRENER_GOSSIP"):
+    with pytest.raises(InvalidSettingsError, match="WARRENER_GOSSIP"):
         await run(Settings.read(gossip="consul://host:8500"))

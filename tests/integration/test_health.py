@@ -18,23 +18,23 @@ import httpx
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.servers.installation import Fleet
-from tests.support.servers.process import free_port
-from tests.support.waiting import until
-from warrener.broker.base import Delivery, Queue
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.process import find_free_port
+from tests.support.waiting import wait_until
+from warrener.broker.base import Delivery, QueueDeclaration
 from warrener.broker.memory import MemoryBroker, MemorySubscription
 from warrener.config.settings import Settings
-from warrener.core.errors import BrokerUnavailable, InvalidSettings, StoreUnavailable
-from warrener.runtime.health import Health, Vitals, health_socket, serve_health
-from warrener.runtime.watchdog import Patience, Watchdog
+from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreUnavailableError
+from warrener.runtime.health import HealthChecker, HealthReport, open_health_socket, serve_health
+from warrener.runtime.watchdog import BrokerWatchdog, WatchdogConfig
 
-QUICK = Patience(every_s=0.02, lost_after_s=0.1, strikes=3)
+QUICK = WatchdogConfig(interval_s=0.02, lost_after_s=0.1, max_failures=3)
 
 
 # ── the watchdog ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Deaf(MemoryBroker):
+class StalledBroker(MemoryBroker):
     """A broker whose connection looks healthy and delivers nothing, until it is renewed `cured_after` times."""
 
     def __init__(self, *, cured_after: int | None) -> None:
@@ -43,41 +43,45 @@ class Deaf(MemoryBroker):
         self.troubled = ""
         self._cured_after = cured_after
 
-    async def subscribe(self, queues: Sequence[Queue], *, prefetch: int, lost: object = None) -> MemorySubscription:
+    async def subscribe(
+        self, queues: Sequence[QueueDeclaration], *, prefetch: int, on_queue_lost: object = None
+    ) -> MemorySubscription:
         subscription = await super().subscribe(queues, prefetch=prefetch)
-        take = subscription.take
+        take = subscription.receive
 
         async def deaf(limit: int) -> Sequence[Delivery]:
-            await until(lambda: self._cured_after is not None and len(self.renewed) >= self._cured_after, within_s=60)
+            await wait_until(
+                lambda: self._cured_after is not None and len(self.renewed) >= self._cured_after, timeout_s=60
+            )
             return await take(limit)
 
-        subscription.take = deaf  # type: ignore[method-assign]
+        subscription.receive = deaf  # type: ignore[method-assign]
         return subscription
 
-    def renew(self, why: str) -> None:
-        self.renewed.append(why)
+    def reconnect(self, reason: str) -> None:
+        self.renewed.append(reason)
 
-    def trouble(self) -> str:
+    def get_error(self) -> str:
         return self.troubled
 
 
 async def test_probes_come_back_through_a_healthy_broker() -> None:
     broker = MemoryBroker()
-    dog = Watchdog(broker, "me", Random(1), QUICK)
-    assert dog.trouble()
+    dog = BrokerWatchdog(broker, "me", Random(1), QUICK)
+    assert dog.get_error()
     watching = asyncio.create_task(dog.run())
-    await until(lambda: not dog.trouble())
-    assert (dog.age_s() or 0) < 1
+    await wait_until(lambda: not dog.get_error())
+    assert (dog.get_probe_age_s() or 0) < 1
     watching.cancel()
     await asyncio.wait([watching])
 
 
 async def test_a_deaf_connection_is_made_anew_and_the_program_goes_on_when_that_helps() -> None:
-    broker = Deaf(cured_after=2)
-    dog = Watchdog(broker, "me", Random(1), QUICK)
+    broker = StalledBroker(cured_after=2)
+    dog = BrokerWatchdog(broker, "me", Random(1), QUICK)
     with capture_logs() as logs:
         watching = asyncio.create_task(dog.run())
-        await until(lambda: not dog.trouble())
+        await wait_until(lambda: not dog.get_error())
     assert len(broker.renewed) == 2
     assert [line["event"] for line in logs] == ["nothing comes through the broker; connecting anew"] * 2
     assert not watching.done()
@@ -86,25 +90,25 @@ async def test_a_deaf_connection_is_made_anew_and_the_program_goes_on_when_that_
 
 
 async def test_a_program_that_stays_deaf_ends() -> None:
-    broker = Deaf(cured_after=None)
+    broker = StalledBroker(cured_after=None)
     with pytest.raises(BaseExceptionGroup) as caught:
         async with asyncio.timeout(10):
-            await Watchdog(broker, "me", Random(1), QUICK).run()
+            await BrokerWatchdog(broker, "me", Random(1), QUICK).run()
     [error] = caught.value.exceptions
-    assert isinstance(error, BrokerUnavailable)
+    assert isinstance(error, BrokerUnavailableError)
     assert "2 new connections did not help" in str(error)
     assert len(broker.renewed) == 2
 
 
 async def test_nothing_is_judged_while_the_broker_is_known_to_be_away() -> None:
-    broker = Deaf(cured_after=None)
+    broker = StalledBroker(cured_after=None)
     broker.troubled = "away"
-    watching = asyncio.create_task(Watchdog(broker, "me", Random(1), QUICK).run())
+    watching = asyncio.create_task(BrokerWatchdog(broker, "me", Random(1), QUICK).run())
     await asyncio.wait([watching], timeout=0.5)  # several times as long as its patience
     assert not watching.done()
     assert not broker.renewed
     broker.troubled = ""
-    await until(lambda: bool(broker.renewed))
+    await wait_until(lambda: bool(broker.renewed))
     watching.cancel()
     await asyncio.wait([watching])
 
@@ -113,11 +117,13 @@ async def test_nothing_is_judged_while_the_broker_is_known_to_be_away() -> None:
 
 
 @asynccontextmanager
-async def told(settings: Settings, **checks: Callable[[], Awaitable[str]]) -> AsyncIterator[httpx.AsyncClient]:
+async def start_health_endpoint(
+    settings: Settings, **checks: Callable[[], Awaitable[str]]
+) -> AsyncIterator[httpx.AsyncClient]:
     async with AsyncExitStack() as stack:
-        sock = stack.enter_context(health_socket(settings, "me"))
+        sock = stack.enter_context(open_health_socket(settings, "me"))
         assert sock is not None
-        health = Health("scheduler", "me", checks, optional=frozenset({"gossip"}))
+        health = HealthChecker("scheduler", "me", checks, optional=frozenset({"gossip"}))
         serving = asyncio.create_task(serve_health(health, sock))
         uds = sock.getsockname() if sock.family == socket.AF_UNIX else None
         base = "http://warrener" if uds else f"http://127.0.0.1:{sock.getsockname()[1]}"
@@ -131,15 +137,15 @@ async def fine() -> str:
     return ""
 
 
-async def away() -> str:
-    raise StoreUnavailable("the database is away")
+async def failing_check() -> str:
+    raise StoreUnavailableError("the database is away")
 
 
 async def test_health_is_200_when_all_that_is_needed_is_there(tmp_path: Path) -> None:
-    async with told(Settings(state=tmp_path), broker=fine, gossip=away) as client:
+    async with start_health_endpoint(Settings(state=tmp_path), broker=fine, gossip=failing_check) as client:
         answer = await client.get("/health")
         assert answer.status_code == 200
-        vitals = Vitals.model_validate_json(answer.content)
+        vitals = HealthReport.model_validate_json(answer.content)
         assert (vitals.program, vitals.name, vitals.well) == ("scheduler", "me", True)
         assert vitals.parts["gossip"].trouble == "the database is away"
         assert not vitals.parts["gossip"].needed
@@ -148,8 +154,8 @@ async def test_health_is_200_when_all_that_is_needed_is_there(tmp_path: Path) ->
 
 
 async def test_health_is_503_with_the_reason_while_live_is_200(tmp_path: Path) -> None:
-    url = f"http://127.0.0.1:{free_port()}"
-    async with told(Settings(state=tmp_path, health=url), broker=fine, store=away) as client:
+    url = f"http://127.0.0.1:{find_free_port()}"
+    async with start_health_endpoint(Settings(state=tmp_path, health=url), broker=fine, store=failing_check) as client:
         answer = await client.get("/health")
         assert answer.status_code == 503
         assert answer.json()["parts"]["store"] == {"trouble": "the database is away", "needed": True}
@@ -160,45 +166,45 @@ async def test_health_is_503_with_the_reason_while_live_is_200(tmp_path: Path) -
 
 
 async def test_what_is_no_request_is_answered_and_hurts_nothing(tmp_path: Path) -> None:
-    async with told(Settings(state=tmp_path), broker=fine) as client:
-        for said in (b"hello\r\n\r\n", b"GET /health\r\n\r\n", b"x" * 100_000, b""):
+    async with start_health_endpoint(Settings(state=tmp_path), broker=fine) as client:
+        for text in (b"hello\r\n\r\n", b"GET /health\r\n\r\n", b"x" * 100_000, b""):
             reader, writer = await asyncio.open_unix_connection(tmp_path / "health/me.sock")
-            writer.write(said)
+            writer.write(text)
             writer.write_eof()
             try:
                 answer = await reader.read()
             except ConnectionResetError:
                 answer = b""
-            assert answer.startswith(b"HTTP/1.1 400 ") or len(said) != 9
+            assert answer.startswith(b"HTTP/1.1 400 ") or len(text) != 9
             writer.close()
         assert (await client.get("/health")).status_code == 200
 
 
 def test_two_programs_of_one_name_have_a_socket_each_and_a_stale_one_is_taken_over(tmp_path: Path) -> None:
     settings = Settings(state=tmp_path)
-    with health_socket(settings, "me") as first, health_socket(settings, "me") as second:
+    with open_health_socket(settings, "me") as first, open_health_socket(settings, "me") as second:
         assert first is not None
         assert second is not None
         assert first.getsockname() == str(tmp_path / "health/me.sock")
         assert second.getsockname() != first.getsockname()
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(tmp_path / "health/me.sock"))
-    with health_socket(settings, "me") as third:
+    with open_health_socket(settings, "me") as third:
         assert third is not None
         assert third.getsockname() == str(tmp_path / "health/me.sock")
 
 
 def test_a_usual_socket_that_cannot_be_is_no_reason_to_stay_away_but_a_wished_one_is(tmp_path: Path) -> None:
-    folder = tmp_path / ("long" * 30)
-    with health_socket(Settings(state=folder), "me") as sock:
+    directory = tmp_path / ("long" * 30)
+    with open_health_socket(Settings(state=directory), "me") as sock:
         assert sock is None
-    for wished in (f"unix:{folder}/me.sock", "https://127.0.0.1:1", "anywhere"):
+    for wished in (f"unix:{directory}/me.sock", "https://127.0.0.1:1", "anywhere"):
         with (
-            pytest.raises(InvalidSettings, match="WARRENER_HEALTH"),
-            health_socket(Settings(state=tmp_path, health=wished), "me"),
+            pytest.raises(InvalidSettingsError, match="WARRENER_HEALTH"),
+            open_health_socket(Settings(state=tmp_path, health=wished), "me"),
         ):
             pass
-    with health_socket(Settings(state=tmp_path, health="off"), "me") as sock:
+    with open_health_socket(Settings(state=tmp_path, health="off"), "me") as sock:
         assert sock is None
 
 
@@ -211,8 +217,8 @@ worker.run()
 """
 
 
-def ask(fleet: Fleet, *words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "warrener_services.cli", "health", *words]
+def run_health_command(fleet: LocalInstallation, *args: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "warrener_services.cli", "health", *args]
     return subprocess.run(
         command, env={**os.environ, **fleet.settings, "PATH": ""}, capture_output=True, text=True, check=False
     )
@@ -221,27 +227,27 @@ def ask(fleet: Fleet, *words: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.rabbitmq
 @pytest.mark.slow
 def test_every_program_of_a_fleet_tells_of_its_health(tmp_path: Path) -> None:
-    with Fleet(tmp_path, database="sqlite") as fleet:
+    with LocalInstallation(tmp_path, database="sqlite") as fleet:
         fleet.start()
         (tmp_path / "images.py").write_text(APP)
         fleet.run("images", [sys.executable, str(tmp_path / "images.py")])
 
         def all_well() -> bool:
-            done = ask(fleet, "--json")
+            done = run_health_command(fleet, "--json")
             return done.returncode == 0 and len(json.loads(done.stdout)) == 7
 
         fleet.wait_until("scheduler", all_well)
-        shown = ask(fleet).stdout
+        displayed = run_health_command(fleet).stdout
         for name in ("scheduler", "gateway-", "gossip-", "env-setup", "data-staging", "job-submission", "images"):
-            assert any(line.startswith(name) and " well " in line for line in shown.splitlines()), shown
+            assert any(line.startswith(name) and " well " in line for line in displayed.splitlines()), displayed
         scheduler = f"unix:{fleet.state}/health/scheduler.sock"
-        assert ask(fleet, scheduler).returncode == 0
+        assert run_health_command(fleet, scheduler).returncode == 0
 
         fleet.rabbitmq.kill()
-        fleet.wait_until("scheduler", lambda: ask(fleet, scheduler).returncode == 1)
-        done = ask(fleet, scheduler)
+        fleet.wait_until("scheduler", lambda: run_health_command(fleet, scheduler).returncode == 1)
+        done = run_health_command(fleet, scheduler)
         assert "unwell" in done.stdout
         assert "no connection to the broker" in done.stdout
-        assert ask(fleet, scheduler, "--live").returncode == 0
+        assert run_health_command(fleet, scheduler, "--live").returncode == 0
         fleet.kill("scheduler")
-        assert "no program listens there" in ask(fleet, scheduler).stdout
+        assert "no program listens there" in run_health_command(fleet, scheduler).stdout

@@ -14,238 +14,244 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.attempts import command_of
-from tests.support.job_executor_harness import Worker
-from tests.support.waiting import until
-from warrener.core.errors import Cause, TaskFailed
+from tests.support.attempts import get_command_pid
+from tests.support.job_executor_harness import JobExecutorHarness
+from tests.support.waiting import wait_until
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.messages.usage import Asked
+from warrener.messages.usage import RequestedResources
 from warrener.targets import attempt_dir, local
-from warrener.targets.output_reader import RecordReader
-from warrener.worker.attempt_runner import Running
-from warrener.worker.models import Work
-from warrener_services.job_submission.logs import WholeLogs
+from warrener.targets.output_reader import LocalOutputReader
+from warrener.worker.attempt_runner import AttemptRunner
+from warrener.worker.models import ActiveAttempt
+from warrener_services.job_submission.logs import FullLogStore
 
 WAIT_FOR_GO = "while [ ! -e go ]; do sleep 0.02; done"
 DEADLINE_S = 15.0
 
 
 @pytest.fixture
-def worker(tmp_path: Path) -> Worker:
-    return Worker(tmp_path)
+def worker(tmp_path: Path) -> JobExecutorHarness:
+    return JobExecutorHarness(tmp_path)
 
 
 async def test_the_output_file_is_the_output(worker):
-    assert await worker.performer.perform(worker.assignment('echo \'{"a": 1}\' > "$WARRENER_OUTPUT"')) == {"a": 1}
+    assert await worker.executor.execute(worker.make_assignment('echo \'{"a": 1}\' > "$WARRENER_OUTPUT"')) == {"a": 1}
 
 
 async def test_a_job_runs_in_its_runs_folder_with_its_files(worker):
-    done = await worker.performer.perform(worker.assignment("pwd; cat in/x", files={"in/x": "hello"}))
+    done = await worker.executor.execute(worker.make_assignment("pwd; cat in/x", files={"in/x": "hello"}))
     assert done == {"exit_code": 0}
-    assert worker.said["stdout"] == f"{worker.run_folder}\nhello"
+    assert worker.output["stdout"] == f"{worker.run_dir}\nhello"
 
 
 async def test_a_failure_tells_the_code_and_the_last_lines(worker):
-    failed = await worker.failure(worker.assignment("echo fine; echo it is broken >&2; exit 9"))
-    assert (failed.cause, failed.exit_code) == (Cause.EXIT, 9)
+    failed = await worker.expect_failure(worker.make_assignment("echo fine; echo it is broken >&2; exit 9"))
+    assert (failed.cause, failed.exit_code) == (FailureCause.EXIT, 9)
     assert str(failed) == "the command ended with exit code 9\nit is broken"
 
 
 async def test_a_long_complaint_is_told_by_its_end(worker):
-    failed = await worker.failure(worker.assignment("seq 1 20000 >&2; exit 1"))
+    failed = await worker.expect_failure(worker.make_assignment("seq 1 20000 >&2; exit 1"))
     assert len(str(failed)) < 2200
     assert str(failed).endswith("19999\n20000")
 
 
 async def test_a_command_that_does_not_exist(worker):
-    failed = await worker.failure(worker.assignment(argv=["no-such-command"]))
-    assert failed.cause is Cause.ERROR
+    failed = await worker.expect_failure(worker.make_assignment(argv=["no-such-command"]))
+    assert failed.cause is FailureCause.ERROR
     assert "no-such-command cannot be started" in str(failed)
 
 
 async def test_it_measures_what_all_processes_of_a_job_used(worker):
     script = "(head -c 30000000 /dev/zero | tail -c 30000000 | wc -c) & head -c 5000000 /dev/zero > file; wait"
-    assignment = worker.assignment(script, resources={"cpus": 2, "memory": "1GiB"})
-    await worker.performer.perform(assignment)
-    assert assignment.used.memory_bytes > 30_000_000
-    assert assignment.used.cpu_s > 0
-    assert assignment.used.asked == Asked(cpus=2, memory_bytes=1024**3)
+    assignment = worker.make_assignment(script, resources={"cpus": 2, "memory": "1GiB"})
+    await worker.executor.execute(assignment)
+    assert assignment.usage.memory_bytes > 30_000_000
+    assert assignment.usage.cpu_s > 0
+    assert assignment.usage.asked == RequestedResources(cpus=2, memory_bytes=1024**3)
 
 
 async def test_what_a_failed_job_used_is_told_too(worker):
-    assignment = worker.assignment("exit 3")
-    await worker.failure(assignment)
-    assert assignment.used.memory_bytes > 0
+    assignment = worker.make_assignment("exit 3")
+    await worker.expect_failure(assignment)
+    assert assignment.usage.memory_bytes > 0
 
 
 async def test_without_control_groups_each_process_has_its_memory(worker):
     """`tail` holds what it has read."""
     script = "head -c 90000000 /dev/zero | tail -c 90000000 | wc -c"
-    await worker.performer.perform(worker.assignment(script, resources={"memory": "50MB"}))
-    assert worker.said["stdout"].strip() != "90000000"
+    await worker.executor.execute(worker.make_assignment(script, resources={"memory": "50MB"}))
+    assert worker.output["stdout"].strip() != "90000000"
 
 
 async def test_no_file_of_a_job_outgrows_its_disk(worker):
-    failed = await worker.failure(worker.assignment("exec head -c 3000000 /dev/zero > file", resources={"disk": "2MB"}))
+    failed = await worker.expect_failure(
+        worker.make_assignment("exec head -c 3000000 /dev/zero > file", resources={"disk": "2MB"})
+    )
     assert "SIGXFSZ" in str(failed)
-    assert (worker.run_folder / "file").stat().st_size == 2_000_000
+    assert (worker.run_dir / "file").stat().st_size == 2_000_000
 
 
 async def test_a_job_says_how_far_it_is_without_its_secrets(worker):
-    worker.hide("token", "sesame-open")
+    worker.write_secret("token", "sesame-open")
     script = f"echo 40% first >> $WARRENER_PROGRESS; {WAIT_FOR_GO}; echo 3/4 $TOKEN >> $WARRENER_PROGRESS"
-    assignment = worker.assignment(script, secrets={"TOKEN": "secret://token"})
-    performing = asyncio.create_task(worker.performer.perform(assignment))
-    await until(lambda: assignment.progress is not None)
-    assert (assignment.progress.share, assignment.progress.words) == (0.4, "first")
-    (worker.run_folder / "go").touch()
+    assignment = worker.make_assignment(script, secrets={"TOKEN": "secret://token"})
+    performing = asyncio.create_task(worker.executor.execute(assignment))
+    await wait_until(lambda: assignment.progress is not None)
+    assert (assignment.progress.fraction, assignment.progress.message) == (0.4, "first")
+    (worker.run_dir / "go").touch()
     await performing
-    assert assignment.progress.share == 0.75
-    assert "sesame" not in assignment.progress.words
+    assert assignment.progress.fraction == 0.75
+    assert "sesame" not in assignment.progress.message
 
 
 async def test_a_job_knows_how_far_the_attempt_before_came(worker):
-    assignment = worker.assignment('echo "$WARRENER_LAST_PROGRESS"')
-    assignment.order = assignment.order.model_copy(update={"progress": "0.4000 epoch 4"})
-    await worker.performer.perform(assignment)
-    assert worker.said["stdout"] == "0.4000 epoch 4\n"
+    assignment = worker.make_assignment('echo "$WARRENER_LAST_PROGRESS"')
+    assignment.dispatch = assignment.dispatch.model_copy(update={"progress": "0.4000 epoch 4"})
+    await worker.executor.execute(assignment)
+    assert worker.output["stdout"] == "0.4000 epoch 4\n"
 
 
 async def test_a_job_in_python_says_how_far_it_is(worker):
     program = "import warrener; print(warrener.last_progress()); warrener.progress(0.5, 'half')"
-    assignment = worker.assignment(argv=[sys.executable, "-c", program])
-    await worker.performer.perform(assignment)
-    assert worker.said["stdout"] == "None\n"
-    assert (assignment.progress.share, assignment.progress.words) == (0.5, "half")
+    assignment = worker.make_assignment(argv=[sys.executable, "-c", program])
+    await worker.executor.execute(assignment)
+    assert worker.output["stdout"] == "None\n"
+    assert (assignment.progress.fraction, assignment.progress.message) == (0.5, "half")
 
 
 async def test_a_timeout(worker):
-    failed = await worker.failure(worker.assignment("sleep 60", timeout_s=0.2))
-    assert failed.cause is Cause.TIMEOUT
+    failed = await worker.expect_failure(worker.make_assignment("sleep 60", timeout_s=0.2))
+    assert failed.cause is FailureCause.TIMEOUT
 
 
 async def test_a_command_after_the_main_one_may_decide(worker):
     after = {"argv": ["/bin/sh", "-c", 'echo "$WARRENER_MAIN_EXIT" "$TONE"'], "decides": True}
-    assignment = worker.assignment("exit 3", after=after, env={"TONE": "calm"})
-    assert await worker.performer.perform(assignment) == {"exit_code": 0}
-    assert assignment.exits == "main exit 3, masked by after"
-    assert worker.said["stdout"] == "3 calm\n"
+    assignment = worker.make_assignment("exit 3", after=after, env={"TONE": "calm"})
+    assert await worker.executor.execute(assignment) == {"exit_code": 0}
+    assert assignment.exit_summary == "main exit 3, masked by after"
+    assert worker.output["stdout"] == "3 calm\n"
 
 
 async def test_a_command_before_the_main_one_that_fails_is_the_cause(worker):
-    assignment = worker.assignment("echo main", before={"argv": ["/bin/sh", "-c", "exit 4"]})
-    failed = await worker.failure(assignment)
+    assignment = worker.make_assignment("echo main", before={"argv": ["/bin/sh", "-c", "exit 4"]})
+    failed = await worker.expect_failure(assignment)
     assert (failed.cause, failed.exit_code, str(failed)) == (
-        Cause.BEFORE, 4, "the command ended with exit code 4",
+        FailureCause.BEFORE, 4, "the command ended with exit code 4",
     )  # fmt: skip
-    assert (assignment.exits, worker.said["stdout"]) == ("before exit 4", "")
+    assert (assignment.exit_summary, worker.output["stdout"]) == ("before exit 4", "")
 
 
 async def test_a_lost_lease(worker):
-    failed = await worker.failure(worker.assignment("sleep 60", lease_s=0.3))
-    assert failed.cause is Cause.LOST
+    failed = await worker.expect_failure(worker.make_assignment("sleep 60", lease_s=0.3))
+    assert failed.cause is FailureCause.LOST
 
 
 async def test_an_extension_reaches_the_runner(worker):
-    assignment = worker.assignment(WAIT_FOR_GO, lease_s=1.0)
-    performing = asyncio.create_task(worker.performer.perform(assignment))
-    folder = worker.site.attempts / assignment.ref.file_name
-    await until(lambda: command_of(folder))
+    assignment = worker.make_assignment(WAIT_FOR_GO, lease_s=1.0)
+    performing = asyncio.create_task(worker.executor.execute(assignment))
+    directory = worker.site.attempts_dir / assignment.ref.file_name
+    await wait_until(lambda: get_command_pid(directory))
     first = assignment.lease_until_s
     assignment.lease_until_s += 60
-    await worker.performer.extended(assignment)
-    await until(lambda: time.clock_gettime(time.CLOCK_BOOTTIME) > first + 0.2)
-    (worker.run_folder / "go").touch()
+    await worker.executor.extend_lease(assignment)
+    await wait_until(lambda: time.clock_gettime(time.CLOCK_BOOTTIME) > first + 0.2)
+    (worker.run_dir / "go").touch()
     assert await performing == {"exit_code": 0}
 
 
 async def test_what_it_prints_is_told_while_it_runs(worker):
-    performing = asyncio.create_task(worker.performer.perform(worker.assignment(f"echo now; {WAIT_FOR_GO}; echo end")))
-    await until(lambda: worker.said["stdout"] == "now\n")
-    (worker.run_folder / "go").touch()
+    performing = asyncio.create_task(
+        worker.executor.execute(worker.make_assignment(f"echo now; {WAIT_FOR_GO}; echo end"))
+    )
+    await wait_until(lambda: worker.output["stdout"] == "now\n")
+    (worker.run_dir / "go").touch()
     await performing
-    assert worker.said["stdout"] == "now\nend\n"
+    assert worker.output["stdout"] == "now\nend\n"
 
 
 async def test_bytes_that_are_no_text_are_told_as_such(worker):
-    await worker.performer.perform(worker.assignment(r"printf 'a\377b\303\244'"))
-    assert worker.said["stdout"] == "a\ufffdbä"
+    await worker.executor.execute(worker.make_assignment(r"printf 'a\377b\303\244'"))
+    assert worker.output["stdout"] == "a\ufffdbä"
 
 
 async def test_secrets_do_not_come_out(worker):
-    worker.hide("db", "canary-7261\n")
+    worker.write_secret("db", "canary-7261\n")
     script = (
         'echo "it is $P"; echo "$P" >&2; printf \'{"p": "%s"}\' "$P" > "$WARRENER_OUTPUT"; '
         'printf %s "$P" | cut -c1-6 | tr -d "\\n"; sleep 0.4; printf %s "$P" | cut -c7-; exit $CODE'
     )
     secrets = {"P": "secret://db"}
-    assert await worker.performer.perform(worker.assignment(script, secrets=secrets, env={"CODE": "0"})) == {"p": "***"}
-    failed = await worker.failure(worker.assignment(script, secrets=secrets, env={"CODE": "1"}, attempt=2))
-    assert "canary" not in str(failed) + str(worker.said)
-    assert "it is ***" in worker.said["stdout"]
+    assert await worker.executor.execute(worker.make_assignment(script, secrets=secrets, env={"CODE": "0"})) == {
+        "p": "***"
+    }
+    failed = await worker.expect_failure(worker.make_assignment(script, secrets=secrets, env={"CODE": "1"}, attempt=2))
+    assert "canary" not in str(failed) + str(worker.output)
+    assert "it is ***" in worker.output["stdout"]
 
 
 async def test_a_missing_secret_is_refused_before_anything_runs(worker):
-    failed = await worker.failure(worker.assignment("touch ran", secrets={"P": "secret://none"}))
-    assert failed.cause is Cause.REFUSED
+    failed = await worker.expect_failure(worker.make_assignment("touch ran", secrets={"P": "secret://none"}))
+    assert failed.cause is FailureCause.REFUSED
     assert "the secret 'none'" in str(failed)
-    assert not worker.site.attempts.exists()
+    assert not worker.site.attempts_dir.exists()
 
 
 class TestCancelled:
     @pytest.mark.parametrize("reason", ["cancelled", "not yours"])
     async def test_nothing_is_left_when_it_is_stopped(self, worker, reason):
-        assignment = worker.assignment("setsid sleep 300 & sleep 300")
-        folder = worker.site.attempts / assignment.ref.file_name
-        performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until(lambda: command_of(folder))
-        assignment.stop = reason
+        assignment = worker.make_assignment("setsid sleep 300 & sleep 300")
+        directory = worker.site.attempts_dir / assignment.ref.file_name
+        performing = asyncio.create_task(worker.executor.execute(assignment))
+        await wait_until(lambda: get_command_pid(directory))
+        assignment.stop_reason = reason
         performing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await performing
-        assert worker.processes_of(assignment.ref) == []
-        assert json.loads((folder / "end.json").read_text())["stopped"] == reason
+        assert worker.list_processes(assignment.ref) == []
+        assert json.loads((directory / "end.json").read_text())["stopped"] == reason
 
     async def test_nothing_is_left_when_it_is_stopped_at_once_and_impatiently(self, worker):
-        assignment = worker.assignment("sleep 300")
-        folder = worker.site.attempts / assignment.ref.file_name
-        performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until(folder.exists)
-        assignment.stop = "cancelled"
+        assignment = worker.make_assignment("sleep 300")
+        directory = worker.site.attempts_dir / assignment.ref.file_name
+        performing = asyncio.create_task(worker.executor.execute(assignment))
+        await wait_until(directory.exists)
+        assignment.stop_reason = "cancelled"
         for _ in range(3):
             performing.cancel()
             await asyncio.sleep(0)
         with pytest.raises(asyncio.CancelledError):
             await performing
-        assert worker.processes_of(assignment.ref) == []
+        assert worker.list_processes(assignment.ref) == []
 
-    @pytest.mark.parametrize(("reason", "script", "told"), [
+    @pytest.mark.parametrize(("reason", "script", "reported"), [
         ("not yours", 'echo 7 > "$WARRENER_OUTPUT"; echo done', 7),
         ("cancelled", "echo done", {"exit_code": 0}),
-        ("not yours", "echo done; exit 4", Cause.EXIT),
+        ("not yours", "echo done; exit 4", FailureCause.EXIT),
     ])  # fmt: skip
-    async def test_a_job_that_had_ended_by_itself_is_told(self, worker, monkeypatch, reason, script, told):
+    async def test_a_job_that_had_ended_by_itself_is_told(self, worker, monkeypatch, reason, script, reported):
         awake = asyncio.Event()
 
         async def sleeps(_process):
             """The host sleeps: nothing is heard of the end."""
             await awake.wait()
 
-        assignment = worker.assignment(script)
+        assignment = worker.make_assignment(script)
         with monkeypatch.context() as patch:
-            patch.setattr(local, "process_ended", sleeps)
-            performing = asyncio.create_task(worker.performer.perform(assignment))
-            await until((worker.site.attempts / assignment.ref.file_name / "end.json").exists)
-        assignment.stop = reason
+            patch.setattr(local, "wait_for_exit", sleeps)
+            performing = asyncio.create_task(worker.executor.execute(assignment))
+            await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "end.json").exists)
+        assignment.stop_reason = reason
         performing.cancel()
         awake.set()
-        if isinstance(told, Cause):
-            with pytest.raises(TaskFailed) as failed:
+        if isinstance(reported, FailureCause):
+            with pytest.raises(TaskFailedError) as failed:
                 await performing
-            assert failed.value.cause is told
+            assert failed.value.cause is reported
         else:
-            assert await performing == told
-        assert worker.said["stdout"] == "done\n"
+            assert await performing == reported
+        assert worker.output["stdout"] == "done\n"
 
     async def test_a_job_that_ends_before_its_start_is_known_is_told(self, worker, monkeypatch):
         awake, start = asyncio.Event(), local.LocalTarget.start
@@ -256,45 +262,49 @@ class TestCancelled:
             return started
 
         monkeypatch.setattr(local.LocalTarget, "start", starts_and_sleeps)
-        assignment = worker.assignment('echo 7 > "$WARRENER_OUTPUT"')
-        performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until((worker.site.attempts / assignment.ref.file_name / "end.json").exists)
-        assignment.stop = "not yours"
+        assignment = worker.make_assignment('echo 7 > "$WARRENER_OUTPUT"')
+        performing = asyncio.create_task(worker.executor.execute(assignment))
+        await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "end.json").exists)
+        assignment.stop_reason = "not yours"
         performing.cancel()
         awake.set()
         assert await performing == 7
 
     async def test_a_stopping_worker_leaves_its_jobs_to_their_runners(self, worker):
-        assignment = worker.assignment(f"echo one; {WAIT_FOR_GO}; echo two; exit 6")
-        performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until(lambda: worker.said["stdout"] == "one\n")
+        assignment = worker.make_assignment(f"echo one; {WAIT_FOR_GO}; echo two; exit 6")
+        performing = asyncio.create_task(worker.executor.execute(assignment))
+        await wait_until(lambda: worker.output["stdout"] == "one\n")
         performing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await performing
 
-        next_life = worker.again()
-        (left,) = await next_life.performer.recover()
-        assert (left.order, left.token, left.boot) == (assignment.order, assignment.token, assignment.boot)
+        next_instance = worker.restart()
+        (left,) = await next_instance.executor.recover()
+        assert (left.dispatch, left.token, left.instance_id) == (
+            assignment.dispatch,
+            assignment.token,
+            assignment.instance_id,
+        )
         assert left.lease_until_s == pytest.approx(assignment.lease_until_s, abs=0.01)
-        left.log = next_life.log
-        joined = asyncio.create_task(next_life.failure(left))
-        (worker.run_folder / "go").touch()
+        left.log = next_instance.log
+        joined = asyncio.create_task(next_instance.expect_failure(left))
+        (worker.run_dir / "go").touch()
         assert (await joined).exit_code == 6
-        assert next_life.said["stdout"] == "one\ntwo\n"
-        await next_life.performer.forget(left.ref)
-        assert await next_life.performer.recover() == []
+        assert next_instance.output["stdout"] == "one\ntwo\n"
+        await next_instance.executor.clean_up(left.ref)
+        assert await next_instance.executor.recover() == []
 
 
 class TestRecovered:
     async def test_what_the_job_did_to_its_files_is_kept(self, worker):
-        await worker.leave(f"echo changed > x; touch done; {WAIT_FOR_GO}; cat x", files={"x": "first"})
-        await until((worker.run_folder / "done").exists)
-        next_life = worker.again()
-        (left,) = await next_life.performer.recover()
-        left.log = next_life.log
-        (worker.run_folder / "go").touch()
-        await next_life.performer.perform(left)
-        assert next_life.said["stdout"] == "changed\n"
+        await worker.start_and_abandon(f"echo changed > x; touch done; {WAIT_FOR_GO}; cat x", files={"x": "first"})
+        await wait_until((worker.run_dir / "done").exists)
+        next_instance = worker.restart()
+        (left,) = await next_instance.executor.recover()
+        left.log = next_instance.log
+        (worker.run_dir / "go").touch()
+        await next_instance.executor.execute(left)
+        assert next_instance.output["stdout"] == "changed\n"
 
     async def test_one_with_a_damaged_note_is_ended_and_the_others_go_on(self, worker):
         notes = {
@@ -305,62 +315,62 @@ class TestRecovered:
             5: lambda note: note.replace(b'"worker": "job-here"', b'"worker": "job-there"')[:60],
         }
         for attempt, damage in notes.items():
-            assignment = worker.assignment("sleep 60", attempt=attempt)
-            performing = asyncio.create_task(worker.performer.perform(assignment))
-            folder = worker.site.attempts / assignment.ref.file_name
-            await until(partial(command_of, folder))
+            assignment = worker.make_assignment("sleep 60", attempt=attempt)
+            performing = asyncio.create_task(worker.executor.execute(assignment))
+            directory = worker.site.attempts_dir / assignment.ref.file_name
+            await wait_until(partial(get_command_pid, directory))
             performing.cancel()
             await asyncio.wait({performing})
-            spec, begins, note = (folder / "spec").read_bytes().rpartition(b"\0note=")
-            (folder / "spec").write_bytes(spec + begins + damage(note))
-        next_life = worker.again()
-        [left] = await next_life.performer.recover()
+            spec, begins, note = (directory / "spec").read_bytes().rpartition(b"\0note=")
+            (directory / "spec").write_bytes(spec + begins + damage(note))
+        next_instance = worker.restart()
+        [left] = await next_instance.executor.recover()
         assert left.ref.attempt == 1
-        assert sorted(started.ref.attempt for started in await next_life.target.found()) == [1, 5]
-        assert [bool(worker.processes_of(AttemptRef(left.ref.run, 1, attempt))) for attempt in notes] == [
+        assert sorted(started.ref.attempt for started in await next_instance.target.list_jobs()) == [1, 5]
+        assert [bool(worker.list_processes(AttemptRef(left.ref.run, 1, attempt))) for attempt in notes] == [
             True,
             False,
             False,
             False,
             True,
         ]
-        for started in await next_life.target.found():
-            await next_life.target.end(started, "cancelled")
-            await next_life.target.look([started], 30)
+        for started in await next_instance.target.list_jobs():
+            await next_instance.target.kill(started, "cancelled")
+            await next_instance.target.poll([started], 30)
 
     async def test_another_worker_of_the_site_leaves_it_alone(self, worker):
-        await worker.leave("sleep 3")
-        assert await worker.again("job-there").performer.recover() == []
+        await worker.start_and_abandon("sleep 3")
+        assert await worker.restart("job-there").executor.recover() == []
 
     async def test_a_job_that_cannot_be_joined_is_stopped(self, worker):
-        worker.hide("db", "canary-7261")
-        await worker.leave("sleep 300", secrets={"P": "secret://db"})
+        worker.write_secret("db", "canary-7261")
+        await worker.start_and_abandon("sleep 300", secrets={"P": "secret://db"})
         (worker.secrets / "db").unlink()
-        next_life = worker.again()
-        (left,) = await next_life.performer.recover()
-        assert (await next_life.failure(left)).cause is Cause.REFUSED
-        assert worker.processes_of(left.ref) == []
+        next_instance = worker.restart()
+        (left,) = await next_instance.executor.recover()
+        assert (await next_instance.expect_failure(left)).cause is FailureCause.REFUSED
+        assert worker.list_processes(left.ref) == []
 
     async def test_a_job_that_is_cancelled_before_it_is_joined_is_stopped(self, worker):
-        await worker.leave("sleep 300")
-        next_life = worker.again()
-        (left,) = await next_life.performer.recover()
-        left.log = next_life.log
-        left.stop = "cancelled"
-        joining = asyncio.create_task(next_life.performer.perform(left))
+        await worker.start_and_abandon("sleep 300")
+        next_instance = worker.restart()
+        (left,) = await next_instance.executor.recover()
+        left.log = next_instance.log
+        left.stop_reason = "cancelled"
+        joining = asyncio.create_task(next_instance.executor.execute(left))
         await asyncio.sleep(0)
         joining.cancel()
         with pytest.raises(asyncio.CancelledError):
             await joining
-        assert worker.processes_of(left.ref) == []
+        assert worker.list_processes(left.ref) == []
 
     async def test_forgetting_works_without_recovering(self, worker):
-        assignment = worker.assignment()
-        await worker.performer.perform(assignment)
-        next_life = worker.again()
-        await next_life.performer.forget(assignment.ref)
-        await next_life.performer.forget(assignment.ref)
-        assert await next_life.target.found() == []
+        assignment = worker.make_assignment()
+        await worker.executor.execute(assignment)
+        next_instance = worker.restart()
+        await next_instance.executor.clean_up(assignment.ref)
+        await next_instance.executor.clean_up(assignment.ref)
+        assert await next_instance.target.list_jobs() == []
 
 
 class TestAFullDisk:
@@ -373,10 +383,10 @@ class TestAFullDisk:
         def no_room(*_, **__):
             raise OSError(errno.ENOSPC, "No space left on device")
 
-        return lambda: monkeypatch.setattr(attempt_dir, "replace_regular", no_room)
+        return lambda: monkeypatch.setattr(attempt_dir, "write_atomically", no_room)
 
     async def test_when_a_lease_has_moved_while_the_job_started(self, worker, full, monkeypatch):
-        assignment = worker.assignment("sleep 0.3; echo done")
+        assignment = worker.make_assignment("sleep 0.3; echo done")
         launch = worker.target._launch
 
         async def launched(*given):
@@ -385,42 +395,42 @@ class TestAFullDisk:
             full()
 
         monkeypatch.setattr(worker.target, "_launch", launched)
-        assert await worker.performer.perform(assignment) == {"exit_code": 0}
-        assert worker.said["stdout"] == "done\n"
+        assert await worker.executor.execute(assignment) == {"exit_code": 0}
+        assert worker.output["stdout"] == "done\n"
 
     async def test_when_the_job_is_stopped(self, worker, full):
-        assignment = worker.assignment("sleep 300")
-        folder = worker.site.attempts / assignment.ref.file_name
-        performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until(lambda: command_of(folder))
+        assignment = worker.make_assignment("sleep 300")
+        directory = worker.site.attempts_dir / assignment.ref.file_name
+        performing = asyncio.create_task(worker.executor.execute(assignment))
+        await wait_until(lambda: get_command_pid(directory))
         full()
-        assignment.stop = "cancelled"
+        assignment.stop_reason = "cancelled"
         performing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await performing
-        assert worker.processes_of(assignment.ref) == []
+        assert worker.list_processes(assignment.ref) == []
 
     async def test_when_a_long_log_is_to_be_kept(self, worker, small_disk):
-        worker.performer._whole_logs = WholeLogs(small_disk / "printed", lambda: timedelta(minutes=1))
+        worker.executor._full_logs = FullLogStore(small_disk / "printed", lambda: timedelta(minutes=1))
         with capture_logs() as logs:
-            assert await worker.performer.perform(worker.assignment("seq 1 300000")) == {"exit_code": 0}
-        [told] = [line for line in logs if line["event"] == "the whole log of a job cannot be kept"]
-        assert "No space left" in told["error"]
+            assert await worker.executor.perform(worker.assignment("seq 1 300000")) == {"exit_code": 0}
+        [reported] = [line for line in logs if line["event"] == "the whole log of a job cannot be kept"]
+        assert "No space left" in reported["error"]
         assert list((small_disk / "printed").iterdir()) == []
 
     async def test_when_following_it_fails(self, worker, monkeypatch):
-        assignment = worker.assignment("sleep 300")
-        folder = worker.site.attempts / assignment.ref.file_name
-        performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until(lambda: command_of(folder))
+        assignment = worker.make_assignment("sleep 300")
+        directory = worker.site.attempts_dir / assignment.ref.file_name
+        performing = asyncio.create_task(worker.executor.execute(assignment))
+        await wait_until(lambda: get_command_pid(directory))
 
         def broken(*_):
             raise OSError(errno.EMFILE, "Too many open files")
 
-        monkeypatch.setattr(RecordReader, "read", broken)
+        monkeypatch.setattr(LocalOutputReader, "read", broken)
         with pytest.raises(OSError, match="Too many open files"):
             await performing
-        assert worker.processes_of(assignment.ref) == []
+        assert worker.list_processes(assignment.ref) == []
 
 
 MODULES = """module() { if [[ $2 = plot* ]]; then export LOADEDMODULES=plot/2 PLOT=1; else echo "no $2" >&2; fi; }"""
@@ -431,26 +441,26 @@ async def test_a_job_and_its_parts_run_with_the_modules_of_their_program(worker)
     setup = {"init": [MODULES], "modules": ["plot"]}
     parts = {name: {"argv": ["printenv", "PLOT"]} for name in ("before", "after")}
     argv = ["printf", "%s\n", "$(id)", "a b"]
-    await worker.performer.perform(worker.assignment(argv=argv, setup=setup, **parts))
-    assert worker.said["stdout"] == "1\n$(id)\na b\n1\n"
+    await worker.executor.execute(worker.make_assignment(argv=argv, setup=setup, **parts))
+    assert worker.output["stdout"] == "1\n$(id)\na b\n1\n"
 
 
 async def test_a_module_that_does_not_load_fails_the_job_with_its_name(worker):
     setup = {"init": [MODULES], "modules": ["plot/2", "gromacs/2024"]}
-    failed = await worker.failure(worker.assignment("echo it runs", setup=setup))
-    assert failed.cause is Cause.ERROR
+    failed = await worker.expect_failure(worker.make_assignment("echo it runs", setup=setup))
+    assert failed.cause is FailureCause.ERROR
     assert str(failed) == "the module gromacs/2024 cannot be loaded on this host\nno gromacs/2024"
-    assert worker.said["stdout"] == ""
+    assert worker.output["stdout"] == ""
 
 
 async def test_a_host_without_modules_says_which_one_is_missing(worker):
-    failed = await worker.failure(worker.assignment("echo it runs", setup={"modules": ["gromacs/2024"]}))
+    failed = await worker.expect_failure(worker.make_assignment("echo it runs", setup={"modules": ["gromacs/2024"]}))
     assert str(failed).startswith("the module gromacs/2024 cannot be loaded on this host")
 
 
 async def test_this_host_has_no_partition_to_choose(worker):
-    failed = await worker.failure(worker.assignment("true", options={"partition": "gpu"}))
-    assert failed.cause is Cause.REFUSED
+    failed = await worker.expect_failure(worker.make_assignment("true", options={"partition": "gpu"}))
+    assert failed.cause is FailureCause.REFUSED
     assert str(failed) == "it chooses a partition, and its worker has no batch system; remove `options`"
 
 
@@ -458,9 +468,9 @@ async def test_this_host_has_no_partition_to_choose(worker):
     "script", ['mkfifo "o/$X"', 'ln -s "/$X" o/link', f'mkfifo "o/{"a" * 185}$X"'], ids=["pipe", "link", "long name"]
 )
 async def test_secret_in_a_file_name_does_not_reach_the_report(worker, script):
-    worker.hide("db", "canary-of-the-database")
-    assignment = worker.assignment(f"mkdir o; {script}", secrets={"X": "secret://db"}, outputs=["o"])
-    work = Work(assignment, assignment.ref, 0.0, claimed=True)
-    await Running(worker.performer).perform(work)
-    assert "***" in work.ending.message
-    assert "canary" not in work.ending.message
+    worker.write_secret("db", "canary-of-the-database")
+    assignment = worker.make_assignment(f"mkdir o; {script}", secrets={"X": "secret://db"}, outputs=["o"])
+    work = ActiveAttempt(assignment, assignment.ref, 0.0, claimed=True)
+    await AttemptRunner(worker.executor).execute(work)
+    assert "***" in work.result.message
+    assert "canary" not in work.result.message

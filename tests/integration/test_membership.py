@@ -14,70 +14,80 @@ import pytest
 from tests.support.servers.serf import SerfAgent
 from warrener.broker.memory import MemoryBroker
 from warrener.core.ids import WorkerName
-from warrener.core.kinds import Kind
-from warrener.membership.factory import open_gossip
+from warrener.core.kinds import TaskKind
+from warrener.membership.factory import open_membership
 from warrener.membership.tags import WorkerTag
 from warrener.messages.base import decode
-from warrener.messages.control import Members
+from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat
-from warrener.messages.topology import control
-from warrener.worker.host.tag_publisher import Beacon
-from warrener_services.gateway.registries import Roll
-from warrener_services.gossip.publisher import GossipService
-from warrener_services.scheduler.state.workers.registry import Fleet
+from warrener.messages.topology import get_control_queue
+from warrener.worker.host.tag_publisher import TagPublisher
+from warrener_services.gateway.registries import WorkerDirectory
+from warrener_services.gossip.publisher import MembershipPublisher
+from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
 pytestmark = [pytest.mark.serf, pytest.mark.slow]
 
 FAILURE_KNOWN_WITHIN_S = 15.0
 BACK_WITHIN_S = 60.0
-NEWS_WITHIN_S = 8.0
+UPDATE_TIMEOUT_S = 8.0
 
 
 class Listener:
     """Hears what the program `gossip` publishes, as a scheduler and a gateway do."""
 
     def __init__(self, broker: MemoryBroker) -> None:
-        self.fleet, self.roll = Fleet(), Roll()
+        self.fleet, self.roll = WorkerRegistry(), WorkerDirectory()
         self._broker = broker
-        self._heard = asyncio.Condition()
+        self._changed = asyncio.Condition()
 
     def beat(self, member: str) -> None:
         """Have a worker beside this member speak now."""
         beat = Heartbeat(
-            worker="job-a", boot="b1", seq=1, task_kind=Kind.JOB, site="local", host="h", member=member, slots=4, free=4
+            worker="job-a",
+            boot="b1",
+            seq=1,
+            task_kind=TaskKind.JOB,
+            site="local",
+            host="h",
+            member=member,
+            slots=4,
+            free=4,
         )
-        self.fleet.hear(beat, datetime.now(UTC))
-        self.roll.hear(beat, datetime.now(UTC))
+        self.fleet.record_heartbeat(beat, datetime.now(UTC))
+        self.roll.record_heartbeat(beat, datetime.now(UTC))
 
     async def listen(self) -> None:
-        ear = await self._broker.subscribe([control("scheduler-1", "member")], prefetch=100)
+        listener = await self._broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=100)
         while True:
-            deliveries = await ear.take(100)
-            async with self._heard:
+            deliveries = await listener.receive(100)
+            async with self._changed:
                 for delivery in deliveries:
-                    message = decode(delivery.kind, delivery.body, Members)
-                    self.fleet.gossip(message, datetime.now(UTC))
-                    self.roll.hear_gossip(message, datetime.now(UTC))
-                self._heard.notify_all()
-            await ear.settle(deliveries)
+                    message = decode(delivery.kind, delivery.body, MembershipUpdate)
+                    self.fleet.record_members(message, datetime.now(UTC))
+                    self.roll.record_members(message, datetime.now(UTC))
+                self._changed.notify_all()
+            await listener.ack(deliveries)
 
     async def until(self, condition: Callable[[], object], *, within_s: float) -> float:
         """Wait for something to become known; return how long that took."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
-        async with asyncio.timeout(within_s), self._heard:
-            await self._heard.wait_for(condition)
+        async with asyncio.timeout(within_s), self._changed:
+            await self._changed.wait_for(condition)
         return loop.time() - began_s
 
     def status(self, member: str) -> str | None:
-        return next((one.status for one in self.roll.members(datetime.now(UTC)) if one.name == member), None)
+        return next((one.status for one in self.roll.list_members(datetime.now(UTC)) if one.name == member), None)
 
 
 @asynccontextmanager
 async def listener_at(url: str) -> AsyncIterator[Listener]:
-    gossip, broker = open_gossip(url), MemoryBroker()
+    gossip, broker = open_membership(url), MemoryBroker()
     listener = Listener(broker)
-    service = GossipService(gossip=gossip, broker=broker, who="gossip-1", rng=Random(1), first_pause_s=0.05)
+    service = MembershipPublisher(
+        membership=gossip, broker=broker, process_id="gossip-1", rng=Random(1), initial_backoff_s=0.05
+    )
     tasks = [asyncio.create_task(listener.listen()), asyncio.create_task(service.run())]
     try:
         yield listener
@@ -96,37 +106,37 @@ async def test_joins_failures_tags_and_leaves_reach_the_scheduler_in_time(
         agents = [SerfAgent(tmp_path, name) for name in ("hare", "doe", "buck")]
         for number, agent in enumerate(agents):
             if number:
-                agent._more["start_join"] = [agents[0].address]
+                agent._extra_config["start_join"] = [agents[0].address]
             stack.push_async_callback(asyncio.to_thread, agent.stop)
         await asyncio.to_thread(agents[0].start)
         listener = await stack.enter_async_context(listener_at(agents[0].rpc_url))
         for agent in agents[1:]:
             await asyncio.to_thread(agent.start)
-        took = {"join": await listener.until(lambda: listener.status("doe") == "alive", within_s=NEWS_WITHIN_S)}
+        took = {"join": await listener.until(lambda: listener.status("doe") == "alive", within_s=UPDATE_TIMEOUT_S)}
         listener.beat("doe")
 
-        beside = open_gossip(agents[1].rpc_url)
-        tag = [WorkerTag(Kind.JOB, "up", "b1", 4, 4, site="local", load=0.0)]
-        beacon = asyncio.create_task(Beacon(beside, WorkerName("job-a"), lambda: tag[0]).run())
+        beside = open_membership(agents[1].rpc_url)
+        tag = [WorkerTag(TaskKind.JOB, "up", "b1", 4, 4, site="local", load=0.0)]
+        tag_publisher = asyncio.create_task(TagPublisher(beside, WorkerName("job-a"), lambda: tag[0]).run())
 
         def free() -> int | None:
-            (worker,) = listener.roll.call(datetime.now(UTC))
+            (worker,) = listener.roll.list_workers(datetime.now(UTC))
             return None if worker.tag is None else worker.tag.free
 
-        await listener.until(lambda: free() == 4, within_s=NEWS_WITHIN_S)
-        tag[0] = WorkerTag(Kind.JOB, "up", "b1", 1, 4, site="local", load=0.9)
-        took["tag"] = await listener.until(lambda: free() == 1, within_s=NEWS_WITHIN_S + 5)
-        beacon.cancel()
-        await asyncio.wait([beacon])
+        await listener.until(lambda: free() == 4, within_s=UPDATE_TIMEOUT_S)
+        tag[0] = WorkerTag(TaskKind.JOB, "up", "b1", 1, 4, site="local", load=0.9)
+        took["tag"] = await listener.until(lambda: free() == 1, within_s=UPDATE_TIMEOUT_S + 5)
+        tag_publisher.cancel()
+        await asyncio.wait([tag_publisher])
         await beside.close()
 
         agents[1].kill()
         took["failed"] = await listener.until(
-            lambda: listener.fleet.lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S
+            lambda: listener.fleet.list_lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S
         )
-        assert listener.fleet.of_lane("job", datetime.now(UTC)) == []
+        assert listener.fleet.list_available("job", datetime.now(UTC)) == []
         listener.beat("doe")  # it lives, whatever gossip says
-        assert listener.fleet.lost() == set()
+        assert listener.fleet.list_lost() == set()
         assert listener.status("doe") == "failed"
 
         await asyncio.to_thread(agents[1].start)
@@ -134,8 +144,8 @@ async def test_joins_failures_tags_and_leaves_reach_the_scheduler_in_time(
 
         listener.beat("buck")
         await asyncio.to_thread(agents[2].stop)
-        took["left"] = await listener.until(lambda: listener.status("buck") == "left", within_s=NEWS_WITHIN_S)
-        assert listener.fleet.lost() == set(), "who leaves as planned has not failed"
+        took["left"] = await listener.until(lambda: listener.status("buck") == "left", within_s=UPDATE_TIMEOUT_S)
+        assert listener.fleet.list_lost() == set(), "who leaves as planned has not failed"
         for what, seconds in took.items():
             record_property(what, round(seconds, 1))
 
@@ -149,10 +159,10 @@ async def test_a_frozen_host_fails_and_comes_back_by_itself(tmp_path: Path) -> N
         second = SerfAgent(tmp_path, "doe", join=first.address)
         stack.push_async_callback(asyncio.to_thread, second.stop)
         await asyncio.to_thread(second.start)
-        await listener.until(lambda: listener.status("doe") == "alive", within_s=NEWS_WITHIN_S)
+        await listener.until(lambda: listener.status("doe") == "alive", within_s=UPDATE_TIMEOUT_S)
         listener.beat("doe")
         second.pause()
-        await listener.until(lambda: listener.fleet.lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S)
+        await listener.until(lambda: listener.fleet.list_lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S)
         second.unpause()
         await listener.until(lambda: listener.status("doe") == "alive", within_s=BACK_WITHIN_S)
-        assert listener.fleet.lost() == set()
+        assert listener.fleet.list_lost() == set()

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.installation import Fleet
-from tests.support.waiting import until_now
+from tests.support.servers.installation import LocalInstallation
+from tests.support.waiting import wait_until_sync
 from warrener.api.admin import WorkerView
 from warrener.client.sync_client import Client
 
@@ -19,20 +19,20 @@ pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow]
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Fleet]:
-    with Fleet(tmp_path / "fleet", database="sqlite", settings={"WARRENER_SLOTS": "6"}) as fleet:
+def fleet(tmp_path: Path) -> Iterator[LocalInstallation]:
+    with LocalInstallation(tmp_path / "fleet", database="sqlite", settings={"WARRENER_SLOTS": "6"}) as fleet:
         fleet.start("scheduler", "gateway")
-        fleet.wait_until("gateway", lambda: '"listening"' in fleet.log_of("gateway"))
+        fleet.wait_until("gateway", lambda: '"listening"' in fleet.read_log("gateway"))
         yield fleet
 
 
 @pytest.fixture
-def client(fleet: Fleet) -> Iterator[Client]:
+def client(fleet: LocalInstallation) -> Iterator[Client]:
     with Client(f"unix:{fleet.state}/gateway.sock") as client:
         yield client
 
 
-def serve(fleet: Fleet, *options: str) -> None:
+def serve(fleet: LocalInstallation, *options: str) -> None:
     command = [sys.executable, "-m", "warrener_services.cli", "serve", "worker", "--settle", "1s", *options]
     fleet.run("several", command)
 
@@ -42,10 +42,10 @@ def jobs(number: int, seconds: str) -> dict[str, object]:
 
 
 def until(client: Client, good: Callable[[dict[str, WorkerView]], bool], within_s: float = 40) -> dict[str, WorkerView]:
-    return until_now(lambda: {worker.name: worker for worker in client.workers()}, good, within_s=within_s)
+    return wait_until_sync(lambda: {worker.name: worker for worker in client.list_workers()}, good, timeout_s=within_s)
 
 
-def test_slots_follow_the_backlog_and_come_back(fleet: Fleet, client: Client) -> None:
+def test_slots_follow_the_backlog_and_come_back(fleet: LocalInstallation, client: Client) -> None:
     serve(fleet, "--kinds", "env,stage:0-2,job")
     until(client, lambda found: len(found) == 3)
     run = client.submit(jobs(30, "0.6"), key="a")
@@ -59,19 +59,19 @@ def test_slots_follow_the_backlog_and_come_back(fleet: Fleet, client: Client) ->
         key="b",
     )
     assert staging.wait(timeout=60).state == "failed"  # it was performed, although stage had no slot
-    assert "slots shift to where the backlog is" in fleet.log_of("several")
+    assert "slots shift to where the backlog is" in fleet.read_log("several")
 
 
-def test_a_drained_worker_ends_with_what_runs_and_loses_nothing(fleet: Fleet, client: Client) -> None:
+def test_a_drained_worker_ends_with_what_runs_and_loses_nothing(fleet: LocalInstallation, client: Client) -> None:
     serve(fleet, "--kinds", "job")
     until(client, lambda found: len(found) == 1)
     run = client.submit(jobs(9, "3"), key="a")
-    until(client, lambda _: client.status(run.id).counts.get("running") == 6)
+    until(client, lambda _: client.get_status(run.id).counts.get("running") == 6)
     os.kill(fleet.pid("several"), signal.SIGUSR1)
     until(client, lambda found: found["job-several"].state == "gone")
-    until(client, lambda _: not fleet.running("several"))
+    until(client, lambda _: not fleet.is_running("several"))
     assert fleet.returncode("several") == 0
-    assert client.status(run.id).counts == {"succeeded": 6, "ready": 3}
+    assert client.get_status(run.id).counts == {"succeeded": 6, "ready": 3}
     serve(fleet, "--kinds", "job")
     ended = run.wait(timeout=60)
     assert ended.state == "succeeded"

@@ -16,28 +16,35 @@ from structlog.testing import capture_logs
 
 import warrener
 from tests.support.servers.rabbitmq import RabbitMQNode
-from tests.support.waiting import until, until_it_goes
+from tests.support.waiting import retry_until_success, wait_until
 from warrener.broker.base import Delivery, Message, Subscription
 from warrener.broker.factory import open_broker
-from warrener.broker.rabbitmq.broker import RabbitMQ
-from warrener.broker.rabbitmq.topology import bind_again
-from warrener.core.errors import BrokerUnavailable, InvalidSettings, Unroutable
-from warrener.messages.topology import CONTROL, ORDERS, PARKED, PARKED_QUEUE, control, orders
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.broker.rabbitmq.topology import rebind_queues
+from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, UnroutableError
+from warrener.messages.topology import (
+    CONTROL_EXCHANGE,
+    DEAD_LETTER_EXCHANGE,
+    DEAD_LETTER_QUEUE,
+    DISPATCH_EXCHANGE,
+    get_control_queue,
+    get_dispatch_queue,
+)
 
 pytestmark = pytest.mark.rabbitmq
 
-JOBS = orders("job")
+JOBS = get_dispatch_queue("job")
 _numbers = itertools.count()
 
-Connect = Callable[..., RabbitMQ]
+Connect = Callable[..., RabbitMQBroker]
 
 
 @pytest.fixture
 async def connect() -> AsyncIterator[Connect]:
-    made: list[RabbitMQ] = []
+    made: list[RabbitMQBroker] = []
 
-    def connect(url: str, *, timeout_s: float = 2.0, heartbeat_s: int = 5) -> RabbitMQ:
-        made.append(RabbitMQ.connect(url, name="test", timeout_s=timeout_s, heartbeat_s=heartbeat_s))
+    def connect(url: str, *, timeout_s: float = 2.0, heartbeat_s: int = 5) -> RabbitMQBroker:
+        made.append(RabbitMQBroker.connect(url, name="test", timeout_s=timeout_s, heartbeat_s=heartbeat_s))
         return made[-1]
 
     yield connect
@@ -50,7 +57,7 @@ def node(rabbitmq: RabbitMQNode) -> RabbitMQNode:
     return rabbitmq
 
 
-def order(text: str, key: str = "job", exchange: str = ORDERS) -> Message:
+def order(text: str, key: str = "job", exchange: str = DISPATCH_EXCHANGE) -> Message:
     return Message(exchange, key, "orders/1", text.encode(), f"m{next(_numbers)}")
 
 
@@ -59,27 +66,27 @@ async def take_until(subscription: Subscription, *wanted: str, within_s: float =
     seen: dict[str, Delivery] = {}
     async with asyncio.timeout(within_s):
         while not seen.keys() >= set(wanted):
-            for delivery in await subscription.take(100):
+            for delivery in await subscription.receive(100):
                 seen[delivery.body.decode()] = delivery
     return seen
 
 
-async def publish_until_taken(broker: RabbitMQ, message: Message) -> None:
-    await until_it_goes(lambda: broker.publish(message), BrokerUnavailable)
+async def publish_until_taken(broker: RabbitMQBroker, message: Message) -> None:
+    await retry_until_success(lambda: broker.publish(message), BrokerUnavailableError)
 
 
 @pytest.mark.slow
 async def test_a_killed_broker_is_used_again_when_it_is_back(node, amqp_url, connect):
     broker = connect(amqp_url)
     jobs = await broker.subscribe([JOBS], prefetch=2)
-    wakes = await broker.subscribe([control("me", "wake")], prefetch=10)
+    wakes = await broker.subscribe([get_control_queue("me", "wake")], prefetch=10)
     for text in "abc":
         await broker.publish(order(text))
     held = list((await take_until(jobs, "a", "b")).values())
 
     waiting = asyncio.create_task(take_until(wakes, "w", within_s=60))
     await asyncio.to_thread(node.kill)
-    with pytest.raises(BrokerUnavailable, match=rf"127\.0\.0\.1:{node.port}") as caught:
+    with pytest.raises(BrokerUnavailableError, match=rf"127\.0\.0\.1:{node.port}") as caught:
         await broker.publish(order("lost"))
     assert "rabbits" not in str(caught.value)
     await jobs.settle(held)  # of a connection that is gone: does nothing
@@ -90,9 +97,11 @@ async def test_a_killed_broker_is_used_again_when_it_is_back(node, amqp_url, con
     await jobs.settle(held)
     await jobs.settle(seen.values())
     await take_until(jobs, "c")  # marked redelivered too: after a crash the broker does not know better
-    await publish_until_taken(broker, order("w", key="wake", exchange=CONTROL))  # the exclusive queue is there anew
+    await publish_until_taken(
+        broker, order("w", key="wake", exchange=CONTROL_EXCHANGE)
+    )  # the exclusive queue is there anew
     await waiting
-    await until(broker.ready)
+    await wait_until(broker.ready)
 
 
 @pytest.mark.slow
@@ -107,7 +116,7 @@ async def test_what_was_confirmed_survives_a_kill_and_the_rest_is_told(node, amq
         for number in itertools.count():
             try:
                 await broker.publish(order(f"{name}.{number}"))
-            except BrokerUnavailable as error:
+            except BrokerUnavailableError as error:
                 errors.append(error)
                 return
             confirmed.append(f"{name}.{number}")
@@ -134,16 +143,16 @@ async def test_a_frozen_broker_is_noticed_and_used_again_when_it_thaws(node, amq
     await jobs.take(1)
     node.pause()
     try:
-        with pytest.raises(BrokerUnavailable, match="no answer in time"):
+        with pytest.raises(BrokerUnavailableError, match="no answer in time"):
             await broker.publish(order("b"))
 
         async def noticed() -> bool:  # by both of its connections, each for itself
-            return not (broker._publishing.up or broker._consuming.up)
+            return not (broker._publish_connection.up or broker._consuming.up)
 
-        await until(noticed)
+        await wait_until(noticed)
     finally:
         node.unpause()
-    await until(broker.ready)
+    await wait_until(broker.ready)
     await broker.publish(order("c"))
     seen = await take_until(jobs, "a", "c")
     assert seen["a"].redelivered
@@ -155,15 +164,15 @@ async def test_a_broker_that_is_away_at_the_start_is_waited_for_and_told_once(no
     try:
         with capture_logs() as logs:
             broker = connect(amqp_url, timeout_s=1.0)
-            with pytest.raises(BrokerUnavailable, match=rf"no connection to the broker at 127.0.0.1:{node.port}"):
+            with pytest.raises(BrokerUnavailableError, match=rf"no connection to the broker at 127.0.0.1:{node.port}"):
                 await broker.declare([JOBS])
             subscription = await broker.subscribe([JOBS], prefetch=10)
             assert not await broker.ready()
     finally:
         await asyncio.to_thread(node.start)
-    told = [line for line in logs if line["event"] == "broker is away, retrying"]
-    assert sorted(line["connection"] for line in told) == ["test consume", "test publish"]
-    assert told[0]["broker"] == f"127.0.0.1:{node.port}"
+    reported = [line for line in logs if line["event"] == "broker is away, retrying"]
+    assert sorted(line["connection"] for line in reported) == ["test consume", "test publish"]
+    assert reported[0]["broker"] == f"127.0.0.1:{node.port}"
     assert "rabbits" not in str(logs)
     await publish_until_taken(broker, order("a"))
     await take_until(subscription, "a")
@@ -182,19 +191,19 @@ async def test_an_exchange_that_was_deleted_is_declared_again(amqp_url, connect)
     broker = connect(amqp_url)
     await broker.declare([JOBS])
     async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
-        await channel.exchange_delete(ORDERS)
-    with pytest.raises(BrokerUnavailable, match=ORDERS) as caught:
+        await channel.exchange_delete(DISPATCH_EXCHANGE)
+    with pytest.raises(BrokerUnavailableError, match=DISPATCH_EXCHANGE) as caught:
         await broker.publish(order("a"))
-    assert not isinstance(caught.value, Unroutable)
+    assert not isinstance(caught.value, UnroutableError)
 
     async def routes_again() -> bool:
-        with suppress(BrokerUnavailable):
+        with suppress(BrokerUnavailableError):
             await broker.declare([JOBS])
             await broker.publish(order("b"))
             return True
         return False
 
-    await until(routes_again)
+    await wait_until(routes_again)
 
 
 async def test_a_subscription_whose_queue_changed_under_it_says_so_and_goes_on_later(amqp_url, connect):
@@ -205,11 +214,11 @@ async def test_a_subscription_whose_queue_changed_under_it_says_so_and_goes_on_l
             await channel.queue_delete(JOBS.name)
             await channel.declare_queue(JOBS.name, durable=True)
 
-            async def told() -> bool:
+            async def reported() -> bool:
                 return any("exists with other arguments" in str(line.get("why")) for line in logs)
 
             with suppress(TimeoutError):  # it may have been quicker than this test and have its queue
-                await until(told, within_s=3)
+                await wait_until(reported, timeout_s=3)
         await channel.queue_delete(JOBS.name)
     await publish_until_taken(broker, order("a"))
     await take_until(subscription, "a")
@@ -219,31 +228,31 @@ async def test_a_wrong_password_is_told_without_the_password(amqp_url, connect):
     broker = connect(amqp_url.replace("rabbits", "hares"), timeout_s=1.0)
     for call in (broker.publish(order("a")), broker.declare([JOBS])):
         with pytest.raises(
-            BrokerUnavailable, match="refused the user or the password; check WARRENER_BROKER"
+            BrokerUnavailableError, match="refused the user or the password; check WARRENER_BROKER"
         ) as caught:
             await call
         assert "hares" not in str(caught.value)
-    assert not await broker.ready()
+    assert not await broker.is_ready()
 
 
 async def test_a_wrong_virtual_host_is_told(node, connect):
     broker = connect(node.url + "burrow", timeout_s=1.0)
-    with pytest.raises(BrokerUnavailable, match="refused the virtual host"):
+    with pytest.raises(BrokerUnavailableError, match="refused the virtual host"):
         await broker.publish(order("a"))
 
 
 async def test_a_broker_is_chosen_by_its_url(amqp_url):
     broker = open_broker(amqp_url, name="test")
-    assert isinstance(broker, RabbitMQ)
+    assert isinstance(broker, RabbitMQBroker)
     await broker.close()
-    with pytest.raises(InvalidSettings, match="WARRENER_BROKER") as caught:
+    with pytest.raises(InvalidSettingsError, match="WARRENER_BROKER") as caught:
         open_broker("redis://user:secret@host", name="test")
     assert "secret" not in str(caught.value)
 
 
 @pytest.mark.parametrize("url", ["", "localhost", "amqp://", "amqp:///vhost"])
 def test_a_url_that_is_no_brokers_is_refused(url):
-    with pytest.raises(InvalidSettings, match="WARRENER_BROKER"):
+    with pytest.raises(InvalidSettingsError, match="WARRENER_BROKER"):
         open_broker(url, name="test")
 
 
@@ -251,12 +260,12 @@ async def test_in_process_brokers_of_one_url_are_one():
     here, there = open_broker("memory://", name="here"), open_broker("memory://", name="there")
     subscription = await here.subscribe([JOBS], prefetch=1)
     await there.publish(order("a"))
-    assert len(await subscription.take(1)) == 1
+    assert len(await subscription.receive(1)) == 1
 
 
 async def test_a_connection_can_be_closed_at_any_moment_of_its_making(node: RabbitMQNode, amqp_url: str) -> None:
     for number in range(60):
-        broker = RabbitMQ.connect(amqp_url, name="test")
+        broker = RabbitMQBroker.connect(amqp_url, name="test")
         subscribing = asyncio.create_task(broker.subscribe([JOBS], prefetch=1))
         await asyncio.sleep(number * 0.0007)
         async with asyncio.timeout(20):
@@ -280,7 +289,7 @@ async def test_a_question_that_is_given_up_leaves_no_channel_open(
         for _ in range(3):
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.1):
-                    await bind_again(connection, [])
+                    await rebind_queues(connection, [])
         assert [one for one in transport.connection.channels.values() if one is not None and not one.is_closed] == []
 
 
@@ -290,10 +299,10 @@ async def test_a_policy_bounds_what_is_parked_in_the_queue_that_is_there(node, a
     text = (Path(warrener.__file__).parents[2] / "docs/operating/deploying.md").read_text()
     [command] = [line for line in text.splitlines() if "rabbitmqctl set_policy" in line]
     broker = connect(amqp_url)
-    await broker.declare([PARKED_QUEUE])
-    for letter in "abc":
-        await broker.publish(order(letter, exchange=PARKED))
+    await broker.declare([DEAD_LETTER_QUEUE])
+    for notification in "abc":
+        await broker.publish(order(notification, exchange=DEAD_LETTER_EXCHANGE))
     node.ctl(*shlex.split(command.replace("-p warrener", f"-p {vhost}").replace("10000", "2"))[1:])
-    await until(lambda: node.ctl("list_queues", "-p", vhost, "--no-table-headers", "messages").split() == ["2"])
-    parked = await broker.subscribe([PARKED_QUEUE], prefetch=10)
-    assert (await take_until(parked, "b", "c")).keys() == {"b", "c"}
+    await wait_until(lambda: node.ctl("list_queues", "-p", vhost, "--no-table-headers", "messages").split() == ["2"])
+    dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=10)
+    assert (await take_until(dead_letters, "b", "c")).keys() == {"b", "c"}

@@ -11,28 +11,28 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.waiting import until_now
+from tests.support.waiting import wait_until_sync
 from warrener.targets import runner
 
 SOURCE = Path(runner.__file__)
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     return describe(tmp_path / "attempt", ["sleep", "0.3"])
 
 
-def describe(folder: Path, argv: list[str]) -> Path:
-    folder.mkdir()
-    records = [*(f"argv={word}" for word in argv), "env=PATH=/usr/bin:/bin", "cwd=/", "keep_bytes=1000", "grace_s=1"]
-    (folder / "spec").write_bytes(b"".join(record.encode() + b"\0" for record in [*records, "mark=1"]))
-    (folder / "lease").write_text("inf boot\n")
-    (folder / "unstarted").touch()
-    return folder
+def describe(directory: Path, argv: list[str]) -> Path:
+    directory.mkdir()
+    records = [*(f"argv={token}" for token in argv), "env=PATH=/usr/bin:/bin", "cwd=/", "keep_bytes=1000", "grace_s=1"]
+    (directory / "spec").write_bytes(b"".join(record.encode() + b"\0" for record in [*records, "mark=1"]))
+    (directory / "lease").write_text("inf boot\n")
+    (directory / "unstarted").touch()
+    return directory
 
 
-def launch(folder: Path) -> subprocess.Popen[bytes]:
-    argv = [sys.executable, "-I", "-S", str(SOURCE), str(folder)]
+def launch(directory: Path) -> subprocess.Popen[bytes]:
+    argv = [sys.executable, "-I", "-S", str(SOURCE), str(directory)]
     return subprocess.Popen(
         argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True, env={}
     )
@@ -49,19 +49,19 @@ def test_it_imports_the_standard_library_only_and_nothing_slow():
     assert imported <= sys.stdlib_module_names
 
 
-def test_it_says_that_it_holds_the_attempt(folder):
-    process = launch(folder)
+def test_it_says_that_it_holds_the_attempt(directory):
+    process = launch(directory)
     assert process.stdout.readline().startswith(b"%d " % process.pid)
     assert process.communicate(timeout=20) == (b"", b"")
     assert process.returncode == 0
 
 
 def test_it_stays_small(tmp_path):
-    folder = describe(tmp_path / "attempt", ["sh", "-c", "head -c 50000000 /dev/zero; sleep 30"])
-    process = launch(folder)
+    directory = describe(tmp_path / "attempt", ["sh", "-c", "head -c 50000000 /dev/zero; sleep 30"])
+    process = launch(directory)
     try:
         assert process.stdout.readline()
-        until_now((folder / "printed.3").exists)
+        wait_until_sync((directory / "printed.3").exists)
         status = Path(f"/proc/{process.pid}/status").read_text()
         resident = int(status.partition("VmHWM:")[2].split()[0])
         assert resident < 12 * 1024
@@ -71,10 +71,10 @@ def test_it_stays_small(tmp_path):
 
 
 def test_a_second_runner_leaves_at_once(tmp_path):
-    folder = describe(tmp_path / "attempt", ["sleep", "60"])
-    first = launch(folder)
+    directory = describe(tmp_path / "attempt", ["sleep", "60"])
+    first = launch(directory)
     assert first.stdout.readline()
-    second = launch(folder)
+    second = launch(directory)
     assert second.communicate(timeout=20) == (b"", b"")
     assert first.poll() is None
     first.send_signal(signal.SIGTERM)
@@ -91,9 +91,9 @@ def test_it_does_nothing_while_the_command_does_nothing(tmp_path):
     assert used.ru_nvcsw < 60  # it waits; polling would switch hundreds of times
 
 
-def test_what_it_reads_wrongly_is_told_in_the_end(folder):
-    (folder / "lease").write_text("")
-    process = launch(folder)
+def test_what_it_reads_wrongly_is_told_in_the_end(directory):
+    (directory / "lease").write_text("")
+    process = launch(directory)
     assert b"IndexError" in process.communicate(timeout=20)[1]
     assert process.returncode == 1
 
@@ -104,15 +104,15 @@ def test_what_it_reads_wrongly_is_told_in_the_end(folder):
 def test_its_own_json_is_json(text):
     import json
 
-    assert json.loads(runner._json(text)) == (text or None)
+    assert json.loads(runner._quote_json(text)) == (text or None)
 
 
 def test_a_lower_limit_of_the_host_stays() -> None:
     """A user without rights could not raise it, and for root it is meant as well."""
     program = (
-        "import resource; from warrener.targets.runner import limit; what = resource.RLIMIT_FSIZE;"
+        "import resource; from warrener.targets.runner import set_rlimit; what = resource.RLIMIT_FSIZE;"
         "resource.setrlimit(what, (1000, 1000)); limit(what, 5000); print(resource.getrlimit(what));"
         "limit(what, 500); print(resource.getrlimit(what))"
     )
-    said = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True, text=True).stdout
-    assert said.splitlines() == ["(1000, 1000)", "(500, 500)"]
+    text = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True, text=True).stdout
+    assert text.splitlines() == ["(1000, 1000)", "(500, 500)"]

@@ -17,49 +17,48 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from structlog.testing import capture_logs
 
-from tests.support.scheduler_harness import Hand, call, job
+from tests.support.scheduler_harness import FakeWorker, call, job
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.waiting import until
-from tests.support.worker_harness import Scripted, for_ever
-from warrener.broker.base import Broker, Message, Queue
+from tests.support.waiting import wait_until
+from tests.support.worker_harness import ScriptedExecutor, run_forever
+from warrener.broker.base import Broker, Message, QueueDeclaration
 from warrener.broker.memory import MemoryBroker, MemoryNode
-from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.core.clock import SystemClock
-from warrener.core.errors import BrokerUnavailable, StoreUnavailable
-from warrener.core.ids import BootId, RunId, RunKey, WorkerName, shard_of
-from warrener.core.kinds import Kind
+from warrener.core.errors import BrokerUnavailableError, StoreUnavailableError
+from warrener.core.ids import InstanceId, RunId, RunKey, WorkerName, get_run_shard
+from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Store
-from warrener.db.rows.commands import What, Wish
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Store
+from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
 from warrener.db.store import open_store
-from warrener.fs.site import Site
-from warrener.maintenance.archive import Archive, Archived
+from warrener.fs.site import SiteLayout
+from warrener.maintenance.archive import ArchiveReader, ArchiveWriter
 from warrener.messages import topology
-from warrener.messages.base import AttemptPart, Body, decode, encode
-from warrener.messages.dispatches import Orders
-from warrener.messages.events import Events
-from warrener.messages.reports import Claims, LogChunk, Logs
-from warrener.messages.signing import HEADER, ClaimKey, Keys, OrderSigner, SubmitKey
-from warrener.messages.submissions import Accepted, RunRequest, Submit
-from warrener.worker.instance import Manners
-from warrener.worker.instance import World as WorkersWorld
-from warrener.worker.models import Identity
+from warrener.messages.base import AttemptModel, MessageBody, decode, encode
+from warrener.messages.dispatches import DispatchBatch
+from warrener.messages.events import EventBatch
+from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
+from warrener.messages.signing import SIGNATURE_HEADER, ClaimKey, DispatchSigner, SchedulerKeys, SubmitKey
+from warrener.messages.submissions import RunSubmission, SubmitMessage, SubmitReply
+from warrener.worker.instance import WorkerConfig, WorkerDependencies
+from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.spool import MemorySpool
 from warrener.worker.service import WorkerService
 from warrener_services.scheduler import engine
-from warrener_services.scheduler.config import Terms
+from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.handlers import commands, polling
 from warrener_services.scheduler.lifecycle import expansion as parts
 from warrener_services.scheduler.loop import publisher, retention, service
-from warrener_services.scheduler.loop.planning_process import in_own_process
-from warrener_services.scheduler.loop.retention import Keeping
+from warrener_services.scheduler.loop.planning_process import create_subprocess_runner
+from warrener_services.scheduler.loop.retention import RetentionPolicy
 from warrener_services.scheduler.loop.service import SchedulerService
-from warrener_services.scheduler.state.run_times import SHORTEST_S
+from warrener_services.scheduler.state.run_times import MIN_RUN_TIME_S
 
 SHARDS = 2
-KEYS = Keys(SubmitKey(b"s"), ClaimKey(b"c"), OrderSigner(Ed25519PrivateKey.from_private_bytes(b"k" * 32)))
+KEYS = SchedulerKeys(SubmitKey(b"s"), ClaimKey(b"c"), DispatchSigner(Ed25519PrivateKey.from_private_bytes(b"k" * 32)))
 REAL = pytest.param("real", marks=[pytest.mark.rabbitmq, pytest.mark.postgresql])
 WITHIN_S = 30
 
@@ -85,12 +84,12 @@ class Cuttable:
         return method
 
 
-class World:
+class SchedulerTestbed:
     """A broker and a database, schedulers between them, and one client."""
 
     def __init__(self, connect: Callable[[], Broker], store_url: str) -> None:
         self._connect, self._store_url = connect, store_url
-        self.apart = in_own_process(store_url)
+        self.planning_process = create_subprocess_runner(store_url)
         self._made: list[Any] = []
         self._numbers = itertools.count(1)
 
@@ -98,9 +97,9 @@ class World:
         self.store = self.open()
         await self.store.migrate(shards=SHARDS)
         self.broker = self.connect()
-        self.client = await self.broker.subscribe([Queue("replies.client", exclusive=True)], prefetch=100)
-        self.events = await self.broker.subscribe([topology.events("test", "runs")], prefetch=100)
-        self.orders = await self.broker.subscribe([topology.orders("call.demo")], prefetch=100)
+        self.client = await self.broker.subscribe([QueueDeclaration("replies.client", exclusive=True)], prefetch=100)
+        self.events = await self.broker.subscribe([topology.get_event_queue("test", "runs")], prefetch=100)
+        self.dispatches = await self.broker.subscribe([topology.get_dispatch_queue("call.demo")], prefetch=100)
 
     def open(self) -> Store:
         self._made.append(open_store(self._store_url))
@@ -116,11 +115,11 @@ class World:
 
     @asynccontextmanager
     async def scheduler(self, name: str = "one", **parts: Any) -> AsyncIterator[asyncio.Task[None]]:
-        terms = Terms(
+        config = SchedulerConfig(
             KEYS, SHARDS, timedelta(seconds=30), timedelta(seconds=60), Random(name), name=name,
             shard_lease=timedelta(seconds=1),
         )  # fmt: skip
-        fields = {"store": self.open(), "broker": self.connect(), "terms": terms, "clock": SystemClock(), **parts}
+        fields = {"store": self.open(), "broker": self.connect(), "terms": config, "clock": SystemClock(), **parts}
         service = SchedulerService(**fields)
         task = asyncio.create_task(service.run())
         try:
@@ -131,87 +130,89 @@ class World:
             if not task.cancelled():
                 await task
 
-    async def send(self, key: str, body: Body, exchange: str = topology.REPORTS) -> None:
+    async def send(self, key: str, body: MessageBody, exchange: str = topology.REPORTS_EXCHANGE) -> None:
         raw = encode(body)
         message = Message(
             exchange, key, body.KIND, raw, f"t{next(self._numbers)}", reply_to="replies.client", correlation_id="c",
-            mandatory=exchange == topology.REPORTS, headers={HEADER: KEYS.submit.sign(raw)},
+            mandatory=exchange == topology.REPORTS_EXCHANGE, headers={SIGNATURE_HEADER: KEYS.submit.sign(raw)},
         )  # fmt: skip
         await self.broker.publish(message)
 
     async def submit(self, key: str, tasks: Sequence[str] = "a") -> None:
-        await self.broker.declare([topology.SUBMISSIONS])
+        await self.broker.declare([topology.SUBMISSIONS_QUEUE])
         workflow = {"workflow": "w", "tasks": {name: call() for name in tasks}}
-        await self.send("submissions", Submit(owner="me", workflow=workflow, runs=[RunRequest(key=key)]))
+        await self.send("submissions", SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key=key)]))
 
     async def accepted(self, *keys: str) -> dict[str, str]:
         """Wait until these were accepted."""
         runs: dict[str, str] = {}
         async with asyncio.timeout(WITHIN_S):
             while not runs.keys() >= set(keys):
-                deliveries = await self.client.take(100)
-                await self.client.settle(deliveries)
+                deliveries = await self.client.receive(100)
+                await self.client.ack(deliveries)
                 for delivery in deliveries:
-                    body = decode(delivery.kind, delivery.body, Accepted)
+                    body = decode(delivery.kind, delivery.body, SubmitReply)
                     runs.update({result.key: str(result.run) for result in body.results})
         return runs
 
     async def known(self, keys: Sequence[str]) -> int:
         """Count the keys that have a run."""
-        return len(await self.store.read(lambda tx: tx.runs.known([RunKey("me", key) for key in keys])))
+        return len(await self.store.read(lambda tx: tx.runs.get_by_keys([RunKey("me", key) for key in keys])))
 
     async def ordered(self, run: str) -> Any:
         """Wait for the order of a run, and return it."""
         async with asyncio.timeout(WITHIN_S):
             while True:
-                deliveries = await self.orders.take(100)
-                await self.orders.settle(deliveries)
+                deliveries = await self.dispatches.receive(100)
+                await self.dispatches.ack(deliveries)
                 for delivery in deliveries:
-                    KEYS.signer.verifier().check(delivery.body, delivery.headers[HEADER])
-                    for order in decode(delivery.kind, delivery.body, Orders).orders:
-                        if order.run == run:
-                            return order
+                    KEYS.signer.get_verifier().verify(delivery.body, delivery.headers[SIGNATURE_HEADER])
+                    for dispatch in decode(delivery.kind, delivery.body, DispatchBatch).orders:
+                        if dispatch.run == run:
+                            return dispatch
 
     async def ended(self, run: str) -> str:
         """Wait until a run is final."""
         async with asyncio.timeout(WITHIN_S):
             while True:
-                deliveries = await self.events.take(100)
-                await self.events.settle(deliveries)
+                deliveries = await self.events.receive(100)
+                await self.events.ack(deliveries)
                 for delivery in deliveries:
-                    for event in decode(delivery.kind, delivery.body, Events).events:
+                    for event in decode(delivery.kind, delivery.body, EventBatch).events:
                         if event.run == run and event.state != RunState.RUNNING:
                             return event.state
 
-    async def beats(self, hand: Hand) -> None:
+    async def beats(self, worker: FakeWorker) -> None:
         """Be heard also by a scheduler that listens only now, as a worker is when it hears the roll call."""
         while True:
-            await self.send("heartbeat", hand.beat(), topology.CONTROL)
+            await self.send("heartbeat", worker.heartbeat(), topology.CONTROL_EXCHANGE)
             await asyncio.sleep(0.5)
 
     async def work(self, key: str) -> None:
         """Submit a run and do its work."""
         await self.submit(key)
         run = (await self.accepted(key))[key]
-        hand = Hand("call-a")
-        beating = asyncio.create_task(self.beats(hand))
+        worker = FakeWorker("call-a")
+        beating = asyncio.create_task(self.beats(worker))
         try:
-            order = await self.ordered(run)
+            dispatch = await self.ordered(run)
         finally:
             beating.cancel()
             await asyncio.wait([beating])
-        await self.send(str(shard_of(RunId(run))), hand.report(order))
+        await self.send(str(get_run_shard(RunId(run))), worker.report(dispatch))
         assert await self.ended(run) == RunState.SUCCEEDED
 
 
 @pytest.fixture(params=["light", REAL])
-async def world(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[World]:
+async def world(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[SchedulerTestbed]:
     if request.param == "light":
         node = MemoryNode()
-        world = World(lambda: MemoryBroker(node), f"sqlite:///{tmp_path / 'store.db'}")
+        world = SchedulerTestbed(lambda: MemoryBroker(node), f"sqlite:///{tmp_path / 'store.db'}")
     else:
         url = request.getfixturevalue("amqp_url")
-        world = World(lambda: RabbitMQ.connect(url, name="test"), request.getfixturevalue("postgresql_url"))
+        world = SchedulerTestbed(
+            lambda: RabbitMQBroker.connect(url, name="test"), request.getfixturevalue("postgresql_url")
+        )
     try:
         await world.begin()
         yield world
@@ -219,98 +220,98 @@ async def world(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         await world.end()
 
 
-async def test_a_run_goes_its_way(world: World) -> None:
+async def test_a_run_goes_its_way(world: SchedulerTestbed) -> None:
     async with world.scheduler():
         await world.work("a")
         await world.work("b")
-    assert [row.owner for row in await world.store.read(lambda tx: tx.shards.all())] == [None] * SHARDS
+    assert [row.owner for row in await world.store.read(lambda tx: tx.shards.list_all())] == [None] * SHARDS
 
 
 async def test_what_was_ordered_through_a_broker_that_is_no_more_is_ordered_anew_at_once(tmp_path: Path) -> None:
     """As in `warrener up`: the broker ends with the scheduler, and begins with it, empty."""
 
     @asynccontextmanager
-    async def life() -> AsyncIterator[World]:
-        world = World(partial(MemoryBroker, MemoryNode()), f"sqlite:///{tmp_path / 'store.db'}")
+    async def instance() -> AsyncIterator[SchedulerTestbed]:
+        world = SchedulerTestbed(partial(MemoryBroker, MemoryNode()), f"sqlite:///{tmp_path / 'store.db'}")
         try:
             await world.begin()
             async with world.scheduler():
-                beating = asyncio.create_task(world.beats(Hand("call-a")))
+                beating = asyncio.create_task(world.beats(FakeWorker("call-a")))
                 yield world
                 beating.cancel()
         finally:
             await world.end()
 
-    async with life() as world:
+    async with instance() as world:
         await world.submit("a")
         run = (await world.accepted("a"))["a"]
         assert (await world.ordered(run)).attempt == 1
-    async with life() as world:
-        tasks = partial(world.store.read, lambda tx: tx.tasks.of_run(RunId(run)))
-        await until(tasks, lambda rows: rows[0].attempt == 2, within_s=WITHIN_S)
+    async with instance() as world:
+        tasks = partial(world.store.read, lambda tx: tx.tasks.list_by_run(RunId(run)))
+        await wait_until(tasks, lambda rows: rows[0].attempt == 2, timeout_s=WITHIN_S)
 
 
 @pytest.mark.parametrize("world", ["light"], indirect=True)
-async def test_its_terms_can_change_while_it_runs(world: World) -> None:
+async def test_its_terms_can_change_while_it_runs(world: SchedulerTestbed) -> None:
     """With those that it began with, nobody would see the second order."""
-    async with world.scheduler(as_now=lambda terms: replace(terms, order_timeout=timedelta(seconds=1))):
+    async with world.scheduler(as_now=lambda config: replace(config, dispatch_timeout=timedelta(seconds=1))):
         await world.submit("k")
         run = (await world.accepted("k"))["k"]
-        beating = asyncio.create_task(world.beats(Hand("call-a")))
+        beating = asyncio.create_task(world.beats(FakeWorker("call-a")))
         first, second = await world.ordered(run), await world.ordered(run)
         assert first.attempt < second.attempt
         beating.cancel()
 
 
-async def test_a_large_run_is_planned_beside_the_loop(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_large_run_is_planned_beside_the_loop(world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (parts, commands):
-        monkeypatch.setattr(module, "LARGE_TASKS", 100)
+        monkeypatch.setattr(module, "LARGE_RUN_TASKS", 100)
     names = [f"t{n}" for n in range(4_500)]
 
     async def comes_to(state: RunState) -> None:
         loaded = lambda: world.store.read(lambda tx: tx.runs.load([run]))  # noqa: E731
-        await until(loaded, lambda runs: runs[run].state == state, within_s=WITHIN_S)
+        await wait_until(loaded, lambda runs: runs[run].state == state, timeout_s=WITHIN_S)
 
-    async def want(what: What) -> None:
-        wish = Wish(run, what, await world.store.now())
-        await world.store.transact(lambda tx: tx.write(Changes(wanted=[wish])))
+    async def want(what: CommandAction) -> None:
+        command = NewRunCommand(run, what, await world.store.now())
+        await world.store.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
 
-    async with world.scheduler(apart=world.apart):
+    async with world.scheduler(apart=world.planning_process):
         await world.submit("large", names)
         run = RunId((await world.accepted("large"))["large"])
         await world.work("small")
         await comes_to(RunState.RUNNING)
-        assert len(await world.store.read(lambda tx: tx.tasks.numbers(run))) == len(names)
+        assert len(await world.store.read(lambda tx: tx.tasks.list_numbers(run))) == len(names)
         await want("cancel")
         await comes_to(RunState.CANCELLED)
         await want("retry")
         await comes_to(RunState.RUNNING)
-        counts = partial(world.store.read, lambda tx: tx.tasks.counts_of_run(run))
-        await until(counts, lambda found: found.keys() <= {"ready", "ordered"}, within_s=WITHIN_S)
+        counts = partial(world.store.read, lambda tx: tx.tasks.count_by_state(run))
+        await wait_until(counts, lambda found: found.keys() <= {"ready", "ordered"}, timeout_s=WITHIN_S)
 
 
-@pytest.mark.parametrize("away", ["store", "broker"])
-async def test_scheduling_goes_on_when_what_was_away_is_back(world: World, away: str) -> None:
-    store = Cuttable(world.open(), StoreUnavailable, "transact", "read")
-    broker = Cuttable(world.connect(), BrokerUnavailable, "publish", "subscribe", "declare")
+@pytest.mark.parametrize("unavailable", ["store", "broker"])
+async def test_scheduling_goes_on_when_what_was_away_is_back(world: SchedulerTestbed, unavailable: str) -> None:
+    store = Cuttable(world.open(), StoreUnavailableError, "transact", "read")
+    broker = Cuttable(world.connect(), BrokerUnavailableError, "publish", "subscribe", "declare")
     async with world.scheduler(store=store, broker=broker):
         await world.work("before")
-        part = store if away == "store" else broker
+        part = store if unavailable == "store" else broker
         part.cut = True
         await world.submit("meanwhile")
         await asyncio.wait_for(part.felt.wait(), WITHIN_S)
         part.cut = False
-        if away == "store":
+        if unavailable == "store":
             await world.accepted("meanwhile")
         await world.work("after")
     runs = await world.store.read(
-        lambda tx: tx.runs.known([RunKey("me", key) for key in ("before", "meanwhile", "after")])
+        lambda tx: tx.runs.get_by_keys([RunKey("me", key) for key in ("before", "meanwhile", "after")])
     )
     assert len(runs) == 3
 
 
 async def test_a_bad_message_is_parked_and_its_neighbours_are_applied(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     strikes = itertools.count(1)
 
@@ -318,53 +319,57 @@ async def test_a_bad_message_is_parked_and_its_neighbours_are_applied(
         next(strikes)
         raise ZeroDivisionError("what a message")
 
-    monkeypatch.setitem(engine._SIMPLE, Claims, fail)
+    monkeypatch.setitem(engine._MESSAGE_HANDLERS, ClaimBatch, fail)
     await world.submit("a")
-    await world.broker.declare([topology.reports(0)])
-    await world.send("0", Hand("w").claim(AttemptPart(run="0" * 16, n=0, attempt=1)))
+    await world.broker.declare([topology.get_report_queue(0)])
+    await world.send("0", FakeWorker("w").claim(AttemptModel(run="0" * 16, n=0, attempt=1)))
     await world.submit("b")
     async with world.scheduler():
         runs = await world.accepted("a", "b")
         await world.work("c")
-    (parked,) = await world.store.read(lambda tx: tx.evidence.parked(10))
-    assert (parked.kind, parked.reason) == ("claims/1", "what a message")
+    (dead_letters,) = await world.store.read(lambda tx: tx.diagnostics.list_dead_letters(10))
+    assert (dead_letters.kind, dead_letters.reason) == ("claims/1", "what a message")
     assert next(strikes) >= 4
     assert len(await world.store.read(lambda tx: tx.runs.load(list(runs.values())))) == 2
 
 
 async def test_a_scheduler_that_knows_nobody_yet_grants_what_workers_have_in_hand_at_once(
-    world: World, tmp_path: Path
+    world: SchedulerTestbed, tmp_path: Path
 ) -> None:
-    performer, count = Scripted(Kind.JOB), 20
-    performer.acts = dict.fromkeys(range(count), for_ever)
-    who = Identity(WorkerName("job-a"), BootId("b1"), Kind.JOB, (), Site("local", tmp_path), count, "h")
-    around = WorkersWorld(world.connect(), KEYS.signer.verifier(), SystemClock(), Random(1), MemorySpool())
-    worker = WorkerService(performer, who, around, Manners(grace_s=0))
-    await world.broker.declare([topology.SUBMISSIONS, topology.orders("job")])
+    executor, count = ScriptedExecutor(TaskKind.JOB), 20
+    executor.actions = dict.fromkeys(range(count), run_forever)
+    who = WorkerIdentity(
+        WorkerName("job-a"), InstanceId("b1"), TaskKind.JOB, (), SiteLayout("local", tmp_path), count, "h"
+    )
+    around = WorkerDependencies(world.connect(), KEYS.signer.get_verifier(), SystemClock(), Random(1), MemorySpool())
+    worker = WorkerService(executor, who, around, WorkerConfig(grace_s=0))
+    await world.broker.declare([topology.SUBMISSIONS_QUEUE, topology.get_dispatch_queue("job")])
     workflow = {"workflow": "w", "tasks": {f"t{number}": job() for number in range(count)}}
     async with world.scheduler("one"):
-        await world.send("submissions", Submit(owner="me", workflow=workflow, runs=[RunRequest(key="a")]))
+        await world.send("submissions", SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="a")]))
         run = RunId((await world.accepted("a"))["a"])
-        await world.send("heartbeat", Hand("job-a", Kind.JOB, slots=count).beat(), topology.CONTROL)
-        await until(
-            lambda: world.store.read(lambda tx: tx.tasks.of_run(run)),
-            lambda rows: {row.state for row in rows} == {State.ORDERED}, within_s=WITHIN_S,
+        await world.send(
+            "heartbeat", FakeWorker("job-a", TaskKind.JOB, slots=count).heartbeat(), topology.CONTROL_EXCHANGE
+        )
+        await wait_until(
+            lambda: world.store.read(lambda tx: tx.tasks.list_by_run(run)),
+            lambda rows: {row.state for row in rows} == {TaskState.DISPATCHED}, timeout_s=WITHIN_S,
         )  # fmt: skip
     working = asyncio.create_task(worker.run())
-    await until(lambda: len(worker._asking._open) >= count, within_s=WITHIN_S)
+    await wait_until(lambda: len(worker._claims._pending) >= count, timeout_s=WITHIN_S)
     async with world.scheduler("two"):
         async with asyncio.timeout(8):  # before anybody claims a second time
-            await performer.until(lambda: len(performer.begun) == count)
+            await executor.wait_until(lambda: len(executor.started) == count)
         worker.stop()
         await working
-    assert {ref.attempt for ref in performer.begun} == {1}
+    assert {ref.attempt for ref in executor.started} == {1}
 
 
 async def test_a_hint_that_fails_is_dropped_at_once_and_the_book_is_not_read_for_each(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loads: list[None] = []
-    load = engine.Engine.load
+    load = engine.SchedulerEngine.load
 
     def fail(*_: Any) -> None:
         raise ZeroDivisionError("what a hint")
@@ -373,25 +378,27 @@ async def test_a_hint_that_fails_is_dropped_at_once_and_the_book_is_not_read_for
         loads.append(None)
         return load(*given)
 
-    monkeypatch.setitem(engine._SIMPLE, Logs, fail)
-    monkeypatch.setattr(engine.Engine, "load", count)
+    monkeypatch.setitem(engine._MESSAGE_HANDLERS, LogBatch, fail)
+    monkeypatch.setattr(engine.SchedulerEngine, "load", count)
     chunk = LogChunk(run="0" * 16, n=0, attempt=1, token="0" * 32, stream="stdout", offset=0, text="")
-    await world.broker.declare([topology.reports(0)])
+    await world.broker.declare([topology.get_report_queue(0)])
     for _ in range(100):
-        await world.send("0", Logs(worker="w", boot="b", chunks=[chunk]))
+        await world.send("0", LogBatch(worker="w", boot="b", chunks=[chunk]))
     async with world.scheduler():
         await world.work("a")
-    assert await world.store.read(lambda tx: tx.evidence.parked(10)) == []
+    assert await world.store.read(lambda tx: tx.diagnostics.list_dead_letters(10)) == []
     assert len(loads) < 100
 
 
 @pytest.mark.parametrize("archiving", [True, False])
 async def test_finished_runs_leave_by_the_policy(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, archiving: bool
+    world: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, archiving: bool
 ) -> None:
-    monkeypatch.setattr(retention, "_EVERY_S", 0.05)
-    folder = tmp_path / "archive"
-    keeping = Keeping(runs=timedelta(seconds=1), archive=Archive(folder, "one") if archiving else None)
+    monkeypatch.setattr(retention, "_PURGE_INTERVAL_S", 0.05)
+    directory = tmp_path / "archive"
+    keeping = RetentionPolicy(
+        run_retention=timedelta(seconds=1), archive=ArchiveWriter(directory, "one") if archiving else None
+    )
     async with world.scheduler(keeping=lambda _: keeping):
         await world.work("a")
         await world.submit("open")
@@ -399,64 +406,72 @@ async def test_finished_runs_leave_by_the_policy(
         await wait_for_runs(world, {open_run})
         await world.work("a")  # its key is free again
         await wait_for_runs(world, {open_run})
-    archived = {run for run, _ in Archived(folder).runs()}
+    archived = {run for run, _ in ArchiveReader(directory).iter_runs()}
     assert len(archived) == (2 if archiving else 0)
     for run in archived:
-        assert [row["table"] for row in Archived(folder).rows(run)] == ["tasks", "runs", "workflows"]
+        assert [row["table"] for row in ArchiveReader(directory).read_run(run)] == ["tasks", "runs", "workflows"]
 
 
-async def test_what_cannot_be_archived_stays(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retention, "_EVERY_S", 0.05)
+async def test_what_cannot_be_archived_stays(
+    world: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "_PURGE_INTERVAL_S", 0.05)
     (tmp_path / "file").write_text("")
-    keeping = Keeping(runs=timedelta(microseconds=1), archive=Archive(tmp_path / "file" / "archive", "one"))
-    with capture_logs() as said:
+    keeping = RetentionPolicy(
+        run_retention=timedelta(microseconds=1), archive=ArchiveWriter(tmp_path / "file" / "archive", "one")
+    )
+    with capture_logs() as text:
         async with world.scheduler(keeping=lambda _: keeping):
             await world.work("a")
-            await until(lambda: any(line["event"].startswith("cannot archive") for line in said), within_s=WITHIN_S)
+            await wait_until(
+                lambda: any(line["event"].startswith("cannot archive") for line in text), timeout_s=WITHIN_S
+            )
             await world.work("b")  # scheduling goes on
     assert len(await world.store.read(lambda tx: tx.runs.list(RunFilter()))) == 2
 
 
-class Off(SystemClock):
+class SkewedClock(SystemClock):
     """The clock of a host that is a day off."""
 
     def __init__(self, days: int) -> None:
         super().__init__()
-        self._wall += timedelta(days=days)
+        self._wall_start += timedelta(days=days)
 
 
 @pytest.mark.parametrize("days", [-1, 1])
-async def test_a_scheduler_whose_host_has_a_wrong_clock_goes_by_the_database(world: World, days: int) -> None:
-    async with world.scheduler(clock=Off(days)):
+async def test_a_scheduler_whose_host_has_a_wrong_clock_goes_by_the_database(
+    world: SchedulerTestbed, days: int
+) -> None:
+    async with world.scheduler(clock=SkewedClock(days)):
         await world.work("a")
     (run,) = await world.store.read(lambda tx: tx.runs.list(RunFilter()))
     assert run.finished_at is not None
     assert abs(run.finished_at - datetime.now(UTC)) < timedelta(minutes=5)
-    told = await world.store.read(lambda tx: tx.alerts.unsorted(10))
-    assert [row.alert.kind for row in told] == ["clock-trouble"]
+    reported = await world.store.read(lambda tx: tx.alerts.list_unprocessed(10))
+    assert [row.alert.kind for row in reported] == ["clock-trouble"]
 
 
-async def wait_for_runs(world: World, runs: set[str]) -> None:
+async def wait_for_runs(world: SchedulerTestbed, runs: set[str]) -> None:
     """Wait until the store has these runs and no others."""
-    await until(
+    await wait_until(
         lambda: world.store.read(lambda tx: tx.runs.list(RunFilter())),
-        lambda found: {run.id for run in found} == runs, within_s=WITHIN_S,
+        lambda found: {run.id for run in found} == runs, timeout_s=WITHIN_S,
     )  # fmt: skip
 
 
-async def owners(world: World) -> set[str | None]:
-    return {row.owner for row in await world.store.read(lambda tx: tx.shards.all())}
+async def owners(world: SchedulerTestbed) -> set[str | None]:
+    return {row.owner for row in await world.store.read(lambda tx: tx.shards.list_all())}
 
 
-async def wait_for_owner(world: World, name: str) -> None:
+async def wait_for_owner(world: SchedulerTestbed, name: str) -> None:
     await wait_for_owners(world, {name})
 
 
-async def wait_for_owners(world: World, names: set[str]) -> None:
-    await until(lambda: owners(world), lambda found: found == names, within_s=WITHIN_S)
+async def wait_for_owners(world: SchedulerTestbed, names: set[str]) -> None:
+    await wait_until(lambda: owners(world), lambda found: found == names, timeout_s=WITHIN_S)
 
 
-async def test_a_second_scheduler_gets_its_share_and_takes_over_the_rest(world: World) -> None:
+async def test_a_second_scheduler_gets_its_share_and_takes_over_the_rest(world: SchedulerTestbed) -> None:
     async with world.scheduler("one"):
         await world.work("a")
         second = world.scheduler("two")
@@ -473,19 +488,21 @@ async def test_a_second_scheduler_gets_its_share_and_takes_over_the_rest(world: 
         await world.work("c")
     finally:
         await second.__aexit__(None, None, None)
-    assert await world.store.read(lambda tx: tx.schedulers.all()) == []
+    assert await world.store.read(lambda tx: tx.schedulers.list_all()) == []
 
 
-async def test_what_one_accepts_for_another_is_ordered_at_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(polling, "LOOK_EVERY", timedelta(seconds=20))  # nobody finds it by looking
+async def test_what_one_accepts_for_another_is_ordered_at_once(
+    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(polling, "POLL_INTERVAL", timedelta(seconds=20))  # nobody finds it by looking
     async with world.scheduler("one"), world.scheduler("two"):
         await wait_for_owners(world, {"one", "two"})
         for n in range(6):
             await asyncio.wait_for(world.work(f"r{n}"), 10)
 
 
-async def test_the_shards_of_a_dead_scheduler_are_taken_after_the_lease(world: World) -> None:
-    store = Cuttable(world.open(), StoreUnavailable, "transact", "read")
+async def test_the_shards_of_a_dead_scheduler_are_taken_after_the_lease(world: SchedulerTestbed) -> None:
+    store = Cuttable(world.open(), StoreUnavailableError, "transact", "read")
     async with world.scheduler("one", store=store):
         await world.work("a")
         store.cut = True  # it cannot give its shards up either
@@ -495,7 +512,7 @@ async def test_the_shards_of_a_dead_scheduler_are_taken_after_the_lease(world: W
         await world.work("b")
 
 
-async def test_a_scheduler_that_is_slow_to_begin_is_not_taken_for_dead(world: World) -> None:
+async def test_a_scheduler_that_is_slow_to_begin_is_not_taken_for_dead(world: SchedulerTestbed) -> None:
     there = asyncio.Event()
 
     class Slow(Cuttable):
@@ -503,22 +520,22 @@ async def test_a_scheduler_that_is_slow_to_begin_is_not_taken_for_dead(world: Wo
             await there.wait()
             return await self._part.subscribe(*given, **named)
 
-    async with world.scheduler(broker=Slow(world.connect(), BrokerUnavailable)):
+    async with world.scheduler(broker=Slow(world.connect(), BrokerUnavailableError)):
         await wait_for_owner(world, "one")
         async with world.scheduler("two"):
-            beats = lambda tx: {row.name: row.beat for row in tx.schedulers.all()}.get("two", 0)  # noqa: E731
-            await until(lambda: world.store.read(beats), lambda beat: beat > 12)  # three leases
+            beats = lambda tx: {row.name: row.beat for row in tx.schedulers.list_all()}.get("two", 0)  # noqa: E731
+            await wait_until(lambda: world.store.read(beats), lambda beat: beat > 12)  # three leases
             assert await owners(world) == {"one"}
             there.set()
             await wait_for_owners(world, {"one", "two"})
 
 
-async def test_a_fenced_scheduler_begins_again_and_writes_nothing_meanwhile(world: World) -> None:
+async def test_a_fenced_scheduler_begins_again_and_writes_nothing_meanwhile(world: SchedulerTestbed) -> None:
     async with world.scheduler("one"):
         await world.work("a")
-        rows = await world.store.read(lambda tx: tx.shards.all())
-        await until(  # a beat of their owner between reading and taking foils the theft
-            lambda: world.store.transact(lambda tx: tx.shards.take(tx.shards.all(), "thief")),
+        rows = await world.store.read(lambda tx: tx.shards.list_all())
+        await wait_until(  # a beat of their owner between reading and taking foils the theft
+            lambda: world.store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "thief")),
             lambda taken: len(taken) == SHARDS,
         )
         await world.submit("b")
@@ -526,7 +543,7 @@ async def test_a_fenced_scheduler_begins_again_and_writes_nothing_meanwhile(worl
         await world.accepted("b")
         await world.work("c")
         assert (
-            min(row.epoch for row in await world.store.read(lambda tx: tx.shards.all()))
+            min(row.epoch for row in await world.store.read(lambda tx: tx.shards.list_all()))
             > max(r.epoch for r in rows) + 1
         )
 
@@ -534,7 +551,7 @@ async def test_a_fenced_scheduler_begins_again_and_writes_nothing_meanwhile(worl
 @pytest.mark.rabbitmq
 @pytest.mark.postgresql
 @pytest.mark.parametrize("world", [REAL], indirect=True)
-async def test_a_killed_database_loses_nothing_accepted(world: World, postgresql: PostgreSQLServer) -> None:
+async def test_a_killed_database_loses_nothing_accepted(world: SchedulerTestbed, postgresql: PostgreSQLServer) -> None:
     async with world.scheduler():
         await world.work("a")
         postgresql.kill()
@@ -546,36 +563,41 @@ async def test_a_killed_database_loses_nothing_accepted(world: World, postgresql
         await world.work("c")
 
 
-async def test_what_was_learned_of_run_times_is_kept_when_a_scheduler_stops(world: World) -> None:
+async def test_what_was_learned_of_run_times_is_kept_when_a_scheduler_stops(world: SchedulerTestbed) -> None:
     async with world.scheduler():
         await world.work("one")
-        assert await world.store.read(lambda tx: tx.run_times.of("w", 10)) == {}
-    assert await world.store.read(lambda tx: tx.run_times.of("w", 10)) == {"a": SHORTEST_S}
+        assert await world.store.read(lambda tx: tx.run_times.get_means("w", 10)) == {}
+    assert await world.store.read(lambda tx: tx.run_times.get_means("w", 10)) == {"a": MIN_RUN_TIME_S}
 
 
-async def test_a_large_outbox_is_sent_a_part_at_a_time_and_whole(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_large_outbox_is_sent_a_part_at_a_time_and_whole(
+    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for module in (engine, service):
-        monkeypatch.setattr(module, "UNSENT_AT_ONCE", 10)
+        monkeypatch.setattr(module, "OUTBOX_BATCH_SIZE", 10)
     left = [
-        (number % SHARDS, Message(topology.EVENTS, "runs", Events.KIND, b'{"events": []}', f"left-{number}"))
+        (
+            number % SHARDS,
+            Message(topology.EVENTS_EXCHANGE, "runs", EventBatch.KIND, b'{"events": []}', f"left-{number}"),
+        )
         for number in range(35)
     ]
-    await world.store.transact(lambda tx: tx.write(Changes(posted=left)))
+    await world.store.transact(lambda tx: tx.write(ChangeSet(outbox_messages=left)))
     async with world.scheduler():
         sent: set[str] = set()
         async with asyncio.timeout(WITHIN_S):
             while len(sent) < len(left):
-                deliveries = await world.events.take(100)
-                await world.events.settle(deliveries)
+                deliveries = await world.events.receive(100)
+                await world.events.ack(deliveries)
                 sent |= {delivery.message_id for delivery in deliveries} & {message.message_id for _, message in left}
         await world.work("a")
 
 
 async def test_a_broker_that_takes_nothing_for_a_while_stops_the_ticks_and_loses_nothing(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(publisher, "MAX_UNSENT", 1)
-    broker = Cuttable(world.connect(), BrokerUnavailable, "publish")
+    broker = Cuttable(world.connect(), BrokerUnavailableError, "publish")
     async with world.scheduler(broker=broker):
         await world.work("before")
         broker.cut = True
@@ -588,6 +610,6 @@ async def test_a_broker_that_takes_nothing_for_a_while_stops_the_ticks_and_loses
         await asyncio.sleep(0.5)  # time enough to tick, which it must not
         assert await world.known(keys) == 0
         broker.cut = False
-        await until(lambda: world.known(keys), lambda known: known == len(keys), within_s=WITHIN_S)
+        await wait_until(lambda: world.known(keys), lambda known: known == len(keys), timeout_s=WITHIN_S)
         await world.submit("after")
         await world.accepted("after")

@@ -11,33 +11,33 @@ from urllib.parse import quote
 import pytest
 
 from tests.support.servers.sshd import SshServer
-from tests.support.ssh import noisy_sshd, replaced
-from tests.support.waiting import until
-from warrener.core.errors import Cause, TaskFailed, Unavailable
-from warrener.core.ids import BootId, RunId
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
-from warrener.messages.dispatches import Order
-from warrener.ssh.connections import SshHosts
-from warrener.transfers.base import Source
+from tests.support.ssh import get_noisy_sshd, replace_program
+from tests.support.waiting import wait_until
+from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
+from warrener.core.ids import InstanceId, RunId
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
+from warrener.messages.dispatches import Dispatch
+from warrener.ssh.connections import SshConnectionPool
+from warrener.transfers.base import SourceFile
 from warrener.transfers.scp import ScpTransfer
 from warrener.worker.executor import Assignment
-from warrener_services.data_staging.executor import StagePerformer
+from warrener_services.data_staging.executor import StageExecutor
 
 RUN = RunId("0123456789abcdef")
 
 
-class Place:
+class ScpTestbed:
     """A host with the file `archive/a`, and a run with the file `b`."""
 
-    def __init__(self, folder: Path) -> None:
-        self.server, self.site = noisy_sshd("old", with_sftp=False), Site("here", folder / "site")
-        self.archive, self.run = folder / "archive", self.site.run_folder(RUN)
+    def __init__(self, directory: Path) -> None:
+        self.server, self.site = get_noisy_sshd("old", with_sftp=False), SiteLayout("here", directory / "site")
+        self.archive, self.run = directory / "archive", self.site.get_run_dir(RUN)
         for file, text in ((self.archive / "a", "there"), (self.run / "b", "here")):
             file.parent.mkdir(parents=True)
             file.write_text(text)
         root = f"127.0.0.1:{self.server.port}{self.archive}"
-        self.url, self.hosts = f"scp://{root}", SshHosts(self.server.client)
+        self.url, self.hosts = f"scp://{root}", SshConnectionPool(self.server.client)
         self.transfer = ScpTransfer(self.site, [root], self.hosts)
 
     async def fetch(self, name: str) -> None:
@@ -52,81 +52,84 @@ class Place:
 
 
 @pytest.fixture
-async def place(sshd: SshServer, tmp_path: Path) -> AsyncIterator[Place]:
-    place = Place(tmp_path)
+async def testbed(sshd: SshServer, tmp_path: Path) -> AsyncIterator[ScpTestbed]:
+    place = ScpTestbed(tmp_path)
     async with place.transfer:
         yield place
 
 
-async def test_a_large_script_goes_there_and_back_without_sftp(place: Place) -> None:
-    with pytest.raises(Unavailable, match="no SFTP session"):
-        await place.hosts.sftp(("127.0.0.1", place.server.port))
+async def test_a_large_script_goes_there_and_back_without_sftp(testbed: ScpTestbed) -> None:
+    with pytest.raises(UnavailableError, match="no SFTP session"):
+        await testbed.hosts.get_sftp(("127.0.0.1", testbed.server.port))
     data = os.urandom(9_000_000)
-    (place.run / "b").write_bytes(data)
-    (place.run / "b").chmod(0o777)
-    await place.deliver("deep/er/b")
-    await place.fetch("deep/er/b")
-    assert ((place.run / "a").read_bytes(), (place.archive / "deep/er/b").stat().st_mode & 0o777) == (data, 0o755)
+    (testbed.run / "b").write_bytes(data)
+    (testbed.run / "b").chmod(0o777)
+    await testbed.deliver("deep/er/b")
+    await testbed.fetch("deep/er/b")
+    assert ((testbed.run / "a").read_bytes(), (testbed.archive / "deep/er/b").stat().st_mode & 0o777) == (data, 0o755)
 
 
-async def test_a_name_is_never_a_command(place: Place) -> None:
+async def test_a_name_is_never_a_command(testbed: ScpTestbed) -> None:
     odd = "-rf $(echo x) `echo y`;'\" * \\n é "
-    await place.deliver(f"{odd}/{odd}")
-    await place.fetch(f"{odd}/{odd}")
-    assert (place.archive / odd / odd).read_text() == (place.run / "a").read_text() == "here"
-    with pytest.raises(TaskFailed, match="line break"):
-        await place.fetch("a\n")
+    await testbed.deliver(f"{odd}/{odd}")
+    await testbed.fetch(f"{odd}/{odd}")
+    assert (testbed.archive / odd / odd).read_text() == (testbed.run / "a").read_text() == "here"
+    with pytest.raises(TaskFailedError, match="line break"):
+        await testbed.fetch("a\n")
 
 
-async def test_links_do_not_lead_out_of_the_root(place: Place, tmp_path: Path) -> None:
+async def test_links_do_not_lead_out_of_the_root(testbed: ScpTestbed, tmp_path: Path) -> None:
     secret = tmp_path / "archive2"
     secret.write_text("secret")
-    (place.archive / "link\n").write_text("harmless")
-    for name, to in {"link": secret, "out": tmp_path, "sly": place.archive / "link\n"}.items():
-        (place.archive / name).symlink_to(to)
-    for act, name in ((place.fetch, "link"), (place.fetch, "out/archive2"), (place.deliver, "out/new/b")):
-        with pytest.raises(TaskFailed, match="outside") as failed:
+    (testbed.archive / "link\n").write_text("harmless")
+    for name, to in {"link": secret, "out": tmp_path, "sly": testbed.archive / "link\n"}.items():
+        (testbed.archive / name).symlink_to(to)
+    for act, name in ((testbed.fetch, "link"), (testbed.fetch, "out/archive2"), (testbed.deliver, "out/new/b")):
+        with pytest.raises(TaskFailedError, match="outside") as failed:
             await act(name)
-        assert failed.value.cause is Cause.REFUSED
-    await place.fetch("sly")
-    await place.deliver("link")
-    assert ((place.run / "a").read_text(), secret.read_text()) == ("harmless", "secret")
+        assert failed.value.cause is FailureCause.REFUSED
+    await testbed.fetch("sly")
+    await testbed.deliver("link")
+    assert ((testbed.run / "a").read_text(), secret.read_text()) == ("harmless", "secret")
     assert not (tmp_path / "new").exists()
 
 
-async def test_more_copies_than_the_host_has_sessions_all_arrive(place: Place) -> None:
+async def test_more_copies_than_the_host_has_sessions_all_arrive(testbed: ScpTestbed) -> None:
     async def copy(number: int) -> None:
-        order = Order(
-            run=RUN, n=number, attempt=1, task_name="stage", workflow="w", task_kind=Kind.STAGE,
-            body={"items": [{"from": f"{place.url}/a", "to": f"{place.url}/{number}"}]},
+        dispatch = Dispatch(
+            run=RUN, n=number, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
+            body={"items": [{"from": f"{testbed.url}/a", "to": f"{testbed.url}/{number}"}]},
         )  # fmt: skip
-        assignment = Assignment(order, place.site, "", BootId("b"), None, lambda *_: None)
-        await StagePerformer({"scp": place.transfer}).perform(assignment)
+        assignment = Assignment(dispatch, testbed.site, "", InstanceId("b"), None, lambda *_: None)
+        await StageExecutor({"scp": testbed.transfer}).execute(assignment)
 
     await asyncio.gather(*map(copy, range(11)))
-    assert [file.read_text() for file in place.archive.iterdir()] == ["there"] * 12
+    assert [file.read_text() for file in testbed.archive.iterdir()] == ["there"] * 12
 
 
-async def test_a_cut_leaves_the_old_file_and_no_rest(place: Place) -> None:
+async def test_a_cut_leaves_the_old_file_and_no_rest(testbed: ScpTestbed) -> None:
     async def pieces(_start: int) -> AsyncIterator[bytes]:
         yield b"half"
-        await until(lambda: any(part.stat().st_size for part in place.archive.glob(".*.part")))
-        (await place.hosts.connection(("127.0.0.1", place.server.port))).abort()
+        await wait_until(lambda: any(part.stat().st_size for part in testbed.archive.glob(".*.part")))
+        (await testbed.hosts.get_connection(("127.0.0.1", testbed.server.port))).abort()
 
-    with pytest.raises(TaskFailed):
-        await place.transfer.store(Source("data", pieces), f"{place.url}/a")
-    await until(place.is_untouched)
+    with pytest.raises(TaskFailedError):
+        await testbed.transfer.store(SourceFile("data", pieces), f"{testbed.url}/a")
+    await wait_until(testbed.is_untouched)
 
 
-async def test_a_disk_that_fills_up_there_is_named(place: Place) -> None:
-    (place.run / "b").write_bytes(bytes(9_000_000))
-    with replaced(place.server, "head", 'head "$@" >/dev/full'), pytest.raises(TaskFailed, match="No space left"):
-        await place.deliver("a")
-    assert place.is_untouched()
+async def test_a_disk_that_fills_up_there_is_named(testbed: ScpTestbed) -> None:
+    (testbed.run / "b").write_bytes(bytes(9_000_000))
+    with (
+        replace_program(testbed.server, "head", 'head "$@" >/dev/full'),
+        pytest.raises(TaskFailedError, match="No space left"),
+    ):
+        await testbed.deliver("a")
+    assert testbed.is_untouched()
 
 
 @pytest.mark.parametrize(
-    ("program", "script", "said"),
+    ("program", "script", "text"),
     [
         ("head", 'head "$@" | tr e x', "has the sha256"),
         ("sh", "yes", "prints too much"),
@@ -137,11 +140,11 @@ async def test_a_disk_that_fills_up_there_is_named(place: Place) -> None:
     ],
 )
 async def test_a_hostile_host_gets_a_sentence_and_changes_nothing(
-    place: Place, monkeypatch: pytest.MonkeyPatch, program: str, script: str, said: str
+    testbed: ScpTestbed, monkeypatch: pytest.MonkeyPatch, program: str, script: str, text: str
 ) -> None:
-    if said == "too slow":
-        monkeypatch.setattr("warrener.ssh.script_session._STEP_WITHIN_S", 0.1)
-    for act in (place.fetch, place.deliver):
-        with replaced(place.server, program, script), pytest.raises(TaskFailed, match=said):
+    if text == "too slow":
+        monkeypatch.setattr("warrener.ssh.script_session._STEP_TIMEOUT_S", 0.1)
+    for act in (testbed.fetch, testbed.deliver):
+        with replace_program(testbed.server, program, script), pytest.raises(TaskFailedError, match=text):
             await act("a")
-    assert place.is_untouched()
+    assert testbed.is_untouched()

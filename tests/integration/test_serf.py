@@ -12,31 +12,36 @@ from random import Random
 
 import pytest
 
-from tests.support.servers.process import aside, free_port
+from tests.support.servers.process import find_free_port, run_server
 from tests.support.servers.serf import SerfAgent
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
-from warrener.core.errors import GossipUnavailable
-from warrener.membership.base import Change, Member, Status
-from warrener.membership.factory import open_gossip
-from warrener.membership.serf.membership import SerfGossip
+from warrener.core.errors import MembershipUnavailableError
+from warrener.membership.base import Member, MembershipChange, MemberStatus
+from warrener.membership.factory import open_membership
+from warrener.membership.serf.membership import SerfMembership
 from warrener.membership.serf.rpc.client import EventStream, SerfClient
 from warrener.membership.serf.rpc.models import MemberEvent, OtherEvent, QueryAck, QueryEvent, QueryResponse, UserEvent
 from warrener.membership.serf.rpc.protocol import (
-    CommandRejected,
-    ConnectionLost,
-    KeyRejected,
-    MalformedAnswer,
-    NoAnswer,
-    TooSlow,
+    CommandRejectedError,
+    KeyRejectedError,
+    SerfConnectionError,
+    SerfProtocolError,
+    SerfTimeoutError,
+    StreamOverflowError,
 )
-from warrener.membership.snapshot import MemberNews, Membership, Notice, after
+from warrener.membership.snapshot import (
+    MembershipEvent,
+    MembershipEventType,
+    MembershipSnapshot,
+    apply_membership_change,
+)
 from warrener.messages.base import decode, encode
-from warrener.messages.control import Members, MemberSeen
-from warrener.messages.heartbeats import RollCall
-from warrener.messages.topology import CONTROL, control
-from warrener_services.gossip.publisher import GossipService
+from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
+from warrener_services.gossip.publisher import MembershipPublisher
 
 pytestmark = pytest.mark.serf
 
@@ -57,22 +62,22 @@ async def serf(serf_agent: SerfAgent) -> AsyncIterator[SerfClient]:
 
 
 async def test_members_can_be_filtered(serf, serf_agent):
-    await serf.tags({"role": "job"})
-    (own,) = await serf.members()
+    await serf.set_tags({"role": "job"})
+    (own,) = await serf.list_members()
     assert (own.name, own.status, own.host, own.tags) == ("warren-1", "alive", "127.0.0.1", {"role": "job"})
     assert own.address == serf_agent.address
-    assert await serf.members_filtered(tags={"role": "j.*"}, status="alive", name="warren.*") == (own,)
-    assert await serf.members_filtered(tags={"role": "j"}) == ()
-    assert await serf.members_filtered(status="failed") == ()
-    await serf.tags({}, delete=["role"])
+    assert await serf.list_members_filtered(tags={"role": "j.*"}, status="alive", name="warren.*") == (own,)
+    assert await serf.list_members_filtered(tags={"role": "j"}) == ()
+    assert await serf.list_members_filtered(status="failed") == ()
+    await serf.set_tags({}, delete=["role"])
 
 
 async def test_the_agent_tells_its_own_name(serf):
-    assert (await serf.stats())["agent"]["name"] == "warren-1"
+    assert (await serf.get_stats())["agent"]["name"] == "warren-1"
 
 
 async def test_many_calls_at_once_each_get_their_own_answer(serf):
-    calls = [serf.members() if n % 2 else serf.stats() for n in range(60)]
+    calls = [serf.list_members() if n % 2 else serf.get_stats() for n in range(60)]
     for n, answer in enumerate(await asyncio.gather(*calls)):
         assert isinstance(answer, tuple if n % 2 else dict)
 
@@ -80,7 +85,7 @@ async def test_many_calls_at_once_each_get_their_own_answer(serf):
 async def test_user_events_arrive_as_they_were_sent(serf):
     async with asyncio.timeout(10):
         stream = await serf.stream("user")
-        await serf.event("deploy", b"\xff\x00payload")
+        await serf.send_event("deploy", b"\xff\x00payload")
         event = await anext(stream)
     assert isinstance(event, UserEvent)
     assert (event.name, event.payload, event.coalesce) == ("deploy", b"\xff\x00payload", False)
@@ -89,51 +94,51 @@ async def test_user_events_arrive_as_they_were_sent(serf):
 async def test_streams_get_their_own_types_and_end_when_stopped(serf):
     async with asyncio.timeout(10):
         users, members = await serf.stream("user:b"), await serf.stream("member-update")
-        await serf.event("a")
-        await serf.event("b")
-        await serf.tags({"free": "1"})
+        await serf.send_event("a")
+        await serf.send_event("b")
+        await serf.set_tags({"free": "1"})
         assert (await anext(users)).name == "b"
         update = await anext(members)
         assert isinstance(update, MemberEvent)
         assert (update.event, update.members[0].tags) == ("member-update", {"free": "1"})
         await serf.stop(users.seq)
         assert [event async for event in users] == []
-        await serf.tags({}, delete=["free"])
+        await serf.set_tags({}, delete=["free"])
         assert isinstance(await anext(members), MemberEvent)
 
 
 async def test_a_query_is_heard_answered_and_over(serf_agent, serf):
     async with asyncio.timeout(20), await client_of(serf_agent) as other:
-        heard = await other.stream("query")
+        received = await other.stream("query")
         answers = await serf.query("where", b"\x00carrots", ack=True, within=timedelta(seconds=2))
-        query = await anext(heard)
+        query = await anext(received)
         assert isinstance(query, QueryEvent)
         assert (query.name, query.payload) == ("where", b"\x00carrots")
         await other.respond(query, b"in the \xff meadow")
-        with pytest.raises(CommandRejected):
+        with pytest.raises(CommandRejectedError):
             await other.respond(query, b"twice")
-        assert await answers.all() == ((QueryAck("warren-1"),), (QueryResponse("warren-1", b"in the \xff meadow"),))
+        assert await answers.collect() == ((QueryAck("warren-1"),), (QueryResponse("warren-1", b"in the \xff meadow"),))
         assert [answer async for answer in answers] == []
 
 
 async def test_a_query_can_be_meant_for_some_and_end_without_an_answer(serf):
     async with asyncio.timeout(20):
         soon = timedelta(milliseconds=300)
-        assert await (await serf.query("where", nodes=["nobody"], within=soon)).all() == ((), ())
-        assert await (await serf.query("where", tags={"role": "hare"}, ack=True, within=soon)).all() == ((), ())
-        with pytest.raises(CommandRejected, match="limit"):
+        assert await (await serf.query("where", nodes=["nobody"], within=soon)).collect() == ((), ())
+        assert await (await serf.query("where", tags={"role": "hare"}, ack=True, within=soon)).collect() == ((), ())
+        with pytest.raises(CommandRejectedError, match="limit"):
             await serf.query("where", b"x" * 1100)
-    assert len(await serf.members()) == 1
+    assert len(await serf.list_members()) == 1
 
 
 async def test_the_log_can_be_followed(serf_agent, serf):
     async with asyncio.timeout(20):
         lines = await serf.monitor("DEBUG")
-        await serf.event("thump")
+        await serf.send_event("thump")
         async for line in lines:
             if "thump" in line or "user" in line:
                 break
-        with pytest.raises(CommandRejected):
+        with pytest.raises(CommandRejectedError):
             await serf.monitor()
         await serf.stop(lines.seq)
         async for _ in lines:
@@ -141,35 +146,35 @@ async def test_the_log_can_be_followed(serf_agent, serf):
 
 
 async def test_coordinates_of_members_are_told_where_agents_keep_them(tmp_path):
-    async with aside(SerfAgent(tmp_path, "there", coordinates=True)) as agent, await client_of(agent) as client:
-        own = await client.coordinate("there")
+    async with run_server(SerfAgent(tmp_path, "there", coordinates=True)) as agent, await client_of(agent) as client:
+        own = await client.get_coordinate("there")
         assert own is not None
         assert len(own.vector) == 8
         assert own.height > 0
-        assert await client.coordinate("nowhere") is None
+        assert await client.get_coordinate("nowhere") is None
 
 
 async def test_keys_are_installed_used_and_removed(tmp_path):
     first, second = (base64.b64encode(bytes([n]) * 32).decode() for n in (1, 2))
-    async with aside(SerfAgent(tmp_path, "locked", encrypt_key=first)) as agent, await client_of(agent) as client:
+    async with run_server(SerfAgent(tmp_path, "locked", encrypt_key=first)) as agent, await client_of(agent) as client:
         async with asyncio.timeout(60):
             assert dict((await client.list_keys()).keys) == {first: 1}
             report = await client.install_key(second)
             assert (report.members, report.responses, report.errors) == (1, 1, 0)
             assert dict((await client.list_keys()).keys) == {first: 1, second: 1}
-            with pytest.raises(CommandRejected):
+            with pytest.raises(CommandRejectedError):
                 await client.remove_key(first)
             await client.use_key(second)
             await client.remove_key(first)
             assert dict((await client.list_keys()).keys) == {second: 1}
-            with pytest.raises(CommandRejected):
+            with pytest.raises(CommandRejectedError):
                 await client.use_key(first)
 
 
 async def test_keys_of_a_pool_without_encryption_are_refused_in_the_agents_words(serf):
-    with pytest.raises(CommandRejected):
+    with pytest.raises(CommandRejectedError):
         await serf.list_keys()
-    assert len(await serf.members()) == 1
+    assert len(await serf.list_members()) == 1
 
 
 async def test_waiting_for_an_event_can_be_given_up_without_losing_one(serf):
@@ -177,42 +182,42 @@ async def test_waiting_for_an_event_can_be_given_up_without_losing_one(serf):
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.01):
             await anext(stream)
-    await serf.event("late")
+    await serf.send_event("late")
     async with asyncio.timeout(10):
         assert (await anext(stream)).name == "late"
 
 
 async def test_a_refusal_is_told_in_the_agents_words_and_the_connection_goes_on(serf):
-    with pytest.raises(CommandRejected, match="refused tags: Encoded length of tags exceeds limit of 512"):
-        await serf.tags({"role": "x" * 600})
-    with pytest.raises(CommandRejected, match=r"refused join: .*connection refused$"):
-        await serf.join([f"127.0.0.1:{free_port()}"])
-    assert len(await serf.members()) == 1
+    with pytest.raises(CommandRejectedError, match="refused tags: Encoded length of tags exceeds limit of 512"):
+        await serf.set_tags({"role": "x" * 600})
+    with pytest.raises(CommandRejectedError, match=r"refused join: .*connection refused$"):
+        await serf.join([f"127.0.0.1:{find_free_port()}"])
+    assert len(await serf.list_members()) == 1
 
 
 async def test_a_command_that_the_agent_does_not_know_ends_in_an_error_and_not_in_silence(serf):
-    with pytest.raises(CommandRejected, match="Unsupported command"):
-        await serf._ask("dig")
-    with pytest.raises((ConnectionLost, CommandRejected)):
-        await serf._ask("dig")
+    with pytest.raises(CommandRejectedError, match="Unsupported command"):
+        await serf._request("dig")
+    with pytest.raises((SerfConnectionError, CommandRejectedError)):
+        await serf._request("dig")
 
 
 @pytest.mark.parametrize("key", ["wrong", "", None])
 async def test_a_wrong_key_is_refused_and_not_shown(serf_agent, key):
-    with pytest.raises(KeyRejected) as caught:
+    with pytest.raises(KeyRejectedError) as caught:
         async with await SerfClient.connect("127.0.0.1", serf_agent.rpc_port, auth_key=key) as client:
-            await client.members()
+            await client.list_members()
     assert "wrong" not in str(caught.value)
 
 
 async def test_the_key_is_in_no_log_and_no_repr(serf_agent, caplog):
     caplog.set_level(logging.DEBUG)
-    gossip = open_gossip(serf_agent.rpc_url)
+    gossip = open_membership(serf_agent.rpc_url)
     async with await client_of(serf_agent) as client:
-        await gossip.members()
-        shown = repr(client) + repr(vars(client)) + repr(gossip) + repr(vars(gossip)) + caplog.text
+        await gossip.list_members()
+        displayed = repr(client) + repr(vars(client)) + repr(gossip) + repr(vars(gossip)) + caplog.text
     await gossip.close()
-    assert serf_agent.rpc_auth not in shown
+    assert serf_agent.rpc_auth not in displayed
 
 
 async def test_closing_fails_what_is_pending_and_ends_streams(serf_agent):
@@ -221,119 +226,119 @@ async def test_closing_fails_what_is_pending_and_ends_streams(serf_agent):
     waiting = asyncio.create_task(anext(stream))
     await asyncio.sleep(0)
     await client.close()
-    with pytest.raises(ConnectionLost, match="closed here"):
+    with pytest.raises(SerfConnectionError, match="closed here"):
         await waiting
-    with pytest.raises(ConnectionLost, match="closed here"):
-        await client.members()
+    with pytest.raises(SerfConnectionError, match="closed here"):
+        await client.list_members()
     await client.close()
 
 
 async def test_an_agent_that_dies_fails_calls_and_streams(tmp_path):
-    async with aside(SerfAgent(tmp_path, "mortal")) as agent, await client_of(agent) as client:
+    async with run_server(SerfAgent(tmp_path, "mortal")) as agent, await client_of(agent) as client:
         stream = await client.stream()
         agent.kill()
         async with asyncio.timeout(10):
-            with pytest.raises(ConnectionLost, match=rf"127\.0\.0\.1:{agent.rpc_port} "):
+            with pytest.raises(SerfConnectionError, match=rf"127\.0\.0\.1:{agent.rpc_port} "):
                 async for _ in stream:
                     pass
-        with pytest.raises(ConnectionLost):
-            await client.members()
-        assert client.lost
+        with pytest.raises(SerfConnectionError):
+            await client.list_members()
+        assert client.is_closed
 
 
 async def test_a_frozen_agent_is_an_error_in_time(tmp_path):
-    async with aside(SerfAgent(tmp_path, "frozen")) as agent:
-        patience = timedelta(milliseconds=200)
-        async with await client_of(agent, answer_within=patience) as client:
+    async with run_server(SerfAgent(tmp_path, "frozen")) as agent:
+        timeouts = timedelta(milliseconds=200)
+        async with await client_of(agent, response_timeout=timeouts) as client:
             agent.pause()
-            with pytest.raises(NoAnswer, match=r"did not answer members within 0\.2 s"):
-                await client.members()
-            with pytest.raises(NoAnswer):
-                await client_of(agent, answer_within=patience)
+            with pytest.raises(SerfTimeoutError, match=r"did not answer members within 0\.2 s"):
+                await client.list_members()
+            with pytest.raises(SerfTimeoutError):
+                await client_of(agent, response_timeout=timeouts)
             agent.unpause()
 
 
 async def test_an_answer_that_comes_too_late_is_dropped():
     async with odd_agent(late_answers) as port:
-        patience = timedelta(milliseconds=100)
-        async with await SerfClient.connect("127.0.0.1", port, answer_within=patience) as client:
-            with pytest.raises(NoAnswer):
-                await client.members()
-            assert await client.stats() == {"agent": {"name": "odd"}}
+        timeouts = timedelta(milliseconds=100)
+        async with await SerfClient.connect("127.0.0.1", port, response_timeout=timeouts) as client:
+            with pytest.raises(SerfTimeoutError):
+                await client.list_members()
+            assert await client.get_stats() == {"agent": {"name": "odd"}}
 
 
 async def test_what_is_no_serf_agent_is_an_error_and_not_silence():
     async with odd_agent(speaks_http) as port:
-        with pytest.raises((MalformedAnswer, ConnectionLost)):
+        with pytest.raises((SerfProtocolError, SerfConnectionError)):
             await SerfClient.connect("127.0.0.1", port)
 
 
 async def test_nobody_listening_is_an_error():
-    with pytest.raises(ConnectionLost, match="cannot be reached"):
-        await SerfClient.connect("127.0.0.1", free_port())
+    with pytest.raises(SerfConnectionError, match="cannot be reached"):
+        await SerfClient.connect("127.0.0.1", find_free_port())
 
 
 async def test_a_reader_that_is_too_slow_is_told_so_after_what_has_come(monkeypatch):
-    monkeypatch.setattr("warrener.membership.serf.rpc.client._MAX_WAITING", 2)
+    monkeypatch.setattr("warrener.membership.serf.rpc.client._MAX_BUFFERED_RECORDS", 2)
     stream = EventStream(seq=1)
     for n in range(4):
         stream.put(OtherEvent(f"e{n}"))
     assert [await anext(stream), await anext(stream)] == [OtherEvent("e0"), OtherEvent("e1")]
     for _ in range(2):
-        with pytest.raises(TooSlow, match="take a full picture"):
+        with pytest.raises(StreamOverflowError, match="take a full picture"):
             await anext(stream)
 
 
 # ── the gossip ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Ear:
+class MembershipObserver:
     """Follows a gossip as the program does, and lets a test wait for news."""
 
-    def __init__(self, gossip: SerfGossip) -> None:
-        self.picture = Membership()
-        self.notices: list[Notice] = []
+    def __init__(self, gossip: SerfMembership) -> None:
+        self.picture = MembershipSnapshot()
+        self.notices: list[MembershipEvent] = []
         self.fulls = 0
         self.absences = 0
         self._gossip = gossip
-        self._heard = asyncio.Condition()
+        self._changed = asyncio.Condition()
 
     async def listen(self) -> None:
         while True:
-            with suppress(GossipUnavailable):
-                async for change in self._gossip.changes():
+            with suppress(MembershipUnavailableError):
+                async for change in self._gossip.watch_changes():
                     await self._take(change)
             self.absences += 1
             await asyncio.sleep(0.1)
 
-    async def _take(self, change: Change) -> None:
-        async with self._heard:
-            self.picture, notices = after(self.picture, change)
+    async def _take(self, change: MembershipChange) -> None:
+        async with self._changed:
+            self.picture, notices = apply_membership_change(self.picture, change)
             self.notices += notices
-            self.fulls += change.full
-            self._heard.notify_all()
+            self.fulls += change.is_snapshot
+            self._changed.notify_all()
 
-    async def until(self, condition: Callable[[Ear], bool], *, within_s: float = 60.0) -> None:
-        async with asyncio.timeout(within_s), self._heard:
-            await self._heard.wait_for(lambda: condition(self))
+    async def until(self, condition: Callable[[MembershipObserver], bool], *, within_s: float = 60.0) -> None:
+        async with asyncio.timeout(within_s), self._changed:
+            await self._changed.wait_for(lambda: condition(self))
 
-    async def until_news(self, name: str, news: MemberNews, *, within_s: float = 60.0) -> Member:
-        await self.until(lambda ear: (name, news) in ear.said, within_s=within_s)
+    async def wait_for_event(self, name: str, updates: MembershipEventType, *, within_s: float = 60.0) -> Member:
+        await self.until(lambda listener: (name, updates) in listener.list_events, within_s=within_s)
         return self.picture.members[name]
 
     @property
-    def said(self) -> set[tuple[str, MemberNews]]:
-        return {(notice.member.name, notice.news) for notice in self.notices}
+    def list_events(self) -> set[tuple[str, MembershipEventType]]:
+        return {(notice.member.name, notice.type) for notice in self.notices}
 
 
 @asynccontextmanager
-async def ear_at(url: str) -> AsyncIterator[Ear]:
-    gossip = open_gossip(url)
-    assert isinstance(gossip, SerfGossip)
-    ear = Ear(gossip)
-    listening = asyncio.create_task(ear.listen())
+async def observe_membership(url: str) -> AsyncIterator[MembershipObserver]:
+    gossip = open_membership(url)
+    assert isinstance(gossip, SerfMembership)
+    listener = MembershipObserver(gossip)
+    listening = asyncio.create_task(listener.listen())
     try:
-        yield ear
+        yield listener
     finally:
         listening.cancel()
         await asyncio.wait([listening])
@@ -343,9 +348,9 @@ async def ear_at(url: str) -> AsyncIterator[Ear]:
 @pytest.mark.slow
 async def test_a_pool_is_seen_as_it_grows_changes_and_shrinks(tmp_path):
     async with AsyncExitStack() as stack:
-        first = await stack.enter_async_context(aside(SerfAgent(tmp_path, "first")))
-        ear = await stack.enter_async_context(ear_at(first.rpc_url))
-        await ear.until_news("first", MemberNews.JOINED)
+        first = await stack.enter_async_context(run_server(SerfAgent(tmp_path, "first")))
+        listener = await stack.enter_async_context(observe_membership(first.rpc_url))
+        await listener.wait_for_event("first", MembershipEventType.JOINED)
 
         second = SerfAgent(tmp_path, "second", join=first.address, tags={"role": "job"})
         third = SerfAgent(tmp_path, "third")
@@ -354,92 +359,94 @@ async def test_a_pool_is_seen_as_it_grows_changes_and_shrinks(tmp_path):
             await asyncio.to_thread(agent.start)
         beside_third = await stack.enter_async_context(await client_of(third))
         assert await beside_third.join([first.address]) == 1
-        joined = await ear.until_news("second", MemberNews.JOINED)
-        await ear.until_news("third", MemberNews.JOINED)
-        assert joined == Member("second", Status.ALIVE, second.address, {"role": "job"})
+        joined = await listener.wait_for_event("second", MembershipEventType.JOINED)
+        await listener.wait_for_event("third", MembershipEventType.JOINED)
+        assert joined == Member("second", MemberStatus.ALIVE, second.address, {"role": "job"})
 
-        beside_second = open_gossip(second.rpc_url)
-        await beside_second.tell({"free": "3", "role": None})
-        await ear.until(lambda ear: ear.picture.members["second"].tags == {"free": "3"}, within_s=10)
+        beside_second = open_membership(second.rpc_url)
+        await beside_second.set_tags({"free": "3", "role": None})
+        await listener.until(lambda listener: listener.picture.members["second"].tags == {"free": "3"}, within_s=10)
         await beside_second.close()
 
         second.kill()
-        failed = await ear.until_news("second", MemberNews.FAILED, within_s=FAILURE_KNOWN_WITHIN_S)
-        assert failed.status is Status.FAILED
+        failed = await listener.wait_for_event("second", MembershipEventType.FAILED, within_s=FAILURE_KNOWN_WITHIN_S)
+        assert failed.status is MemberStatus.FAILED
 
         await beside_third.leave()
-        left = await ear.until_news("third", MemberNews.LEFT, within_s=15)
-        assert left.status is Status.LEFT
-        assert ("third", MemberNews.FAILED) not in ear.said
+        left = await listener.wait_for_event("third", MembershipEventType.LEFT, within_s=15)
+        assert left.status is MemberStatus.LEFT
+        assert ("third", MembershipEventType.FAILED) not in listener.list_events
 
         async with await client_of(first) as beside_first:
             await beside_first.force_leave("second")
-        await ear.until_news("second", MemberNews.LEFT, within_s=15)
+        await listener.wait_for_event("second", MembershipEventType.LEFT, within_s=15)
 
         await asyncio.to_thread(second.start)
-        back = await ear.until_news("second", MemberNews.BACK)
-        assert back.status is Status.ALIVE
+        back = await listener.wait_for_event("second", MembershipEventType.RECOVERED)
+        assert back.status is MemberStatus.ALIVE
 
 
 async def test_an_agent_that_is_away_at_start_is_heard_when_it_comes(tmp_path):
     agent = SerfAgent(tmp_path, "late")
-    async with ear_at(agent.rpc_url) as ear:
-        gossip = open_gossip(agent.rpc_url)
-        with pytest.raises(GossipUnavailable, match="cannot be reached"):
-            await gossip.own_name()
+    async with observe_membership(agent.rpc_url) as listener:
+        gossip = open_membership(agent.rpc_url)
+        with pytest.raises(MembershipUnavailableError, match="cannot be reached"):
+            await gossip.get_local_name()
         try:
             await asyncio.to_thread(agent.start)
-            await ear.until_news("late", MemberNews.JOINED)
-            assert await gossip.own_name() == "late"
+            await listener.wait_for_event("late", MembershipEventType.JOINED)
+            assert await gossip.get_local_name() == "late"
         finally:
             await gossip.close()
             await asyncio.to_thread(agent.stop)
 
 
 async def test_an_agent_that_comes_back_gives_the_full_picture_anew(tmp_path):
-    async with aside(SerfAgent(tmp_path, "again")) as agent, ear_at(agent.rpc_url) as ear:
-        beside = open_gossip(agent.rpc_url)
-        await beside.tell({"free": "3"})
-        await ear.until(lambda ear: "again" in ear.picture.here)
-        absences, fulls = ear.absences, ear.fulls
+    async with run_server(SerfAgent(tmp_path, "again")) as agent, observe_membership(agent.rpc_url) as listener:
+        beside = open_membership(agent.rpc_url)
+        await beside.set_tags({"free": "3"})
+        await listener.until(lambda listener: "again" in listener.picture.alive_names)
+        absences, fulls = listener.absences, listener.fulls
         agent.kill()
-        with pytest.raises(GossipUnavailable):
-            await beside.tell({"free": "2"})
+        with pytest.raises(MembershipUnavailableError):
+            await beside.set_tags({"free": "2"})
         await asyncio.to_thread(agent.start)
-        await ear.until(lambda ear: ear.absences > absences and ear.fulls > fulls)
-        await beside.tell({"free": "2"})
-        await ear.until(lambda ear: ear.picture.members["again"].tags == {"free": "2"}, within_s=10)
+        await listener.until(lambda listener: listener.absences > absences and listener.fulls > fulls)
+        await beside.set_tags({"free": "2"})
+        await listener.until(lambda listener: listener.picture.members["again"].tags == {"free": "2"}, within_s=10)
         await beside.close()
 
 
 async def test_a_frozen_agent_ends_the_changes_when_the_picture_is_due(tmp_path):
-    async with aside(SerfAgent(tmp_path, "frozen")) as agent:
+    async with run_server(SerfAgent(tmp_path, "frozen")) as agent:
         soon = timedelta(milliseconds=200)
-        gossip = SerfGossip("127.0.0.1", agent.rpc_port, auth_key=agent.rpc_auth, full_every=soon, answer_within=soon)
-        async with asyncio.timeout(10), aclosing(gossip.changes()) as changes:
+        gossip = SerfMembership(
+            "127.0.0.1", agent.rpc_port, auth_key=agent.rpc_auth, snapshot_interval=soon, response_timeout=soon
+        )
+        async with asyncio.timeout(10), aclosing(gossip.watch_changes()) as changes:
             await anext(changes)
             agent.pause()
-            with pytest.raises(GossipUnavailable, match="did not answer members"):
+            with pytest.raises(MembershipUnavailableError, match="did not answer members"):
                 async for _ in changes:
                     pass
             agent.unpause()
-            await until(lambda: are_there(gossip))
+            await wait_until(lambda: are_there(gossip))
         await gossip.close()
 
 
 async def test_a_wrong_key_says_which_setting_to_correct(serf_agent):
-    gossip = SerfGossip("127.0.0.1", serf_agent.rpc_port, auth_key="wrong")
-    for asking in (gossip.members(), gossip.tell({"a": "b"}), anext(gossip.changes())):
-        with pytest.raises(GossipUnavailable, match=r"refused the key: .*WARRENER_GOSSIP") as caught:
-            await asking
+    gossip = SerfMembership("127.0.0.1", serf_agent.rpc_port, auth_key="wrong")
+    for requester in (gossip.list_members(), gossip.set_tags({"a": "b"}), anext(gossip.watch_changes())):
+        with pytest.raises(MembershipUnavailableError, match=r"refused the key: .*WARRENER_GOSSIP") as caught:
+            await requester
         assert "wrong" not in str(caught.value)
     await gossip.close()
 
 
-async def are_there(gossip: SerfGossip) -> bool:
+async def are_there(gossip: SerfMembership) -> bool:
     try:
-        return bool(await gossip.members())
-    except GossipUnavailable:
+        return bool(await gossip.list_members())
+    except MembershipUnavailableError:
         return False
 
 
@@ -448,30 +455,34 @@ async def are_there(gossip: SerfGossip) -> bool:
 
 async def test_the_program_publishes_what_the_agent_says_through_its_restart(tmp_path):
     agent = SerfAgent(tmp_path, "lonely")
-    gossip, broker = open_gossip(agent.rpc_url), MemoryBroker()
-    ear = await broker.subscribe([control("scheduler-1", "member")], prefetch=1000)
-    service = GossipService(gossip=gossip, broker=broker, who="gossip-1", rng=Random(1), first_pause_s=0.05)
+    gossip, broker = open_membership(agent.rpc_url), MemoryBroker()
+    listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=1000)
+    service = MembershipPublisher(
+        membership=gossip, broker=broker, process_id="gossip-1", rng=Random(1), initial_backoff_s=0.05
+    )
 
-    async def heard(status: str, **tags: str) -> None:
-        wanted = MemberSeen(name="lonely", status=status, address=agent.address, tags=tags)
+    async def received(status: str, **tags: str) -> None:
+        wanted = MemberInfo(name="lonely", status=status, address=agent.address, tags=tags)
         while True:
-            (delivery,) = await ear.take(1)
-            if wanted in decode(delivery.kind, delivery.body, Members).members:
+            (delivery,) = await listener.receive(1)
+            if wanted in decode(delivery.kind, delivery.body, MembershipUpdate).members:
                 return
 
     running = asyncio.create_task(service.run())
     try:
         async with asyncio.timeout(60):
             await asyncio.to_thread(agent.start)
-            await heard("alive")
-            await gossip.tell({"free": "3"})
-            await heard("alive", free="3")
-            body = encode(RollCall())
-            await broker.publish(Message(CONTROL, "rollcall", RollCall.KIND, body, "m1", mandatory=False))
-            await heard("alive", free="3")
+            await received("alive")
+            await gossip.set_tags({"free": "3"})
+            await received("alive", free="3")
+            body = encode(HeartbeatRequest())
+            await broker.publish(
+                Message(CONTROL_EXCHANGE, "rollcall", HeartbeatRequest.KIND, body, "m1", mandatory=False)
+            )
+            await received("alive", free="3")
             await asyncio.to_thread(agent.kill)
             await asyncio.to_thread(agent.start)
-            await heard("alive")
+            await received("alive")
         assert not running.done()
     finally:
         running.cancel()

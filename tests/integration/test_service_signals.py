@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 from warrener.runtime import crash_points
 from warrener_services import job_submission
 
 PROGRAM = """
 import asyncio, sys
 from datetime import timedelta
-from warrener.core.errors import InvalidSettings, BrokerUnavailable
+from warrener.core.errors import InvalidSettingsError, BrokerUnavailableError
 from warrener.runtime.crash_points import crash_point
-from warrener.runtime.service import serve
+from warrener.runtime.service import run_until_stopped
 import structlog
 
 async def main():
@@ -144,5 +144,5 @@ def test_every_crash_point_of_the_worker_is_in_its_code() -> None:
     for name in crash_points.CRASH_POINTS:
         if name.startswith("worker."):
             assert f'crash_point("{name}")' in source
-    with pytest.raises(InvalidSettings):
+    with pytest.raises(InvalidSettingsError):
         crash_points.arm("worker.spooled:x")

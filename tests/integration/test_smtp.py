@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.mail_server import PASSWORD, USER, Authority, mail_server
+from tests.support.mail_server import PASSWORD, USER, CertificateAuthority, run_mail_server
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 from warrener_services.cli.doctor import services as doctor
 from warrener_services.gossip.alerting import smtp as mailing
-from warrener_services.gossip.alerting.channels import SIGNATURE, Webhooks
-from warrener_services.gossip.alerting.routes import webhook_name
-from warrener_services.gossip.alerting.smtp import MailServers
+from warrener_services.gossip.alerting.channels import SIGNATURE_HEADER, WebhookSender
+from warrener_services.gossip.alerting.routes import get_webhook_name
+from warrener_services.gossip.alerting.smtp import SmtpSender
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS"),
@@ -30,8 +30,8 @@ ADA = "ada@example.org"
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
@@ -42,18 +42,21 @@ def secret(tmp_path: Path) -> Path:
     return file
 
 
-async def handed(authority: Authority, *servers: str, **settings: object) -> tuple[str, str]:
+async def handed(authority: CertificateAuthority, *servers: str, **settings: object) -> tuple[str, str]:
     mail = EmailMessage()
     mail["Message-ID"] = "<a@lab.example>"
     mail.set_content("hello")
     given = Settings(mail_servers=servers, mail_ca=authority.file, mail_from="warrener@lab.example", **settings)
-    result = await MailServers(given).hand_over(mail, ADA)
-    return result.verdict, result.outcome
+    result = await SmtpSender(given).send(mail, ADA)
+    return result.status, result.detail
 
 
-async def test_starttls_and_tls_from_the_beginning_with_a_login(authority: Authority, secret: Path) -> None:
-    tls = authority.server("127.0.0.1")
-    async with mail_server(tls=tls, auth=True) as first, mail_server(tls=tls, implicit=True, auth=True) as second:
+async def test_starttls_and_tls_from_the_beginning_with_a_login(authority: CertificateAuthority, secret: Path) -> None:
+    tls = authority.make_server_context("127.0.0.1")
+    async with (
+        run_mail_server(tls=tls, auth=True) as first,
+        run_mail_server(tls=tls, implicit=True, auth=True) as second,
+    ):
         one = f"smtp://{USER}@127.0.0.1:{first.port}"
         other = f"smtps://{USER}@127.0.0.1:{second.port}"
         for url, server in ((one, first), (other, second)):
@@ -64,7 +67,7 @@ async def test_starttls_and_tls_from_the_beginning_with_a_login(authority: Autho
 
 
 @pytest.mark.parametrize(
-    ("names", "days", "says"),
+    ("names", "days", "description"),
     [
         (("elsewhere.example",), 1, "its certificate is not valid: IP address mismatch"),
         (("127.0.0.1",), -3, "its certificate is not valid: certificate has expired"),
@@ -72,16 +75,16 @@ async def test_starttls_and_tls_from_the_beginning_with_a_login(authority: Autho
 )
 @pytest.mark.parametrize("way", ["smtp", "smtps"])
 async def test_a_wrong_certificate_gets_nothing(
-    authority: Authority, names: tuple[str, ...], days: int, says: str, way: str
+    authority: CertificateAuthority, names: tuple[str, ...], days: int, description: str, way: str
 ) -> None:
-    tls = authority.server(*names, days=days)
-    async with mail_server(tls=tls, implicit=way == "smtps") as server:
+    tls = authority.make_server_context(*names, days=days)
+    async with run_mail_server(tls=tls, implicit=way == "smtps") as server:
         verdict, outcome = await handed(authority, f"{way}://127.0.0.1:{server.port}")
-    assert (verdict, says in outcome, server.tries) == ("again", True, 0)
+    assert (verdict, description in outcome, server.tries) == ("again", True, 0)
 
 
-async def test_a_server_without_tls_gets_nothing(authority: Authority) -> None:
-    async with mail_server() as server:
+async def test_a_server_without_tls_gets_nothing(authority: CertificateAuthority) -> None:
+    async with run_mail_server() as server:
         verdict, outcome = await handed(authority, f"smtp://127.0.0.1:{server.port}")
         assert (verdict, "offers no STARTTLS" in outcome) == ("again", True)
         verdict, outcome = await handed(authority, f"smtps://127.0.0.1:{server.port}")
@@ -98,16 +101,18 @@ async def test_a_server_without_tls_gets_nothing(authority: Authority) -> None:
         ({"data": "554 5.7.1 spam"}, "refused"),
     ],
 )
-async def test_a_servers_refusal_is_final_or_for_now(authority: Authority, answers: dict, verdict: str) -> None:
-    async with mail_server() as server:
+async def test_a_servers_refusal_is_final_or_for_now(
+    authority: CertificateAuthority, answers: dict, verdict: str
+) -> None:
+    async with run_mail_server() as server:
         server.answers = answers
         found, outcome = await handed(authority, f"plain://127.0.0.1:{server.port}")
     assert found == verdict
     assert next(iter(answers.values())) in outcome
 
 
-async def test_a_refusal_of_one_server_is_not_final_while_another_is_away(authority: Authority) -> None:
-    async with mail_server() as server:
+async def test_a_refusal_of_one_server_is_not_final_while_another_is_away(authority: CertificateAuthority) -> None:
+    async with run_mail_server() as server:
         server.answers = {ADA: "550 relaying denied"}
         verdict, outcome = await handed(authority, "smtp://127.0.0.1:1", f"plain://127.0.0.1:{server.port}")
     assert verdict == "again"
@@ -115,7 +120,7 @@ async def test_a_refusal_of_one_server_is_not_final_while_another_is_away(author
 
 
 async def test_a_server_that_goes_silent_after_the_mail_may_have_taken_it(
-    authority: Authority, monkeypatch: pytest.MonkeyPatch
+    authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.gossip.alerting.smtp._STEP_TIMEOUT_S", 1.0)
     got, ended = asyncio.Event(), asyncio.Event()
@@ -134,7 +139,7 @@ async def test_a_server_that_goes_silent_after_the_mail_may_have_taken_it(
             await writer.wait_closed()
         ended.set()
 
-    async with mail_server() as second, await asyncio.start_server(talk, "127.0.0.1", 0) as silent:
+    async with run_mail_server() as second, await asyncio.start_server(talk, "127.0.0.1", 0) as silent:
         port = silent.sockets[0].getsockname()[1]
         verdict, outcome = await handed(authority, f"plain://127.0.0.1:{port}", f"plain://127.0.0.1:{second.port}")
         await ended.wait()
@@ -143,9 +148,9 @@ async def test_a_server_that_goes_silent_after_the_mail_may_have_taken_it(
 
 
 async def test_a_server_that_does_not_say_goodbye_has_taken_the_mail_all_the_same(
-    authority: Authority, monkeypatch: pytest.MonkeyPatch
+    authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.gossip.alerting.smtp._IN_ALL_S", 1.0)
+    monkeypatch.setattr("warrener_services.gossip.alerting.smtp._SEND_TIMEOUT_S", 1.0)
     ended = asyncio.Event()
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -171,10 +176,10 @@ async def test_a_server_that_does_not_say_goodbye_has_taken_the_mail_all_the_sam
 
 def test_a_password_that_others_may_read_is_refused(secret: Path) -> None:
     secret.chmod(0o640)
-    with pytest.raises(InvalidSettings, match=r"WARRENER_MAIL_SECRET: .* chmod 600"):
-        MailServers(Settings(mail_secret=secret))
-    with pytest.raises(InvalidSettings, match="and no password"):
-        MailServers(Settings(mail_servers=("smtp://ada@mail.example.org",)))
+    with pytest.raises(InvalidSettingsError, match=r"WARRENER_MAIL_SECRET: .* chmod 600"):
+        SmtpSender(Settings(mail_secret=secret))
+    with pytest.raises(InvalidSettingsError, match="and no password"):
+        SmtpSender(Settings(mail_servers=("smtp://ada@mail.example.org",)))
 
 
 # ── webhooks ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -195,57 +200,59 @@ async def test_a_webhook_gets_a_signed_letter_and_its_answer_counts(secret: Path
 
     async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/hidden"
-        hooks = Webhooks(Settings(webhook_secret=secret), {webhook_name(url): url})
-        results = [await hooks.post(webhook_name(url), {"id": "a"}) for _ in answers]
-    gone = await hooks.post(webhook_name(url), {"id": "a"})
+        hooks = WebhookSender(Settings(webhook_secret=secret), {get_webhook_name(url): url})
+        results = [await hooks.post(get_webhook_name(url), {"id": "a"}) for _ in answers]
+    gone = await hooks.post(get_webhook_name(url), {"id": "a"})
     unknown = await hooks.post("elsewhere-1", {"id": "a"})
 
-    assert [one.verdict for one in results] == ["sent", "again", "again", "refused", "refused"]
-    assert (gone.verdict, unknown.verdict) == ("again", "refused")
-    assert not any("hidden" in one.outcome for one in [*results, gone])
+    assert [one.status for one in results] == ["sent", "again", "again", "refused", "refused"]
+    assert (gone.status, unknown.status) == ("again", "refused")
+    assert not any("hidden" in one.detail for one in [*results, gone])
     head, body = requests[0]
     signature = hmac.new(PASSWORD.encode(), body, hashlib.sha256).hexdigest()
-    assert f"{SIGNATURE}: sha256={signature}".lower().encode() in head.lower()
+    assert f"{SIGNATURE_HEADER}: sha256={signature}".lower().encode() in head.lower()
     assert json.loads(body) == {"id": "a"}
 
 
-async def test_the_doctor_says_what_each_server_would_do_and_sends_nothing(authority: Authority, secret: Path) -> None:
-    tls = authority.server("127.0.0.1")
-    async with mail_server(tls=tls, auth=True) as good, mail_server() as open_to_all:
+async def test_the_doctor_says_what_each_server_would_do_and_sends_nothing(
+    authority: CertificateAuthority, secret: Path
+) -> None:
+    tls = authority.make_server_context("127.0.0.1")
+    async with run_mail_server(tls=tls, auth=True) as good, run_mail_server() as open_to_all:
         urls = [f"smtp://{USER}@127.0.0.1:{good.port}", f"smtp://127.0.0.1:{open_to_all.port}"]
 
-        async def said(*servers: str, **more: object) -> list[tuple[str, str]]:
+        async def text(*servers: str, **more: object) -> list[tuple[str, str]]:
             given = Settings(mail_servers=servers, mail_ca=authority.file, mail_to=[ADA], mail_secret=secret, **more)
-            return [(finding.health.value, finding.says) for finding in await doctor.look_mail(given)]
+            return [(finding.status.value, finding.message) for finding in await doctor.check_mail(given)]
 
-        (one, two) = await said(*urls)
+        (one, two) = await text(*urls)
         assert (one[0], "would take mails" in one[1]) == ("well", True)
         assert (two[0], "offers no STARTTLS" in two[1]) == ("warning", True)
-        ((health, says),) = await said(urls[1])
-        assert (health, "offers no STARTTLS" in says) == ("fault", True)
+        ((health, description),) = await text(urls[1])
+        assert (health, "offers no STARTTLS" in description) == ("fault", True)
         secret.write_text("wrong\n")
-        ((health, says),) = await said(urls[0])
-        assert (health, "refused the login" in says) == ("fault", True)
+        ((health, description),) = await text(urls[0])
+        assert (health, "refused the login" in description) == ("fault", True)
         assert not good.mails
 
 
 async def test_the_doctor_names_each_of_several_silent_servers_within_its_limit(
-    authority: Authority, monkeypatch: pytest.MonkeyPatch
+    authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mailing, "_LOOK_S", 1.0)
+    monkeypatch.setattr(mailing, "_CHECK_TIMEOUT_S", 1.0)
     with ExitStack() as stack:
         silent = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
         urls = [f"plain://127.0.0.1:{one.getsockname()[1]}" for one in silent]
         async with asyncio.timeout(2.5):
-            found = await doctor.look_mail(Settings(mail_servers=urls, mail_ca=authority.file, mail_to=[ADA]))
-    assert [finding.says.partition(" ")[0] for finding in found] == [f"{url[8:]}:" for url in urls]
-    assert all("did not answer in time" in finding.says for finding in found)
+            found = await doctor.check_mail(Settings(mail_servers=urls, mail_ca=authority.file, mail_to=[ADA]))
+    assert [finding.message.partition(" ")[0] for finding in found] == [f"{url[8:]}:" for url in urls]
+    assert all("did not answer in time" in finding.message for finding in found)
 
 
 async def test_the_doctor_says_where_alerts_go_without_a_mail_server(tmp_path: Path) -> None:
-    (hook,) = await doctor.look_mail(Settings(webhook="https://chat.example.org/sesame"))
-    assert (hook.health, "chat.example.org" in hook.says, "sesame" in hook.says) == ("well", True, False)
+    (hook,) = await doctor.check_mail(Settings(webhook="https://chat.example.org/sesame"))
+    assert (hook.status, "chat.example.org" in hook.message, "sesame" in hook.message) == ("well", True, False)
     file = tmp_path / "routes.yaml"
     file.write_text(f"routes: [{{to: {ADA}}}]")
-    (nowhere,) = await doctor.look_mail(Settings(alert_routes=file))
-    assert (nowhere.health, "WARRENER_MAIL_SERVERS is not set" in nowhere.says) == ("fault", True)
+    (nowhere,) = await doctor.check_mail(Settings(alert_routes=file))
+    assert (nowhere.status, "WARRENER_MAIL_SERVERS is not set" in nowhere.message) == ("fault", True)

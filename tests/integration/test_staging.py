@@ -13,73 +13,73 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.support.mail_server import Authority
-from tests.support.waiting import until
-from tests.support.web_server import Page, WebServer
-from warrener.core.errors import Cause, InvalidSettings, TaskFailed
-from warrener.core.ids import BootId, RunId
+from tests.support.mail_server import CertificateAuthority
+from tests.support.waiting import wait_until
+from tests.support.web_server import FakeResponse, WebServer
+from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.core.sizes import size_text
-from warrener.fs.site import Site
-from warrener.messages.dispatches import Order
+from warrener.core.kinds import TaskKind
+from warrener.core.sizes import format_size
+from warrener.fs.site import SiteLayout
+from warrener.messages.dispatches import Dispatch
 from warrener.transfers.factory import open_transfers
 from warrener.transfers.http import HttpTransfer
 from warrener.worker.executor import Assignment
-from warrener_services.data_staging.executor import StagePerformer
+from warrener_services.data_staging.executor import StageExecutor
 
 RUN = RunId("0123456789abcdef")
 OTHER_RUN = RunId("0123456789abcdeg")
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
-    return Site("here", tmp_path / "site")
+def site(tmp_path: Path) -> SiteLayout:
+    return SiteLayout("here", tmp_path / "site")
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     (tmp_path / "open").mkdir()
     return tmp_path / "open"
 
 
 @pytest.fixture
 def web() -> Iterator[WebServer]:
-    with WebServer().running() as server:
+    with WebServer().serve() as server:
         yield server
 
 
-def assignment(site: Site, items: list[dict[str, Json]], printed: list[str]) -> Assignment:
-    order = Order(
-        run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=Kind.STAGE,
+def assignment(site: SiteLayout, items: list[dict[str, Json]], printed: list[str]) -> Assignment:
+    dispatch = Dispatch(
+        run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
         body={"items": items},
     )  # fmt: skip
-    return Assignment(order, site, "", BootId("b"), None, lambda _stream, text: printed.append(text))
+    return Assignment(dispatch, site, "", InstanceId("b"), None, lambda _stream, text: printed.append(text))
 
 
 # ── file: ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_spellings_of_a_file_url_name_the_same_file(site: Site, folder: Path) -> None:
-    (folder / "a b#1").write_bytes(b"a")
-    transfer = open_transfers(site, roots=(folder,))["file"]
+async def test_spellings_of_a_file_url_name_the_same_file(site: SiteLayout, directory: Path) -> None:
+    (directory / "a b#1").write_bytes(b"a")
+    transfer = open_transfers(site, roots=(directory,))["file"]
     for number, url in enumerate(
         (
-            f"file:{folder}/a%20b#1",
-            f"file://{folder}/a b#1",
+            f"file:{directory}/a%20b#1",
+            f"file://{directory}/a b#1",
             "file:a%20b#1",
-            f"file://localhost{folder}/a%20b%231",
+            f"file://localhost{directory}/a%20b%231",
         )
     ):
-        to = site.run_folder(RUN) / str(number)
+        to = site.get_run_dir(RUN) / str(number)
         assert (await transfer.fetch(url, to, sha256=None)).size_bytes == 1
 
 
-async def test_a_script_stays_executable_and_never_setuid(site: Site, folder: Path) -> None:
-    (folder / "run.sh").write_text("#!/bin/sh\n")
-    (folder / "run.sh").chmod(0o4755)
-    to = site.run_folder(RUN) / "run.sh"
-    await open_transfers(site, roots=(folder,))["file"].fetch("file:run.sh", to, sha256=None)
+async def test_a_script_stays_executable_and_never_setuid(site: SiteLayout, directory: Path) -> None:
+    (directory / "run.sh").write_text("#!/bin/sh\n")
+    (directory / "run.sh").chmod(0o4755)
+    to = site.get_run_dir(RUN) / "run.sh"
+    await open_transfers(site, roots=(directory,))["file"].fetch("file:run.sh", to, sha256=None)
     assert to.stat().st_mode & 0o7777 == 0o755 & ~_umask()
 
 
@@ -100,215 +100,219 @@ def _umask() -> int:
         "file:{folder}x/y",
     ],
 )
-async def test_what_lies_outside_the_open_folders_is_refused(site: Site, folder: Path, url: str) -> None:
-    (folder.parent / "secret").write_bytes(b"secret")
-    transfer = open_transfers(site, roots=(folder,))["file"]
-    local = site.run_folder(RUN) / "x"
-    with pytest.raises(TaskFailed) as failed:
-        await transfer.fetch(url.format(folder=folder), local, sha256=None)
-    assert failed.value.cause is Cause.REFUSED
+async def test_what_lies_outside_the_open_folders_is_refused(site: SiteLayout, directory: Path, url: str) -> None:
+    (directory.parent / "secret").write_bytes(b"secret")
+    transfer = open_transfers(site, roots=(directory,))["file"]
+    local = site.get_run_dir(RUN) / "x"
+    with pytest.raises(TaskFailedError) as failed:
+        await transfer.fetch(url.format(folder=directory), local, sha256=None)
+    assert failed.value.cause is FailureCause.REFUSED
     assert "WARRENER_STAGE_ROOTS" in str(failed.value) or "'..'" in str(failed.value)
     local.parent.mkdir(parents=True, exist_ok=True)
     local.write_bytes(b"x")
-    with pytest.raises(TaskFailed) as failed:
-        await transfer.deliver(local, url.format(folder=folder))
-    assert failed.value.cause is Cause.REFUSED
+    with pytest.raises(TaskFailedError) as failed:
+        await transfer.deliver(local, url.format(folder=directory))
+    assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_link_out_of_an_open_folder_is_refused(site: Site, folder: Path) -> None:
-    (folder.parent / "secret").write_bytes(b"secret")
-    (folder / "file").symlink_to(folder.parent / "secret")
-    (folder / "up").symlink_to(folder.parent)
+async def test_a_link_out_of_an_open_folder_is_refused(site: SiteLayout, directory: Path) -> None:
+    (directory.parent / "secret").write_bytes(b"secret")
+    (directory / "file").symlink_to(directory.parent / "secret")
+    (directory / "up").symlink_to(directory.parent)
     for path in ("file", "up/secret"):
-        with pytest.raises(TaskFailed, match="symbolic link") as failed:
-            await open_transfers(site, roots=(folder,))["file"].fetch(
-                f"file:{path}", site.run_folder(RUN) / "x", sha256=None
+        with pytest.raises(TaskFailedError, match="symbolic link") as failed:
+            await open_transfers(site, roots=(directory,))["file"].fetch(
+                f"file:{path}", site.get_run_dir(RUN) / "x", sha256=None
             )
-        assert failed.value.cause is Cause.REFUSED
+        assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_root_may_itself_be_a_link(site: Site, folder: Path) -> None:
-    (folder / "a").write_bytes(b"a")
-    root = folder.parent / "root"
-    root.symlink_to(folder)
+async def test_a_root_may_itself_be_a_link(site: SiteLayout, directory: Path) -> None:
+    (directory / "a").write_bytes(b"a")
+    root = directory.parent / "root"
+    root.symlink_to(directory)
     transfer = open_transfers(site, roots=(root,))["file"]
-    for url in (f"file:{root}/a", f"file:{folder}/a"):
-        await transfer.fetch(url, site.run_folder(RUN) / "a", sha256=None)
+    for url in (f"file:{root}/a", f"file:{directory}/a"):
+        await transfer.fetch(url, site.get_run_dir(RUN) / "a", sha256=None)
 
 
-async def test_a_run_reads_its_own_folder_and_no_other_run(site: Site, folder: Path) -> None:
+async def test_a_run_reads_its_own_folder_and_no_other_run(site: SiteLayout, directory: Path) -> None:
     for run in (RUN, OTHER_RUN):
-        site.run_folder(run).mkdir(parents=True)
-        (site.run_folder(run) / "a").write_bytes(b"a")
-    transfer = open_transfers(site, roots=(folder,))["file"]
-    to = site.run_folder(RUN) / "b"
-    await transfer.fetch(f"file:{site.run_folder(RUN)}/a", to, sha256=None)
-    with pytest.raises(TaskFailed, match="WARRENER_STAGE_ROOTS"):
-        await transfer.fetch(f"file:{site.run_folder(OTHER_RUN)}/a", to, sha256=None)
+        site.get_run_dir(run).mkdir(parents=True)
+        (site.get_run_dir(run) / "a").write_bytes(b"a")
+    transfer = open_transfers(site, roots=(directory,))["file"]
+    to = site.get_run_dir(RUN) / "b"
+    await transfer.fetch(f"file:{site.get_run_dir(RUN)}/a", to, sha256=None)
+    with pytest.raises(TaskFailedError, match="WARRENER_STAGE_ROOTS"):
+        await transfer.fetch(f"file:{site.get_run_dir(OTHER_RUN)}/a", to, sha256=None)
 
 
-async def test_a_directory_and_a_pipe_are_refused_with_a_sentence(site: Site, folder: Path) -> None:
-    (folder / "d").mkdir()
-    os.mkfifo(folder / "p")
-    transfer = open_transfers(site, roots=(folder,))["file"]
-    with pytest.raises(TaskFailed, match="is a directory"):
-        await transfer.fetch("file:d", site.run_folder(RUN) / "x", sha256=None)
-    with pytest.raises(TaskFailed, match="a pipe"):
-        await transfer.fetch("file:p", site.run_folder(RUN) / "x", sha256=None)
+async def test_a_directory_and_a_pipe_are_refused_with_a_sentence(site: SiteLayout, directory: Path) -> None:
+    (directory / "d").mkdir()
+    os.mkfifo(directory / "p")
+    transfer = open_transfers(site, roots=(directory,))["file"]
+    with pytest.raises(TaskFailedError, match="is a directory"):
+        await transfer.fetch("file:d", site.get_run_dir(RUN) / "x", sha256=None)
+    with pytest.raises(TaskFailedError, match="a pipe"):
+        await transfer.fetch("file:p", site.get_run_dir(RUN) / "x", sha256=None)
 
 
-async def test_delivering_makes_the_folders_below_the_root(site: Site, folder: Path) -> None:
-    local = site.run_folder(RUN) / "out.csv"
+async def test_delivering_makes_the_folders_below_the_root(site: SiteLayout, directory: Path) -> None:
+    local = site.get_run_dir(RUN) / "out.csv"
     local.parent.mkdir(parents=True)
     local.write_bytes(b"1,2\n")
-    there = await open_transfers(site, roots=(folder,))["file"].deliver(local, f"file:{folder}/results/2026/out.csv")
-    assert (folder / "results/2026/out.csv").read_bytes() == b"1,2\n"
+    there = await open_transfers(site, roots=(directory,))["file"].deliver(
+        local, f"file:{directory}/results/2026/out.csv"
+    )
+    assert (directory / "results/2026/out.csv").read_bytes() == b"1,2\n"
     assert there.sha256 == hashlib.sha256(b"1,2\n").hexdigest()
-    assert len(list((folder / "results/2026").iterdir())) == 1
+    assert len(list((directory / "results/2026").iterdir())) == 1
 
 
 @pytest.mark.parametrize("name", ["x" * 255, "ä" * 127 + "x", "日" * 85])
-async def test_every_name_that_the_file_system_takes_can_be_staged(site: Site, folder: Path, name: str) -> None:
-    (folder / name).write_bytes(b"here")
-    to = site.run_folder(RUN) / name
-    await open_transfers(site, roots=(folder,))["file"].fetch(f"file:{folder}/{quote(name)}", to, sha256=None)
+async def test_every_name_that_the_file_system_takes_can_be_staged(
+    site: SiteLayout, directory: Path, name: str
+) -> None:
+    (directory / name).write_bytes(b"here")
+    to = site.get_run_dir(RUN) / name
+    await open_transfers(site, roots=(directory,))["file"].fetch(f"file:{directory}/{quote(name)}", to, sha256=None)
     assert to.read_bytes() == b"here"
 
 
-async def test_holes_stay_holes(site: Site, folder: Path) -> None:
-    with (folder / "disk.img").open("wb") as image:
+async def test_holes_stay_holes(site: SiteLayout, directory: Path) -> None:
+    with (directory / "disk.img").open("wb") as image:
         image.write(b"begin")
         image.seek(50_000_001)
         image.write(b"end")
         image.truncate(100_000_000)
-    to = site.run_folder(RUN) / "disk.img"
-    there = await open_transfers(site, roots=(folder,))["file"].fetch("file:disk.img", to, sha256=None)
+    to = site.get_run_dir(RUN) / "disk.img"
+    there = await open_transfers(site, roots=(directory,))["file"].fetch("file:disk.img", to, sha256=None)
     assert to.stat().st_size == there.size_bytes == 100_000_000
     assert to.stat().st_blocks * 512 < 1_000_000
     assert there.sha256 == hashlib.sha256(to.read_bytes()).hexdigest()
-    assert to.read_bytes() == (folder / "disk.img").read_bytes()
+    assert to.read_bytes() == (directory / "disk.img").read_bytes()
 
 
-async def test_a_root_that_is_only_read_takes_no_results(site: Site, folder: Path) -> None:
-    (folder / "a").write_bytes(b"a")
-    transfer = open_transfers(site, roots=(Path(f"ro:{folder}"),))["file"]
-    local = site.run_folder(RUN) / "a"
+async def test_a_root_that_is_only_read_takes_no_results(site: SiteLayout, directory: Path) -> None:
+    (directory / "a").write_bytes(b"a")
+    transfer = open_transfers(site, roots=(Path(f"ro:{directory}"),))["file"]
+    local = site.get_run_dir(RUN) / "a"
     await transfer.fetch("file:a", local, sha256=None)
-    with pytest.raises(TaskFailed, match="may write") as failed:
-        await transfer.deliver(local, f"file:{folder}/b")
-    assert failed.value.cause is Cause.REFUSED
-    assert not (folder / "b").exists()
+    with pytest.raises(TaskFailedError, match="may write") as failed:
+        await transfer.deliver(local, f"file:{directory}/b")
+    assert failed.value.cause is FailureCause.REFUSED
+    assert not (directory / "b").exists()
 
 
-async def test_no_root_opens_what_warrener_keeps(site: Site, folder: Path) -> None:
-    keys = folder / "keys"
+async def test_no_root_opens_what_warrener_keeps(site: SiteLayout, directory: Path) -> None:
+    keys = directory / "keys"
     keys.mkdir()
     (keys / "orders.key").write_bytes(b"secret")
-    (folder / "data").write_bytes(b"data")
-    transfer = open_transfers(site, roots=(folder,), closed=(keys,))["file"]
-    local = site.run_folder(RUN) / "x"
+    (directory / "data").write_bytes(b"data")
+    transfer = open_transfers(site, roots=(directory,), closed=(keys,))["file"]
+    local = site.get_run_dir(RUN) / "x"
     await transfer.fetch("file:data", local, sha256=None)
     for url in ("file:keys/orders.key", f"file:{keys}/orders.key"):
-        with pytest.raises(TaskFailed, match="neither reads nor writes"):
+        with pytest.raises(TaskFailedError, match="neither reads nor writes"):
             await transfer.fetch(url, local, sha256=None)
-        with pytest.raises(TaskFailed, match="neither reads nor writes"):
+        with pytest.raises(TaskFailedError, match="neither reads nor writes"):
             await transfer.deliver(local, url)
 
 
 @pytest.mark.parametrize("root", ["/", "{folder}/keys", "{folder}/keys/deeper", "ro:/"])
-def test_a_root_that_would_open_everything_or_the_keys_is_refused(site: Site, folder: Path, root: str) -> None:
-    with pytest.raises(InvalidSettings, match="WARRENER_STAGE_ROOTS"):
-        open_transfers(site, roots=(Path(root.format(folder=folder)),), closed=(folder / "keys",))
+def test_a_root_that_would_open_everything_or_the_keys_is_refused(site: SiteLayout, directory: Path, root: str) -> None:
+    with pytest.raises(InvalidSettingsError, match="WARRENER_STAGE_ROOTS"):
+        open_transfers(site, roots=(Path(root.format(folder=directory)),), closed=(directory / "keys",))
 
 
-async def test_without_roots_only_the_site_can_be_read(site: Site, folder: Path) -> None:
-    (folder / "a").write_bytes(b"a")
-    with pytest.raises(TaskFailed, match="WARRENER_STAGE_ROOTS"):
-        await open_transfers(site)["file"].fetch(f"file:{folder}/a", site.run_folder(RUN) / "a", sha256=None)
+async def test_without_roots_only_the_site_can_be_read(site: SiteLayout, directory: Path) -> None:
+    (directory / "a").write_bytes(b"a")
+    with pytest.raises(TaskFailedError, match="WARRENER_STAGE_ROOTS"):
+        await open_transfers(site)["file"].fetch(f"file:{directory}/a", site.get_run_dir(RUN) / "a", sha256=None)
 
 
 # ── http: ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def http(site: Site, web: WebServer, **options: object) -> HttpTransfer:
+def http(site: SiteLayout, web: WebServer, **options: object) -> HttpTransfer:
     return HttpTransfer(site, (f"127.0.0.1:{web.port}", f"data.example:{web.port}"), **options)  # type: ignore[arg-type]
 
 
-async def fetch(transfer: HttpTransfer, site: Site, url: str) -> bytes:
-    to = site.run_folder(RUN) / "x"
+async def fetch(transfer: HttpTransfer, site: SiteLayout, url: str) -> bytes:
+    to = site.get_run_dir(RUN) / "x"
     await transfer.fetch(url, to, sha256=None)
     return to.read_bytes()
 
 
-async def refusal(transfer: HttpTransfer, site: Site, url: str) -> TaskFailed:
-    with pytest.raises(TaskFailed) as failed:
+async def refusal(transfer: HttpTransfer, site: SiteLayout, url: str) -> TaskFailedError:
+    with pytest.raises(TaskFailedError) as failed:
         await fetch(transfer, site, url)
-    run = site.run_folder(RUN)
+    run = site.get_run_dir(RUN)
     assert not run.exists() or list(run.iterdir()) == []
     return failed.value
 
 
-async def test_private_addresses_are_refused_unless_allowed(site: Site, web: WebServer) -> None:
-    web.pages["/a"] = Page(b"a")
+async def test_private_addresses_are_refused_unless_allowed(site: SiteLayout, web: WebServer) -> None:
+    web.pages["/a"] = FakeResponse(b"a")
     failed = await refusal(HttpTransfer(site), site, web.url("/a"))
-    assert failed.cause is Cause.REFUSED
+    assert failed.cause is FailureCause.REFUSED
     assert "WARRENER_STAGE_HOSTS" in str(failed)
     assert web.hosts == []
     assert await fetch(http(site, web), site, web.url("/a")) == b"a"
 
 
-async def test_the_connection_goes_to_the_address_that_was_checked(site: Site, web: WebServer) -> None:
-    web.pages["/a"] = Page(b"a")
-    asked: list[str] = []
+async def test_the_connection_goes_to_the_address_that_was_checked(site: SiteLayout, web: WebServer) -> None:
+    web.pages["/a"] = FakeResponse(b"a")
+    request: list[str] = []
 
     async def resolve(host: str, _port: int) -> list[str]:
-        asked.append(host)
+        request.append(host)
         return ["127.0.0.1"]
 
     assert await fetch(http(site, web, resolve=resolve), site, web.url("/a", "data.example")) == b"a"
-    assert asked == ["data.example"]
+    assert request == ["data.example"]
     assert web.hosts == [f"data.example:{web.port}"]
 
 
-async def test_one_private_address_among_public_ones_is_enough_to_refuse(site: Site) -> None:
+async def test_one_private_address_among_public_ones_is_enough_to_refuse(site: SiteLayout) -> None:
     async def resolve(_host: str, _port: int) -> list[str]:
         return ["93.184.215.14", "169.254.169.254"]
 
     failed = await refusal(HttpTransfer(site, resolve=resolve), site, "http://rebind.example/latest/meta-data")
-    assert failed.cause is Cause.REFUSED
+    assert failed.cause is FailureCause.REFUSED
     assert "169.254.169.254" in str(failed)
 
 
-async def test_redirects_are_followed_and_each_is_checked(site: Site, web: WebServer) -> None:
-    web.pages["/a"] = Page(b"a")
-    web.pages["/here"] = Page(status=302, headers={"Location": "/a"})
-    web.pages["/inside"] = Page(status=302, headers={"Location": "http://169.254.169.254/"})
-    web.pages["/file"] = Page(status=302, headers={"Location": "file:///etc/passwd"})
-    web.pages["/round"] = Page(status=307, headers={"Location": "/round"})
+async def test_redirects_are_followed_and_each_is_checked(site: SiteLayout, web: WebServer) -> None:
+    web.pages["/a"] = FakeResponse(b"a")
+    web.pages["/here"] = FakeResponse(status=302, headers={"Location": "/a"})
+    web.pages["/inside"] = FakeResponse(status=302, headers={"Location": "http://169.254.169.254/"})
+    web.pages["/file"] = FakeResponse(status=302, headers={"Location": "file:///etc/passwd"})
+    web.pages["/round"] = FakeResponse(status=307, headers={"Location": "/round"})
     assert await fetch(http(site, web), site, web.url("/here")) == b"a"
-    (site.run_folder(RUN) / "x").unlink()
-    assert (await refusal(http(site, web), site, web.url("/inside"))).cause is Cause.REFUSED
-    assert (await refusal(http(site, web), site, web.url("/file"))).cause is Cause.REFUSED
+    (site.get_run_dir(RUN) / "x").unlink()
+    assert (await refusal(http(site, web), site, web.url("/inside"))).cause is FailureCause.REFUSED
+    assert (await refusal(http(site, web), site, web.url("/file"))).cause is FailureCause.REFUSED
     assert "more than 5 redirects" in str(await refusal(http(site, web), site, web.url("/round")))
 
 
-async def test_a_body_that_breaks_off_is_no_file(site: Site, web: WebServer) -> None:
-    web.pages["/short"] = Page(b"half", announced_bytes=8)
+async def test_a_body_that_breaks_off_is_no_file(site: SiteLayout, web: WebServer) -> None:
+    web.pages["/short"] = FakeResponse(b"half", announced_bytes=8)
     failed = await refusal(http(site, web), site, web.url("/short"))
-    assert failed.cause is Cause.STAGE
+    assert failed.cause is FailureCause.STAGE
     assert str(failed).endswith("the other side broke off in the middle of its answer")
 
 
-async def test_the_body_is_stored_as_it_travels(site: Site, web: WebServer) -> None:
-    web.pages["/a.gz"] = Page(b"not really gzip", headers={"Content-Encoding": "gzip"})
+async def test_the_body_is_stored_as_it_travels(site: SiteLayout, web: WebServer) -> None:
+    web.pages["/a.gz"] = FakeResponse(b"not really gzip", headers={"Content-Encoding": "gzip"})
     assert await fetch(http(site, web), site, web.url("/a.gz")) == b"not really gzip"
 
 
-async def test_status_size_silence_and_absence_have_their_sentences(site: Site, web: WebServer) -> None:
-    web.pages["/busy?signature=s3cr3t"] = Page(b"", 503)
-    web.pages["/big"] = Page(b"x" * 2000)
-    web.pages["/endless"] = Page(b"x" * 2000, unannounced=True)
-    web.pages["/slow"] = Page(b"xy", stalls=True)
+async def test_status_size_silence_and_absence_have_their_sentences(site: SiteLayout, web: WebServer) -> None:
+    web.pages["/busy?signature=s3cr3t"] = FakeResponse(b"", 503)
+    web.pages["/big"] = FakeResponse(b"x" * 2000)
+    web.pages["/endless"] = FakeResponse(b"x" * 2000, unannounced=True)
+    web.pages["/slow"] = FakeResponse(b"xy", stalls=True)
     busy = str(await refusal(http(site, web), site, web.url("/busy?signature=s3cr3t")))
     assert "HTTP 503" in busy
     assert "s3cr3t" not in busy
@@ -323,60 +327,60 @@ async def test_status_size_silence_and_absence_have_their_sentences(site: Site, 
     assert not_tls.endswith("the other side speaks no TLS: is it http:, not https:?")
 
 
-async def test_a_server_that_sends_a_little_now_and_then_is_given_up(site: Site, web: WebServer) -> None:
-    web.pages["/drips"] = Page(b"xy", unannounced=True, drips=True)
-    quick = http(site, web, piece_within=timedelta(milliseconds=200))
+async def test_a_server_that_sends_a_little_now_and_then_is_given_up(site: SiteLayout, web: WebServer) -> None:
+    web.pages["/drips"] = FakeResponse(b"xy", unannounced=True, drips=True)
+    quick = http(site, web, chunk_timeout=timedelta(milliseconds=200))
     assert "less than 1 MiB came within 0.2 s" in str(await refusal(quick, site, web.url("/drips")))
 
 
 async def test_a_disk_that_fills_on_the_way_leaves_no_rest(web: WebServer, small_disk: Path) -> None:
-    web.pages["/big"] = Page(b"x" * 3_000_000, unannounced=True)
-    site = Site("tiny", small_disk)
+    web.pages["/big"] = FakeResponse(b"x" * 3_000_000, unannounced=True)
+    site = SiteLayout("tiny", small_disk)
     failed = await refusal(http(site, web), site, web.url("/big"))
-    assert failed.cause is Cause.STAGE
+    assert failed.cause is FailureCause.STAGE
     assert "the disk is full: it gave way after" in str(failed)
 
 
 async def test_a_source_of_unknown_size_gets_half_of_the_room(web: WebServer, small_disk: Path) -> None:
-    web.pages["/more"] = Page(b"x" * 600_000, unannounced=True)
-    web.pages["/less"] = Page(b"x" * 300_000, unannounced=True)
-    site = Site("tiny", small_disk)
+    web.pages["/more"] = FakeResponse(b"x" * 600_000, unannounced=True)
+    web.pages["/less"] = FakeResponse(b"x" * 300_000, unannounced=True)
+    site = SiteLayout("tiny", small_disk)
     assert "the disk is full: it gave way after" in str(await refusal(http(site, web), site, web.url("/more")))
     assert len(await fetch(http(site, web), site, web.url("/less"))) == 300_000
 
 
-async def test_a_url_with_a_password_is_refused_without_repeating_it(site: Site) -> None:
+async def test_a_url_with_a_password_is_refused_without_repeating_it(site: SiteLayout) -> None:
     failed = await refusal(HttpTransfer(site), site, "https://user:hunter2@data.example/a")
-    assert failed.cause is Cause.REFUSED
+    assert failed.cause is FailureCause.REFUSED
     assert "hunter2" not in str(failed)
 
 
-async def test_nothing_is_delivered_over_http(site: Site, web: WebServer) -> None:
-    with pytest.raises(TaskFailed) as failed:
-        await http(site, web).deliver(site.run_folder(RUN) / "x", web.url("/x"))
-    assert failed.value.cause is Cause.REFUSED
+async def test_nothing_is_delivered_over_http(site: SiteLayout, web: WebServer) -> None:
+    with pytest.raises(TaskFailedError) as failed:
+        await http(site, web).deliver(site.get_run_dir(RUN) / "x", web.url("/x"))
+    assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_cancelled_fetch_leaves_no_rest(site: Site, web: WebServer) -> None:
-    web.pages["/slow"] = Page(b"x" * 4_000_000, stalls=True)
-    folder = site.run_folder(RUN)
-    fetching = asyncio.create_task(http(site, web).fetch(web.url("/slow"), folder / "x", sha256=None))
-    await until(lambda: any(one.stat().st_size for one in site.root.glob(f"runs/{RUN}/*")))
+async def test_a_cancelled_fetch_leaves_no_rest(site: SiteLayout, web: WebServer) -> None:
+    web.pages["/slow"] = FakeResponse(b"x" * 4_000_000, stalls=True)
+    directory = site.get_run_dir(RUN)
+    fetching = asyncio.create_task(http(site, web).fetch(web.url("/slow"), directory / "x", sha256=None))
+    await wait_until(lambda: any(one.stat().st_size for one in site.root.glob(f"runs/{RUN}/*")))
     fetching.cancel()
     with pytest.raises(asyncio.CancelledError):
         await fetching
-    assert list(site.run_folder(RUN).iterdir()) == []
+    assert list(site.get_run_dir(RUN).iterdir()) == []
 
 
 async def test_certificates_are_checked_for_the_name_not_the_address(
-    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    site: SiteLayout, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def resolve(_host: str, _port: int) -> list[str]:
         return ["127.0.0.1"]
 
-    authority = Authority(tmp_path)
-    with WebServer(authority.server("data.example")).running() as web:
-        web.pages["/a"] = Page(b"a")
+    authority = CertificateAuthority(tmp_path)
+    with WebServer(authority.make_server_context("data.example")).serve() as web:
+        web.pages["/a"] = FakeResponse(b"a")
         allowed = (f"data.example:{web.port}", f"other.example:{web.port}")
         transfer = HttpTransfer(site, allowed, resolve=resolve)
         url = web.url("/a", "data.example", "https")
@@ -390,25 +394,27 @@ async def test_certificates_are_checked_for_the_name_not_the_address(
 # ── the performer ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_stage_task_brings_in_and_out_and_says_what_arrived(site: Site, folder: Path, web: WebServer) -> None:
-    (folder / "in.bin").write_bytes(b"x" * 48_200)
-    web.pages["/page"] = Page(b"page")
-    site.run_folder(RUN).mkdir(parents=True)
-    (site.run_folder(RUN) / "result").write_bytes(b"result")
+async def test_a_stage_task_brings_in_and_out_and_says_what_arrived(
+    site: SiteLayout, directory: Path, web: WebServer
+) -> None:
+    (directory / "in.bin").write_bytes(b"x" * 48_200)
+    web.pages["/page"] = FakeResponse(b"page")
+    site.get_run_dir(RUN).mkdir(parents=True)
+    (site.get_run_dir(RUN) / "result").write_bytes(b"result")
     printed: list[str] = []
-    performer = StagePerformer(open_transfers(site, roots=(folder,), hosts=("127.0.0.1",)))
+    executor = StageExecutor(open_transfers(site, roots=(directory,), hosts=("127.0.0.1",)))
     items: list[dict[str, Json]] = [
         {"from": "file:in.bin", "to": "data/in.bin"},
         {"from": web.url("/page"), "to": "page", "sha256": hashlib.sha256(b"page").hexdigest()},
-        {"from": "result", "to": f"file:{folder}/out/result"},
+        {"from": "result", "to": f"file:{directory}/out/result"},
     ]
     for _ in range(2):
-        output = await performer.perform(assignment(site, items, printed))
-    assert output["folder"] == str(site.run_folder(RUN))
+        output = await executor.execute(assignment(site, items, printed))
+    assert output["folder"] == str(site.get_run_dir(RUN))
     assert output["files"][0]["path"] == "data/in.bin"
     assert output["files"][0]["size_bytes"] == 48_200
     assert output["files"][2] == {
-        "url": f"file:{folder}/out/result",
+        "url": f"file:{directory}/out/result",
         "size_bytes": 6,
         "sha256": hashlib.sha256(b"result").hexdigest(),
     }
@@ -417,7 +423,7 @@ async def test_a_stage_task_brings_in_and_out_and_says_what_arrived(site: Site, 
 
 
 @pytest.mark.parametrize(
-    ("item", "said"),
+    ("item", "text"),
     [
         ({"from": "a", "to": "b"}, "needs a scheme"),
         ({"from": "file:a", "to": "../b"}, "run's folder"),
@@ -425,57 +431,57 @@ async def test_a_stage_task_brings_in_and_out_and_says_what_arrived(site: Site, 
         ({"form": "file:a", "to": "b"}, "form"),
     ],
 )
-async def test_items_that_make_no_sense_are_refused(site: Site, folder: Path, item: dict[str, Json], said: str) -> None:
-    performer = StagePerformer(open_transfers(site, roots=(folder,)))
-    with pytest.raises(TaskFailed, match=said) as failed:
-        await performer.perform(assignment(site, [item], []))
-    assert failed.value.cause is Cause.REFUSED
+async def test_items_that_make_no_sense_are_refused(
+    site: SiteLayout, directory: Path, item: dict[str, Json], text: str
+) -> None:
+    executor = StageExecutor(open_transfers(site, roots=(directory,)))
+    with pytest.raises(TaskFailedError, match=text) as failed:
+        await executor.execute(assignment(site, [item], []))
+    assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_the_first_failure_stops_the_other_items(site: Site, folder: Path, web: WebServer) -> None:
-    web.pages["/slow"] = Page(b"x" * 100, stalls=True)
-    performer = StagePerformer(open_transfers(site, roots=(folder,), hosts=("127.0.0.1",)))
+async def test_the_first_failure_stops_the_other_items(site: SiteLayout, directory: Path, web: WebServer) -> None:
+    web.pages["/slow"] = FakeResponse(b"x" * 100, stalls=True)
+    executor = StageExecutor(open_transfers(site, roots=(directory,), hosts=("127.0.0.1",)))
     items: list[dict[str, Json]] = [
         {"from": web.url("/slow"), "to": "slow"},
         {"from": "file:none", "to": "none"},
     ]
-    with pytest.raises(TaskFailed, match="no such file"):
-        await performer.perform(assignment(site, items, []))
-    assert not (site.run_folder(RUN) / "slow").exists()
+    with pytest.raises(TaskFailedError, match="no such file"):
+        await executor.execute(assignment(site, items, []))
+    assert not (site.get_run_dir(RUN) / "slow").exists()
 
 
-@pytest.mark.parametrize(("place", "to"), [("none/notes.txt", "notes.txt"), ("none/", "none/")])
+@pytest.mark.parametrize(("testbed", "to"), [("none/notes.txt", "notes.txt"), ("none/", "none/")])
 async def test_a_missing_file_is_named_with_the_folder_in_which_it_was_looked_for(
-    site: Site, folder: Path, place: str, to: str
+    site: SiteLayout, directory: Path, testbed: str, to: str
 ) -> None:
-    performer = StagePerformer(open_transfers(site, roots=(folder,)))
-    with pytest.raises(TaskFailed, match=re.escape(f"no such file ({folder / place})")):
-        await performer.perform(assignment(site, [{"from": f"file:{place}", "to": to}], []))
+    executor = StageExecutor(open_transfers(site, roots=(directory,)))
+    with pytest.raises(TaskFailedError, match=re.escape(f"no such file ({directory / testbed})")):
+        await executor.execute(assignment(site, [{"from": f"file:{testbed}", "to": to}], []))
 
 
-async def test_a_cancelled_task_leaves_no_rest(site: Site, folder: Path, web: WebServer) -> None:
-    web.pages["/slow"] = Page(b"x" * 100, stalls=True)
-    performer = StagePerformer(open_transfers(site, roots=(folder,), hosts=("127.0.0.1",)))
-    performing = asyncio.create_task(
-        performer.perform(assignment(site, [{"from": web.url("/slow"), "to": "slow"}], []))
-    )
-    await asyncio.to_thread(web.asked.wait, 10)
+async def test_a_cancelled_task_leaves_no_rest(site: SiteLayout, directory: Path, web: WebServer) -> None:
+    web.pages["/slow"] = FakeResponse(b"x" * 100, stalls=True)
+    executor = StageExecutor(open_transfers(site, roots=(directory,), hosts=("127.0.0.1",)))
+    performing = asyncio.create_task(executor.execute(assignment(site, [{"from": web.url("/slow"), "to": "slow"}], [])))
+    await asyncio.to_thread(web.request_received.wait, 10)
     performing.cancel()
     with pytest.raises(asyncio.CancelledError):
         await performing
     assert not [path for path in site.root.rglob("*") if path.is_file()]
 
 
-async def test_the_output_of_very_many_files_stays_within_its_bounds(site: Site, folder: Path) -> None:
-    (folder / "a").write_bytes(b"a")
-    performer = StagePerformer(open_transfers(site, roots=(folder,)))
+async def test_the_output_of_very_many_files_stays_within_its_bounds(site: SiteLayout, directory: Path) -> None:
+    (directory / "a").write_bytes(b"a")
+    executor = StageExecutor(open_transfers(site, roots=(directory,)))
     items: list[dict[str, Json]] = [{"from": "file:a", "to": f"{'n' * 100}{n}"} for n in range(400)]
-    output = await performer.perform(assignment(site, items, []))
+    output = await executor.execute(assignment(site, items, []))
     assert len(output["files"]) + output["omitted"] == 400
 
 
 def test_sizes_are_spelled_for_people() -> None:
-    assert [size_text(size) for size in (0, 999, 48_200, 3_000_000, 5 * 10**15)] == [
+    assert [format_size(size) for size in (0, 999, 48_200, 3_000_000, 5 * 10**15)] == [
         "0 B", "999 B", "48.2 kB", "3.0 MB", "5000.0 TB",
     ]  # fmt: skip
 
@@ -493,13 +499,13 @@ def test_sizes_are_spelled_for_people() -> None:
     (("one/x", "sftp://Host/a//b"), ("two/x", "scp://host:22/a/b")),
 ])  # fmt: skip
 async def test_two_files_cannot_go_to_one_path(
-    site: Site, folder: Path, first: tuple[str, str], second: tuple[str, str]
+    site: SiteLayout, directory: Path, first: tuple[str, str], second: tuple[str, str]
 ) -> None:
     for name in ("one", "two"):
-        (folder / name).mkdir()
-        (folder / name / "x").write_text(name)
-    (folder / "d").mkdir()
-    (site.run_folder(RUN) / "d").mkdir(parents=True)
-    items = [{"from": f"file:{source}", "to": to.replace("ROOT", str(folder))} for source, to in (first, second)]
-    with pytest.raises(TaskFailed, match="two items go to"):
-        await StagePerformer(open_transfers(site, roots=(folder,))).perform(assignment(site, items, []))
+        (directory / name).mkdir()
+        (directory / name / "x").write_text(name)
+    (directory / "d").mkdir()
+    (site.get_run_dir(RUN) / "d").mkdir(parents=True)
+    items = [{"from": f"file:{source}", "to": to.replace("ROOT", str(directory))} for source, to in (first, second)]
+    with pytest.raises(TaskFailedError, match="two items go to"):
+        await StageExecutor(open_transfers(site, roots=(directory,))).execute(assignment(site, items, []))

@@ -10,32 +10,32 @@ from typing import Any
 
 import pytest
 
-from tests.support.attempts import REF, end_all
-from tests.support.job_executor_harness import Worker
+from tests.support.attempts import REF, cancel_all
+from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.sshd import SshServer
-from tests.support.slurm import batch_target
-from tests.support.ssh import close_hosts, remote_target
-from tests.support.waiting import until
-from warrener.messages.reports import Outcome
+from tests.support.slurm import make_batch_target
+from tests.support.ssh import close_hosts, make_remote_target
+from tests.support.waiting import wait_until
+from warrener.messages.reports import AttemptOutcome
 from warrener.targets import attempt_dir
-from warrener.targets.base import Job, Lost, Postponed
-from warrener.targets.batch.base import Answer
-from warrener.worker.attempt_runner import Running
+from warrener.targets.base import Job, JobLost, JobPostponed
+from warrener.targets.batch.base import CommandResult
+from warrener.worker.attempt_runner import AttemptRunner
 from warrener.worker.executor import Assignment
-from warrener.worker.models import Work
+from warrener.worker.models import ActiveAttempt
 from warrener_services.job_submission import executor
 
 SEVEN = 'echo 7 > "$WARRENER_OUTPUT"'
 
 
 @pytest.fixture
-async def worker(tmp_path: Path) -> AsyncIterator[Worker]:
-    one = Worker(tmp_path)
+async def worker(tmp_path: Path) -> AsyncIterator[JobExecutorHarness]:
+    one = JobExecutorHarness(tmp_path)
     yield one
-    await end_all(one.again().target)
+    await cancel_all(one.restart().target)
 
 
-class Held:
+class BlockedCall:
     """A function of a thread that waits, once it is called, until `go` is set."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
@@ -49,78 +49,80 @@ class Held:
 
 
 def cancel(assignment: Assignment, performing: asyncio.Task[Any]) -> None:
-    assignment.stop = "cancelled"
+    assignment.stop_reason = "cancelled"
     performing.cancel()
 
 
 @pytest.mark.parametrize("reason", ["cancelled", "not yours"])
 async def test_before_a_job_is_joined_that_ended_in_an_earlier_life(worker, reason):
-    folder = await worker.leave(f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
-    (worker.run_folder / "go").touch()
-    await until((folder / "end.json").exists)
-    next_life = worker.again()
-    (left,) = await next_life.performer.recover()
-    work = Work(left, left.ref, 0.0, claimed=True, recovered=True)
+    directory = await worker.start_and_abandon(f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
+    (worker.run_dir / "go").touch()
+    await wait_until((directory / "end.json").exists)
+    next_instance = worker.restart()
+    (left,) = await next_instance.executor.recover()
+    work = ActiveAttempt(left, left.ref, 0.0, claimed=True, recovered=True)
     work.stop(reason)
-    await asyncio.create_task(Running(next_life.performer, lambda: False).perform(work))
-    assert work.ending is not None
-    assert (work.ending.outcome, work.ending.output) == (Outcome.SUCCEEDED, 7)
+    await asyncio.create_task(AttemptRunner(next_instance.executor, lambda: False).execute(work))
+    assert work.result is not None
+    assert (work.result.outcome, work.result.output) == (AttemptOutcome.SUCCEEDED, 7)
 
 
 async def test_while_the_target_does_not_let_a_job_be_joined(worker, monkeypatch):
-    await worker.leave("sleep 300")
-    next_life = worker.again()
-    (left,) = await next_life.performer.recover()
+    await worker.start_and_abandon("sleep 300")
+    next_instance = worker.restart()
+    (left,) = await next_instance.executor.recover()
 
     async def cut_off(*_, **__):
-        return Postponed("the host does not answer", 300.0)
+        return JobPostponed("the host does not answer", 300.0)
 
-    monkeypatch.setattr(next_life.target, "start", cut_off)
-    joining = asyncio.create_task(next_life.performer.perform(left))
-    await until(lambda: left.progress is not None)
+    monkeypatch.setattr(next_instance.target, "start", cut_off)
+    joining = asyncio.create_task(next_instance.executor.execute(left))
+    await wait_until(lambda: left.progress is not None)
     cancel(left, joining)
     with pytest.raises(asyncio.CancelledError):
         await joining
-    assert worker.processes_of(left.ref) == []
+    assert worker.list_processes(left.ref) == []
 
 
-class Full:
+class FullQueueRunner:
     """A Slurm that takes no more jobs."""
 
-    async def ask(self, question):
-        if question.argv[0] == "sbatch":
-            return question.read(Answer(1, "", "sbatch: error: QOSMaxSubmitJobPerUserLimit"))
-        return question.read(Answer(0, "JOBID|STATE|REASON|NODELIST|NAME\n"))
+    async def run(self, command):
+        if command.argv[0] == "sbatch":
+            return command.parse(CommandResult(1, "", "sbatch: error: QOSMaxSubmitJobPerUserLimit"))
+        return command.parse(CommandResult(0, "JOBID|STATE|REASON|NODELIST|NAME\n"))
 
 
 async def test_while_a_batch_system_has_no_room_for_the_intent_of_an_earlier_life(tmp_path):
-    target = batch_target(tmp_path / "site", {}, reach=Full())
-    worker = Worker(tmp_path, target=target)
-    assignment = worker.assignment()
-    job = Job(["true"], worker.run_folder)
-    target._starter.record_intent(target.folder_of(assignment.ref), job, worker.performer._note(assignment))
-    (left,) = await worker.performer.recover()
-    joining = asyncio.create_task(worker.performer.perform(left))
-    await until(lambda: left.progress is not None)
+    target = make_batch_target(tmp_path / "site", {}, runner=FullQueueRunner())
+    worker = JobExecutorHarness(tmp_path, target=target)
+    assignment = worker.make_assignment()
+    job = Job(["true"], worker.run_dir)
+    target._starter.create_attempt_dir(
+        target.get_attempt_dir(assignment.ref), job, worker.executor._encode_metadata(assignment)
+    )
+    (left,) = await worker.executor.recover()
+    joining = asyncio.create_task(worker.executor.execute(left))
+    await wait_until(lambda: left.progress is not None)
     cancel(left, joining)
-    await until(joining.done)
+    await wait_until(joining.done)
     assert joining.cancelled()
 
 
 async def test_of_an_intent_on_an_ssh_host_just_before_its_channel_is_cut(sshd: SshServer, tmp_path):
-    attempt_dir.record_intent(tmp_path / "attempts" / REF.file_name, Job(["true"], tmp_path / "run"), "a note")
-    said = {"root": str(tmp_path), "batch_system": ""}
-    target = remote_target(sshd.client, sshd.port, said)
-    (left,) = await target.found()
-    await target.end(left, "cancelled")
+    attempt_dir.create_attempt_dir(tmp_path / "attempts" / REF.file_name, Job(["true"], tmp_path / "run"), "a note")
+    text = {"root": str(tmp_path), "batch_system": ""}
+    target = make_remote_target(sshd.client, sshd.port, text)
+    (left,) = await target.list_jobs()
+    await target.kill(left, "cancelled")
     target.close()
-    await until(lambda: target.look([left], 1), lambda states: isinstance(states[REF], Lost))
+    await wait_until(lambda: target.poll([left], 1), lambda states: isinstance(states[REF], JobLost))
     await close_hosts()
 
 
 async def test_while_a_lease_is_written_that_moved_during_the_start(worker, monkeypatch):
-    assignment, launch = worker.assignment("sleep 300"), worker.target._launch
-    writing = Held(attempt_dir.write_lease)
+    assignment, launch = worker.make_assignment("sleep 300"), worker.target._launch
+    writing = BlockedCall(attempt_dir.write_lease)
 
     async def launched(*given):
         await launch(*given)
@@ -128,20 +130,20 @@ async def test_while_a_lease_is_written_that_moved_during_the_start(worker, monk
         monkeypatch.setattr(attempt_dir, "write_lease", writing)
 
     monkeypatch.setattr(worker.target, "_launch", launched)
-    performing = asyncio.create_task(worker.performer.perform(assignment))
-    await until(lambda: writing.called.is_set() and worker.processes_of(assignment.ref))
+    performing = asyncio.create_task(worker.executor.execute(assignment))
+    await wait_until(lambda: writing.called.is_set() and worker.list_processes(assignment.ref))
     cancel(assignment, performing)
     writing.go.set()
     with pytest.raises(asyncio.CancelledError):
         await performing
-    assert worker.processes_of(assignment.ref) == []
+    assert worker.list_processes(assignment.ref) == []
 
 
 async def test_while_the_output_is_read(worker, monkeypatch):
-    assignment, reading = worker.assignment(SEVEN), Held(executor.output_of)
-    monkeypatch.setattr(executor, "output_of", reading)
-    performing = asyncio.create_task(worker.performer.perform(assignment))
-    await until(reading.called.is_set)
+    assignment, reading = worker.make_assignment(SEVEN), BlockedCall(executor.get_job_output)
+    monkeypatch.setattr(executor, "get_job_output", reading)
+    performing = asyncio.create_task(worker.executor.execute(assignment))
+    await wait_until(reading.called.is_set)
     cancel(assignment, performing)
     reading.go.set()
     await asyncio.wait({performing})

@@ -10,32 +10,32 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.mail_server import Authority
+from tests.support.mail_server import CertificateAuthority
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.rabbitmq import RabbitMQNode
-from tests.support.waiting import until_now
-from warrener.broker.rabbitmq.broker import RabbitMQ
-from warrener.core.errors import BrokerUnavailable, InvalidSettings, StoreUnavailable
+from tests.support.waiting import wait_until_sync
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreUnavailableError
 from warrener.db.store import open_store
-from warrener.messages.topology import SUBMISSIONS
+from warrener.messages.topology import SUBMISSIONS_QUEUE
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
-def encrypting(postgresql: PostgreSQLServer, authority: Authority) -> Iterator[str]:
+def encrypting(postgresql: PostgreSQLServer, authority: CertificateAuthority) -> Iterator[str]:
     """Lend the URL of an empty database on a server with a certificate for 127.0.0.1."""
-    file = postgresql.folder / "data" / "server.pem"
-    shutil.copy(authority.certificate("127.0.0.1"), file)
+    file = postgresql.directory / "data" / "server.pem"
+    shutil.copy(authority.issue_certificate("127.0.0.1"), file)
     file.chmod(0o600)
     shutil.chown(file, file.parent.owner())
     for setting in ("ssl_cert_file = 'server.pem'", "ssl_key_file = 'server.pem'", "ssl = on"):
         postgresql.sql(f"ALTER SYSTEM SET {setting}")
     postgresql.sql("SELECT pg_reload_conf()")
-    until_now(lambda: postgresql.sql("SHOW ssl").strip() == "on")
+    wait_until_sync(lambda: postgresql.sql("SHOW ssl").strip() == "on")
     url = postgresql.create_database()
     yield url
     postgresql.drop_database(url)
@@ -44,44 +44,44 @@ def encrypting(postgresql: PostgreSQLServer, authority: Authority) -> Iterator[s
 
 
 async def test_the_store_is_read_over_tls_from_a_server_that_proves_itself(
-    encrypting: str, authority: Authority, tmp_path: Path
+    encrypting: str, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
     async with open_store(f"{encrypting}?sslmode=verify-full&sslrootcert={authority.file}") as store:
         await store.migrate(shards=4)
         encrypted = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
-        assert await store.look(lambda connection: connection.exec_driver_sql(encrypted).scalar())
+        assert await store.read_raw(lambda connection: connection.exec_driver_sql(encrypted).scalar())
     stranger = _stranger(tmp_path)
     async with open_store(f"{encrypting}?sslmode=verify-full&sslrootcert={stranger.file}") as store:
-        with pytest.raises(StoreUnavailable, match="certificate"):
+        with pytest.raises(StoreUnavailableError, match="certificate"):
             await store.now()
 
 
 def test_a_parameter_that_would_be_ignored_is_refused() -> None:
-    with pytest.raises(InvalidSettings, match="no parameter 'ssl'; for an encrypted"):
+    with pytest.raises(InvalidSettingsError, match="no parameter 'ssl'; for an encrypted"):
         open_store("postgresql://hare@db/warrener?ssl=require")
 
 
 async def test_the_broker_is_reached_over_tls_if_it_proves_itself(
-    rabbitmq: RabbitMQNode, amqp_url: str, authority: Authority, tmp_path: Path
+    rabbitmq: RabbitMQNode, amqp_url: str, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
     async with _encrypting(rabbitmq.port, authority) as port:
         url = amqp_url.replace("amqp:", "amqps:").replace(f":{rabbitmq.port}", f":{port}")
-        async with RabbitMQ.connect(f"{url}?cafile={authority.file}", name="test") as broker:
-            await broker.declare([SUBMISSIONS])
+        async with RabbitMQBroker.connect(f"{url}?cafile={authority.file}", name="test") as broker:
+            await broker.declare([SUBMISSIONS_QUEUE])
         stranger = _stranger(tmp_path)
-        async with RabbitMQ.connect(f"{url}?cafile={stranger.file}", name="test", timeout_s=2) as broker:
-            with pytest.raises(BrokerUnavailable, match="certificate"):
-                await broker.declare([SUBMISSIONS])
+        async with RabbitMQBroker.connect(f"{url}?cafile={stranger.file}", name="test", timeout_s=2) as broker:
+            with pytest.raises(BrokerUnavailableError, match="certificate"):
+                await broker.declare([SUBMISSIONS_QUEUE])
 
 
-def _stranger(folder: Path) -> Authority:
+def _stranger(directory: Path) -> CertificateAuthority:
     """Return an authority that the servers have no certificate of."""
-    (folder / "stranger").mkdir()
-    return Authority(folder / "stranger")
+    (directory / "stranger").mkdir()
+    return CertificateAuthority(directory / "stranger")
 
 
 @asynccontextmanager
-async def _encrypting(port: int, authority: Authority) -> AsyncIterator[int]:
+async def _encrypting(port: int, authority: CertificateAuthority) -> AsyncIterator[int]:
     """Take TLS off what comes, and pass it on to a port; lend the port that it comes to."""
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -95,6 +95,6 @@ async def _encrypting(port: int, authority: Authority) -> AsyncIterator[int]:
         there, back = await asyncio.open_connection("127.0.0.1", port)
         await asyncio.gather(pass_on(reader, back), pass_on(there, writer))
 
-    server = await asyncio.start_server(connect, "127.0.0.1", 0, ssl=authority.server("127.0.0.1"))
+    server = await asyncio.start_server(connect, "127.0.0.1", 0, ssl=authority.make_server_context("127.0.0.1"))
     async with server:
         yield server.sockets[0].getsockname()[1]

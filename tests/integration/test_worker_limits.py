@@ -10,33 +10,32 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.worker_harness import SHARD, Life, Owner, Scripted
+from tests.support.worker_harness import SHARD, FakeScheduler, ScriptedExecutor, WorkerHarness
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import SystemClock
-from warrener.core.errors import BrokerBlocked
-from warrener.core.ids import AttemptRef, BootId, WorkerName
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
-from warrener.messages.dispatches import Limit
-from warrener.messages.reports import LogChunk, Logs, Outcome, Report, Reports
-from warrener.worker.attempt_runner import unheard
+from warrener.core.errors import BrokerBlockedError
+from warrener.core.ids import AttemptRef, InstanceId, WorkerName
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
+from warrener.messages.dispatches import SlotLimit
+from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, LogChunk, ReportBatch
+from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import Assignment
-from warrener.worker.instance import Life as WorkersLife
-from warrener.worker.instance import World
-from warrener.worker.models import Identity, Work
-from warrener.worker.persistence.spool import FolderSpool, Spooled
+from warrener.worker.instance import WorkerDependencies, WorkerInstance
+from warrener.worker.models import ActiveAttempt, WorkerIdentity
+from warrener.worker.persistence.spool import DirectorySpool, SpoolEntry
 from warrener.worker.protocol import log_sender as printed
 from warrener.worker.protocol import reports as direct
-from warrener.worker.protocol.log_sender import Printer
-from warrener.worker.protocol.reports import DirectReports
-from warrener.worker.results import succeeded
+from warrener.worker.protocol.log_sender import LogSender
+from warrener.worker.protocol.reports import DirectReportSender
+from warrener.worker.results import build_success
 
-SITE = Site("s1", Path("/proc/nonexistent"))
-WHO = Identity(WorkerName("w1"), BootId("b"), Kind.CALL, ("demo",), SITE, 4, "h", None)
+SITE = SiteLayout("s1", Path("/proc/nonexistent"))
+WHO = WorkerIdentity(WorkerName("w1"), InstanceId("b"), TaskKind.CALL, ("demo",), SITE, 4, "h", None)
 
 
-class Blocked(MemoryBroker):
+class BlockedBroker(MemoryBroker):
     """A broker with an alarm."""
 
     def __init__(self) -> None:
@@ -46,18 +45,20 @@ class Blocked(MemoryBroker):
 
     async def publish(self, message: Message) -> None:
         if not self.over.is_set():
-            raise BrokerBlocked("the broker is blocked: memory alarm")
+            raise BrokerBlockedError("the broker is blocked: memory alarm")
         self.sent.append(message)
 
 
-def life_on(broker: Any) -> WorkersLife:
-    return WorkersLife(WHO, World(broker, Owner().signer.verifier(), SystemClock(), Random(1)))
+def make_worker_instance(broker: Any) -> WorkerInstance:
+    return WorkerInstance(
+        WHO, WorkerDependencies(broker, FakeScheduler().signer.get_verifier(), SystemClock(), Random(1))
+    )
 
 
-def work(n: int, *, claimed: bool = False) -> Work:
-    order = Owner().make(n, kind=Kind.CALL, app="demo")
-    assignment = Assignment(order, SITE, "0" * 32, BootId("b"), None, unheard)
-    return Work(assignment, order.ref, 0.0, claimed=claimed)
+def work(n: int, *, claimed: bool = False) -> ActiveAttempt:
+    dispatch = FakeScheduler().make_dispatch(n, kind=TaskKind.CALL, app="demo")
+    assignment = Assignment(dispatch, SITE, "0" * 32, InstanceId("b"), None, discard_log)
+    return ActiveAttempt(assignment, dispatch.ref, 0.0, claimed=claimed)
 
 
 @pytest.mark.parametrize("printed", [False, True])
@@ -65,38 +66,38 @@ async def test_while_many_reports_cannot_leave_no_more_calls_are_taken(
     monkeypatch: pytest.MonkeyPatch, printed: bool
 ) -> None:
     monkeypatch.setattr(direct, "MAX_WAITING_BYTES", 100_000)
-    broker, settled = Blocked(), []
+    broker, settled = BlockedBroker(), []
     async with asyncio.TaskGroup() as tasks:
-        life = life_on(broker)
-        life.begin(tasks)
-        reports = DirectReports(life, Printer(life), settled.append)
+        instance = make_worker_instance(broker)
+        instance.attach_task_group(tasks)
+        reports = DirectReportSender(instance, LogSender(instance), settled.append)
         for n in range(4):
             one = work(n)
-            one.ending = succeeded("" if printed else "x" * 30_000, 0.1)
+            one.result = build_success("" if printed else "x" * 30_000, 0.1)
             if printed:
                 ref = {"run": one.ref.run, "n": n, "attempt": 1, "token": "0" * 32, "stream": "stdout"}
-                one.printed = [LogChunk(**ref, offset=at, text="x" * 15_000) for at in (0, 15_000)]
-            assert reports.room.is_set()
+                one.log_chunks = [LogChunk(**ref, offset=at, text="x" * 15_000) for at in (0, 15_000)]
+            assert reports.has_capacity.is_set()
             reports.add(one)
-        assert not reports.room.is_set()
+        assert not reports.has_capacity.is_set()
         broker.over.set()
         async with asyncio.timeout(20):
             await reports.drain()
-        assert reports.room.is_set()
+        assert reports.has_capacity.is_set()
     assert len(settled) == 4
-    assert sum(message.body.count(b'"outcome"') for message in broker.sent if message.kind == Reports.KIND) == 4
+    assert sum(message.body.count(b'"outcome"') for message in broker.sent if message.kind == ReportBatch.KIND) == 4
 
 
 async def test_what_attempts_print_while_nothing_can_be_sent_is_bounded_for_all_of_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(printed, "MAX_WAITING", 10_000)
-    monkeypatch.setattr(printed, "_LITTLE", 100)
-    broker = Blocked()
-    printer = Printer(life_on(broker))
+    monkeypatch.setattr(printed, "MAX_BUFFERED_CHARS", 10_000)
+    monkeypatch.setattr(printed, "_REDUCED_TAIL_CHARS", 100)
+    broker = BlockedBroker()
+    printer = LogSender(make_worker_instance(broker))
     many = [work(n, claimed=True) for n in range(50)]
     for one in many:
-        printer.connect(one)
+        printer.attach(one)
         for _ in range(10):
             one.assignment.log("stdout", "x" * 500)
     broker.over.set()
@@ -104,53 +105,55 @@ async def test_what_attempts_print_while_nothing_can_be_sent_is_bounded_for_all_
         await printer.flush()
     for one in many:
         assert await printer.deliver(SHARD, printer.finish(one))
-    sent = b"".join(message.body for message in broker.sent if message.kind == Logs.KIND)
+    sent = b"".join(message.body for message in broker.sent if message.kind == LogBatch.KIND)
     assert 9_000 <= sent.count(b"x" * 10) * 10 <= 16_000
     assert sent.count(b"[4,900 bytes are missing here]") >= 45
     late = work(99, claimed=True)
-    printer.connect(late)
+    printer.attach(late)
     late.assignment.log("stdout", "y" * 500)  # there is room again
     await printer.flush()
     assert b"y" * 500 in broker.sent[-1].body
 
 
-def entry(n: int, output: str) -> Spooled:
-    order = Owner().make(n)
-    report = Report(run=order.run, n=n, attempt=1, token="0" * 32, outcome=Outcome.SUCCEEDED, output=output)
-    return Spooled(worker="w1", boot="b", report=report)  # type: ignore[arg-type]
+def entry(n: int, output: str) -> SpoolEntry:
+    dispatch = FakeScheduler().make_dispatch(n)
+    report = AttemptReport(
+        run=dispatch.run, n=n, attempt=1, token="0" * 32, outcome=AttemptOutcome.SUCCEEDED, output=output
+    )
+    return SpoolEntry(worker="w1", boot="b", report=report)  # type: ignore[arg-type]
 
 
 async def test_with_a_full_disk_reports_are_sent_all_the_same_and_it_is_told(small_disk: Path) -> None:
-    spool = FolderSpool(small_disk / "spool")
+    spool = DirectorySpool(small_disk / "spool")
     await spool.load()
     ballast = small_disk / "ballast"
     with pytest.raises(OSError, match="No space left"):
         ballast.write_bytes(b"x" * 2_000_000)
-    owner, performer = Owner(), Scripted()
+    owner, executor = FakeScheduler(), ScriptedExecutor()
     await owner.listen()
     with capture_logs() as logs:
-        async with asyncio.timeout(20), Life(owner, performer, SITE, spool=spool):
-            await owner.answer(limit=Limit(slots=1, reason="a drain"))
-            await owner.heartbeat(lambda beat: beat.limit == 1)
+        async with asyncio.timeout(20), WorkerHarness(owner, executor, SITE, spool=spool):
+            await owner.answer(limit=SlotLimit(slots=1, reason="a drain"))
+            await owner.next_heartbeat(lambda beat: beat.limit == 1)
             for n in range(2):
-                await owner.order(owner.make(n))
-                await owner.grant(await owner.claims())
-                report = await owner.report()
-                await owner.receive(report)
-                await performer.until(lambda ref=report.ref: ref in performer.forgotten)
+                await owner.send_dispatches(owner.make_dispatch(n))
+                await owner.grant(await owner.next_claims())
+                report = await owner.next_report()
+                await owner.send_receipts(report)
+                await executor.wait_until(lambda ref=report.ref: ref in executor.forgotten)
             ballast.unlink()  # there is room again: what comes now is kept
-            await owner.order(owner.make(2))
-            await owner.grant(await owner.claims())
-            kept: AttemptRef = (await owner.report()).ref
-            assert [entry.ref for entry in await spool.load()] == [kept]
-    told = {line["event"]: line["error"] for line in logs if "error" in line}
+            await owner.send_dispatches(owner.make_dispatch(2))
+            await owner.grant(await owner.next_claims())
+            stored: AttemptRef = (await owner.next_report()).ref
+            assert [entry.ref for entry in await spool.load()] == [stored]
+    reported = {line["event"]: line["error"] for line in logs if "error" in line}
     for event in ("cannot write to the spool", "the limit cannot be kept", "the proof of this life cannot be kept"):
-        assert any(one.startswith(event) and "No space left" in error for one, error in told.items()), event
+        assert any(one.startswith(event) and "No space left" in error for one, error in reported.items()), event
     assert not list((small_disk / "spool").glob(".*.draft"))
 
 
 async def test_what_does_not_fit_leaves_no_half_of_itself_behind(small_disk: Path) -> None:
-    spool = FolderSpool(small_disk / "spool")
+    spool = DirectorySpool(small_disk / "spool")
     await spool.load()
     entries = [entry(n, "x" * 60_000) for n in range(20)]
     await spool.put(entries[:1])

@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers.rabbitmq import RabbitMQNode
-from tests.support.worker_harness import Owner
-from warrener.broker.rabbitmq.broker import RabbitMQ
-from warrener.core.kinds import Kind
-from warrener.messages.reports import Outcome
-from warrener.messages.signing import make_keys, read_keys
+from tests.support.worker_harness import FakeScheduler
+from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.core.kinds import TaskKind
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.signing import create_keys, read_keys
 
 pytestmark = pytest.mark.rabbitmq
 
@@ -41,11 +41,11 @@ worker.run()
 
 
 @contextlib.asynccontextmanager
-async def an_owner(url: str, folder: Path) -> AsyncIterator[Owner]:
-    make_keys(folder / "keys")
-    keys = read_keys(folder / "keys")
-    broker = RabbitMQ.connect(url, name="owner")
-    owner = Owner(broker)  # type: ignore[arg-type] - any broker but for `queue`
+async def an_owner(url: str, directory: Path) -> AsyncIterator[FakeScheduler]:
+    create_keys(directory / "keys")
+    keys = read_keys(directory / "keys")
+    broker = RabbitMQBroker.connect(url, name="owner")
+    owner = FakeScheduler(broker)  # type: ignore[arg-type] - any broker but for `queue`
     owner.signer, owner.key = keys.signer, keys.claims
     try:
         await owner.listen()
@@ -58,16 +58,18 @@ async def an_owner(url: str, folder: Path) -> AsyncIterator[Owner]:
 
 
 @contextlib.asynccontextmanager
-async def a_worker(url: str, folder: Path, owner: Owner, **env: str) -> AsyncIterator[asyncio.subprocess.Process]:
-    told = {"BROKER": url, "STATE": str(folder), "WORKER": "w1", "SLOTS": "4", "STOP_TIMEOUT": "10s"}
+async def a_worker(
+    url: str, directory: Path, owner: FakeScheduler, **env: str
+) -> AsyncIterator[asyncio.subprocess.Process]:
+    reported = {"BROKER": url, "STATE": str(directory), "WORKER": "w1", "SLOTS": "4", "STOP_TIMEOUT": "10s"}
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", PROGRAM, stdout=asyncio.subprocess.DEVNULL,
-        env={**os.environ, **{f"WARRENER_{name}": value for name, value in told.items()}, **env},
+        env={**os.environ, **{f"WARRENER_{name}": value for name, value in reported.items()}, **env},
     )  # fmt: skip
     try:
         async with asyncio.timeout(30):
-            await owner.heartbeat(lambda beat: beat.state == "up" and beat.boot != owner.previous)
-            owner.previous = owner.boot
+            await owner.next_heartbeat(lambda beat: beat.state == "up" and beat.boot != owner.previous)
+            owner.previous = owner.instance_id
             yield process
     finally:
         if process.returncode is None:
@@ -75,23 +77,23 @@ async def a_worker(url: str, folder: Path, owner: Owner, **env: str) -> AsyncIte
         await process.wait()
 
 
-async def order(owner: Owner, n: int, function: str, *args: object, once: bool = False) -> None:
-    made = owner.make(
-        n, kind=Kind.CALL, app="" if once else "app", body={"function": f"app.{function}", "args": list(args)}
+async def order(owner: FakeScheduler, n: int, function: str, *args: object, once: bool = False) -> None:
+    made = owner.make_dispatch(
+        n, kind=TaskKind.CALL, app="" if once else "app", body={"function": f"app.{function}", "args": list(args)}
     )
-    await owner.order(made, lane="call.app", claim=once, issued_at=datetime.now(UTC))
+    await owner.send_dispatches(made, task_queue="call.app", claim=once, issued_at=datetime.now(UTC))
 
 
 async def test_calls_run_and_sigterm_stops_after_what_runs(amqp_url: str, tmp_path: Path) -> None:
     async with an_owner(amqp_url, tmp_path) as owner, a_worker(amqp_url, tmp_path, owner) as process:
         await order(owner, 0, "double", 21)
-        assert (await owner.report()).output == 42
+        assert (await owner.next_report()).output == 42
         await order(owner, 1, "nap", 2.0)
-        await owner.grant(await owner.claims())  # after a second
+        await owner.grant(await owner.next_claims())  # after a second
         process.send_signal(signal.SIGTERM)
-        report = await owner.report()
-        assert (report.output, report.token) == ("rested", owner.token(report))
-        await owner.heartbeat(lambda beat: beat.state == "leaving")
+        report = await owner.next_report()
+        assert (report.output, report.token) == ("rested", owner.make_token(report))
+        await owner.next_heartbeat(lambda beat: beat.state == "leaving")
         assert await process.wait() == 0
 
 
@@ -104,10 +106,10 @@ async def test_a_direct_call_of_a_dead_worker_comes_back_and_is_claimed(
             await order(owner, 0, "double", 4)
             assert await process.wait() == 137
         async with a_worker(amqp_url, tmp_path, owner):
-            claims = await owner.claims()
+            claims = await owner.next_claims()
             assert claims.claims[0].token is not None
             await owner.grant(claims)
-            while (report := await owner.report()).token != owner.token(report):
+            while (report := await owner.next_report()).token != owner.make_token(report):
                 assert point == "worker.direct-reported"
             assert report.output == 8
 
@@ -119,30 +121,30 @@ async def test_a_claimed_attempt_of_a_dead_worker_is_reported_by_the_next_life(
     async with an_owner(amqp_url, tmp_path) as owner:
         async with a_worker(amqp_url, tmp_path, owner, WARRENER_CRASH_AT=point) as process:
             await order(owner, 0, "double", 4, once=True)
-            await owner.grant(await owner.claims())
-            old = owner.boot
+            await owner.grant(await owner.next_claims())
+            old = owner.instance_id
             if point == "worker.receipt":
-                await owner.receive(await owner.report())
+                await owner.send_receipts(await owner.next_report())
             assert await process.wait() == 137
         async with a_worker(amqp_url, tmp_path, owner):
-            while (reports := await owner.reports()).boot != old:
+            while (reports := await owner.next_reports()).boot != old:
                 pass
-            assert reports.reports[0].outcome is Outcome.SUCCEEDED
-            await owner.receive(reports.reports[0], boot=old)
+            assert reports.reports[0].outcome is AttemptOutcome.SUCCEEDED
+            await owner.send_receipts(reports.reports[0], instance_id=old)
             spool = tmp_path / "site" / "spool" / "w1"
             async with asyncio.timeout(20):
                 while list(spool.glob("*.json")):
-                    await owner.call_roll()
-                    await owner.heartbeat()
+                    await owner.request_heartbeats()
+                    await owner.next_heartbeat()
 
 
 @pytest.mark.slow
 async def test_a_result_survives_an_outage_of_the_broker(rabbitmq: RabbitMQNode, amqp_url: str, tmp_path: Path) -> None:
     async with an_owner(amqp_url, tmp_path) as owner, a_worker(amqp_url, tmp_path, owner) as process:
         await order(owner, 0, "nap", 1.0, once=True)
-        await owner.grant(await owner.claims())
-        await owner.heartbeat(lambda beat: bool(beat.attempts))
+        await owner.grant(await owner.next_claims())
+        await owner.next_heartbeat(lambda beat: bool(beat.attempts))
         rabbitmq.kill()
         rabbitmq.start()
-        assert (await owner.report()).output == "rested"
+        assert (await owner.next_report()).output == "rested"
         assert process.returncode is None

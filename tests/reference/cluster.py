@@ -13,19 +13,19 @@ from unittest.mock import patch
 
 import httpx
 
-from tests.support.event_loop import Threadless
-from tests.support.scheduler_harness import Rig, at_once
+from tests.support.event_loop import InlineExecutorLoop
+from tests.support.scheduler_harness import SchedulerHarness, run_sync
 from warrener.broker.base import Delivery
-from warrener.db.base import Changes, Transaction
-from warrener.events.processor import Dispatcher
-from warrener.messages.base import Body
-from warrener.messages.control import Wake
-from warrener_services.gateway.app import make_app
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.middleware.admission_control import Refusals
-from warrener_services.gateway.middleware.auth import Tokens
+from warrener.db.base import ChangeSet, Transaction
+from warrener.events.processor import EventProcessor
+from warrener.messages.base import MessageBody
+from warrener.messages.control import WakeupMessage
+from warrener_services.gateway.app import create_app
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.admission_control import RejectionLogger
+from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.submissions import validation
-from warrener_services.scheduler.engine import Effects
+from warrener_services.scheduler.engine import TickEffects
 
 T = TypeVar("T")
 
@@ -38,7 +38,7 @@ class BusyLoopError(Exception):
     """The scheduler or the dispatcher never becomes idle."""
 
 
-class _VirtualTimeLoop(Threadless):
+class _VirtualTimeLoop(InlineExecutorLoop):
     """An event loop that jumps to its next timer instead of sleeping."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class _VirtualTimeLoop(Threadless):
 class _CurrentGateway:
     """Forwards to the gateway of the current scenario, because building the app takes longer than many scenarios."""
 
-    gateway: Gateway
+    gateway: GatewayContext
 
     def __getattr__(self, name: str) -> Any:
         return getattr(_CurrentGateway.gateway, name)
@@ -68,25 +68,27 @@ class _CurrentGateway:
 
 @cache
 def _get_transport() -> httpx.ASGITransport:
-    return httpx.ASGITransport(make_app(_CurrentGateway(), tokens=Tokens(""), refusals=Refusals()))
+    return httpx.ASGITransport(
+        create_app(_CurrentGateway(), tokens=TokenAuthenticator(""), rejections=RejectionLogger())
+    )
 
 
-class Cluster(Rig):
+class Cluster(SchedulerHarness):
     """Everything except the workers. `after_tick` is called after each tick of the scheduler."""
 
     def __init__(self, seed: int, after_tick: Callable[[], None]) -> None:
         super().__init__(seed=seed, shards=2)
         self._after_tick = after_tick
         clock = SimpleNamespace(now=lambda: self.now)
-        self._gateway = Gateway(self.store, None, clock, Random(seed), "gateway", shards=self.terms.shards)
-        self._dispatcher = Dispatcher(self.store, clock.now, self.terms.shards, self.terms.rng)
-        self._dispatcher_has_work = False
+        self._gateway = GatewayContext(self.store, None, clock, Random(seed), "gateway", shards=self.config.shards)
+        self._event_processor = EventProcessor(self.store, clock.now, self.config.shards, self.config.rng)
+        self._event_processor_has_work = False
 
     def run_until_complete(self, scenario: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine that sends requests to this cluster."""
 
         async def main() -> T:
-            writer = asyncio.create_task(self._gateway.intake.keep_writing())
+            writer = asyncio.create_task(self._gateway.submission_writer.run())
             try:
                 return await scenario()
             finally:
@@ -107,9 +109,9 @@ class Cluster(Rig):
         await asyncio.sleep(0.001)
         self.now += timedelta(milliseconds=1)
         if method != "GET":
-            self._dispatcher_has_work |= self._gateway._dispatch
-            self._gateway._dispatch = False
-            self.settle(Wake(shards=[*self.epochs], dispatch=True))
+            self._event_processor_has_work |= self._gateway._wake_event_processor
+            self._gateway._wake_event_processor = False
+            self.settle(WakeupMessage(shards=[*self.epochs], dispatch=True))
         poll_s = _FIRST_POLL_S
         while not (await asyncio.wait([sending], timeout=poll_s))[0]:
             meanwhile(poll_s)
@@ -118,37 +120,37 @@ class Cluster(Rig):
         await response.aread()
         return response
 
-    def settle(self, *messages: Body) -> None:
+    def settle(self, *messages: MessageBody) -> None:
         """Deliver messages, and let the scheduler and the dispatcher work until both are idle."""
         for _ in range(_MAX_TICKS_AT_ONE_TIME):
             self.deliver(*messages)
             messages = ()
-            if self._dispatcher_has_work:
-                due_at = at_once(self._dispatcher.step())
-                self._dispatcher_has_work = due_at is not None and due_at <= self.now
-                if self._dispatcher.shards:
-                    self._dispatcher.shards.clear()
-                    messages = (Wake(shards=[*self.epochs], dispatch=True),)
-            if not messages and not self._dispatcher_has_work and self.engine.book.look_at > self.now:
+            if self._event_processor_has_work:
+                due_at = run_sync(self._event_processor.step())
+                self._event_processor_has_work = due_at is not None and due_at <= self.now
+                if self._event_processor.shards_to_wake:
+                    self._event_processor.shards_to_wake.clear()
+                    messages = (WakeupMessage(shards=[*self.epochs], dispatch=True),)
+            if not messages and not self._event_processor_has_work and self.engine.state.next_poll_at > self.now:
                 return
         raise BusyLoopError(f"the scheduler is still busy after {_MAX_TICKS_AT_ONE_TIME} ticks without any input")
 
     def advance_time(self, seconds: float) -> None:
         self.now += timedelta(seconds=seconds)
-        self._dispatcher_has_work = True
+        self._event_processor_has_work = True
 
     def restart_scheduler(self) -> None:
         self.crash()
         self.events.clear()  # the new scheduler publishes the last events again
-        self._dispatcher = Dispatcher(self.store, lambda: self.now, self.terms.shards, self.terms.rng)
-        self._dispatcher_has_work = True
+        self._event_processor = EventProcessor(self.store, lambda: self.now, self.config.shards, self.config.rng)
+        self._event_processor_has_work = True
 
-    def deliver(self, *bodies: Body | Delivery) -> Effects:
+    def deliver(self, *bodies: MessageBody | Delivery) -> TickEffects:
         effects = super().deliver(*bodies)
         self._after_tick()
         return effects
 
-    def _tick(self, tx: Transaction, deliveries: list[Delivery], sent: list[str]) -> tuple[Effects, Changes]:
+    def _tick(self, tx: Transaction, deliveries: list[Delivery], sent: list[str]) -> tuple[TickEffects, ChangeSet]:
         effects, changes = super()._tick(tx, deliveries, sent)
-        self._dispatcher_has_work |= effects.has_memos
+        self._event_processor_has_work |= effects.has_inbox_items
         return effects, changes

@@ -14,19 +14,19 @@ from random import Random
 from typing import Any
 
 from tests.reference.cluster import Cluster
-from tests.support.scheduler_harness import Hand, begin, call
-from warrener.core.errors import Cause
+from tests.support.scheduler_harness import FakeWorker, call, submit_run
+from warrener.core.errors import FailureCause
 from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import compact
-from warrener.core.run_states import FINAL, RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.commands import What, Wish
-from warrener.events.consumer_actions import signal
-from warrener.events.journal import turn_at
-from warrener.messages.dispatches import Order
-from warrener.messages.reports import Outcome
-from warrener.messages.submissions import CancelRuns
+from warrener.core.json_utils import dump_json
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.events.consumer_actions import publish_event
+from warrener.events.journal import open_journal
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.submissions import CancelRunsMessage
 
 _MAX_STEPS = 400
 _LOOP = {"i": "{{ iteration }}", "former": "{{ former | default(0) }}"}
@@ -106,22 +106,26 @@ class Execution:
     def __init__(self, seed: int, workflow: dict[str, Any], versions: Counter[str]) -> None:
         self.rng, self.versions, self.log = Random(seed), versions, list[str]()
         self._seed, self._names = seed, [*workflow["tasks"]]
-        self.cluster, self.worker = Cluster(seed, lambda: None), Hand("worker", slots=50)
-        self.cluster.hire(self.worker)
-        self.cluster.do(self._send_event)
-        self.run = begin(self.cluster, **workflow)
+        self.cluster, self.worker = Cluster(seed, lambda: None), FakeWorker("worker", slots=50)
+        self.cluster.add_workers(self.worker)
+        self.cluster.transact(self._send_event)
+        self.run = submit_run(self.cluster, **workflow)
 
     @property
     def state(self) -> RunState:
-        return self.cluster.run(self.run).state
+        return self.cluster.get_run(self.run).state
 
     def step(self) -> None:
         """End one running call, or let time pass."""
-        rows = self.cluster.engine.book.in_flight.values()
-        live = {row.attempt_ref for row in rows if row.state is not State.CANCELLING}
-        orders = [*{order.ref: order for order in self.cluster.orders if order.ref in live}.values()]
-        self.cluster.advance_time(0.1 if orders else 2)
-        self.cluster.settle(self.worker.beat(), *([self._perform(self.rng.choice(orders))] if orders else []))
+        rows = self.cluster.engine.state.in_flight.values()
+        live = {row.attempt_ref for row in rows if row.state is not TaskState.CANCELLING}
+        dispatches = [
+            *{dispatch.ref: dispatch for dispatch in self.cluster.dispatches if dispatch.ref in live}.values()
+        ]
+        self.cluster.advance_time(0.1 if dispatches else 2)
+        self.cluster.settle(
+            self.worker.heartbeat(), *([self._perform(self.rng.choice(dispatches))] if dispatches else [])
+        )
 
     def disturb(self) -> None:
         """Send a random command, or restart the scheduler."""
@@ -130,7 +134,7 @@ class Execution:
         if action == "restart":
             self.cluster.restart_scheduler()
         elif action == "cancel":
-            self.cluster.settle(CancelRuns(owner="me", runs=[self.run]))
+            self.cluster.settle(CancelRunsMessage(owner="me", runs=[self.run]))
             self.finish()
             if self.state != RunState.SUCCEEDED:
                 self._command("retry")
@@ -138,43 +142,43 @@ class Execution:
             name = self.rng.choice(self._names)
             self.log.append(f"--from {name}")
             self._command("rerun", tasks=[name], cancel=True)
-            while self.cluster.run(self.run).rerun_pending:
+            while self.cluster.get_run(self.run).rerun_pending:
                 self.step()
-            if self.cluster.do(lambda tx: tx.intents.interventions(self.run))[-1].problem is None:
+            if self.cluster.transact(lambda tx: tx.commands.list_audit_entries(self.run))[-1].problem is None:
                 self.versions[name] += 1
 
     def finish(self) -> None:
         """Let the run end."""
         for _ in range(_MAX_STEPS):
-            if self.state in FINAL:
-                self.cluster.check()
+            if self.state in FINAL_RUN_STATES:
+                self.cluster.check_invariants()
                 return
             self.step()
-        raise AssertionError(f"The run does not end: {self.cluster.states(self.run)} after {self.log}")
+        raise AssertionError(f"The run does not end: {self.cluster.get_states(self.run)} after {self.log}")
 
     def results(self) -> dict[str, Any]:
         """Return the outputs of the tasks that have succeeded, by name."""
-        rows = self.cluster.do(lambda tx: tx.tasks.of_run(self.run))
-        done = [row for row in rows if row.state is State.SUCCEEDED and row.parent is None]
+        rows = self.cluster.transact(lambda tx: tx.tasks.list_by_run(self.run))
+        done = [row for row in rows if row.state is TaskState.SUCCEEDED and row.parent is None]
         return {row.name: _without_run_ids(json.loads(row.output or "null")) for row in done}
 
     def _send_event(self, tx: Transaction) -> None:
-        with turn_at(tx, self.cluster.now) as journal:
-            signal(journal, DEFAULT_PROJECT, "go", "", {})
+        with open_journal(tx, self.cluster.now) as journal:
+            publish_event(journal, DEFAULT_PROJECT, "go", "", {})
 
-    def _command(self, what: What, **detail: Any) -> None:
-        wish = Wish(self.run, what, self.cluster.now, detail=compact(detail) if detail else None)
-        self.cluster.do(lambda tx: tx.write(Changes(wanted=[wish])))
+    def _command(self, what: CommandAction, **detail: Any) -> None:
+        command = NewRunCommand(self.run, what, self.cluster.now, detail=dump_json(detail) if detail else None)
+        self.cluster.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
         self.cluster.advance_time(1)
-        self.cluster.settle(self.worker.beat())
+        self.cluster.settle(self.worker.heartbeat())
 
-    def _perform(self, order: Order) -> Any:
-        name, args = order.task_name, order.body.get("args", {})
-        rng = Random(compact([self._seed, name, args, self.versions[name.partition("[")[0]]]))
-        proof = order if order.token else self.cluster.grant(self.worker, order)
+    def _perform(self, dispatch: Dispatch) -> Any:
+        name, args = dispatch.task_name, dispatch.body.get("args", {})
+        rng = Random(dump_json([self._seed, name, args, self.versions[name.partition("[")[0]]]))
+        proof = dispatch if dispatch.token else self.cluster.grant(self.worker, dispatch)
         if args.get("may_fail") and rng.random() < 0.4:
             self.log.append(f"{name} fails")
-            return self.worker.report(proof, Outcome.FAILED, cause=Cause.ERROR)
+            return self.worker.report(proof, AttemptOutcome.FAILED, cause=FailureCause.ERROR)
         output: dict[str, Any] = {"value": rng.randrange(10**6), "flag": rng.random() < 0.5}
         if args.get("adds"):
             output["tasks"] = _generate_added(rng, name, output["value"])
@@ -204,6 +208,6 @@ def check_seed(seed: int) -> bool:
     fresh.finish()
     found, expected = disturbed.results(), fresh.results()
     different = sorted(name for name in found | expected if found.get(name, "absent") != expected.get(name, "absent"))
-    states = {name: [one.cluster.states(one.run).get(name) for one in (disturbed, fresh)] for name in different}
-    assert (fresh.state, different) == (RunState.SUCCEEDED, []), f"{states}\n{compact(workflow)}\n{disturbed.log}"
+    states = {name: [one.cluster.get_states(one.run).get(name) for one in (disturbed, fresh)] for name in different}
+    assert (fresh.state, different) == (RunState.SUCCEEDED, []), f"{states}\n{dump_json(workflow)}\n{disturbed.log}"
     return True

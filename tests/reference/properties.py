@@ -139,9 +139,9 @@ def _is_subworkflow(row: TaskRow) -> bool:
 
 def _list_tasks(tx: Transaction, run: str, path: str) -> Iterator[tuple[str, TaskRow]]:
     """Yield the current tasks of a run and its sub-workflows. A later item replaces an earlier one of its name."""
-    for name, row in {row.name: row for row in sorted(tx.tasks.of_run(run), key=lambda row: row.n)}.items():
+    for name, row in {row.name: row for row in sorted(tx.tasks.list_by_run(run), key=lambda row: row.n)}.items():
         yield join_path(path, name), row
-        if row.kind == "workflow" and row.state == "succeeded" and (child := tx.runs.child_of(row.ref)) is not None:
+        if row.kind == "workflow" and row.state == "succeeded" and (child := tx.runs.get_child(row.ref)) is not None:
             yield from _list_tasks(tx, child.id, join_path(path, name))
 
 
@@ -208,8 +208,8 @@ class FinallyMonitor:
             self._since_last_work.clear()
         elif self._successes[path] > self.reruns:
             raise ViolationError("termination/finally-twice", f"{self.run.name}{path} runs a second time")
-        elif early := [other for other in running if other.startswith(f"{self.path}/") and other not in final]:
-            raise ViolationError("termination/finally-early", f"{self.run.name}{path} starts while {early} run")
+        elif still_running := [other for other in running if other.startswith(f"{self.path}/") and other not in final]:
+            raise ViolationError("termination/finally-early", f"{self.run.name}{path} starts while {still_running} run")
 
     def handle_success(self, path: str) -> None:
         self._successes[path] += 1

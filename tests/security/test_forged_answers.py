@@ -7,97 +7,107 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.worker_harness import Life, Owner, Scripted, for_ever, in_virtual_time
-from warrener.core.errors import InvalidSettings
-from warrener.fs.site import Site
+from tests.support.worker_harness import (
+    FakeScheduler,
+    ScriptedExecutor,
+    WorkerHarness,
+    run_forever,
+    run_in_virtual_time,
+)
+from warrener.core.errors import InvalidSettingsError
+from warrener.fs.site import SiteLayout
 from warrener.messages.base import encode
-from warrener.messages.dispatches import Limit, NameTaken, Receipt, Stop
-from warrener.messages.reports import Claims, Outcome
-from warrener.messages.signing import HEADER
-from warrener.messages.topology import CONTROL
+from warrener.messages.dispatches import DuplicateWorkerNotice, ReportReceipt, SlotLimit, StopCommand
+from warrener.messages.reports import AttemptOutcome, ClaimBatch
+from warrener.messages.signing import SIGNATURE_HEADER
+from warrener.messages.topology import CONTROL_EXCHANGE
 
-SITE = Site("s1", Path("/proc/nonexistent"))
+SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 
 
-async def working(owner: Owner, performer: Scripted, heard: int) -> Claims:
+async def working(owner: FakeScheduler, executor: ScriptedExecutor, received: int) -> ClaimBatch:
     """Have a job run for a scheduler that proves its words."""
-    await owner.order(owner.make())
-    claims = await owner.claims()
-    await owner.grant(claims, heard=heard)
-    await performer.until(lambda: bool(performer.begun))
+    await owner.send_dispatches(owner.make_dispatch())
+    claims = await owner.next_claims()
+    await owner.grant(claims, heard=received)
+    await executor.wait_until(lambda: bool(executor.started))
     return claims
 
 
 def test_only_who_hears_heartbeats_can_stop_a_job_or_limit_its_worker() -> None:
     async def attack() -> None:
-        owner, performer = Owner(), Scripted()
+        owner, executor = FakeScheduler(), ScriptedExecutor()
         await owner.listen()
-        performer.acts[0] = for_ever
-        async with Life(owner, performer, SITE) as life:
-            heard = life.service.heartbeats._seq
-            ref = (await working(owner, performer, heard)).claims[0]
-            stop = Stop(run=ref.run, n=ref.n, attempt=ref.attempt, reason="cancelled")
+        executor.actions[0] = run_forever
+        async with WorkerHarness(owner, executor, SITE) as instance:
+            received = instance.service.heartbeats._seq
+            ref = (await working(owner, executor, received)).claims[0]
+            stop = StopCommand(run=ref.run, n=ref.n, attempt=ref.attempt, reason="cancelled")
             for guess in (None, 0, 1, 2**31):
-                await owner.answer(stops=[stop], limit=Limit(slots=0), heard=guess)
+                await owner.answer(stops=[stop], limit=SlotLimit(slots=0), heard=guess)
             await asyncio.sleep(5)
-            assert performer.stopped == []
-            assert life.service.takes_work
-            await owner.answer(stops=[stop], limit=Limit(slots=0), heard=life.service.heartbeats._seq)
-            assert (await owner.report()).outcome is Outcome.CANCELLED
-            assert not life.service.takes_work
+            assert executor.stopped == []
+            assert instance.service.accepts_work
+            await owner.answer(stops=[stop], limit=SlotLimit(slots=0), heard=instance.service.heartbeats._seq)
+            assert (await owner.next_report()).outcome is AttemptOutcome.CANCELLED
+            assert not instance.service.accepts_work
 
-    in_virtual_time(attack)
+    run_in_virtual_time(attack)
 
 
 def test_a_forged_receipt_does_not_make_a_worker_forget_a_result() -> None:
     async def attack() -> None:
-        owner, performer = Owner(), Scripted()
+        owner, executor = FakeScheduler(), ScriptedExecutor()
         await owner.listen()
-        async with Life(owner, performer, SITE) as life:
-            await working(owner, performer, life.service.heartbeats._seq)
-            report = await owner.report()
-            receipt = Receipt(run=report.run, n=report.n, attempt=report.attempt, applied=True)
+        async with WorkerHarness(owner, executor, SITE) as instance:
+            await working(owner, executor, instance.service.heartbeats._seq)
+            report = await owner.next_report()
+            receipt = ReportReceipt(run=report.run, n=report.n, attempt=report.attempt, applied=True)
             await owner.answer(receipts=[receipt], heard=None)
-            assert await owner.report() == report  # sent again
-            assert report.ref in life.spool.entries
-            await owner.answer(receipts=[receipt], heard=life.service.heartbeats._seq)
-            await performer.until(lambda: performer.forgotten == [report.ref])
+            assert await owner.next_report() == report  # sent again
+            assert report.ref in instance.spool.entries
+            await owner.answer(receipts=[receipt], heard=instance.service.heartbeats._seq)
+            await executor.wait_until(lambda: executor.forgotten == [report.ref])
 
-    in_virtual_time(attack)
+    run_in_virtual_time(attack)
 
 
 def test_only_a_scheduler_can_tell_a_worker_that_its_name_is_taken() -> None:
     async def attack() -> None:
-        owner, performer = Owner(), Scripted()
+        owner, executor = FakeScheduler(), ScriptedExecutor()
         await owner.listen()
-        life = Life(owner, performer, SITE)
-        await life.__aenter__()
-        body = encode(NameTaken(worker=owner.worker, boot=life.service.who.boot, host="h2"))
-        other = encode(NameTaken(worker=owner.worker, boot="another", host="h2"))
+        instance = WorkerHarness(owner, executor, SITE)
+        await instance.__aenter__()
+        body = encode(DuplicateWorkerNotice(worker=owner.worker, boot=instance.service.identity.instance_id, host="h2"))
+        other = encode(DuplicateWorkerNotice(worker=owner.worker, boot="another", host="h2"))
         for forged, signature in ((body, "00" * 64), (other, owner.signer.sign(other))):
-            await owner._publish(CONTROL, "rollcall", NameTaken.KIND, forged, {HEADER: signature})
+            await owner._publish(
+                CONTROL_EXCHANGE, "rollcall", DuplicateWorkerNotice.KIND, forged, {SIGNATURE_HEADER: signature}
+            )
         await asyncio.sleep(5)
-        assert not life.task.done()
-        await owner._publish(CONTROL, "rollcall", NameTaken.KIND, body, {HEADER: owner.signer.sign(body)})
-        with pytest.raises(InvalidSettings, match=r"another worker is called .* on h2, and began first"):
-            await life.task
-        await life.broker.close()
+        assert not instance.task.done()
+        await owner._publish(
+            CONTROL_EXCHANGE, "rollcall", DuplicateWorkerNotice.KIND, body, {SIGNATURE_HEADER: owner.signer.sign(body)}
+        )
+        with pytest.raises(InvalidSettingsError, match=r"another worker is called .* on h2, and began first"):
+            await instance.task
+        await instance.broker.close()
 
-    in_virtual_time(attack)
+    run_in_virtual_time(attack)
 
 
 def test_a_grant_that_answers_no_question_starts_nothing() -> None:
     async def attack() -> None:
-        owner, performer = Owner(), Scripted()
+        owner, executor = FakeScheduler(), ScriptedExecutor()
         await owner.listen()
-        async with Life(owner, performer, SITE):
-            await owner.order(owner.make())
-            claims = await owner.claims()
+        async with WorkerHarness(owner, executor, SITE):
+            await owner.send_dispatches(owner.make_dispatch())
+            claims = await owner.next_claims()
             assert claims.seq > 1_000, "its number can be guessed"
-            await owner.answer(grants=[owner.granted(claims.claims[0], seq) for seq in range(1_000)])
+            await owner.answer(grants=[owner.make_grant(claims.claims[0], seq) for seq in range(1_000)])
             await asyncio.sleep(2)
-            assert performer.begun == []
+            assert executor.started == []
             await owner.grant(claims)
-            await performer.until(lambda: bool(performer.begun))
+            await executor.wait_until(lambda: bool(executor.started))
 
-    in_virtual_time(attack)
+    run_in_virtual_time(attack)

@@ -13,8 +13,8 @@ import httpx
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.gateway import running, settings_at
-from tests.support.waiting import until
+from tests.support.gateway import make_settings, run_gateway
+from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
 from warrener.client.async_client import AsyncClient
@@ -37,13 +37,13 @@ def port() -> int:
 @pytest.fixture
 async def client(tmp_path: Path, port: int) -> AsyncIterator[AsyncClient]:
     with mock.patch.object(connections, "PATIENCE_S", 1.0), mock.patch.object(connections, "_LOOK_S", 0.1):
-        async with running(settings_at(tmp_path, listen=f"http://127.0.0.1:{port}", token=TOKEN)) as client:
+        async with run_gateway(make_settings(tmp_path, listen=f"http://127.0.0.1:{port}", token=TOKEN)) as client:
             yield client
 
 
-async def opened(port: int, said: bytes) -> Streams:
+async def opened(port: int, text: bytes) -> Streams:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    writer.write(said)
+    writer.write(text)
     return reader, writer
 
 
@@ -69,11 +69,11 @@ async def test_a_client_may_open_a_hundred_connections_at_once(client: AsyncClie
 
 async def test_half_requests_by_the_hundred_keep_nobody_waiting(client: AsyncClient, port: int) -> None:
     attackers = [await opened(port, HALF) for _ in range(600)]
-    begun_s = time.monotonic()
+    started_s = time.monotonic()
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as other:  # a connection of its own
         answer = await other.get("/runs", headers={"Authorization": f"Bearer {TOKEN}"})
     assert answer.status_code == 200
-    assert time.monotonic() - begun_s < 3  # a second, on a machine that has nothing else to do
+    assert time.monotonic() - started_s < 3  # a second, on a machine that has nothing else to do
     assert (await client.submit(WORKFLOW)).new
     assert all([await closed_within(reader, 5) for reader, _ in attackers])
     for _, writer in attackers:
@@ -81,7 +81,7 @@ async def test_half_requests_by_the_hundred_keep_nobody_waiting(client: AsyncCli
 
 
 @pytest.mark.parametrize(
-    "said",
+    "text",
     [
         b"",
         HALF,
@@ -91,11 +91,11 @@ async def test_half_requests_by_the_hundred_keep_nobody_waiting(client: AsyncCli
     ],
     ids=["nothing", "half a head", "an empty line", "a request and a half", "a body without a token"],
 )
-async def test_a_connection_without_a_whole_request_is_closed(client: AsyncClient, port: int, said: bytes) -> None:
-    reader, writer = await opened(port, said)
+async def test_a_connection_without_a_whole_request_is_closed(client: AsyncClient, port: int, text: bytes) -> None:
+    reader, writer = await opened(port, text)
     assert await closed_within(reader, 5)
     writer.close()
-    assert (await client.runs()).runs == []
+    assert (await client.list_runs()).runs == []
 
 
 async def test_a_head_in_drops_gains_no_time(client: AsyncClient, port: int) -> None:
@@ -110,29 +110,29 @@ async def test_a_head_in_drops_gains_no_time(client: AsyncClient, port: int) -> 
     assert await closed_within(reader, 5)
     dripping.cancel()
     writer.close()
-    assert (await client.runs()).runs == []
+    assert (await client.list_runs()).runs == []
 
 
 async def test_a_head_without_end_is_refused(client: AsyncClient, port: int) -> None:
     reader, writer = await opened(port, HALF + b"X-Long: " + b"x" * 100_000)
     assert await closed_within(reader, 5)
     writer.close()
-    assert (await client.runs()).runs == []
+    assert (await client.list_runs()).runs == []
 
 
 async def test_whoever_waits_for_news_of_a_run_may_take_its_time(client: AsyncClient) -> None:
     run = await client.submit(WORKFLOW)
-    seen = (await client.status(run.id)).seen
-    begun_s = time.monotonic()
-    assert (await client.status(run.id, wait_s=2.5, seen=seen)).seen == seen
-    assert time.monotonic() - begun_s >= 2.5
+    seen = (await client.get_status(run.id)).seen
+    started_s = time.monotonic()
+    assert (await client.get_status(run.id, wait_s=2.5, etag=seen)).seen == seen
+    assert time.monotonic() - started_s >= 2.5
 
 
 async def test_a_proxy_may_carry_more_waiting_requests_than_its_address_may_have_idle_connections(
     client: AsyncClient, port: int
 ) -> None:
     run = await client.submit(WORKFLOW)
-    seen = (await client.status(run.id)).seen
+    seen = (await client.get_status(run.id)).seen
     waiting = {"wait": "1", "seen": seen}
     headers = {"Authorization": f"Bearer {TOKEN}"}
     with mock.patch.object(connections, "MAX_OF_ADDRESS", 3):
@@ -170,11 +170,11 @@ async def test_an_answer_that_nobody_reads_is_given_up(client: AsyncClient, port
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         slow.connect(("127.0.0.1", port))
         head = f"GET /runs/{run.id} HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {TOKEN}\r\n\r\n"
-        with capture_logs() as told:
+        with capture_logs() as reported:
             slow.sendall(head.encode() * 8)  # more than the buffers of the system hold
-            await until(lambda: any(line.get("reason") == "the answer is not read" for line in told))
+            await wait_until(lambda: any(line.get("reason") == "the answer is not read" for line in reported))
         assert await asyncio.to_thread(_is_cut, slow)
-    assert len((await client.status(run.id)).params["x"]) == 900_000  # whoever reads gets it all
+    assert len((await client.get_status(run.id)).params["x"]) == 900_000  # whoever reads gets it all
 
 
 async def test_two_thousand_questions_for_health_cost_the_broker_one_message_a_second(
@@ -188,10 +188,10 @@ async def test_two_thousand_questions_for_health_cost_the_broker_one_message_a_s
         await publish(self, message)
 
     monkeypatch.setattr(MemoryBroker, "publish", counted)
-    begun_s = time.monotonic()
+    started_s = time.monotonic()
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as anybody:
         for _ in range(20):
             answers = await asyncio.gather(*(anybody.get("/health") for _ in range(20)))
             assert {answer.status_code for answer in answers} == {200}
-    assert published.count("probe") <= time.monotonic() - begun_s + 1
-    assert (await client.health()).store
+    assert published.count("probe") <= time.monotonic() - started_s + 1
+    assert (await client.get_health()).store

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway import running, settings_at
+from tests.support.gateway import make_settings, run_gateway
 from warrener.config.settings import Settings
 
 INNER = b"GET /runs HTTP/1.1\r\nHost: gateway\r\n\r\n"
@@ -30,31 +30,31 @@ SMUGGLED = {
 
 @pytest.fixture
 async def settings(tmp_path: Path) -> AsyncIterator[Settings]:
-    settings = settings_at(tmp_path)
-    async with running(settings):
+    settings = make_settings(tmp_path)
+    async with run_gateway(settings):
         yield settings
 
 
-async def answers(settings: Settings, said: bytes) -> list[str]:
+async def answers(settings: Settings, text: bytes) -> list[str]:
     """Return the statuses of all that is answered until the connection is closed, or nothing more comes."""
     reader, writer = await asyncio.open_unix_connection(settings.listen_url.removeprefix("unix:"))
-    writer.write(said)
-    heard = b""
+    writer.write(text)
+    received = b""
     try:
         while True:
             async with asyncio.timeout(30):
-                heard += (part := await reader.read(65_536))
+                received += (part := await reader.read(65_536))
             if not part:
                 break
     except (TimeoutError, ConnectionError):
         pass
     writer.close()
-    return [status.decode() for status in re.findall(rb"HTTP/1\.1 (\d{3}) ", heard)]
+    return [status.decode() for status in re.findall(rb"HTTP/1\.1 (\d{3}) ", received)]
 
 
 async def test_what_hides_a_second_request_is_refused_and_answered_once(settings: Settings) -> None:
     found = dict(
-        zip(SMUGGLED, await asyncio.gather(*(answers(settings, said) for said in SMUGGLED.values())), strict=True)
+        zip(SMUGGLED, await asyncio.gather(*(answers(settings, text) for text in SMUGGLED.values())), strict=True)
     )
     assert {name: statuses for name, statuses in found.items() if statuses != ["400"]} == {}
 

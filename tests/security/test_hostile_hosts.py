@@ -11,15 +11,15 @@ from typing import Any
 
 import pytest
 
-from tests.support.job_executor_harness import Worker
-from warrener.core.errors import TaskFailed
-from warrener.fs.site import Site
-from warrener.targets.base import CannotTell, Started
+from tests.support.job_executor_harness import JobExecutorHarness
+from warrener.core.errors import TaskFailedError
+from warrener.fs.site import SiteLayout
+from warrener.targets.base import JobHandle, JobStatusUnknown
 from warrener.targets.remote.target import RemoteTarget
-from warrener_services.job_submission.file_stager import Carried
+from warrener_services.job_submission.file_stager import JobFileStager
 
 
-class Hostile:
+class HostileChannel:
     """A channel to a host with these answers."""
 
     is_cut = False
@@ -27,14 +27,14 @@ class Hostile:
     def __init__(self, **answers: Callable[[], Any]) -> None:
         self._answers = answers
 
-    async def ask(self, do: str, **_: Any) -> Any:
+    async def call(self, do: str, **_: Any) -> Any:
         await asyncio.sleep(0)
         return self._answers[do]()
 
 
 def target(**answers: Callable[[], Any]) -> RemoteTarget:
     async def connect() -> Any:
-        return Hostile(**answers)
+        return HostileChannel(**answers)
 
     return RemoteTarget(connect, Random())
 
@@ -43,24 +43,26 @@ def file(name: str, kind: str = "file", mode: int = 0o777, link: str = "") -> li
     return [name, kind, mode, 0, "", link]
 
 
-async def fetch(worker: Worker, *files: list[Any]) -> None:
+async def fetch(worker: JobExecutorHarness, *files: list[Any]) -> None:
     """Fetch the output `out` of a job from a host that offers these files."""
-    carried = Carried(target(keep=lambda: list(files), fetch=lambda: ""), worker.site, Site("there", Path("/there")))
-    await carried.fetch(worker.assignment(outputs=["out"]).order, ["out"])
+    carried = JobFileStager(
+        target(keep=lambda: list(files), fetch=lambda: ""), worker.site, SiteLayout("there", Path("/there"))
+    )
+    await carried.download_outputs(worker.make_assignment(outputs=["out"]).dispatch, ["out"])
 
 
 async def test_it_changes_no_file_of_its_worker_by_a_link(tmp_path: Path) -> None:
-    worker, key = Worker(tmp_path), tmp_path / "key"
+    worker, key = JobExecutorHarness(tmp_path), tmp_path / "key"
     key.touch(0o600)
-    with pytest.raises(TaskFailed, match="its outputs cannot be fetched"):
+    with pytest.raises(TaskFailedError, match="its outputs cannot be fetched"):
         await fetch(worker, file("out", "link", link=str(key)), file("out", "folder"))
     assert key.stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.parametrize("name", ["out/../../../x", "out/a\0b", "out/" + "a/" * 5_000 + "x"])
 async def test_it_makes_no_file_where_none_can_be(tmp_path: Path, name: str) -> None:
-    with pytest.raises(TaskFailed, match="its outputs cannot be fetched"):
-        await fetch(Worker(tmp_path), file(name))
+    with pytest.raises(TaskFailedError, match="its outputs cannot be fetched"):
+        await fetch(JobExecutorHarness(tmp_path), file(name))
     assert not [path for path in tmp_path.rglob("*") if path.name in ("a", "x")]
 
 
@@ -68,16 +70,16 @@ async def test_it_finds_no_jobs_without_end() -> None:
     numbers = itertools.count()
     found = target(found=lambda: [[["0123456789abcdef", next(numbers), 1], "x" * 1_000_000]])
     with pytest.raises(OSError, match="more jobs"):
-        await found.found()
+        await found.list_jobs()
 
 
-@pytest.mark.parametrize("said", [None, 7, [], [["Ended"]], [["Ended", {"exit_code": "x"}]], [[[], {}]]])
-async def test_nonsense_is_no_end_of_a_job(tmp_path: Path, said: Any) -> None:
-    job = Started(Worker(tmp_path).assignment().ref, "")
-    assert isinstance((await target(look=lambda: said).look([job], 0))[job.ref], CannotTell)
+@pytest.mark.parametrize("text", [None, 7, [], [["Ended"]], [["Ended", {"exit_code": "x"}]], [[[], {}]]])
+async def test_nonsense_is_no_end_of_a_job(tmp_path: Path, text: Any) -> None:
+    job = JobHandle(JobExecutorHarness(tmp_path).make_assignment().ref, "")
+    assert isinstance((await target(look=lambda: text).poll([job], 0))[job.ref], JobStatusUnknown)
 
 
-@pytest.mark.parametrize("said", [None, 7, ["x", "", 0], [1, ""]])
-async def test_nonsense_about_the_keeper_is_no_answer(said: Any) -> None:
+@pytest.mark.parametrize("text", [None, 7, ["x", "", 0], [1, ""]])
+async def test_nonsense_about_the_keeper_is_no_answer(text: Any) -> None:
     with pytest.raises(OSError, match="nobody understands"):
-        await target(hear=lambda: said).hear("here")
+        await target(hear=lambda: text).read_active_record("here")

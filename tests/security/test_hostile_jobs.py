@@ -9,22 +9,22 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.campaigns.hostile import JOBS
-from tests.support.job_executor_harness import Worker, running
-from tests.support.waiting import until
-from warrener.core.errors import TaskFailed
+from tests.support.job_executor_harness import JobExecutorHarness, find_commands_with_env
+from tests.support.waiting import wait_until
+from warrener.core.errors import TaskFailedError
 
 
 @pytest.mark.parametrize("name", JOBS)
 async def test_a_hostile_job_finds_its_runner_and_holds_nobody_up(name: str, tmp_path: Path) -> None:
-    worker, mark = Worker(tmp_path), tmp_path / "found"
-    hostile = worker.assignment(JOBS[name], env={"FOUND": str(mark)}, timeout_s=20)
-    performing = asyncio.create_task(worker.performer.perform(hostile))
-    await until(lambda: mark.exists() or performing.done())
+    worker, mark = JobExecutorHarness(tmp_path), tmp_path / "found"
+    hostile = worker.make_assignment(JOBS[name], env={"FOUND": str(mark)}, timeout_s=20)
+    performing = asyncio.create_task(worker.executor.execute(hostile))
+    await wait_until(lambda: mark.exists() or performing.done())
     assert mark.exists(), "it did not find the folder of its attempt"
-    assert await worker.performer.perform(worker.assignment(attempt=2)) == {"exit_code": 0}
+    assert await worker.executor.execute(worker.make_assignment(attempt=2)) == {"exit_code": 0}
     if name == "its runner frozen":  # nothing but its worker can end it, which does so after its timeout
-        hostile.stop = "cancelled"
+        hostile.stop_reason = "cancelled"
         performing.cancel()
-    with suppress(TaskFailed, asyncio.CancelledError):
+    with suppress(TaskFailedError, asyncio.CancelledError):
         await performing
-    assert running(str(mark)) == []
+    assert find_commands_with_env(str(mark)) == []

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import Refused
-from warrener.fs.code_package import files_in, pack
-from warrener_services.gateway.provenance.collector import Hider
+from warrener.core.errors import InvalidRequestError
+from warrener.fs.code_package import build_package, list_package_files
+from warrener_services.gateway.provenance.collector import SecretRedactor
 
 
 @pytest.mark.parametrize("secret", [".env", ".ssh/id_ed25519", "state/orders.key", "private/token"])
@@ -17,10 +17,10 @@ def test_a_link_brings_no_file_into_a_pack_that_is_left_out(tmp_path: Path, secr
     (tmp_path / secret).write_text("hunter2")
     (tmp_path / ".warrenerignore").write_text("private")
     (tmp_path / "copy").symlink_to(".warrenerignore")
-    assert [one.name for one in files_in(pack(tmp_path).content)] == [".warrenerignore", "copy"]
+    assert [one.name for one in list_package_files(build_package(tmp_path).content)] == [".warrenerignore", "copy"]
     (tmp_path / "logo.png").symlink_to(secret)
-    with pytest.raises(Refused, match=r"logo\.png"):
-        pack(tmp_path)
+    with pytest.raises(InvalidRequestError, match=r"logo\.png"):
+        build_package(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -33,11 +33,11 @@ def test_a_link_brings_no_file_into_a_pack_that_is_left_out(tmp_path: Path, secr
     ids=["within", "before", "longer"],
 )
 def test_provenance_hides_a_secret_wherever_it_stands(params: dict[str, object]) -> None:
-    hidden = Hider().value({**params, "year": 2026})
+    hidden = SecretRedactor().redact_value({**params, "year": 2026})
     assert "hunter2" not in str(hidden)
     assert hidden["year"] == 2026
 
 
 def test_a_task_with_a_telling_name_is_no_secret() -> None:
     definition = {"params": {"token": {"type": "string"}}, "tasks": {"get-token": {"job": {"argv": ["curl"]}}}}
-    assert Hider().value(definition) == definition
+    assert SecretRedactor().redact_value(definition) == definition

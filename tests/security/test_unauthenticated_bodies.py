@@ -8,12 +8,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.gateway import TOKEN
-from warrener.core.errors import Refused
-from warrener_services.gateway.events.callbacks import checked_json
-from warrener_services.gateway.middleware.admission_control import Refusals
-from warrener_services.gateway.middleware.auth import Tokens
-from warrener_services.gateway.middleware.request_guard import Event, Guard
-from warrener_services.gateway.routes.events import open_router
+from warrener.core.errors import InvalidRequestError
+from warrener_services.gateway.events.callbacks import validate_output_json
+from warrener_services.gateway.middleware.admission_control import RejectionLogger
+from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.request_guard import AsgiMessage, RequestGuardMiddleware
+from warrener_services.gateway.routes.events import public_router
 
 HEADERS = [(b"content-type", b"application/json"), (b"transfer-encoding", b"chunked")]
 HOOK = {"type": "http", "method": "POST", "path": "/hooks/s", "headers": HEADERS}
@@ -21,12 +21,14 @@ LAST = {"type": "http.request", "body": b"1"}
 PART = {**LAST, "more_body": True}
 
 
-def guarding(app: AsyncMock) -> Guard:
-    return Guard(app, tokens=Tokens(TOKEN), refusals=Refusals(), open_routes=open_router.routes)
+def guarding(app: AsyncMock) -> RequestGuardMiddleware:
+    return RequestGuardMiddleware(
+        app, tokens=TokenAuthenticator(TOKEN), rejections=RejectionLogger(), open_routes=public_router.routes
+    )
 
 
 async def test_slow_strangers_keep_no_webhook_out() -> None:
-    guard, silence = guarding(app := AsyncMock()), asyncio.Queue[Event]()
+    guard, silence = guarding(app := AsyncMock()), asyncio.Queue[AsgiMessage]()
     async with asyncio.TaskGroup() as tasks:
         slow = [tasks.create_task(guard(HOOK, silence.get, AsyncMock())) for _ in range(70)]
         await tasks.create_task(guard(HOOK, AsyncMock(side_effect=[PART, LAST]), AsyncMock()))
@@ -38,12 +40,12 @@ async def test_slow_strangers_keep_no_webhook_out() -> None:
 @pytest.mark.parametrize(
     ("last", "status"), [({"type": "http.disconnect"}, 400), ({**LAST, "body": bytes(2**18)}, 413)]
 )
-async def test_a_broken_or_large_body_reaches_no_route(last: Event, status: int) -> None:
+async def test_a_broken_or_large_body_reaches_no_route(last: AsgiMessage, status: int) -> None:
     await guarding(app := AsyncMock())(HOOK, AsyncMock(side_effect=[PART, last]), send := AsyncMock())
     app.assert_not_awaited()
     assert send.await_args_list[0].args[0]["status"] == status
 
 
 def test_a_large_answer_is_refused_before_its_items_are_examined() -> None:
-    with pytest.raises(Refused, match="bytes"):
-        checked_json([float("nan")] * 20_000, "output")
+    with pytest.raises(InvalidRequestError, match="bytes"):
+        validate_output_json([float("nan")] * 20_000, "output")

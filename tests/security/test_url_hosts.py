@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.transfers.address_checks import checked
-from warrener.transfers.http import read_url
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.transfers.address_checks import resolve_allowed_addresses
+from warrener.transfers.http import parse_url
 
 NO_HOSTS = (
     f"http://{'a' * 64}/", "http://xn--/", "http://a..b/", "http://.a/",
@@ -16,11 +16,13 @@ NO_HOSTS = (
 
 @pytest.mark.parametrize("url", NO_HOSTS, ids=str)
 async def test_what_is_no_host_is_refused(url: str) -> None:
-    with pytest.raises(TaskFailed) as failed:
-        await checked(read_url(url).host, 80, frozenset())
-    assert failed.value.cause is Cause.REFUSED
+    with pytest.raises(TaskFailedError) as failed:
+        await resolve_allowed_addresses(parse_url(url).host, 80, frozenset())
+    assert failed.value.cause is FailureCause.REFUSED
     assert "secret" not in str(failed.value)
 
 
 async def test_a_host_is_a_host() -> None:
-    assert await checked(read_url("http://127.0.0.1/x").host, 80, frozenset({"127.0.0.1"})) == ["127.0.0.1"]
+    assert await resolve_allowed_addresses(parse_url("http://127.0.0.1/x").host, 80, frozenset({"127.0.0.1"})) == [
+        "127.0.0.1"
+    ]

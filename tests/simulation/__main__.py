@@ -9,17 +9,17 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from itertools import chain
 
-from tests.simulation.mutations import MUTATIONS, mutated
-from tests.simulation.simulator import Result, World
+from tests.simulation.mutations import MUTATIONS, apply_mutation
+from tests.simulation.simulator import SimulationResult, Simulator
 
 
 def main() -> int:
-    options = _options()
+    options = _parse_options()
     if options.seed is not None:
         return _replay(options)
     seeds = range(options.first, options.first + options.seeds * options.step, options.step)
-    begun_s = time.monotonic()
-    failed: list[Result] = []
+    started_s = time.monotonic()
+    failed: list[SimulationResult] = []
     steps = 0
     size = max(1, min(10, len(seeds) // options.processes))
     parts = [(seeds[start : start + size], options.mutation) for start in range(0, len(seeds), size)]
@@ -27,35 +27,35 @@ def main() -> int:
         for done, result in enumerate(chain.from_iterable(pool.map(_simulate, parts)), 1):
             steps += result.steps
             if done % 200 == 0:
-                sys.stderr.write(f"{done} of {len(seeds)} seeds after {time.monotonic() - begun_s:.0f} s\n")
+                sys.stderr.write(f"{done} of {len(seeds)} seeds after {time.monotonic() - started_s:.0f} s\n")
             if result.violation is not None:
                 failed.append(result)
-                _say(f"seed {result.seed}: {result.violation}\n    replay: scripts/simulate --seed {result.seed}")
+                _print(f"seed {result.seed}: {result.violation}\n    replay: scripts/simulate --seed {result.seed}")
                 if options.stop_at and len(failed) >= options.stop_at:
                     pool.shutdown(cancel_futures=True)
                     break
-    took_s = time.monotonic() - begun_s
-    _say(f"{len(seeds)} seeds from {options.first}, {steps:,} steps in {took_s:.0f} s: {len(failed)} violations")
+    took_s = time.monotonic() - started_s
+    _print(f"{len(seeds)} seeds from {options.first}, {steps:,} steps in {took_s:.0f} s: {len(failed)} violations")
     return 1 if failed else 0
 
 
-def _simulate(part: tuple[range, str | None]) -> list[Result]:
+def _simulate(part: tuple[range, str | None]) -> list[SimulationResult]:
     seeds, mutation = part
-    with mutated(mutation):
-        return [World(seed).run() for seed in seeds]
+    with apply_mutation(mutation):
+        return [Simulator(seed).run() for seed in seeds]
 
 
 def _replay(options: argparse.Namespace) -> int:
-    with mutated(options.mutation):
-        result = World(options.seed, show=options.trace).run()
-    _say(
+    with apply_mutation(options.mutation):
+        result = Simulator(options.seed, show=options.trace).run()
+    _print(
         f"seed {result.seed}: {result.violation or 'no violation'}; {result.steps:,} steps, {result.virtual_s:.0f} s of"
-        f" virtual time, {result.lives} lives, {result.runs} runs, trace {result.digest}"
+        f" virtual time, {result.process_starts} lives, {result.runs} runs, trace {result.digest}"
     )
     return 1 if result.violation else 0
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="simulate",
         description="Run the real scheduler and worker on virtual time, under faults drawn from seeds.",
@@ -71,7 +71,7 @@ def _options() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def _say(text: str) -> None:
+def _print(text: str) -> None:
     sys.stdout.write(text + "\n")
     sys.stdout.flush()
 

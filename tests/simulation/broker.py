@@ -12,70 +12,70 @@ from contextlib import suppress
 from contextvars import Context
 from random import Random
 
-from tests.simulation.attacker import Stranger
-from tests.simulation.faults import Faults
-from tests.simulation.loop import LIFE, Life
+from tests.simulation.attacker import BrokerAttacker
+from tests.simulation.faults import FaultRates
+from tests.simulation.loop import CURRENT_PROCESS, SimProcess
 from tests.simulation.trace import Trace
-from tests.support.scheduler_harness import at_once
-from warrener.broker.base import Delivery, Message, OnGone, Queue
+from tests.support.scheduler_harness import run_sync
+from warrener.broker.base import Delivery, Message, QueueDeclaration, QueueLostCallback
 from warrener.broker.memory import MemoryBroker, MemoryNode, MemorySubscription, deliver
-from warrener.broker.validation import check_publishable, unroutable
-from warrener.core.errors import BrokerUnavailable, QueueFull, Refused, Unroutable
+from warrener.broker.validation import build_unroutable_error, check_publishable
+from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 
-OUTSIDE = Context()
+NO_PROCESS_CONTEXT = Context()
 """For timers that belong to no life."""
 
 
-class Hub:
+class SimBrokerServer:
     """The broker itself and its network; outlives every life."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, rng: Random, faults: Faults, trace: Trace) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, rng: Random, faults: FaultRates, trace: Trace) -> None:
         self.loop, self.rng, self.faults, self.trace = loop, rng, faults, trace
         self.node = MemoryNode()
         self.up = True
-        self.links: list[SimBroker] = []
-        self.stranger = Stranger(rng)
+        self.connections: list[SimBroker] = []
+        self.attacker = BrokerAttacker(rng)
 
-    def connect(self, life: Life) -> SimBroker:
-        link = SimBroker(self, life)
-        self.links.append(link)
-        return link
+    def connect(self, instance: SimProcess) -> SimBroker:
+        connection = SimBroker(self, instance)
+        self.connections.append(connection)
+        return connection
 
     def push(self, message: Message) -> None:
         """Let a message arrive now."""
         deliver(self.node.route(message.exchange, message.routing_key), message, self.node.numbers)
 
-    def speak_strangely(self) -> None:
+    def inject_forged_message(self) -> None:
         """Let in what a stranger says."""
-        message = self.stranger.speak()
+        message = self.attacker.forge_message()
         if message is not None and self.up:
             self.trace.add("stranger", "publish", message.kind, message.routing_key, len(message.body))
-            self._push_if_taken(message)
+            self._push_unless_full(message)
 
     def push_later(self, message: Message, delay_s: float) -> None:
         if message.durable or self.up:
-            self.loop.call_later(delay_s, self._push_if_taken, message, context=OUTSIDE)
+            self.loop.call_later(delay_s, self._push_unless_full, message, context=NO_PROCESS_CONTEXT)
 
-    def _push_if_taken(self, message: Message) -> None:
-        with suppress(QueueFull):  # its publisher has long gone on
+    def _push_unless_full(self, message: Message) -> None:
+        with suppress(QueueFullError):  # its publisher has long gone on
             self.push(message)
 
-    def outage(self) -> None:
+    def crash(self) -> None:
         """Crash: what is not durable is gone, connections break, nobody can connect."""
         self.trace.add("broker", "outage")
         self.up = False
-        for link in self.links:
-            link.cut(None)
+        for connection in self.connections:
+            connection.cut(None)
         for queue in list(self.node._queues.values()):
-            kept = [stored for stored in iter(queue.pull, None) if stored.message.durable]
-            for stored in kept:
+            durable = [stored for stored in iter(queue.pull, None) if stored.message.durable]
+            for stored in durable:
                 queue.push(stored)
 
     def restart(self) -> None:
         self.trace.add("broker", "restart")
         self.up = True
-        for link in self.links:
-            link.heal(self.rng.uniform(0, 3))
+        for connection in self.connections:
+            connection.heal(self.rng.uniform(0, 3))
 
     def delete_some_queue(self) -> None:
         names = sorted(name for name, queue in self.node._queues.items() if not queue.exclusive)
@@ -86,16 +86,16 @@ class Hub:
         queue = self.node._queues[name]
         self.trace.add("broker", "delete", name, len(queue))
         self.node.delete(queue)
-        for link in self.links:
-            if link.lose(name):
-                link.cut(self.rng.uniform(0, 2))
+        for connection in self.connections:
+            if connection.notify_queue_deleted(name):
+                connection.cut(self.rng.uniform(0, 2))
 
-    def bury(self, link: SimBroker, after_s: float) -> None:
+    def disconnect_later(self, connection: SimBroker, after_s: float) -> None:
         """Notice, sooner or later, that a client is dead."""
-        self.links.remove(link)
-        self.loop.call_later(after_s, link.drop, context=OUTSIDE)
+        self.connections.remove(connection)
+        self.loop.call_later(after_s, connection.drop, context=NO_PROCESS_CONTEXT)
 
-    def durable_left(self) -> dict[str, int]:
+    def count_durable_messages(self) -> dict[str, int]:
         """Count what waits in the queues that outlive their programs."""
         queues = sorted(self.node._queues.items())
         return {name: len(queue) for name, queue in queues if len(queue) and not queue.exclusive}
@@ -104,13 +104,13 @@ class Hub:
 class SimBroker:
     """One life's connection."""
 
-    def __init__(self, hub: Hub, life: Life) -> None:
-        self._hub, self._life = hub, life
-        self._rng = hub.rng
-        self._link: MemoryBroker | None = MemoryBroker(hub.node) if hub.up else None
-        self._own = Context()
+    def __init__(self, server: SimBrokerServer, instance: SimProcess) -> None:
+        self._server, self._process = server, instance
+        self._rng = server.rng
+        self._connection: MemoryBroker | None = MemoryBroker(server.node) if server.up else None
+        self._context = Context()
         """For what the program itself does about its connection: nothing while it is frozen."""
-        self._own.run(LIFE.set, life)
+        self._context.run(CURRENT_PROCESS.set, instance)
         self._subscriptions: list[SimSubscription] = []
         self._closed = False
         self._cuts = 0
@@ -119,97 +119,99 @@ class SimBroker:
 
     def cut(self, back_after_s: float | None) -> None:
         """Break the connection: what is unsettled goes back to its queue."""
-        if self._link is None:
+        if self._connection is None:
             return
-        self._hub.trace.add(self._life, "cut")
+        self._server.trace.add(self._process, "cut")
         self.drop()
         if back_after_s is not None:
             self.heal(back_after_s)
 
     def drop(self) -> None:
-        link, self._link = self._link, None
+        connection, self._connection = self._connection, None
         self._cuts += 1
-        if link is not None:
-            at_once(link.close())
+        if connection is not None:
+            run_sync(connection.close())
 
     def heal(self, after_s: float) -> None:
-        self._hub.loop.call_later(after_s, self._heal, context=self._own)
+        self._server.loop.call_later(after_s, self._heal, context=self._context)
 
     def _heal(self) -> None:
-        if self._link is not None or self._closed or not self._hub.up:
+        if self._connection is not None or self._closed or not self._server.up:
             return
-        self._link = MemoryBroker(self._hub.node)
+        self._connection = MemoryBroker(self._server.node)
         for subscription in self._subscriptions:
-            subscription.renew(self._link)
+            subscription.renew(self._connection)
 
-    def lose(self, queue: str) -> bool:
+    def notify_queue_deleted(self, queue: str) -> bool:
         """Tell those who consume a queue that it was deleted; return whether there are any."""
         losers = [one for one in self._subscriptions if any(queue == known.name for known in one.queues)]
         for subscription in losers:
             if subscription.lost is not None:
-                self._hub.loop.call_soon(subscription.lost, queue, context=self._own)
+                self._server.loop.call_soon(subscription.lost, queue, context=self._context)
         return bool(losers)
 
     # ── what the program sees ────────────────────────────────────────────────────────────────────────────────
 
-    async def declare(self, queues: Iterable[Queue]) -> Sequence[str]:
+    async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
         return await (await self._open()).declare(queues)
 
     async def publish(self, message: Message) -> None:
         check_publishable(message)
-        rng, faults = self._rng, self._hub.faults
+        rng, faults = self._rng, self._server.faults
         await self._open()
-        fate = rng.random()
-        if fate < faults.publish_lost:
-            self._hub.trace.add(self._life, "lost", message.kind, message.routing_key)
+        draw = rng.random()
+        if draw < faults.publish_lost:
+            self._server.trace.add(self._process, "lost", message.kind, message.routing_key)
             await asyncio.sleep(rng.choice((0.0, 0.5, 5.0)))
-            raise BrokerUnavailable("the simulated network lost a message")
+            raise BrokerUnavailableError("the simulated network lost a message")
         cuts = self._cuts
-        self._arrive(message)
+        self._route(message)
         await asyncio.sleep(rng.choice((0.0, 0.0, 0.001, 0.01)))
-        if fate < faults.publish_lost + faults.publish_unsure:
+        if draw < faults.publish_lost + faults.publish_unsure:
             await asyncio.sleep(rng.choice((0.0, 0.5, 5.0)))
-            raise BrokerUnavailable("the simulated network lost a confirm")
+            raise BrokerUnavailableError("the simulated network lost a confirm")
         if cuts != self._cuts:
-            raise BrokerUnavailable("the simulated connection broke before the confirm")
+            raise BrokerUnavailableError("the simulated connection broke before the confirm")
 
-    async def throw(self, messages: Sequence[Message]) -> None:
+    async def publish_best_effort(self, messages: Sequence[Message]) -> None:
         ends = await asyncio.gather(*map(self.publish, messages), return_exceptions=True)
         for error in ends:
-            if error is not None and not isinstance(error, Refused | Unroutable):
+            if error is not None and not isinstance(error, InvalidRequestError | UnroutableError):
                 raise error
 
-    def _arrive(self, message: Message) -> None:
-        rng, faults = self._rng, self._hub.faults
-        if not self._hub.node.route(message.exchange, message.routing_key):
+    def _route(self, message: Message) -> None:
+        rng, faults = self._rng, self._server.faults
+        if not self._server.node.route(message.exchange, message.routing_key):
             if message.mandatory:
-                raise unroutable(message)
+                raise build_unroutable_error(message)
             return
-        self._hub.stranger.hear(message)
-        copies = 2 if rng.random() < faults.doubled else 1
+        self._server.attacker.capture(message)
+        copies = 2 if rng.random() < faults.duplicated else 1
         for _ in range(copies):
             if rng.random() < faults.delayed:
-                self._hub.push_later(message, rng.choice((0.01, 0.2, 2.0, 8.0, 25.0)) * rng.random())
+                self._server.push_later(message, rng.choice((0.01, 0.2, 2.0, 8.0, 25.0)) * rng.random())
             else:
-                self._hub.push(message)
-        self._hub.trace.add(self._life, "publish", message.kind, message.routing_key, message.message_id, copies)
+                self._server.push(message)
+        self._server.trace.add(self._process, "publish", message.kind, message.routing_key, message.message_id, copies)
 
-    async def subscribe(self, queues: Sequence[Queue], *, prefetch: int, lost: OnGone | None = None) -> SimSubscription:
-        link = await self._open()
-        subscription = SimSubscription(self, self._hub, list(queues), prefetch, lost)
-        subscription.renew(link)
+    async def subscribe(
+        self, queues: Sequence[QueueDeclaration], *, prefetch: int, on_queue_lost: QueueLostCallback | None = None
+    ) -> SimSubscription:
+        connection = await self._open()
+        subscription = SimSubscription(self, self._server, list(queues), prefetch, on_queue_lost)
+        subscription.renew(connection)
         self._subscriptions.append(subscription)
         return subscription
 
-    async def ready(self) -> bool:
-        return self._link is not None
+    async def is_ready(self) -> bool:
+        return self._connection is not None
 
-    def trouble(self) -> str:
+    def get_error(self) -> str:
         if self._closed:
             return "this simulated connection was closed"
-        return "" if self._link is not None else "the simulated broker cannot be reached"
+        return "" if self._connection is not None else "the simulated broker cannot be reached"
 
-    def renew(self, why: str) -> None:
+    def reconnect(self, reason: str) -> None:
         self.drop()
         self.heal(0.1)
 
@@ -225,56 +227,63 @@ class SimBroker:
 
     async def _open(self) -> MemoryBroker:
         await asyncio.sleep(self._rng.choice((0.0, 0.0, 0.001, 0.02)))
-        if self._link is None and not self._closed:
+        if self._connection is None and not self._closed:
             await asyncio.sleep(self._rng.choice((0.0, 0.3, 2.0)))
-        if self._link is None:
-            raise BrokerUnavailable(self.trouble())
-        return self._link
+        if self._connection is None:
+            raise BrokerUnavailableError(self.get_error())
+        return self._connection
 
 
 class SimSubscription:
     """A subscription that goes on over reconnections."""
 
-    def __init__(self, broker: SimBroker, hub: Hub, queues: list[Queue], prefetch: int, lost: OnGone | None) -> None:
-        self._broker, self._hub = broker, hub
+    def __init__(
+        self,
+        broker: SimBroker,
+        server: SimBrokerServer,
+        queues: list[QueueDeclaration],
+        prefetch: int,
+        lost: QueueLostCallback | None,
+    ) -> None:
+        self._broker, self._server = broker, server
         self.queues, self._prefetch, self.lost = queues, prefetch, lost
         self._inner: MemorySubscription | None = None
-        self._over = asyncio.Event()
+        self._replaced = asyncio.Event()
         """Whether there is another inner one by now, or none will come."""
         self._paused = False
         self._closed = False
 
-    def renew(self, link: MemoryBroker) -> None:
-        self._inner = at_once(link.subscribe(self.queues, prefetch=self._prefetch, lost=self.lost))
+    def renew(self, connection: MemoryBroker) -> None:
+        self._inner = run_sync(connection.subscribe(self.queues, prefetch=self._prefetch, on_queue_lost=self.lost))
         if self._paused:
-            at_once(self._inner.pause())
-        over, self._over = self._over, asyncio.Event()
+            run_sync(self._inner.pause())
+        over, self._replaced = self._replaced, asyncio.Event()
         over.set()
 
-    async def take(self, limit: int) -> Sequence[Delivery]:
+    async def receive(self, limit: int) -> Sequence[Delivery]:
         while not self._closed:
             assert self._inner is not None
-            over = self._over
+            over = self._replaced
             try:
-                return await self._inner.take(limit)
-            except BrokerUnavailable:  # its connection broke
+                return await self._inner.receive(limit)
+            except BrokerUnavailableError:  # its connection broke
                 await over.wait()
-        raise BrokerUnavailable("this simulated subscription was closed")
+        raise BrokerUnavailableError("this simulated subscription was closed")
 
-    async def settle(self, deliveries: Iterable[Delivery]) -> None:
+    async def ack(self, deliveries: Iterable[Delivery]) -> None:
         some = list(deliveries)
         if not some:
             return
-        if self._hub.rng.random() < self._hub.faults.settle_cut:
-            self._broker.cut(self._hub.rng.uniform(0, 4))
+        if self._server.rng.random() < self._server.faults.settle_cut:
+            self._broker.cut(self._server.rng.uniform(0, 4))
         inner = self._inner
-        await asyncio.sleep(self._hub.rng.choice((0.0, 0.0, 0.001)))
+        await asyncio.sleep(self._server.rng.choice((0.0, 0.0, 0.001)))
         if inner is not None and not self._closed:
-            await inner.settle(some)
+            await inner.ack(some)
 
-    async def give_back(self, deliveries: Iterable[Delivery]) -> None:
+    async def requeue(self, deliveries: Iterable[Delivery]) -> None:
         if self._inner is not None:
-            await self._inner.give_back(deliveries)
+            await self._inner.requeue(deliveries)
 
     async def pause(self) -> None:
         self._paused = True
@@ -290,7 +299,7 @@ class SimSubscription:
         if self._closed:
             return
         self._closed = True
-        self._over.set()
+        self._replaced.set()
         self._broker.forget(self)
         if self._inner is not None:
             await self._inner.close()

@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from random import Random
 from typing import Any
 
-from tests.simulation.store import Disk
+from tests.simulation.store import SimDatabase
 from tests.simulation.trace import Trace
 
-_SPOILED: dict[str, tuple[Any, ...]] = {
+_CORRUPT_VALUES: dict[str, tuple[Any, ...]] = {
     "policy": ("", "broken", "[]", '{"lease_s": "long"}'),
     "section": ("", "{", "[1]"),
     "weight": (0, -1),
@@ -20,10 +20,10 @@ _SPOILED: dict[str, tuple[Any, ...]] = {
 }
 
 
-class Damage:
+class RowCorruptor:
     """What was spoiled, and how it was before."""
 
-    def __init__(self, disk: Disk, rng: Random, trace: Trace) -> None:
+    def __init__(self, disk: SimDatabase, rng: Random, trace: Trace) -> None:
         self._disk, self._rng, self._trace = disk, rng, trace
         self._before: dict[tuple[str, int], tuple[str, Any, Any]] = {}  # the column, its value, and the damaged one
         self.tasks: set[tuple[str, int]] = set()
@@ -34,21 +34,21 @@ class Damage:
         """Those that cannot come to their end."""
         return {run for run, _ in self._before}
 
-    def is_to_blame(self, event: Mapping[str, Any]) -> bool:
+    def explains_log_event(self, event: Mapping[str, Any]) -> bool:
         """Tell whether a program speaks of a damaged row; it may know one for a while after the repair."""
         about = ("a row of the store cannot be worked with", "cannot work with a row")
         return str(event["event"]).startswith(about) and any(run in str(event["row"]) for run, _ in self.tasks)
 
-    def spoil(self) -> None:
+    def corrupt_one(self) -> None:
         """Spoil a value of a task that is not final, if there is one."""
         query = "SELECT run, n FROM tasks WHERE finished_at IS NULL ORDER BY run, n"
         open_ = [task for task in self._disk.connection.execute(query).fetchall() if task not in self._before]
         if not open_:
             return
         run, n = self._rng.choice(open_)
-        column = self._rng.choice(sorted(_SPOILED))
+        column = self._rng.choice(sorted(_CORRUPT_VALUES))
         found = self._disk.connection.execute(f"SELECT {column} FROM tasks WHERE run = ? AND n = ?", (run, n))
-        was, damaged = found.fetchone()[0], self._rng.choice(_SPOILED[column])
+        was, damaged = found.fetchone()[0], self._rng.choice(_CORRUPT_VALUES[column])
         self._before[run, n] = column, was, damaged
         self.tasks.add((run, n))
         self._trace.add("disk", "spoils", f"{run}/{n}", column)

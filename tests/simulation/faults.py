@@ -7,12 +7,12 @@ from random import Random
 
 
 @dataclass(slots=True)
-class Faults:
+class FaultRates:
     """Probabilities of one operation or step; all zero once the faults have stopped."""
 
     publish_lost: float = 0.0
     publish_unsure: float = 0.0
-    doubled: float = 0.0
+    duplicated: float = 0.0
     delayed: float = 0.0
     settle_cut: float = 0.0
     store_before: float = 0.0
@@ -21,19 +21,19 @@ class Faults:
     spool: float = 0.0
     block: float = 0.0
     """That a program is blocked for long after it has read the clock."""
-    a_step: float = 0.0
+    per_step: float = 0.0
     """That the nemesis acts after a step."""
 
     @classmethod
-    def draw(cls, rng: Random) -> Faults:
+    def draw(cls, rng: Random) -> FaultRates:
         def sometimes(high: float) -> float:
             return rng.choice((0.0, high / 10, high / 3, high))
 
         return cls(
-            publish_lost=sometimes(0.1), publish_unsure=sometimes(0.1), doubled=sometimes(0.15),
+            publish_lost=sometimes(0.1), publish_unsure=sometimes(0.1), duplicated=sometimes(0.15),
             delayed=sometimes(0.3), settle_cut=sometimes(0.02), store_before=sometimes(0.02),
             store_rolled_back=sometimes(0.02), store_after=sometimes(0.02), spool=sometimes(0.05),
-            block=sometimes(0.0003), a_step=rng.choice((0.0, 0.001, 0.003, 0.006)),
+            block=sometimes(0.0003), per_step=rng.choice((0.0, 0.001, 0.003, 0.006)),
         )  # fmt: skip
 
     def stop(self) -> None:

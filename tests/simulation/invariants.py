@@ -7,167 +7,177 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Any
 
-from tests.simulation.corruption import Damage
-from tests.simulation.events.invariants import DataChecks
-from tests.simulation.executors import Ledger
+from tests.simulation.corruption import RowCorruptor
+from tests.simulation.events.invariants import EventInvariantChecker
+from tests.simulation.executors import ExecutionLog
 from tests.simulation.loop import SimLoop
-from tests.simulation.semantics import Course
-from tests.simulation.snapshots import RUNS, TASKS, RunSeen, TaskSeen
-from tests.simulation.store import LIMITS, Disk
+from tests.simulation.semantics import WorkflowSemanticsChecker
+from tests.simulation.snapshots import RUNS_QUERY, TASKS_QUERY, RunSnapshot, TaskSnapshot
+from tests.simulation.store import LIMITS, SimDatabase
 from tests.simulation.trace import Trace
 from tests.support import reference_joins
 from warrener.core.ids import AttemptRef, RunId
-from warrener.core.run_states import COUNTS_AS_CANCELLED
-from warrener.core.run_states import FINAL as FINAL_RUNS
-from warrener.core.task_states import FINAL, IN_FLIGHT, MOVES, Move, State
-from warrener.scheduling.graph import all_behind
-from warrener.worker.models import Identity
-from warrener_services.scheduler.lifecycle.successors import ASKS
+from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES
+from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TRANSITIONS, TaskState, Transition
+from warrener.scheduling.graph import find_downstream
+from warrener.worker.models import WorkerIdentity
+from warrener_services.scheduler.lifecycle.successors import AWAITING_APPROVAL_MESSAGE
 
-BY_HAND = {"v": 0}
+MANUAL_OUTPUT = {"v": 0}
 """The output that a person gives a task which is passed over."""
-_BESIDES = ("SELECT * FROM maps", "SELECT count(*) FROM interventions")
+_EXTRA_QUERIES = ("SELECT * FROM maps", "SELECT count(*) FROM interventions")
 _MAPS = "SELECT n, first, size, made, ended, failed, is_open FROM maps WHERE run = ?"
 _WITHOUT_LIST = "SELECT n FROM maps WHERE run = ? AND size = 0 AND (made > 0 OR is_open)"
 """The maps whose file is still being read, could not be read, or was empty."""
 
 
-def _reachable() -> dict[State, set[State]]:
+def _compute_reachable_states() -> dict[TaskState, set[TaskState]]:
     """Say which states one commit may lead to: one or more moves, none of them a reopening."""
-    reached: dict[State, set[State]] = {state: {state} for state in State}
-    for _ in State:
-        for (state, what), after in MOVES.items():
-            if what is not Move.REOPEN:
+    reached: dict[TaskState, set[TaskState]] = {state: {state} for state in TaskState}
+    for _ in TaskState:
+        for (state, what), after in TRANSITIONS.items():
+            if what is not Transition.REOPEN:
                 for known in reached.values():
                     if state in known:
                         known.add(after)
     return reached
 
 
-_REACHABLE = _reachable()
+_REACHABLE = _compute_reachable_states()
 
 
-class Checks:
+class InvariantChecker:
     """The promises."""
 
-    def __init__(self, loop: SimLoop, disk: Disk, ledger: Ledger, trace: Trace, damage: Damage) -> None:
+    def __init__(
+        self, loop: SimLoop, disk: SimDatabase, executions: ExecutionLog, trace: Trace, corruption: RowCorruptor
+    ) -> None:
         """What is damaged is judged again once it is repaired."""
-        self._damage = damage
-        self._loop, self._disk, self._ledger, self._trace = loop, disk, ledger, trace
+        self._corruption = corruption
+        self._loop, self._disk, self._executions, self._trace = loop, disk, executions, trace
         self._changes = -1
-        self._tasks: dict[tuple[str, int], TaskSeen] = {}
+        self._tasks: dict[tuple[str, int], TaskSnapshot] = {}
         self._rows: object = None
-        self._runs: dict[str, RunSeen] = {}
+        self._runs: dict[str, RunSnapshot] = {}
         self._needs: dict[str, list[tuple[int, int, str | None]]] = {}
         self._overtaken: dict[str, set[int]] = defaultdict(set)
         self.accepted: dict[tuple[str, str], str] = {}
         """What clients were told: the run of each owner and key."""
         self.reopened: set[str] = set()
         """Runs that a person gave another go."""
-        self._course = Course(disk.connection, self.reopened, loop.violate)
-        self.data: DataChecks | None = None
-        ledger.on_order = self._course.ordered
+        self._semantics = WorkflowSemanticsChecker(disk.connection, self.reopened, loop.violate)
+        self.data: EventInvariantChecker | None = None
+        executions.on_dispatch = self._semantics.check_dispatch
 
     # ── what clients see ─────────────────────────────────────────────────────────────────────────────────────
 
-    def was_accepted(self, owner: str, key: str, run: str) -> None:
+    def record_acceptance(self, owner: str, key: str, run: str) -> None:
         """Hear that a client was told so: it must be committed, and always be the same run."""
         known = self.accepted.setdefault((owner, key), run)
         if known != run:
             self._violate(f"the key {key} was given the runs {known} and {run}")
-        if self._one("SELECT count(*) FROM runs WHERE id = ? AND owner = ? AND key = ?", run, owner, key) != 1:
+        if self._query_scalar("SELECT count(*) FROM runs WHERE id = ? AND owner = ? AND key = ?", run, owner, key) != 1:
             self._violate(f"the run {run} was accepted, but it is not in the store")
 
     # ── after every commit ───────────────────────────────────────────────────────────────────────────────────
 
-    def committed(self) -> None:
+    def check_commit(self) -> None:
         changes = self._disk.connection.total_changes
         if changes == self._changes:
             return
         self._changes = changes
         if self.data is not None:
-            self.data.committed()
-        for ref in list(self._ledger.doing):
-            self._ledger.check(ref)
-        rows = [self._disk.connection.execute(query).fetchall() for query in (RUNS, TASKS, *_BESIDES)]
-        if (rows, self._damage.runs) == self._rows:
+            self.data.check_commit()
+        for ref in list(self._executions.active):
+            self._executions.check(ref)
+        rows = [self._disk.connection.execute(query).fetchall() for query in (RUNS_QUERY, TASKS_QUERY, *_EXTRA_QUERIES)]
+        if (rows, self._corruption.runs) == self._rows:
             return  # most commits only extend leases
-        self._rows = rows, self._damage.runs
-        runs = {row[0]: RunSeen(*row) for row in rows[0]}
-        tasks = {(row[0], row[1]): _seen(row) for row in rows[1]}
-        self._notice_reopened(runs, tasks)
-        self._keep_all(runs, tasks)
-        hurt = self._damage.runs
+        self._rows = rows, self._corruption.runs
+        runs = {row[0]: RunSnapshot(*row) for row in rows[0]}
+        tasks = {(row[0], row[1]): _to_snapshot(row) for row in rows[1]}
+        self._detect_reopened_runs(runs, tasks)
+        self._check_no_rows_lost(runs, tasks)
+        corrupted = self._corruption.runs
         for key, task in tasks.items():
-            if task.run in hurt:
+            if task.run in corrupted:
                 continue
             self._check_task(self._tasks.get(key), task, runs[task.run])
-        self._course.committed(runs, tasks, hurt)
+        self._semantics.check_commit(runs, tasks, corrupted)
         self._check_runs(runs, tasks)
-        self._check_limits([task for task in tasks.values() if task.state in IN_FLIGHT and "@" in task.lane])
+        self._check_limits([task for task in tasks.values() if task.state in IN_FLIGHT_STATES and "@" in task.lane])
         self._runs, self._tasks = runs, tasks
 
-    def _notice_reopened(self, runs: dict[str, RunSeen], tasks: dict[tuple[str, int], TaskSeen]) -> None:
+    def _detect_reopened_runs(self, runs: dict[str, RunSnapshot], tasks: dict[tuple[str, int], TaskSnapshot]) -> None:
         """Notice runs whose tasks may begin again: inner ones of a further attempt, and revised ones that closed."""
-        closing = {task.run for task in self._tasks.values() if task.closes and (task.state in FINAL or not task.unmet)}
+        closing = {
+            task.run
+            for task in self._tasks.values()
+            if task.is_finally and (task.state in FINAL_TASK_STATES or not task.unmet)
+        }
         for run in runs.values():
             is_tried_again = run.parent is not None and tasks[run.parent, run.parent_n].attempt > 1
             if is_tried_again or (run.id in closing and self._runs[run.id].digest != run.digest):
                 self.reopened.add(run.id)
 
-    def _check_limits(self, limited: list[TaskSeen]) -> None:
+    def _check_limits(self, limited: list[TaskSnapshot]) -> None:
         """See that no more goes on under a name than its limit says."""
         taken = Counter[str]()
         for task in limited:
-            if (task.run, task.n) in self._damage.tasks:
+            if (task.run, task.n) in self._corruption.tasks:
                 continue  # a scheduler does not count a row that it has left aside
-            for word in task.lane.split("@")[0].split(","):
-                name, _, weight = word.partition("!")[0].partition("*")
+            for token in task.lane.split("@")[0].split(","):
+                name, _, weight = token.partition("!")[0].partition("*")
                 taken[name] += int(weight or 1)
         for name, number in taken.items():
             if number > LIMITS.get(name, LIMITS["seat:*"]):
                 self._violate(f"{number} of the limit {name} are taken")
 
-    def _keep_all(self, runs: dict[str, Any], tasks: dict[tuple[str, int], TaskSeen]) -> None:
+    def _check_no_rows_lost(self, runs: dict[str, Any], tasks: dict[tuple[str, int], TaskSnapshot]) -> None:
         lost = [run for run in self._runs if run not in runs] + [key for key in self._tasks if key not in tasks]
         if lost:
             self._violate(f"rows are gone: {lost[:3]}")
 
-    def _check_task(self, was: TaskSeen | None, task: TaskSeen, run: RunSeen) -> None:
-        if was == task:
+    def _check_task(self, previous: TaskSnapshot | None, task: TaskSnapshot, run: RunSnapshot) -> None:
+        if previous == task:
             return
         name = f"{task.run}/{task.n}"
-        before = was.state if was is not None else State.WAITING
-        if was is None or was.state is not task.state or was.attempt != task.attempt:
+        before = previous.state if previous is not None else TaskState.WAITING
+        if previous is None or previous.state is not task.state or previous.attempt != task.attempt:
             facts = (f"#{task.attempt}", f"{before}→{task.state}", task.worker or "-", task.cause or "")
             self._trace.add("store", "task", name, *facts)
         if task.state not in _REACHABLE[before] and task.run not in self.reopened:
             self._violate(f"the task {name} went from {before} to {task.state}")
-        if was is not None and before in FINAL and task.run not in self.reopened:
-            self._violate(f"the final task {name} changed: {was} became {task}")
-        if was is not None and task.attempt < was.attempt:
-            self._violate(f"the task {name} went back from attempt {was.attempt} to {task.attempt}")
+        if previous is not None and before in FINAL_TASK_STATES and task.run not in self.reopened:
+            self._violate(f"the final task {name} changed: {previous} became {task}")
+        if previous is not None and task.attempt < previous.attempt:
+            self._violate(f"the task {name} went back from attempt {previous.attempt} to {task.attempt}")
         stopped = self._runs.get(task.run, run).state in ("cancelling", "cancelled") and task.run not in self.reopened
-        if was is not None and stopped and task.attempt > was.attempt and not (task.closes or task.cleans):
+        if (
+            previous is not None
+            and stopped
+            and task.attempt > previous.attempt
+            and not (task.is_finally or task.is_cleanup)
+        ):
             self._violate(f"the task {name} of a cancelled run got the attempt {task.attempt}")
         self._check_result(name, task)
 
-    def _check_result(self, name: str, task: TaskSeen) -> None:
-        if task.state is State.SUCCEEDED and (task.message or "").startswith("from the cache"):
-            if json.loads(task.output) not in self._ledger.results:
+    def _check_result(self, name: str, task: TaskSnapshot) -> None:
+        if task.state is TaskState.SUCCEEDED and (task.message or "").startswith("from the cache"):
+            if json.loads(task.output) not in self._executions.results:
                 self._violate(f"the cache gave {name} the output {task.output}, which no leader gave")
-        elif task.state is State.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.reads:
+        elif task.state is TaskState.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.is_item_reader:
             ref = AttemptRef(RunId(task.run), task.n, task.attempt)
             output = json.loads(task.output or "null")
-            if output not in (BY_HAND, *self._ledger.outputs.get(ref, ())):
+            if output not in (MANUAL_OUTPUT, *self._executions.outputs.get(ref, ())):
                 self._violate(f"the output of {name} is {output}, which attempt {task.attempt} did not give")
-        if task.state is State.FAILED and task.cause == "lost" and json.loads(task.policy).get("on_lost") != "fail":
+        if task.state is TaskState.FAILED and task.cause == "lost" and json.loads(task.policy).get("on_lost") != "fail":
             self._violate(f"the task {name} failed because its worker was lost; it should have been placed anew")
-        if task.state is State.FAILED and task.cause == "cancelled":
+        if task.state is TaskState.FAILED and task.cause == "cancelled":
             self._violate(f"the task {name} failed as cancelled, and nobody cancelled it")
 
-    def _check_runs(self, runs: dict[str, RunSeen], tasks: dict[tuple[str, int], TaskSeen]) -> None:
-        by_run: dict[str, dict[int, TaskSeen]] = defaultdict(dict)
+    def _check_runs(self, runs: dict[str, RunSnapshot], tasks: dict[tuple[str, int], TaskSnapshot]) -> None:
+        by_run: dict[str, dict[int, TaskSnapshot]] = defaultdict(dict)
         for task in tasks.values():
             by_run[task.run][task.n] = task
         keys = {(row[1], row[2]) for row in runs.values()}
@@ -175,45 +185,45 @@ class Checks:
             self._violate("two runs have one key")
         self._check_concurrency(runs.values())
         for run, _, _, state, count, unfinished, failed, cancelled, finished_at, paused_at, *_ in runs.values():
-            if state in FINAL_RUNS and paused_at is not None:
+            if state in FINAL_RUN_STATES and paused_at is not None:
                 continue  # it is about to go on, in parts
             own = by_run[run]
             if state == "accepted" and len(own) < count:
                 continue  # it is being written, in parts
             wanted = (
                 len(own),
-                sum(task.state not in FINAL for task in own.values()),
+                sum(task.state not in FINAL_TASK_STATES for task in own.values()),
                 sum(task.has_failed and not task.excused for task in own.values()),
                 sum(task.state in COUNTS_AS_CANCELLED for task in own.values()),
             )
             if (count, unfinished, failed, cancelled) != wanted:
                 self._violate(f"the run {run} counts {(count, unfinished, failed, cancelled)}, its tasks {wanted}")
-            done = state in FINAL_RUNS
+            done = state in FINAL_RUN_STATES
             is_between = state == "accepted" or runs[run].rerun_pending
             if not is_between and (done != (unfinished == 0) or done != (finished_at is not None)):
                 self._violate(f"the run {run} is {state} with {unfinished} tasks unfinished")
-            if run not in self._damage.runs:
+            if run not in self._corruption.runs:
                 self._check_needs(run, own)
 
-    def _check_concurrency(self, runs: Iterable[RunSeen]) -> None:
+    def _check_concurrency(self, runs: Iterable[RunSnapshot]) -> None:
         """Check that no more runs are active with one key than its `max` allows."""
         active = [run for run in runs if run.most_runs and run.state in ("running", "cancelling")]
-        counts = Counter(run.concurrency for run in active if run.id not in self._damage.runs)
+        counts = Counter(run.concurrency for run in active if run.id not in self._corruption.runs)
         for run in active:
             if run.most_runs and counts[run.concurrency] > run.most_runs:
                 self._violate(f"{counts[run.concurrency]} runs with the key {run.concurrency} are active")
 
-    def _read_needs(self, run: str, own: dict[int, TaskSeen]) -> None:
+    def _read_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
         """Read the edges of a run. A task that has begun stays as it is when a revision gives it other needs."""
         query = "SELECT upstream, n, condition FROM needs WHERE run = ?"
         needs = self._disk.connection.execute(query, (run,)).fetchall()
         if run in self._needs:
             self._overtaken[run] |= {n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None}
-            self._overtaken[run] -= {n for n, task in own.items() if task.state is State.WAITING and task.unmet}
+            self._overtaken[run] -= {n for n, task in own.items() if task.state is TaskState.WAITING and task.unmet}
         if own:
             self._needs[run] = needs
 
-    def _check_needs(self, run: str, own: dict[int, TaskSeen]) -> None:
+    def _check_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
         self._read_needs(run, own)
         lists = self._check_maps(run, own)
         reading = {n for (n,) in self._disk.connection.execute(_WITHOUT_LIST, (run,))}
@@ -222,168 +232,188 @@ class Checks:
         chained: dict[int, str | None] = {}  # what a map says that another one follows, if it never had items
         for upstream, n, condition in self._needs.get(run, ()):
             need = own[upstream]
-            if condition == "each" and upstream in maps and need.state is not State.WAITING:  # else it finds others
+            if condition == "each" and upstream in maps and need.state is not TaskState.WAITING:  # else it finds others
                 edges[n].append("kept")
                 if not maps[upstream]:  # its items are forgotten
-                    chained[n] = {State.SKIPPED: "void", State.UPSTREAM_FAILED: "broken"}.get(need.state)
-                elif need.state in FINAL - {State.SUCCEEDED, State.SKIPPED} and run not in self.reopened:
+                    chained[n] = {TaskState.SKIPPED: "void", TaskState.UPSTREAM_FAILED: "broken"}.get(need.state)
+                elif (
+                    need.state in FINAL_TASK_STATES - {TaskState.SUCCEEDED, TaskState.SKIPPED}
+                    and run not in self.reopened
+                ):
                     chained[n] = "broken"
                 continue
             # Cancelling goes task by task; only a clean-up goes on then, and what follows an item.
-            is_heard = own[n].cleans or need.parent is not None
-            is_heard |= own[n].closes and (run, upstream) in self._damage.tasks  # a cancel spares no damaged task
-            over = need.state in FINAL and (need.state is not State.CANCELLED or is_heard)
-            has_begun = need.attempt > 0 or upstream in maps or need.state is State.SUCCEEDED
+            is_propagated = own[n].is_cleanup or need.parent is not None
+            is_propagated |= (
+                own[n].is_finally and (run, upstream) in self._corruption.tasks
+            )  # a cancel spares no damaged task
+            over = need.state in FINAL_TASK_STATES and (need.state is not TaskState.CANCELLED or is_propagated)
+            has_begun = need.attempt > 0 or upstream in maps or need.state is TaskState.SUCCEEDED
             # A map that had items is cleaned up, even if a failure upstream ends it.
-            state = State.FAILED if condition == "began" and maps.get(upstream) else need.state
-            edges[n].append(reference_joins.edge(condition, state, need.case, has_begun=has_begun) if over else None)
+            state = TaskState.FAILED if condition == "began" and maps.get(upstream) else need.state
+            edges[n].append(
+                reference_joins.evaluate_edge(condition, state, need.case, has_begun=has_begun) if over else None
+            )
             if condition == "each":
                 chained[n] = edges[n][-1]
-        halted = {n for upstream, n, _ in self._needs.get(run, ()) if own[upstream].state is State.CANCELLED}
+        halted = {n for upstream, n, _ in self._needs.get(run, ()) if own[upstream].state is TaskState.CANCELLED}
         for task in own.values():
             if run in self.reopened and task.n in halted:
                 continue  # what was cancelled before counts for what runs again, and what is being cancelled does not
             left_out = task.parent in lists and task.n not in lists[task.parent]  # its map has other items by now
-            is_free = left_out or task.n in self._overtaken[run] or self._course.is_given(task)
+            is_free = left_out or task.n in self._overtaken[run] or self._semantics.is_marked_succeeded(task)
             # The map that it follows may have run again since.
-            is_free |= run in self.reopened and task.state is State.UPSTREAM_FAILED and bool(maps.get(task.n))
-            if task.state is not State.CANCELLED and not is_free:
+            is_free |= run in self.reopened and task.state is TaskState.UPSTREAM_FAILED and bool(maps.get(task.n))
+            if task.state is not TaskState.CANCELLED and not is_free:
                 self._check_join(task, edges[task.n], chained.get(task.n))
 
-    def _check_maps(self, run: str, own: dict[int, TaskSeen]) -> dict[int, range]:
+    def _check_maps(self, run: str, own: dict[int, TaskSnapshot]) -> dict[int, range]:
         """See that a map ends with its last item, and as its failures allow; return the numbers of their items."""
         chained = {n for _, n, condition in self._needs.get(run, ()) if condition == "each"}
         rows = self._disk.connection.execute(_MAPS, (run,)).fetchall()
         for n, first, size, made, ended, failed, is_open in rows:
             # Until it has a list, a map counts its reader.
             items = [task for task in own.values() if task.parent == n and first <= task.n < first + (size or made)]
-            over = [task for task in items if task.state in FINAL]
-            own_ends = [task for task in over if task.state is not State.UPSTREAM_FAILED or task.cause == "awaits"]
-            bad = [task for task in own_ends if task.state not in (State.SUCCEEDED, State.SKIPPED)]
+            over = [task for task in items if task.state in FINAL_TASK_STATES]
+            own_ends = [task for task in over if task.state is not TaskState.UPSTREAM_FAILED or task.cause == "awaits"]
+            bad = [task for task in own_ends if task.state not in (TaskState.SUCCEEDED, TaskState.SKIPPED)]
             name, state = f"{run}/{n}", own[n].state
-            may_ask = '"approve"' in own[n].policy and own[n].cause != "approved"  # again, before it has a new list
-            if is_open != (state is State.DEFERRED) and (is_open or not (may_ask or own[n].cause == "awaits")):
+            may_need_approval = (
+                '"approve"' in own[n].policy and own[n].cause != "approved"
+            )  # again, before it has a new list
+            if is_open != (state is TaskState.DEFERRED) and (
+                is_open or not (may_need_approval or own[n].cause == "awaits")
+            ):
                 self._violate(f"the map {name} is {state}, and its items are {'open' if is_open else 'closed'}")
             if is_open and (made, ended, failed) != (len(items), len(over), len(bad)):
                 found = (len(items), len(over), len(bad))
                 self._violate(f"the map {name} counts {(made, ended, failed)} of its items, and has {found}")
             # What follows a map that fails fast gets as many items as that one has begun.
-            is_done = state is State.SUCCEEDED and not self._course.is_given(own[n])
+            is_done = state is TaskState.SUCCEEDED and not self._semantics.is_marked_succeeded(own[n])
             if is_done and len(over) != (made if n in chained else size):
                 self._violate(f"the map {name} succeeded with {len(over)} of {size} items")
         return {n: range(first, first + size) for n, first, size, *_ in rows}
 
-    def _check_join(self, task: TaskSeen, edges: list[str | None], chained: str | None) -> None:
+    def _check_join(self, task: TaskSnapshot, edges: list[str | None], chained: str | None) -> None:
         """See that the ends of its needs allow the state of a task.
 
         `chained`: a map that could run ends like the one that it follows, if that has failed or has no items.
         """
         name, left = f"{task.run}/{task.n}", edges.count(None)
         join = json.loads(task.policy).get("join", "all_succeeded")
-        if task.state is State.WAITING and task.unmet:
-            if task.unmet != left and not task.closes:  # such a task waits for all others, too
+        if task.state is TaskState.WAITING and task.unmet:
+            if task.unmet != left and not task.is_finally:  # such a task waits for all others, too
                 self._violate(f"the task {name} counts {task.unmet} needs unmet; {left} are")
             return
-        if task.state is State.FAILED and task.cause == "error" and not task.attempt:
+        if task.state is TaskState.FAILED and task.cause == "error" and not task.attempt:
             return  # its row was damaged while it waited
-        if task.state is State.SKIPPED and task.cause == "asked":
+        if task.state is TaskState.SKIPPED and task.cause == "asked":
             return  # a person, or its map, does without it
         known = [edge for edge in edges if edge is not None]
-        early = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
-        if left and not early:
+        decided_eagerly = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
+        if left and not decided_eagerly:
             self._violate(f"the task {name} ({join}) is {task.state} before what it needs: {edges}")
-        fate = reference_joins.fate(join, known)
-        has_looked = task.state in FINAL - {State.FAILED}  # a delay comes first, and a person, who may reject it
-        if fate == "run" and chained in ("void", "broken") and has_looked:
+        fate = reference_joins.evaluate_join(join, known)
+        is_decided = task.state in FINAL_TASK_STATES - {
+            TaskState.FAILED
+        }  # a delay comes first, and a person, who may reject it
+        if fate == "run" and chained in ("void", "broken") and is_decided:
             fate = "skip" if chained == "void" else "fail"
-        allowed = {State.UPSTREAM_FAILED: "fail", State.SKIPPED: "skip" if task.cause in ("case", "need") else "run"}
+        allowed = {
+            TaskState.UPSTREAM_FAILED: "fail",
+            TaskState.SKIPPED: "skip" if task.cause in ("case", "need") else "run",
+        }
         if fate != ("run" if task.cause == "awaits" else allowed.get(task.state, "run")):
             self._violate(f"the task {name} is {task.state} ({task.cause}), and its needs ({join}) say: {fate} {edges}")
 
     # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    def unfinished(self) -> list[str]:
+    def list_unfinished(self) -> list[str]:
         """Name the accepted runs that are not final, with their tasks."""
         found = []
         for run in sorted(set(self._runs) | set(self.accepted.values())):
             row = self._runs.get(run)
-            if row is None or row[3] not in FINAL_RUNS:
+            if row is None or row[3] not in FINAL_RUN_STATES:
                 own = [f"{t.n}:{t.state}#{t.attempt}@{t.worker}" for t in self._tasks.values() if t.run == run]
                 found.append(f"{run} {row[3] if row else 'missing'} {own}")
         return found
 
-    def held(self) -> list[str]:
+    def list_held(self) -> list[str]:
         """Name the runs with tasks that wait for a person."""
         return sorted(
-            {task.run for task in self._tasks.values() if task.state is State.UNREACHABLE and task.due_at is None}
+            {task.run for task in self._tasks.values() if task.state is TaskState.UNREACHABLE and task.due_at is None}
         )
 
-    def following(self) -> set[str]:
+    def list_cache_followers(self) -> set[str]:
         """Name the runs with tasks that wait for the leader of a key."""
         return {task.run for task in self._tasks.values() if (task.state, task.cause) == ("deferred", "cache")}
 
-    def asking(self) -> list[tuple[str, str]]:
+    def list_pending_approvals(self) -> list[tuple[str, str]]:
         """Name the tasks that wait for an answer, each with its run."""
-        return [(one.run, one.name) for one in self._tasks.values() if (one.state, one.message) == ("deferred", ASKS)]
+        return [
+            (one.run, one.name)
+            for one in self._tasks.values()
+            if (one.state, one.message) == ("deferred", AWAITING_APPROVAL_MESSAGE)
+        ]
 
-    def with_those_around(self, runs: set[str]) -> set[str]:
+    def add_related_runs(self, runs: set[str]) -> set[str]:
         """Return these runs, those that they work for, and all that work for one of them."""
         tops = {self._runs[run].parent or run for run in runs}
         return {run.id for run in self._runs.values() if (run.parent or run.id) in tops}
 
-    def awaiting(self, runs: set[str]) -> set[str]:
+    def list_runs_awaiting(self, runs: set[str]) -> set[str]:
         """Return the runs that wait for one of these that has not ended, also through others."""
         behind: dict[str, list[str]] = defaultdict(list)
         for topic, run, wait in self._disk.connection.execute("SELECT topic, key, wait FROM interests"):
-            if topic == "loan" and self.state_of(run) not in FINAL_RUNS:
+            if topic == "loan" and self.get_run_state(run) not in FINAL_RUN_STATES:
                 behind[run].append(wait.partition("/")[0])
-        return all_behind(runs, behind.__getitem__) - runs
+        return find_downstream(runs, behind.__getitem__) - runs
 
-    def queued_behind(self, runs: set[str]) -> set[str]:
+    def list_queued_behind(self, runs: set[str]) -> set[str]:
         """Return the runs that cannot begin because these fill their key of `concurrency`."""
-        going = [run for run in map(self._runs.__getitem__, runs) if run.state != "accepted" and not run.finished_at]
-        keys = [run.concurrency for run in going]
+        active = [run for run in map(self._runs.__getitem__, runs) if run.state != "accepted" and not run.finished_at]
+        keys = [run.concurrency for run in active]
         waiting = [run for run in self._runs.values() if run.state == "accepted"]
         return {run.id for run in waiting if run.most_runs and keys.count(run.concurrency) >= run.most_runs}
 
-    def crowded_out(self, workers: Iterable[Identity]) -> set[str]:
+    def list_starved_runs(self, workers: Iterable[WorkerIdentity]) -> set[str]:
         """Name the runs with a ready task for whose weight damaged tasks leave no worker enough slots."""
         weights = {(run, n): one for run, n, one in self._disk.connection.execute("SELECT run, n, weight FROM tasks")}
-        held, most_free = Counter[str | None](), Counter[str]()
-        for key in self._damage.tasks & self._tasks.keys():
-            if self._tasks[key].state in IN_FLIGHT:
+        held, max_free = Counter[str | None](), Counter[str]()
+        for key in self._corruption.tasks & self._tasks.keys():
+            if self._tasks[key].state in IN_FLIGHT_STATES:
                 held[self._tasks[key].worker] += weights[key]
-        for who in workers:
-            most_free[who.kind] = max(most_free[who.kind], who.slots - held[who.name])
+        for identity in workers:
+            max_free[identity.kind] = max(max_free[identity.kind], identity.slots - held[identity.name])
         ready = (task for task in self._tasks.values() if task.state == "ready")
-        return {task.run for task in ready if weights[task.run, task.n] > max(1, most_free[task.kind])}
+        return {task.run for task in ready if weights[task.run, task.n] > max(1, max_free[task.kind])}
 
-    def state_of(self, run: str) -> str | None:
+    def get_run_state(self, run: str) -> str | None:
         row = self._runs.get(run)
         return None if row is None else row[3]
 
-    def left_over(self) -> dict[str, int]:
+    def count_leftovers(self) -> dict[str, int]:
         """Count what should be empty in the end."""
         tables = ("outbox", "intents", "parked")
-        return {table: count for table in tables if (count := self._one(f"SELECT count(*) FROM {table}"))}
+        return {table: count for table in tables if (count := self._query_scalar(f"SELECT count(*) FROM {table}"))}
 
-    def uneven(self, schedulers: list[str]) -> dict[str | None, int]:
+    def find_shard_imbalance(self, schedulers: list[str]) -> dict[str | None, int]:
         """Count the shards of each owner, unless these own all of them, each as many as the others."""
         rows = self._disk.connection.execute("SELECT owner, count(*) FROM shards GROUP BY owner").fetchall()
         owned = dict.fromkeys(schedulers, 0) | dict(rows)
         even = owned.keys() == set(schedulers) and max(owned.values()) - min(owned.values()) <= 1
         return {} if even else owned
 
-    def known(self, owner: str, key: str) -> bool:
-        return bool(self._one("SELECT count(*) FROM runs WHERE owner = ? AND key = ?", owner, key))
+    def has_run(self, owner: str, key: str) -> bool:
+        return bool(self._query_scalar("SELECT count(*) FROM runs WHERE owner = ? AND key = ?", owner, key))
 
-    def _one(self, query: str, *values: Any) -> int:
+    def _query_scalar(self, query: str, *values: Any) -> int:
         count: int = self._disk.connection.execute(query, values).fetchone()[0]
         return count
 
-    def _violate(self, sentence: str) -> None:
-        self._loop.violate(sentence)
+    def _violate(self, message: str) -> None:
+        self._loop.violate(message)
 
 
-def _seen(row: tuple[Any, ...]) -> TaskSeen:
-    return TaskSeen(row[0], row[1], State(row[2]), *row[3:])
+def _to_snapshot(row: tuple[Any, ...]) -> TaskSnapshot:
+    return TaskSnapshot(row[0], row[1], TaskState(row[2]), *row[3:])

@@ -17,14 +17,14 @@ from contextvars import Context, ContextVar
 from random import Random
 from typing import Any
 
-from tests.support.event_loop import Threadless
+from tests.support.event_loop import InlineExecutorLoop
 
 MAX_STEPS = 400_000
 
 START_S = 1000.0
 
 
-class Life:
+class SimProcess:
     """One life of one simulated program."""
 
     def __init__(self, name: str) -> None:
@@ -39,10 +39,10 @@ class Life:
         return self.name
 
 
-LIFE: ContextVar[Life | None] = ContextVar("life", default=None)
+CURRENT_PROCESS: ContextVar[SimProcess | None] = ContextVar("life", default=None)
 
 
-class Violation(BaseException):
+class InvariantViolation(BaseException):
     """A promise was broken. Not an Exception: no program may catch it."""
 
 
@@ -68,7 +68,7 @@ class SimTask(asyncio.Task):  # type: ignore[type-arg]
         return self._serial
 
 
-class SimLoop(Threadless):
+class SimLoop(InlineExecutorLoop):
     """The loop."""
 
     def __init__(self, rng: Random, *, shuffled: bool = False) -> None:
@@ -76,8 +76,8 @@ class SimLoop(Threadless):
         self.now_s = START_S
         self.steps = 0
         self.serials = itertools.count(1)
-        self.on_step: Callable[[Life | None], None] = lambda life: None
-        self.violation: Violation | None = None
+        self.on_step: Callable[[SimProcess | None], None] = lambda process: None
+        self.violation: InvariantViolation | None = None
         self._rng = rng
         self._shuffled = shuffled
         self._ready: list[asyncio.Handle] = []  # type: ignore[assignment]
@@ -97,33 +97,33 @@ class SimLoop(Threadless):
         done.set_result(func(*args))
         return done
 
-    def violate(self, sentence: str) -> None:
+    def violate(self, message: str) -> None:
         """Note a broken promise; the loop ends before its next step."""
         if self.violation is None:
-            self.violation = Violation(sentence)
+            self.violation = InvariantViolation(message)
 
-    def live(self, life: Life, main: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def spawn(self, process: SimProcess, main: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Begin a life."""
         context = Context()
-        context.run(LIFE.set, life)
-        return self.create_task(main, name=life.name, context=context)
+        context.run(CURRENT_PROCESS.set, process)
+        return self.create_task(main, name=process.name, context=context)
 
-    def freeze(self, life: Life) -> None:
-        life.frozen = True
+    def freeze(self, process: SimProcess) -> None:
+        process.frozen = True
 
-    def thaw(self, life: Life) -> None:
-        life.frozen = False
-        life.thawed_s = self.now_s
-        self._ready += life.held
-        life.held.clear()
+    def thaw(self, process: SimProcess) -> None:
+        process.frozen = False
+        process.thawed_s = self.now_s
+        self._ready += process.held
+        process.held.clear()
 
     def block(self, for_s: float) -> None:
         """Keep the life that runs now within its callback, while time and everybody else go on."""
-        life, task, until_s = LIFE.get(), asyncio.current_task(self), self.now_s + for_s
-        if life is None or self._blocks:  # one at a time: who was blocked first could not go on before the last
+        process, task, until_s = CURRENT_PROCESS.get(), asyncio.current_task(self), self.now_s + for_s
+        if process is None or self._blocks:  # one at a time: who was blocked first could not go on before the last
             return
         self._blocks = True
-        life.blocked = life.frozen = True
+        process.blocked = process.frozen = True
         self.call_later(for_s, lambda: None, context=Context())
         if task is not None:
             asyncio.tasks._leave_task(self, task)
@@ -133,15 +133,15 @@ class SimLoop(Threadless):
         finally:
             if task is not None:
                 asyncio.tasks._enter_task(self, task)
-            self._blocks = life.blocked = False
-            self.thaw(life)
+            self._blocks = process.blocked = False
+            self.thaw(process)
 
-    def kill(self, life: Life) -> None:
-        life.dead = True
-        life.frozen = False
-        life.held.clear()
+    def kill(self, process: SimProcess) -> None:
+        process.dead = True
+        process.frozen = False
+        process.held.clear()
 
-    def bury(self) -> None:
+    def close_abandoned_tasks(self) -> None:
         """Finish, after the simulation, the coroutines that nobody will ever run."""
         for task in self._every_task:
             if not task.done():
@@ -158,36 +158,36 @@ class SimLoop(Threadless):
         if self.violation is not None:
             raise self.violation
         if self.steps > MAX_STEPS:
-            raise Violation(f"no end after {MAX_STEPS:,} steps")
+            raise InvariantViolation(f"no end after {MAX_STEPS:,} steps")
         self._collect_due()
         while not self._ready:
             if not self._scheduled:
-                raise Violation("nothing can happen any more")
+                raise InvariantViolation("nothing can happen any more")
             self.now_s = max(self.now_s, self._scheduled[0]._when)
             self._collect_due()
-        handle = self._ready.pop(self._next())
-        life = handle._context.get(LIFE)  # type: ignore[attr-defined]
-        if handle._cancelled or (life is not None and life.dead):
+        handle = self._ready.pop(self._choose_next())
+        process = handle._context.get(CURRENT_PROCESS)  # type: ignore[attr-defined]
+        if handle._cancelled or (process is not None and process.dead):
             return
-        if life is not None and life.frozen:
-            life.held.append(handle)
+        if process is not None and process.frozen:
+            process.held.append(handle)
             return
         try:
             handle._run()
         except (SystemExit, KeyboardInterrupt) as error:
-            self.violate(f"{error!r} ended {life}")
+            self.violate(f"{error!r} ended {process}")
         self.steps += 1
-        Context().run(self.on_step, life)  # within a blocked life, what it plans would die with that life
+        Context().run(self.on_step, process)  # within a blocked life, what it plans would die with that life
 
-    def _next(self) -> int:
+    def _choose_next(self) -> int:
         ready = self._ready
         if len(ready) == 1:
             return 0
         chosen = int(self._rng.random() * len(ready))
         if self._shuffled:
             return chosen
-        life = ready[chosen]._context.get(LIFE)  # type: ignore[attr-defined]
-        return next(i for i, handle in enumerate(ready) if handle._context.get(LIFE) is life)  # type: ignore[attr-defined]
+        process = ready[chosen]._context.get(CURRENT_PROCESS)  # type: ignore[attr-defined]
+        return next(i for i, handle in enumerate(ready) if handle._context.get(CURRENT_PROCESS) is process)  # type: ignore[attr-defined]
 
     def _collect_due(self) -> None:
         scheduled = self._scheduled

@@ -8,104 +8,104 @@ from datetime import timedelta
 from typing import Any
 
 from tests.simulation.broker import SimSubscription
-from tests.simulation.loop import LIFE
-from warrener.core.errors import StoreUnavailable
-from warrener.core.task_states import HELD, Move, State
+from tests.simulation.loop import CURRENT_PROCESS
+from warrener.core.errors import StoreUnavailableError
+from warrener.core.task_states import LEASED_STATES, TaskState, Transition
 from warrener.events import consumer, processor
 from warrener.events.conditions import run_windows
-from warrener.events.consumer import Gatherings
-from warrener.events.journal import Journal
-from warrener.messages.reports import Reports
+from warrener.events.consumer import PendingBatches
+from warrener.events.journal import EventJournal
+from warrener.messages.reports import ReportBatch
 from warrener.worker import results
-from warrener.worker.protocol.leases import Leases
-from warrener.workflow.run_throttle import Throttle
+from warrener.worker.protocol.leases import LeaseTracker
+from warrener.workflow.run_throttle import RunThrottle
 from warrener_services.gateway.events import callbacks
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.dispatch import attempt_specs
 from warrener_services.scheduler.handlers import claims, commands, heartbeats, reports
 from warrener_services.scheduler.lifecycle import successors, waits
-from warrener_services.scheduler.loop.tick_loop import Rounds
+from warrener_services.scheduler.loop.tick_loop import TickLoop
 
 Patch = tuple[Any, str, Any]
 
 
 @contextmanager
-def mutated(name: str | None) -> Iterator[None]:
+def apply_mutation(name: str | None) -> Iterator[None]:
     """Break one rule for a while; None breaks nothing."""
     patches = MUTATIONS[name]() if name is not None else []
-    before = [(owner, what, _get(owner, what)) for owner, what, _ in patches]
+    before = [(owner, attribute, _get_attribute(owner, attribute)) for owner, attribute, _ in patches]
     try:
-        for owner, what, broken in patches:
-            _set(owner, what, broken)
+        for owner, attribute, broken in patches:
+            _set_attribute(owner, attribute, broken)
         yield
     finally:
-        for owner, what, right in before:
-            _set(owner, what, right)
+        for owner, attribute, original in before:
+            _set_attribute(owner, attribute, original)
 
 
 def _grant_twice() -> Sequence[Patch]:
     """Grant a running attempt to whoever asks for it next."""
-    right = claims._refusal
+    original = claims._check_claim
 
     def refusal(tick: Any, worker: Any, message: Any, claim: Any) -> str | None:
-        row = tick.book.in_flight.get(claim.task)
-        if row is not None and row.attempt == claim.attempt and row.state in HELD:
+        row = tick.state.in_flight.get(claim.task)
+        if row is not None and row.attempt == claim.attempt and row.state in LEASED_STATES:
             return None
-        return right(tick, worker, message, claim)
+        return original(tick, worker, message, claim)
 
     return [(claims, "_refusal", refusal)]
 
 
 def _apply_late_reports() -> Sequence[Patch]:
     """Apply a report to whatever attempt of its task is in flight."""
-    right = reports.on_reports
+    original = reports.handle_reports
 
     def on_reports(tick: Any, message: Any) -> None:
         def current(report: Any) -> Any:
-            row = tick.book.in_flight.get(report.task)
+            row = tick.state.in_flight.get(report.task)
             return report if row is None else report.model_copy(update={"attempt": row.attempt})
 
-        right(tick, message.model_copy(update={"reports": [current(report) for report in message.reports]}))
+        original(tick, message.model_copy(update={"reports": [current(report) for report in message.reports]}))
 
-    return [(engine._SIMPLE, Reports, on_reports), (reports, "proved", lambda *_: True)]
+    return [(engine._MESSAGE_HANDLERS, ReportBatch, on_reports), (reports, "proved", lambda *_: True)]
 
 
 def _skip_the_workers_fence() -> Sequence[Patch]:
     """Work on although nobody extends the lease."""
-    return [(Leases, "_lose_the_late", lambda self, lose: None)]
+    return [(LeaseTracker, "_lose_the_late", lambda self, lose: None)]
 
 
-def _place_anew_too_early() -> Sequence[Patch]:
+def _requeue_before_lease_ends() -> Sequence[Patch]:
     """Let the owner's end of a lease come before the worker's."""
-    early = -timedelta(seconds=7)
-    return [(module, "LEASE_MARGIN", early) for module in (claims, heartbeats, engine)]
+    margin = -timedelta(seconds=7)
+    return [(module, "LEASE_MARGIN", margin) for module in (claims, heartbeats, engine)]
 
 
 def _settle_before_the_commit() -> Sequence[Patch]:
     """Acknowledge what the scheduler takes as soon as it has it."""
-    right = SimSubscription.take
+    original = SimSubscription.receive
 
     async def take(self: Any, limit: int) -> Any:
-        deliveries = await right(self, limit)
-        life = LIFE.get()
-        if life is not None and life.name.startswith("scheduler"):
+        deliveries = await original(self, limit)
+        process = CURRENT_PROCESS.get()
+        if process is not None and process.name.startswith("scheduler"):
             await self._inner.settle(deliveries)
         return deliveries
 
     return [(SimSubscription, "take", take)]
 
 
-def _keep_the_book_after_a_failure() -> Sequence[Patch]:
+def _keep_state_after_failed_commit() -> Sequence[Patch]:
     """Go on with a book that is ahead of the store."""
-    right = Rounds._tick
+    original = TickLoop._tick
 
     async def tick(self: Any, deliveries: Any, thought: Any = None, **how: Any) -> None:
         try:
-            await right(self, deliveries, thought, **how)
-        except StoreUnavailable:
+            await original(self, deliveries, thought, **how)
+        except StoreUnavailableError:
             return
 
-    return [(Rounds, "_tick", tick)]
+    return [(TickLoop, "_tick", tick)]
 
 
 def _finish_what_is_lost() -> Sequence[Patch]:
@@ -113,20 +113,20 @@ def _finish_what_is_lost() -> Sequence[Patch]:
     from warrener_services.scheduler.handlers import timers as due
 
     def lease(tick: Any, row: Any) -> None:
-        if not due._extended(tick, row) and row.state in (State.RUNNING, State.UNREACHABLE):
-            tick.move(row, Move.SUCCEED, output="null")
+        if not due._persist_extended_lease(tick, row) and row.state in (TaskState.RUNNING, TaskState.UNREACHABLE):
+            tick.move(row, Transition.SUCCEED, output="null")
 
     return [(due, "_lease", lease)]
 
 
 def _skip_the_schedulers_fence() -> Sequence[Patch]:
     """Write for shards that another scheduler took while this one was blocked."""
-    from warrener.db.queries.shards import SqlShards
+    from warrener.db.queries.shards import SqlShardQueries
 
-    return [(SqlShards, "fence", lambda self, epochs: None)]
+    return [(SqlShardQueries, "fence", lambda self, epochs: None)]
 
 
-def _believe_strangers() -> Sequence[Patch]:
+def _accept_forged_reports() -> Sequence[Patch]:
     """Apply reports whose tokens prove nothing."""
     return [(reports, "proved", lambda *_: True)]
 
@@ -140,12 +140,12 @@ def _trust_every_row() -> Sequence[Patch]:
 
 def _catch_exceptions_only() -> Sequence[Patch]:
     """Let out of a worker's task what a function raises, unless it is an Exception."""
-    right = results.failed_by
+    original = results.build_failure_from_error
 
-    def failed_by(error: BaseException, seconds: float) -> results.Ending:
+    def failed_by(error: BaseException, seconds: float) -> results.AttemptResult:
         if not isinstance(error, Exception):
             raise error
-        return right(error, seconds)
+        return original(error, seconds)
 
     return [(results, "failed_by", failed_by)]
 
@@ -155,14 +155,14 @@ def _add_nothing() -> Sequence[Patch]:
     return [(reports, "add_tasks", lambda *_: "")]
 
 
-def _ask_nobody() -> Sequence[Patch]:
+def _skip_approvals() -> Sequence[Patch]:
     """Begin tasks that wait for a person."""
     return [(successors, "may_begin", lambda *_: True)]
 
 
 def _throttle_nothing() -> Sequence[Patch]:
     """Let all tasks of a run, and of a group, go on at once."""
-    return [(Throttle, "room", lambda self, row: float("inf"))]
+    return [(RunThrottle, "room", lambda self, row: float("inf"))]
 
 
 def _fail_at_checkpoints() -> Sequence[Patch]:
@@ -175,31 +175,31 @@ def _grow_nothing() -> Sequence[Patch]:
     return [(attempt_specs, "_grows", lambda *_: False)]
 
 
-def _pass_nothing_over() -> Sequence[Patch]:
+def _ignore_skip_commands() -> Sequence[Patch]:
     """Call a skip, or a rescue, done, and leave its tasks as they are."""
     return [(commands, "_pass_over", lambda *_: None)]
 
 
-def _let_all_lead() -> Sequence[Patch]:
+def _disable_single_flight() -> Sequence[Patch]:
     """Give each run keys of its own in the cache."""
     return [(waits, "cache_key", lambda packed, body, context, run, **_: run.id + packed["data"]["cache"]["key"])]
 
 
 def _wake_no_wait() -> Sequence[Patch]:
     """Keep the news of a turn from the waits."""
-    right = Journal.close
+    original = EventJournal.flush
 
-    def close(journal: Journal) -> None:
-        journal.news.clear()
-        right(journal)
+    def close(journal: EventJournal) -> None:
+        journal.changed_keys.clear()
+        original(journal)
 
-    return [(Journal, "close", close)]
+    return [(EventJournal, "close", close)]
 
 
 def _drop_watched_events() -> Sequence[Patch]:
     """Keep only the first three events of a tick for a subscription."""
-    right = processor.keep_events
-    return [(processor, "keep_events", lambda journal, name, lines: right(journal, name, lines[:3]))]
+    original = processor.append_subscription_events
+    return [(processor, "keep_events", lambda journal, name, lines: original(journal, name, lines[:3]))]
 
 
 def _take_the_retracted() -> Sequence[Patch]:
@@ -207,29 +207,29 @@ def _take_the_retracted() -> Sequence[Patch]:
     return [(consumer, "grade", lambda state: 1)]
 
 
-def _wait_for_no_silence() -> Sequence[Patch]:
+def _disable_debounce() -> Sequence[Patch]:
     """Let a gathering go on at its beginning."""
-    right = Gatherings.hold
+    original = PendingBatches.hold
 
-    def hold(held: Gatherings, key: str, offsets: Sequence[int], at: Any, due_at: Any, *size: int) -> None:
-        right(held, key, offsets, at, due_at and min(at, due_at), *size)
+    def hold(held: PendingBatches, key: str, offsets: Sequence[int], at: Any, due_at: Any, *size: int) -> None:
+        original(held, key, offsets, at, due_at and min(at, due_at), *size)
 
-    return [(Gatherings, "hold", hold)]
+    return [(PendingBatches, "hold", hold)]
 
 
 def _meet_every_window() -> Sequence[Patch]:
     """Judge a window without its members."""
-    right = run_windows._judge
-    return [(run_windows, "_judge", lambda asked, standing: right(asked, {}))]
+    original = run_windows._decide_window
+    return [(run_windows, "_judge", lambda request, standing: original(request, {}))]
 
 
-def _hear_no_answer() -> Sequence[Patch]:
+def _ignore_callbacks() -> Sequence[Patch]:
     """Keep an answer, and wake no wait for it."""
-    right = callbacks._keep
+    original = callbacks._store_callback
 
-    def keep(token: str, body: str, journal: Journal) -> Any:
-        view = right(token, body, journal)
-        journal.news.clear()
+    def keep(token: str, body: str, journal: EventJournal) -> Any:
+        view = original(token, body, journal)
+        journal.changed_keys.clear()
         return view
 
     return [(callbacks, "_keep", keep)]
@@ -239,36 +239,36 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "grant-twice": _grant_twice,
     "apply-late-reports": _apply_late_reports,
     "skip-the-workers-fence": _skip_the_workers_fence,
-    "place-anew-too-early": _place_anew_too_early,
+    "place-anew-too-early": _requeue_before_lease_ends,
     "settle-before-the-commit": _settle_before_the_commit,
-    "keep-the-book-after-a-failure": _keep_the_book_after_a_failure,
+    "keep-the-book-after-a-failure": _keep_state_after_failed_commit,
     "finish-what-is-lost": _finish_what_is_lost,
     "skip-the-schedulers-fence": _skip_the_schedulers_fence,
-    "believe-strangers": _believe_strangers,
+    "believe-strangers": _accept_forged_reports,
     "trust-every-row": _trust_every_row,
     "catch-exceptions-only": _catch_exceptions_only,
     "add-nothing": _add_nothing,
-    "ask-nobody": _ask_nobody,
+    "ask-nobody": _skip_approvals,
     "throttle-nothing": _throttle_nothing,
     "fail-at-checkpoints": _fail_at_checkpoints,
     "grow-nothing": _grow_nothing,
-    "pass-nothing-over": _pass_nothing_over,
-    "let-all-lead": _let_all_lead,
+    "pass-nothing-over": _ignore_skip_commands,
+    "let-all-lead": _disable_single_flight,
     "wake-no-wait": _wake_no_wait,
     "drop-watched-events": _drop_watched_events,
     "take-the-retracted": _take_the_retracted,
-    "wait-for-no-silence": _wait_for_no_silence,
+    "wait-for-no-silence": _disable_debounce,
     "meet-every-window": _meet_every_window,
-    "hear-no-answer": _hear_no_answer,
+    "hear-no-answer": _ignore_callbacks,
 }
 
 
-def _get(owner: Any, what: Any) -> Any:
-    return owner[what] if isinstance(owner, dict) else getattr(owner, what)
+def _get_attribute(owner: Any, attribute: Any) -> Any:
+    return owner[attribute] if isinstance(owner, dict) else getattr(owner, attribute)
 
 
-def _set(owner: Any, what: Any, value: Any) -> None:
+def _set_attribute(owner: Any, attribute: Any, value: Any) -> None:
     if isinstance(owner, dict):
-        owner[what] = value
+        owner[attribute] = value
     else:
-        setattr(owner, what, value)
+        setattr(owner, attribute, value)

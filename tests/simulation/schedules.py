@@ -6,25 +6,25 @@ from datetime import timedelta
 from random import Random
 
 from tests.simulation.loop import START_S
-from tests.simulation.store import BEGIN, Disk
-from warrener.core.timezones import stamp
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.schedules import BackfillRow, DeployedRow, home_shard
-from warrener.scheduling.timetables.schedule import JUST
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
-from warrener.workflow.spec.schedule import rule_text
+from tests.simulation.store import START_TIME, SimDatabase
+from warrener.core.timezones import format_timestamp
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.schedules import BackfillRow, DeploymentRow, get_schedule_shard
+from warrener.scheduling.timetables.schedule import EPSILON
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.spec.schedule import serialize_schedule
 
-_START = BEGIN + timedelta(seconds=START_S - 1)  # a multiple of the step
-_NAME, _STEP, _FIRES = "default/timed", timedelta(seconds=9), 5
+_START = START_TIME + timedelta(seconds=START_S - 1)  # a multiple of the step
+_NAME, _STEP, _OCCURRENCES = "default/timed", timedelta(seconds=9), 5
 _AFTER_THE_LAST = {"awaits": [{"workflow": "self", "runs": f"SECOND-{_STEP.seconds}", "skipped": "ok"}]}
-_NEVER = {
+_FORBIDDEN_ROWS = {
     "a logical time has two runs": "runs WHERE origin NOT NULL GROUP BY logical_time HAVING count(*) > 1",
     "a run has no fire": "runs WHERE origin NOT NULL AND id NOT IN (SELECT run FROM fires WHERE run NOT NULL)",
     "a fire has lost its run": "fires WHERE run NOT NULL AND run NOT IN (SELECT id FROM runs)",
     "a fire waits": "fires WHERE state = 'waiting'",
     "a run goes on": "runs WHERE origin NOT NULL AND finished_at IS NULL",
-    "fires are missing": f"schedules WHERE (SELECT count(*) FROM fires WHERE origin = '') != {_FIRES}",
+    "fires are missing": f"schedules WHERE (SELECT count(*) FROM fires WHERE origin = '') != {_OCCURRENCES}",
     "a backfill is not done": "backfills WHERE finished_at IS NULL OR started + existing != total",
     "a stir is left": "stirs",
     "a task has begun, and the run in its window did not succeed": f"""tasks t JOIN runs r ON r.id = t.run
@@ -40,29 +40,37 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
     """Deploy the workflow of a seed, unless that is done; its backfill competes with the clock."""
     rng = Random(f"schedule {seed}")
     schedule = {
-        "every": _STEP.seconds, "from": stamp(_START + _STEP), "until": stamp(_START + (_FIRES + 1) * _STEP),
-        "late": 4, "misfire": rng.choice(("skip", "latest", "all")), "jitter": rng.choice((0, 5)),
+        "every": _STEP.seconds,
+        "from": format_timestamp(_START + _STEP),
+        "until": format_timestamp(_START + (_OCCURRENCES + 1) * _STEP),
+        "late": 4,
+        "misfire": rng.choice(("skip", "latest", "all")),
+        "jitter": rng.choice((0, 5)),
         "overlap": rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow")),
-    }  # fmt: skip
+    }
     top = {"workflow": "timed", "schedule": schedule, **rng.choice(({}, {"concurrency": {"key": "timed"}}))}
     if schedule["overlap"] == "queue":
         schedule |= rng.choice(({}, {"order": "newest_first"}, {"misfire": "all", "max_waiting": 1}))
     if "concurrency" not in top and "order" not in schedule:  # else a run may hold the place of the one that it awaits
         top |= rng.choice(({}, _AFTER_THE_LAST, _AFTER_THE_LAST))
-    definition = Definition.parse(
+    definition = WorkflowDefinition.parse(
         {**top, "params": {"p": 0}, "tasks": {"t0": {"call": {"function": "app.f"}, "retry": 0}}}
     )
-    version = DeployedRow(_NAME, 1, definition.digest, rule_text(top), _START, "tester", "tester", _START)
+    version = DeploymentRow(_NAME, 1, definition.digest, serialize_schedule(top), _START, "tester", "tester", _START)
     if not tx.schedules.load([_NAME]):
-        shard = home_shard(_NAME, shards)
-        tx.write(Changes(definitions=[definition_row(definition, _START)], stirred=[(shard, _NAME)]))
+        shard = get_schedule_shard(_NAME, shards)
+        tx.write(ChangeSet(definitions=[build_definition_row(definition, _START)], schedule_refreshes=[(shard, _NAME)]))
         tx.schedules.deploy(version, shard)
         span = _START, _START + 2 * _STEP
         tx.schedules.add_backfill(
-            BackfillRow(version, "b", *span, 1, False, False, "batch", 2, "", _START, _START - JUST)
+            BackfillRow(version, "b", *span, 1, False, False, "batch", 2, "", _START, _START - EPSILON)
         )
 
 
-def faults_of_ledger(disk: Disk) -> list[str]:
+def list_schedule_violations(disk: SimDatabase) -> list[str]:
     """Say what is wrong, or not done yet."""
-    return [says for says, rows in _NEVER.items() if disk.connection.execute(f"SELECT 1 FROM {rows}").fetchall()]
+    return [
+        description
+        for description, rows in _FORBIDDEN_ROWS.items()
+        if disk.connection.execute(f"SELECT 1 FROM {rows}").fetchall()
+    ]

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, fields
 from typing import NamedTuple
 
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 
 
-class RunSeen(NamedTuple):
+class RunSnapshot(NamedTuple):
     """A run as it stood after a commit."""
 
     id: str
@@ -33,12 +33,12 @@ class RunSeen(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class TaskSeen:
+class TaskSnapshot:
     """A task as it stood after a commit."""
 
     run: str
     n: int
-    state: State
+    state: TaskState
     attempt: int
     unmet: int
     worker: str | None
@@ -60,20 +60,20 @@ class TaskSeen:
     @property
     def has_failed(self) -> bool:
         """Whether the task fails its run: by itself, or by another run that it awaits."""
-        return self.state in COUNTS_AS_FAILED or (self.state is State.UPSTREAM_FAILED and self.cause == "awaits")
+        return self.state in COUNTS_AS_FAILED or (self.state is TaskState.UPSTREAM_FAILED and self.cause == "awaits")
 
     @property
-    def closes(self) -> bool:
+    def is_finally(self) -> bool:
         """Whether the task begins once all others have ended."""
         return '"closes"' in self.policy
 
     @property
-    def cleans(self) -> bool:
+    def is_cleanup(self) -> bool:
         """Whether the task cleans up after another one."""
         return '"cleans"' in self.policy
 
     @property
-    def reads(self) -> bool:
+    def is_item_reader(self) -> bool:
         """Whether the task reads the file of a map."""
         return self.name.endswith("[]")
 
@@ -83,5 +83,5 @@ class TaskSeen:
         return json.loads(self.output) if self.lane == "switch" and self.output else None
 
 
-RUNS = f"SELECT {', '.join(RunSeen._fields)} FROM runs"
-TASKS = f"SELECT {', '.join(one.name for one in fields(TaskSeen))} FROM tasks"
+RUNS_QUERY = f"SELECT {', '.join(RunSnapshot._fields)} FROM runs"
+TASKS_QUERY = f"SELECT {', '.join(one.name for one in fields(TaskSnapshot))} FROM tasks"

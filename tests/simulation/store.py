@@ -10,26 +10,26 @@ from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any, TypeVar
 
-from tests.simulation.faults import Faults
-from tests.simulation.loop import LIFE
+from tests.simulation.faults import FaultRates
+from tests.simulation.loop import CURRENT_PROCESS
 from tests.simulation.trace import Trace
 from tests.support.scheduler_harness import migrated_engine
-from warrener.core.errors import StoreUnavailable
-from warrener.db.base import Changes, Deployment, Transaction
-from warrener.db.driver import Applied
-from warrener.db.sqlite import Inline
+from warrener.core.errors import StoreUnavailableError
+from warrener.db.base import ChangeSet, Installation, Transaction
+from warrener.db.driver import PendingWrite
+from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore
 
 T = TypeVar("T")
 
-BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
+START_TIME = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 LIMITS = {"tape": 1, "seat:*": 3, "api": 9}
 _SCHEDULING = {"shares": {}, "classes": {"quick": {"priority": 8, "reserve": {"stage": 1}}}, "max_pass": "5s"}
 
 
-class Disk:
+class SimDatabase:
     """The database itself. `connection` looks into it without going through the code under test."""
 
     def __init__(self, shards: int) -> None:
@@ -38,12 +38,12 @@ class Disk:
         assert isinstance(connection, sqlite3.Connection)
         self.connection = connection
         self.up = True
-        self.at_work = False
+        self.in_transaction = False
         """Whether a transaction is open. All use one connection, so none may be kept waiting within it."""
 
     def set_limits(self) -> None:
         """Let the work of a simulation have its limits, classes and shares."""
-        rows = [(name, most, "tester", "", 0) for name, most in LIMITS.items()]
+        rows = [(name, maximum, "tester", "", 0) for name, maximum in LIMITS.items()]
         self.connection.executemany("INSERT INTO limits (name, most, by, reason, at) VALUES (?, ?, ?, ?, ?)", rows)
         self.connection.execute("UPDATE limits SET starts = 1, per_s = 1, burst = 1 WHERE name = 'api'")
         self.connection.execute("INSERT INTO scheduling VALUES (1, ?, 'tester', 0)", [json.dumps(_SCHEDULING)])
@@ -56,71 +56,75 @@ class Disk:
 class SimStore:
     """One life's way to the database."""
 
-    def __init__(self, disk: Disk, rng: Random, faults: Faults, trace: Trace, committed: Callable[[], None]) -> None:
+    def __init__(
+        self, disk: SimDatabase, rng: Random, faults: FaultRates, trace: Trace, committed: Callable[[], None]
+    ) -> None:
         self._disk, self._rng, self._faults, self._trace = disk, rng, faults, trace
         self._committed = committed
-        self._sql = SqlStore(Inline(disk.engine))
-        self._last = Applied()
+        self._sql = SqlStore(InlineSqliteDriver(disk.engine))
+        self._last = PendingWrite()
 
-    async def migrate(self, *, shards: int) -> Deployment:
+    async def migrate(self, *, shards: int) -> Installation:
         return await self._sql.migrate(shards=shards)
 
     async def now(self) -> datetime:
-        await self._way()
-        return BEGIN + timedelta(seconds=asyncio.get_running_loop().time())
+        await self._simulate_latency()
+        return START_TIME + timedelta(seconds=asyncio.get_running_loop().time())
 
     async def transact(self, work: Callable[[Transaction], T]) -> T:
-        await self._way()
+        await self._simulate_latency()
         self._maybe_fail(self._faults.store_before, "before")
         rolled_back = self._rng.random() < self._faults.store_rolled_back
-        result = await self._sql.transact(self._alone(lambda tx: _undone(work(tx)) if rolled_back else work(tx)))
+        result = await self._sql.transact(
+            self._track_transaction(lambda tx: _fail_commit(work(tx)) if rolled_back else work(tx))
+        )
         self._committed()
-        await self._way()
+        await self._simulate_latency()
         self._maybe_fail(self._faults.store_after, "after")
         return result
 
-    async def apply(self, work: Callable[[Transaction], tuple[T, Changes]]) -> T:
+    async def apply(self, work: Callable[[Transaction], tuple[T, ChangeSet]]) -> T:
         def read_and_write(tx: Transaction) -> T:
             result, changes = work(tx)
             tx.write(changes)
             return result
 
-        before, own = self._last, Applied()
+        before, own = self._last, PendingWrite()
         self._last = own
         with own:
-            if not before.over:
+            if not before.is_done:
                 await before.wait()
             return await self.transact(read_and_write)
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
-        await self._way()
+        await self._simulate_latency()
         self._maybe_fail(self._faults.store_before, "read")
-        return await self._sql.read(self._alone(work))
+        return await self._sql.read(self._track_transaction(work))
 
-    def _alone(self, work: Callable[[Transaction], T]) -> Callable[[Transaction], T]:
+    def _track_transaction(self, work: Callable[[Transaction], T]) -> Callable[[Transaction], T]:
         def alone(tx: Transaction) -> T:
-            self._disk.at_work = True
+            self._disk.in_transaction = True
             try:
                 return work(tx)
             finally:
-                self._disk.at_work = False
+                self._disk.in_transaction = False
 
         return alone
 
     async def close(self) -> None:
         """The database outlives whoever uses it."""
 
-    async def _way(self) -> None:
+    async def _simulate_latency(self) -> None:
         if not self._disk.up:
             await asyncio.sleep(1)
-            raise StoreUnavailable("the simulated database is away")
+            raise StoreUnavailableError("the simulated database is away")
         await asyncio.sleep(self._rng.choice((0.0, 0.0, 0.002, 0.02)))
 
-    def _maybe_fail(self, chance: float, when: str) -> None:
-        if self._rng.random() < chance:
-            self._trace.add(LIFE.get(), "store", "fails", when)
-            raise StoreUnavailable(f"the simulated database went away {when} the commit")
+    def _maybe_fail(self, probability: float, when: str) -> None:
+        if self._rng.random() < probability:
+            self._trace.add(CURRENT_PROCESS.get(), "store", "fails", when)
+            raise StoreUnavailableError(f"the simulated database went away {when} the commit")
 
 
-def _undone(result: Any) -> Any:
-    raise StoreUnavailable("the simulated database went away in the commit")
+def _fail_commit(result: Any) -> Any:
+    raise StoreUnavailableError("the simulated database went away in the commit")

@@ -7,40 +7,42 @@ from random import Random
 
 import pytest
 
-from tests.simulation.broker import Hub
-from tests.simulation.faults import Faults
-from tests.simulation.loop import Life
+from tests.simulation.broker import SimBrokerServer
+from tests.simulation.faults import FaultRates
+from tests.simulation.loop import SimProcess
 from tests.simulation.trace import Trace
-from tests.support.waiting import until
-from warrener.core.errors import BrokerUnavailable
-from warrener.messages.topology import orders
+from tests.support.waiting import wait_until
+from warrener.core.errors import BrokerUnavailableError
+from warrener.messages.topology import get_dispatch_queue
 
-JOBS = orders("job")
+JOBS = get_dispatch_queue("job")
 
 
 @pytest.fixture
-async def hub() -> Hub:
+async def broker_server() -> SimBrokerServer:
     loop = asyncio.get_running_loop()
-    return Hub(loop, Random(1), Faults(), Trace(loop.time))
+    return SimBrokerServer(loop, Random(1), FaultRates(), Trace(loop.time))
 
 
-async def test_who_consumes_hears_of_a_queue_that_is_deleted_under_it(hub: Hub) -> None:
-    broker, lost = hub.connect(Life("worker")), []
+async def test_who_consumes_hears_of_a_queue_that_is_deleted_under_it(broker_server: SimBrokerServer) -> None:
+    broker, lost = broker_server.connect(SimProcess("worker")), []
     await broker.declare([JOBS])
-    await broker.subscribe([JOBS], prefetch=1, lost=lost.append)
+    await broker.subscribe([JOBS], prefetch=1, on_queue_lost=lost.append)
     assert lost == []
-    hub.delete(JOBS.name)
-    assert await until(lambda: lost) == [JOBS.name]
+    broker_server.delete(JOBS.name)
+    assert await wait_until(lambda: lost) == [JOBS.name]
     await broker.close()
 
 
-async def test_a_take_ends_with_its_subscription_also_while_the_connection_is_cut(hub: Hub) -> None:
-    broker = hub.connect(Life("worker"))
+async def test_a_take_ends_with_its_subscription_also_while_the_connection_is_cut(
+    broker_server: SimBrokerServer,
+) -> None:
+    broker = broker_server.connect(SimProcess("worker"))
     subscription = await broker.subscribe([JOBS], prefetch=1)
-    taking = asyncio.create_task(subscription.take(1))
+    taking = asyncio.create_task(subscription.receive(1))
     await asyncio.sleep(0)
     broker.cut(None)
     await asyncio.sleep(0)
     await subscription.close()
-    with pytest.raises(BrokerUnavailable, match="closed"):
+    with pytest.raises(BrokerUnavailableError, match="closed"):
         await asyncio.wait_for(taking, 10)

@@ -19,7 +19,7 @@ from tests.simulation.mutations import MUTATIONS
 
 SEEDS = int(os.environ.get("SIMULATIONS", "4"))
 FIRST = int(os.environ.get("FIRST_SEED", "0"))
-ENOUGH = 400
+MUTATION_SEEDS = 400
 _MEASURE = "COVERAGE_PROCESS_START"
 """Every line of a simulation runs many thousand times; measured, it takes twice as long and shows nothing new."""
 
@@ -67,12 +67,12 @@ def test_a_seed_replays_step_by_step(seed):
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("mutation", MUTATIONS)
 def test_a_broken_rule_is_found(mutation):
-    done = simulate("--mutation", mutation, "--seeds", ENOUGH, "--stop-at", 1)
-    assert done.returncode == 1, f"{ENOUGH} seeds did not find it\n{done.stdout}{done.stderr}"
+    done = simulate("--mutation", mutation, "--seeds", MUTATION_SEEDS, "--stop-at", 1)
+    assert done.returncode == 1, f"{MUTATION_SEEDS} seeds did not find it\n{done.stdout}{done.stderr}"
     assert "replay" in done.stdout, done.stderr
 
 
-_FOUND = {
+_REGRESSION_SEEDS = {
     "a damaged map follows another": 51249,
     "a map opens with the last part of its run": 51261,
     "a damaged task is cancelled": 51163,
@@ -86,6 +86,6 @@ _FOUND = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", _FOUND.values(), ids=list(_FOUND))
+@pytest.mark.parametrize("seed", _REGRESSION_SEEDS.values(), ids=list(_REGRESSION_SEEDS))
 def test_a_seed_that_once_found_a_fault_finds_none(seed: int) -> None:
     assert "no violation" in simulate("--seed", seed).stdout

@@ -16,8 +16,8 @@ class Trace:
         self._hash = hashlib.blake2b(digest_size=16)
         self.lines = 0
 
-    def add(self, who: object, what: str, *facts: Any) -> None:
-        line = f"{self._time():10.3f}  {who!s:14} {what:10} {' '.join(map(str, facts))}"
+    def add(self, actor: object, action: str, *facts: Any) -> None:
+        line = f"{self._time():10.3f}  {actor!s:14} {action:10} {' '.join(map(str, facts))}"
         self._hash.update(line.encode())
         self.lines += 1
         if self._show:

@@ -7,8 +7,8 @@ from random import Random
 from typing import Any
 
 from tests.simulation.executors import CONTINUE_EXIT, FAILING_EXIT
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.planning.definition import Definition
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 _PLACED = (
     {"class": "quick"}, {"requires": "slots >= 2"}, {"prefer": "slots > 2"}, {"spread": {"by": "worker", "max": 1}},
@@ -17,18 +17,18 @@ _PLACED = (
 _APPROVALS = (True, True, {"timeout": "6s"}, {"timeout": "6s", "default": "approve"})
 
 
-def workflow(rng: Random, *, with_data: bool = False) -> dict[str, Any]:
+def generate_workflow(rng: Random, *, with_data: bool = False) -> dict[str, Any]:
     """Draw a workflow; two in three have branches."""
     names = [f"t{n}" for n in range(rng.randint(1, 5))]
-    draw = _branched if rng.random() < 2 / 3 else _plain
+    draw = _generate_branched if rng.random() < 2 / 3 else _generate_plain
     while True:
         drawn = {"workflow": "sim", "version": "1", **draw(rng, names)}
         if rng.random() < 0.15:
             drawn["concurrency"] = {"key": "one", "max": 2}
         for task in drawn["tasks"].values() if with_data else ():
             _add_data(rng, task)
-        with suppress(InvalidWorkflow):  # such as a join that would always be skipped
-            Definition.parse(drawn)
+        with suppress(InvalidWorkflowError):  # such as a join that would always be skipped
+            WorkflowDefinition.parse(drawn)
             return drawn
 
 
@@ -50,17 +50,17 @@ def _add_data(rng: Random, task: dict[str, Any]) -> None:
             task["job"]["env"] = {"KEY": key}
 
 
-def _plain(rng: Random, names: list[str]) -> dict[str, Any]:
-    return {"params": {"p": 0}, "tasks": {name: _task(rng, names[:n]) for n, name in enumerate(names)}}
+def _generate_plain(rng: Random, names: list[str]) -> dict[str, Any]:
+    return {"params": {"p": 0}, "tasks": {name: _generate_task(rng, names[:n]) for n, name in enumerate(names)}}
 
 
-def _branched(rng: Random, names: list[str]) -> dict[str, Any]:
+def _generate_branched(rng: Random, names: list[str]) -> dict[str, Any]:
     tasks: dict[str, Any] = {}
     for name in names:
-        tasks[name] = _branch(rng, tasks)
+        tasks[name] = _generate_branch_task(rng, tasks)
     top: dict[str, Any] = {"params": {"p": 0}, "on_failure": rng.choice(("continue", "continue", "stop", "fail_fast"))}
     if any("workflow" in task for task in tasks.values()):
-        top["workflows"] = {"inner": _plain(rng, names[:2])}
+        top["workflows"] = {"inner": _generate_plain(rng, names[:2])}
     if rng.random() < 0.2:
         top["max_parallel"] = rng.choice((1, 2, 3))
     if rng.random() < 0.2:
@@ -69,17 +69,17 @@ def _branched(rng: Random, names: list[str]) -> dict[str, Any]:
             task.update({"group": "g"} if "switch" not in task and rng.random() < 0.7 else {})
     for name in ("cleanup", "other-cleanup"):
         if rng.random() < 0.25:
-            tasks[name] = {**_task(rng, []), "cleanup": {"of": rng.choice(names)}}
+            tasks[name] = {**_generate_task(rng, []), "cleanup": {"of": rng.choice(names)}}
     if rng.random() < 0.4:
-        tasks["end"], top["finally"] = _task(rng, []), ["end"]
+        tasks["end"], top["finally"] = _generate_task(rng, []), ["end"]
     return {**top, "tasks": tasks}
 
 
-def _branch(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
+def _generate_branch_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
     """Draw a task that may go its own way: by conditions of its edges, its join, its own condition."""
-    needs = [_edge(rng, name, earlier[name]) for name in earlier if rng.random() < 0.5]
+    needs = [_generate_edge(rng, name, earlier[name]) for name in earlier if rng.random() < 0.5]
     states = [f"(tasks.{need['task']}.state == 'succeeded')" for need in needs]
-    task = _work(rng)
+    task = _generate_work(rng)
     if rng.random() < 0.15:
         task = {"switch": {"cases": {rng.choice([*states, "run.id < 'h'"]): "one"}, "default": "two"}}
     if needs:
@@ -95,9 +95,9 @@ def _branch(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
     return task | ({"allow_failure": True} if rng.random() < 0.1 else {})
 
 
-def _work(rng: Random) -> dict[str, Any]:
+def _generate_work(rng: Random) -> dict[str, Any]:
     """Draw what a task does, and how often."""
-    task = _task(rng, [])
+    task = _generate_task(rng, [])
     if rng.random() < 0.15:
         task = {"workflow": "inner", "retry": {"count": rng.choice((0, 1)), "delay": "1s"}}
     if "job" in task and rng.random() < 0.3:
@@ -120,7 +120,7 @@ def _work(rng: Random) -> dict[str, Any]:
     return task
 
 
-def _edge(rng: Random, name: str, task: dict[str, Any]) -> dict[str, Any]:
+def _generate_edge(rng: Random, name: str, task: dict[str, Any]) -> dict[str, Any]:
     if "switch" in task and rng.random() < 0.8:
         return {"task": name, "case": rng.choice(("one", "two"))}
     if "adds" in task and rng.random() < 0.6:
@@ -130,7 +130,7 @@ def _edge(rng: Random, name: str, task: dict[str, Any]) -> dict[str, Any]:
     return {"task": name, "on": rng.choice(("succeeded", "succeeded", "failed", "done", "skipped"))}
 
 
-def _task(rng: Random, earlier: list[str]) -> dict[str, Any]:
+def _generate_task(rng: Random, earlier: list[str]) -> dict[str, Any]:
     needs = [name for name in earlier if rng.random() < 0.3]
     task: dict[str, Any] = {"needs": needs} if needs else {}
     match rng.choice(("job", "job", "call", "call", "once", "stage")):
@@ -143,10 +143,10 @@ def _task(rng: Random, earlier: list[str]) -> dict[str, Any]:
         case kind:
             args = {name: f"{{{{ tasks.{name}.output.v }}}}" for name in needs} | {"p": "{{ params.p }}"}
             task["call"] = {"function": "app.f", "args": args} | ({"once": True} if kind == "once" else {})
-    return task | _policy(rng)
+    return task | _generate_policy(rng)
 
 
-def _policy(rng: Random) -> dict[str, Any]:
+def _generate_policy(rng: Random) -> dict[str, Any]:
     task: dict[str, Any] = {}
     if rng.random() < 0.5:
         task["retry"] = {"count": rng.randint(1, 3), "delay": rng.choice(("100ms", "3s"))}

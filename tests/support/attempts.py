@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.waiting import until
-from warrener.core.errors import TaskFailed
+from tests.support.waiting import wait_until
+from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.targets import attempt_dir
-from warrener.targets.base import CannotTell, Job, Lost, Postponed, Seen, Started, State, Target
+from warrener.targets.base import Job, JobActive, JobHandle, JobLost, JobPostponed, JobStatus, JobStatusUnknown, Target
 from warrener.targets.local import LocalTarget
 
 REF = AttemptRef(RunId("0123456789abcdef"), 2, 1)
@@ -32,105 +32,108 @@ def python(program: str) -> tuple[str, str, str]:
     return (sys.executable, "-c", program)
 
 
-def soon(seconds: float) -> float:
+def get_deadline_s(seconds: float) -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME) + seconds
 
 
 async def start(target, job, ref=REF, lease_s=60.0, note="note"):
     """Start a job as soon as the target takes it."""
-    while isinstance(begun := await target.start(ref, replace(job, lease_until_s=soon(lease_s)), note=note), Postponed):
-        await asyncio.sleep(begun.again_s)
+    while isinstance(
+        begun := await target.start(ref, replace(job, lease_until_s=get_deadline_s(lease_s)), metadata=note),
+        JobPostponed,
+    ):
+        await asyncio.sleep(begun.retry_after_s)
     return begun
 
 
-def start_and_die(again: Callable[[], Target], job: Job) -> None:
+def start_and_die(make_target: Callable[[], Target], job: Job) -> None:
     """Be a worker, in a process of its own, that is killed when it has started a job."""
-    asyncio.run(start(again(), job))
+    asyncio.run(start(make_target(), job))
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-async def mean_to_start(target, job, monkeypatch):
+async def leave_unstarted_attempt(target, job, monkeypatch):
     """Leave an attempt as a worker does that dies before a runner has it."""
     with monkeypatch.context() as patch:
         patch.setattr(sys, "executable", "/no/such/python")
-        with pytest.raises(TaskFailed, match="no runner could be started"):
+        with pytest.raises(TaskFailedError, match="no runner could be started"):
             await start(target, job)
 
 
-async def end_of(target, started):
-    while isinstance(state := (await target.look([started], 60))[started.ref], Seen | CannotTell):
+async def wait_for_end(target, started):
+    while isinstance(state := (await target.poll([started], 60))[started.ref], JobActive | JobStatusUnknown):
         pass
     return state
 
 
-async def end_all(target: Target) -> None:
+async def cancel_all(target: Target) -> None:
     """End and forget whatever a test has left."""
-    for left in await target.found():
-        await target.end(left, "cancelled")
-        await end_of(target, left)
-        await target.forget(left)
+    for left in await target.list_jobs():
+        await target.kill(left, "cancelled")
+        await wait_for_end(target, left)
+        await target.clean_up(left)
 
 
-def is_running(state: State) -> bool:
-    return isinstance(state, Seen) and state.phase == "running"
+def is_running(state: JobStatus) -> bool:
+    return isinstance(state, JobActive) and state.phase == "running"
 
 
 async def is_lost(target, started):
-    return isinstance((await target.look([started], 0))[started.ref], Lost)
+    return isinstance((await target.poll([started], 0))[started.ref], JobLost)
 
 
 def output_file(target, started):
-    return attempt_dir.output_of(target.folder_of(started.ref))
+    return attempt_dir.get_output_path(target.get_attempt_dir(started.ref))
 
 
-def text_of(path: Path) -> str:
+def read_text_or_empty(path: Path) -> str:
     return path.read_text() if path.exists() else ""
 
 
-async def printed(target: Target, started: Started) -> dict[str, str]:
+async def read_output(target: Target, started: JobHandle) -> dict[str, str]:
     """Return what a job printed: each stream, and `both` in their common order."""
-    record, text = target.recorded(started), {"stdout": "", "stderr": "", "both": ""}
+    record, text = target.open_output(started), {"stdout": "", "stderr": "", "both": ""}
     while pieces := await asyncio.to_thread(record.read, 100_000):
         for stream, data, missing in pieces:
-            said = (f"[{missing}]" if missing else "") + data.decode("latin-1")
-            text[stream] += said
-            text["both"] += said
+            chunk = (f"[{missing}]" if missing else "") + data.decode("latin-1")
+            text[stream] += chunk
+            text["both"] += chunk
     return text
 
 
-async def has_said(target: Target, started: Started, text: str) -> bool:
-    return text in (await printed(target, started))["stdout"]
+async def output_contains(target: Target, started: JobHandle, text: str) -> bool:
+    return text in (await read_output(target, started))["stdout"]
 
 
-async def has_printed(target: Target, started: Started, text: str) -> None:
+async def wait_for_output(target: Target, started: JobHandle, text: str) -> None:
     """Wait until a job has printed a text."""
-    await until(lambda: has_said(target, started, text))
+    await wait_until(lambda: output_contains(target, started, text))
 
 
-def alive(pid: int) -> bool:
+def is_alive(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[0] not in "ZX"
     except FileNotFoundError:
         return False
 
 
-def carrying(mark: str) -> list[int]:
+def find_pids_with_env(marker: str) -> list[int]:
     """The living processes with a text in their environment."""
     found = []
     for entry in Path("/proc").iterdir():
         try:
-            if entry.name.isdecimal() and mark.encode() in (entry / "environ").read_bytes():
+            if entry.name.isdecimal() and marker.encode() in (entry / "environ").read_bytes():
                 found.append(int(entry.name))
         except OSError:
             continue
-    return [pid for pid in found if alive(pid)]
+    return [pid for pid in found if is_alive(pid)]
 
 
-def runner_of(target: LocalTarget, started: Started) -> int:
-    return int((target.folder_of(started.ref) / "runner").read_text().split()[0])
+def get_runner_pid(target: LocalTarget, started: JobHandle) -> int:
+    return int((target.get_attempt_dir(started.ref) / "runner").read_text().split()[0])
 
 
-def command_of(folder: Path) -> int:
+def get_command_pid(directory: Path) -> int:
     """Return the process of a job's command, by the attempt's folder; 0 before its runner has started it."""
-    runner = text_of(folder / "runner").partition(" ")[0]
-    return int((text_of(Path(f"/proc/{runner}/task/{runner}/children")) or "0").split()[0])
+    runner = read_text_or_empty(directory / "runner").partition(" ")[0]
+    return int((read_text_or_empty(Path(f"/proc/{runner}/task/{runner}/children")) or "0").split()[0])

@@ -9,7 +9,7 @@ from typing import Any
 
 
 @asynccontextmanager
-async def beside(*work: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
+async def run_in_background(*work: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
     """Let this work go on, and cancel it in the end; a failure of it is one of the test."""
     tasks = [asyncio.create_task(one) for one in work]
     try:

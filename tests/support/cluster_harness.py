@@ -8,221 +8,241 @@ from datetime import timedelta
 from random import Random
 from typing import Any
 
-from tests.support.scheduler_harness import Hand, Rig
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from warrener.broker.base import Message
-from warrener.core.errors import Cause, Fenced
-from warrener.core.ids import RunId, shard_of
-from warrener.core.json_utils import compact
-from warrener.core.kinds import Kind
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.commands import Wish
-from warrener.db.rows.configuration import FileVersion
+from warrener.core.errors import FailureCause, FencedError
+from warrener.core.ids import RunId, get_run_shard
+from warrener.core.json_utils import dump_json
+from warrener.core.kinds import TaskKind
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.commands import NewRunCommand
+from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.limits import LimitRow
-from warrener.messages.base import Body
-from warrener.messages.control import Demand
-from warrener.messages.dispatches import Grant, Order
-from warrener.messages.heartbeats import Attributes
-from warrener.messages.reports import Outcome, Reports
-from warrener.messages.submissions import Acceptance, RunRequest, Submit
+from warrener.messages.base import MessageBody
+from warrener.messages.control import SchedulerDemand
+from warrener.messages.dispatches import ClaimGrant, Dispatch
+from warrener.messages.heartbeats import HostAttributes
+from warrener.messages.reports import AttemptOutcome, ReportBatch
+from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitMessage
 from warrener.scheduling.limits import StartRate
-from warrener.workflow.scheduling_policy import read_scheduling
-from warrener_services.scheduler.dispatch.limits import inherit
+from warrener.workflow.scheduling_policy import parse_scheduling_policy
+from warrener_services.scheduler.dispatch.limits import inherit_allocations
 
 
-def nap(
+def sleep_job(
     seconds: float, *, fails: bool = False, resources: Mapping[str, Any] | None = None, **fields: Any
 ) -> dict[str, Any]:
     """Write a job that takes so long."""
-    asks = {} if resources is None else {"resources": resources}
-    return {"job": {"argv": ["fail" if fails else "sleep", str(seconds)], **asks}, **fields}
+    resource_fields = {} if resources is None else {"resources": resources}
+    return {"job": {"argv": ["fail" if fails else "sleep", str(seconds)], **resource_fields}, **fields}
 
 
-def naps(number: int, seconds: float, **fields: Any) -> dict[str, Any]:
-    return {f"t{n}": nap(seconds, **fields) for n in range(number)}
+def sleep_jobs(number: int, seconds: float, **fields: Any) -> dict[str, Any]:
+    return {f"t{n}": sleep_job(seconds, **fields) for n in range(number)}
 
 
 @dataclass
-class Start:
+class StartedAttempt:
     """An attempt that a worker has begun."""
 
-    order: Order
-    grant: Grant
+    dispatch: Dispatch
+    grant: ClaimGrant
     worker: str
     at_s: float
     ends_s: float
 
 
-class Peer(Rig):
+class PeerScheduler(SchedulerHarness):
     """One of several schedulers."""
 
-    def __init__(self, yard: Yard, name: str, first: Rig | None) -> None:
-        self.yard, self.name, self._first = yard, name, first
-        super().__init__(seed=yard.rng.getrandbits(32))
+    def __init__(self, cluster: ClusterHarness, name: str, first: SchedulerHarness | None) -> None:
+        self.cluster, self.name, self._first = cluster, name, first
+        super().__init__(seed=cluster.rng.getrandbits(32))
 
-    def own(self, only: Collection[int] = ()) -> None:
+    def acquire_shards(self, only: Collection[int] = ()) -> None:
         """Take more shards, and read the book."""
         self.store = (self._first or self).store
-        peers = self.engine.book.peers
-        peers.name, peers.others = self.name, {*self.yard.names} - {self.name}
+        peers = self.engine.state.peers
+        peers.name, peers.others = self.name, {*self.cluster.names} - {self.name}
 
         def take(tx: Transaction) -> dict[int, int]:
-            new = [row for row in tx.shards.all() if row.shard in only and row.owner != self.name]
-            inherit(tx, self.name, tx.shards.take(new, self.name) if new else ())
-            return {row.shard: row.epoch for row in tx.shards.all() if row.owner == self.name}
+            new = [row for row in tx.shards.list_all() if row.shard in only and row.owner != self.name]
+            inherit_allocations(tx, self.name, tx.shards.acquire(new, self.name) if new else ())
+            return {row.shard: row.epoch for row in tx.shards.list_all() if row.owner == self.name}
 
-        self.epochs = self.do(take)
-        self.do(lambda tx: self.engine.load(tx, self.epochs, self.now))
+        self.epochs = self.transact(take)
+        self.transact(lambda tx: self.engine.load(tx, self.epochs, self.now))
 
     def _publish(self, message: Message) -> None:
         super()._publish(message)
-        self.yard.queued += [(message.routing_key, order) for order in self.orders]
-        self.orders.clear()
+        self.cluster.queued += [(message.routing_key, dispatch) for dispatch in self.dispatches]
+        self.dispatches.clear()
         for hint in self.hints:
-            for other in self.yard.rigs if isinstance(hint, Demand) else ():
-                other.engine.book.peers.hear(hint, self.now)
+            for other in self.cluster.schedulers if isinstance(hint, SchedulerDemand) else ():
+                other.engine.state.peers.record_demand(hint, self.now)
         self.hints.clear()
 
 
-class Yard:
+class ClusterHarness:
     """Schedulers, their workers, and every start."""
 
-    def __init__(self, schedulers: int = 1, *, seed: int = 1, step_s: float = 1.0, **file: Any) -> None:
+    def __init__(self, schedulers: int = 1, *, seed: int = 1, step_s: float = 1.0, **policy: Any) -> None:
         self.rng, self.step_s, self.now_s = Random(seed), step_s, 0.0
         self.names = [f"scheduler-{n}" for n in range(schedulers)]
-        self.rigs: list[Peer] = []
-        self.hands: dict[str, Hand] = {}
-        self.said: dict[str, dict[str, Any]] = {}
+        self.schedulers: list[PeerScheduler] = []
+        self.workers: dict[str, FakeWorker] = {}
+        self.heartbeat_fields: dict[str, dict[str, Any]] = {}
         self.slowness: dict[str, float] = {}
-        self.queued: list[tuple[str, Order]] = []
-        self.running: list[Start] = []
-        self.starts: list[Start] = []
-        self._beaten_s = 0.0
+        self.queued: list[tuple[str, Dispatch]] = []
+        self.running: list[StartedAttempt] = []
+        self.starts: list[StartedAttempt] = []
+        self._last_heartbeat_s = 0.0
         for n, name in enumerate(self.names):
-            self.rigs.append(Peer(self, name, self.rigs[0] if n else None))
-            self.rigs[n].hands = self.hands
-            self.rigs[n].own(range(n, 4, schedulers))
-        self.rig = self.rigs[0]
-        if file:
-            self.apply(**file)
+            self.schedulers.append(PeerScheduler(self, name, self.schedulers[0] if n else None))
+            self.schedulers[n].workers = self.workers
+            self.schedulers[n].acquire_shards(range(n, 4, schedulers))
+        self.first_scheduler = self.schedulers[0]
+        if policy:
+            self.apply_policy(**policy)
 
-    def apply(self, **file: Any) -> None:
+    def apply_policy(self, **policy: Any) -> None:
         """Apply a scheduling file, as the gateway does."""
-        version = self.rig.do(lambda tx: tx.scheduling.version()) + 1
-        self.rig.do(lambda tx: tx.scheduling.add(FileVersion(version, compact(file), "anna", self.rig.now)))
-        for name, most in read_scheduling(file).quota_bounds.items():
-            self.limit(name, most)
-        self.work(1)
+        version = self.first_scheduler.transact(lambda tx: tx.scheduling.get_version()) + 1
+        self.first_scheduler.transact(
+            lambda tx: tx.scheduling.add(ConfigFileRow(version, dump_json(policy), "anna", self.first_scheduler.now))
+        )
+        for name, maximum in parse_scheduling_policy(policy).quota_limits.items():
+            self.set_limit(name, maximum)
+        self.run_for(1)
 
-    def limit(self, name: str, most: int = 1_000_000, rate: StartRate | None = None) -> None:
-        self.rig.do(lambda tx: tx.limits.set(LimitRow(name, most, "anna", "", self.rig.now, rate)))
+    def set_limit(self, name: str, maximum: int = 1_000_000, rate: StartRate | None = None) -> None:
+        self.first_scheduler.transact(
+            lambda tx: tx.limits.set(LimitRow(name, maximum, "anna", "", self.first_scheduler.now, rate))
+        )
 
-    def hire(
-        self, name: str, slots: int = 4, *, site: str = "local", has: Mapping[str, Any] | None = None, **said: Any
+    def add_worker(
+        self,
+        name: str,
+        slots: int = 4,
+        *,
+        site: str = "local",
+        attribute_fields: Mapping[str, Any] | None = None,
+        **heartbeat_fields: Any,
     ) -> None:
         """Start a worker of jobs with attributes, and with further fields of its heartbeats."""
-        self.hands[name] = Hand(name, Kind.JOB, slots=slots, site=site)
-        attributes = Attributes(**{"cores": 8, "memory_mib": 16_384, **(has or {})})
-        self.said[name] = {"attributes": attributes, "digest": attributes.digest, **said}
-        self.beat()
+        self.workers[name] = FakeWorker(name, TaskKind.JOB, slots=slots, site=site)
+        attributes = HostAttributes(**{"cores": 8, "memory_mib": 16_384, **(attribute_fields or {})})
+        self.heartbeat_fields[name] = {"attributes": attributes, "digest": attributes.digest, **heartbeat_fields}
+        self.send_heartbeats()
 
     def kill(self, name: str) -> None:
-        del self.hands[name]
+        del self.workers[name]
         self.running = [one for one in self.running if one.worker != name]
 
-    def beat(self) -> None:
-        self._beaten_s = self.now_s
+    def send_heartbeats(self) -> None:
+        self._last_heartbeat_s = self.now_s
         beats = [
-            hand.beat(*(one.grant for one in self.running if one.worker == name), **self.said[name])
-            for name, hand in self.hands.items()
+            worker.heartbeat(*(one.grant for one in self.running if one.worker == name), **self.heartbeat_fields[name])
+            for name, worker in self.workers.items()
         ]
-        for rig in self.rigs:
-            self.deliver(rig, *beats)
+        for harness in self.schedulers:
+            self.deliver(harness, *beats)
 
-    def ask(
-        self, tasks: Mapping[str, Any], owner: str = "me", top: Mapping[str, Any] | None = None, **asked: Any
-    ) -> Acceptance:
-        request = RunRequest(**{"key": str(self.rng.getrandbits(64)), **asked})
-        message = Submit(owner=owner, workflow={"workflow": "w", "tasks": tasks, **(top or {})}, runs=[request])
-        for rig in self.rigs:
-            rig.now += timedelta(milliseconds=1)
+    def try_submit(
+        self, tasks: Mapping[str, Any], owner: str = "me", top: Mapping[str, Any] | None = None, **request_fields: Any
+    ) -> SubmissionResult:
+        request = RunSubmission(**{"key": str(self.rng.getrandbits(64)), **request_fields})
+        message = SubmitMessage(owner=owner, workflow={"workflow": "w", "tasks": tasks, **(top or {})}, runs=[request])
+        for harness in self.schedulers:
+            harness.now += timedelta(milliseconds=1)
         try:
-            return self.rig.reply(message).results[0]
-        except Fenced:
-            self.rig.own()
-            return self.rig.reply(message).results[0]
+            return self.first_scheduler.submit_and_get_reply(message).results[0]
+        except FencedError:
+            self.first_scheduler.acquire_shards()
+            return self.first_scheduler.submit_and_get_reply(message).results[0]
 
     def submit(
-        self, tasks: Mapping[str, Any], owner: str = "me", top: Mapping[str, Any] | None = None, **asked: Any
+        self, tasks: Mapping[str, Any], owner: str = "me", top: Mapping[str, Any] | None = None, **request_fields: Any
     ) -> RunId:
-        answer = self.ask(tasks, owner, top, **asked)
+        answer = self.try_submit(tasks, owner, top, **request_fields)
         assert answer.run is not None, answer.problems
         return answer.run
 
-    def wish(self, run: RunId, what: Any, **detail: Any) -> None:
-        wanted = [Wish(run, what, self.rig.now, detail=compact(detail) if detail else None)]
-        self.rig.do(lambda tx: tx.write(Changes(wanted=wanted)))
+    def send_command(self, run: RunId, action: Any, **detail: Any) -> None:
+        wanted = [NewRunCommand(run, action, self.first_scheduler.now, detail=dump_json(detail) if detail else None)]
+        self.first_scheduler.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=wanted)))
 
-    def of(self, run: RunId) -> list[Start]:
-        return [one for one in self.starts if one.order.run == run]
+    def list_starts(self, run: RunId) -> list[StartedAttempt]:
+        return [one for one in self.starts if one.dispatch.run == run]
 
-    def work(self, seconds: float, until: Callable[[], object] = bool) -> None:
+    def run_for(self, seconds: float, until: Callable[[], object] = bool) -> None:
         """Let time pass, or less once something is true."""
         ends_s = self.now_s + seconds
         while self.now_s < ends_s and not until():
             self.now_s += self.step_s
-            for rig in self.rigs:
-                rig.now += timedelta(seconds=self.step_s)
-            self._end()
-            if self.now_s - self._beaten_s >= 5:
-                self.beat()
-            self._begin()
+            for harness in self.schedulers:
+                harness.now += timedelta(seconds=self.step_s)
+            self._finish_attempts()
+            if self.now_s - self._last_heartbeat_s >= 5:
+                self.send_heartbeats()
+            self._claim_dispatches()
 
-    def deliver(self, rig: Peer, *bodies: Body) -> None:
+    def deliver(self, harness: PeerScheduler, *bodies: MessageBody) -> None:
         """Let a scheduler tick, and trade; one that has lost shards finds that out, and begins again."""
         try:
-            rig.deliver(*bodies)
-            if len(self.rigs) > 1 and rig.engine.book.limits.caps:
-                rig.trade()
-        except (Fenced, AssertionError):
-            before = rig.epochs
-            rig.own()
-            if rig.epochs == before:
+            harness.deliver(*bodies)
+            if len(self.schedulers) > 1 and harness.engine.state.limits.caps:
+                harness.rebalance_limits()
+        except (FencedError, AssertionError):
+            before = harness.epochs
+            harness.acquire_shards()
+            if harness.epochs == before:
                 raise
-            rig.deliver(*bodies)
+            harness.deliver(*bodies)
 
-    def _end(self) -> None:
-        stopped = {stop.ref for hand in self.hands.values() for stop in hand.stops}
-        over = [one for one in self.running if one.ends_s <= self.now_s or one.order.ref in stopped]
+    def _finish_attempts(self) -> None:
+        stopped = {stop.ref for worker in self.workers.values() for stop in worker.stops}
+        over = [one for one in self.running if one.ends_s <= self.now_s or one.dispatch.ref in stopped]
         self.running = [one for one in self.running if all(one is not other for other in over)]
-        for rig in self.rigs:
-            self.deliver(rig, *(self._report(one) for one in over if shard_of(one.order.run) in rig.epochs))
+        for harness in self.schedulers:
+            self.deliver(
+                harness, *(self._report(one) for one in over if get_run_shard(one.dispatch.run) in harness.epochs)
+            )
 
-    def _report(self, one: Start) -> Reports:
-        fails = one.order.body["argv"][0] == "fail" or one.ends_s > self.now_s
+    def _report(self, one: StartedAttempt) -> ReportBatch:
+        fails = one.dispatch.body["argv"][0] == "fail" or one.ends_s > self.now_s
         one.ends_s = self.now_s
-        how = {"outcome": Outcome.FAILED, "cause": Cause.EXIT, "exit_code": 1} if fails else {}
-        return self.hands[one.worker].report(one.grant, seconds=self.now_s - one.at_s, **how)
+        how = {"outcome": AttemptOutcome.FAILED, "cause": FailureCause.EXIT, "exit_code": 1} if fails else {}
+        return self.workers[one.worker].report(one.grant, seconds=self.now_s - one.at_s, **how)
 
-    def _begin(self) -> None:
+    def _claim_dispatches(self) -> None:
         """Let workers claim the orders that they have room for, the most urgent first."""
-        free = {name: hand.slots for name, hand in self.hands.items()}
+        free = {name: worker.slots for name, worker in self.workers.items()}
         for one in self.running:
-            free[one.worker] -= one.order.weight
+            free[one.worker] -= one.dispatch.weight
         waiting, self.queued, taken = sorted(self.queued, key=lambda one: -one[1].priority), [], []
-        for queue, order in waiting:
-            able = [name for name in free if queue in (f"worker.{name}", "dedicated" in self.said[name] or "job")]
-            if able := [name for name in able if free[name] >= order.weight]:
-                taken.append((self.hands[self.rng.choice(able)], order))
-                free[taken[-1][0].name] -= order.weight
+        for queue, dispatch in waiting:
+            able = [
+                name
+                for name in free
+                if queue in (f"worker.{name}", "dedicated" in self.heartbeat_fields[name] or "job")
+            ]
+            if able := [name for name in able if free[name] >= dispatch.weight]:
+                taken.append((self.workers[self.rng.choice(able)], dispatch))
+                free[taken[-1][0].name] -= dispatch.weight
             else:
-                self.queued.append((queue, order))
-        for rig in self.rigs:
-            if claims := [hand.claim(order) for hand, order in taken if shard_of(order.run) in rig.epochs]:
-                self.deliver(rig, *claims)
-        grants = {grant.ref: grant for hand in self.hands.values() for grant in hand.grants}
-        for hand, order in taken:
-            hand.grants.clear()
-            if order.ref in grants:
-                seconds = float(order.body["argv"][1]) * self.slowness.get(hand.name, 1)
-                self.starts.append(Start(order, grants[order.ref], hand.name, self.now_s, self.now_s + seconds))
+                self.queued.append((queue, dispatch))
+        for harness in self.schedulers:
+            if claims := [
+                worker.claim(dispatch) for worker, dispatch in taken if get_run_shard(dispatch.run) in harness.epochs
+            ]:
+                self.deliver(harness, *claims)
+        grants = {grant.ref: grant for worker in self.workers.values() for grant in worker.grants}
+        for worker, dispatch in taken:
+            worker.grants.clear()
+            if dispatch.ref in grants:
+                seconds = float(dispatch.body["argv"][1]) * self.slowness.get(worker.name, 1)
+                self.starts.append(
+                    StartedAttempt(dispatch, grants[dispatch.ref], worker.name, self.now_s, self.now_s + seconds)
+                )
                 self.running.append(self.starts[-1])

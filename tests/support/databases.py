@@ -11,20 +11,20 @@ from typing import Any
 
 import pytest
 
-from tests.simulation.faults import Faults
-from tests.simulation.store import Disk, SimStore
+from tests.simulation.faults import FaultRates
+from tests.simulation.store import SimDatabase, SimStore
 from tests.simulation.trace import Trace
 from tests.support.scheduler_harness import memory_engine
 from warrener.core.ids import RunId, new_run_id
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Store
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.db.sqlite import Inline
+from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.ordering import NEVER
 
-Open = Callable[[], Store]
+StoreFactory = Callable[[], Store]
 """Opens one and the same database once more."""
 POSTGRESQL = pytest.param("postgresql", marks=pytest.mark.postgresql)
 SHARDS = 4
@@ -35,21 +35,21 @@ RUN = new_run_id(NOW, 1, _rng)
 
 
 @contextmanager
-def database(url: str) -> Iterator[Open]:
+def open_database(url: str) -> Iterator[StoreFactory]:
     """Lend the database of a URL; or one without any, "in memory" or "simulated"."""
     if url == "in memory":
         engine = memory_engine()
-        yield lambda: SqlStore(Inline(engine))
+        yield lambda: SqlStore(InlineSqliteDriver(engine))
         engine.dispose()
     elif url == "simulated":
-        disk, trace = Disk(SHARDS), Trace(asyncio.get_running_loop().time)
-        yield lambda: SimStore(disk, Random(1), Faults(), trace, committed=lambda: None)
+        disk, trace = SimDatabase(SHARDS), Trace(asyncio.get_running_loop().time)
+        yield lambda: SimStore(disk, Random(1), FaultRates(), trace, committed=lambda: None)
         disk.close()
     else:
         yield lambda: open_store(url)
 
 
-def run_row(key: str = "k", shard: int = 1, **more: Any) -> RunRow:
+def make_run_row(key: str = "k", shard: int = 1, **more: Any) -> RunRow:
     fields: dict[str, Any] = {
         "id": new_run_id(NOW, shard, _rng), "shard": shard, "owner": "me", "key": key, "workflow": "w",
         "digest": "d", "params": "{}", "priority": None, "logical_time": None, "state": "accepted",
@@ -58,14 +58,14 @@ def run_row(key: str = "k", shard: int = 1, **more: Any) -> RunRow:
     return RunRow(**{**fields, **more})
 
 
-def task_row(run: RunId, n: int = 0, **more: Any) -> TaskRow:
+def make_task_row(run: RunId, n: int = 0, **more: Any) -> TaskRow:
     fields: dict[str, Any] = {
         "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "lane": "job", "workflow": "w",
         "section": "{}", "templated": False, "policy": "{}", "priority": 4, "weight": 1, "deadline_at": NEVER,
-        "fanout": 0, "state": State.READY, "unmet": 0, "level": 5, "ready_at": NOW,
+        "fanout": 0, "state": TaskState.READY, "unmet": 0, "level": 5, "ready_at": NOW,
     }  # fmt: skip
     return TaskRow(**{**fields, "queued_at": more.get("ready_at", NOW), **more})
 
 
-async def add(store: Store, *rows: TaskRow, needs: Any = ()) -> None:
-    await store.transact(lambda tx: tx.write(Changes(new_tasks=rows, needs=needs)))
+async def insert_tasks(store: Store, *rows: TaskRow, needs: Any = ()) -> None:
+    await store.transact(lambda tx: tx.write(ChangeSet(new_tasks=rows, needs=needs)))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 
-class Threadless(asyncio.BaseEventLoop):
+class InlineExecutorLoop(asyncio.BaseEventLoop):
     """A loop that runs at once what would have a thread of its own."""
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> Any:

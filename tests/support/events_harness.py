@@ -10,138 +10,160 @@ from unittest.mock import AsyncMock, patch
 
 import httpx
 
-from tests.support.scheduler_harness import at_once, call
-from tests.support.schedules_harness import Office
-from warrener.client.endpoints.data import DataQuestions
-from warrener.client.endpoints.schedules import ScheduleQuestions
-from warrener.client.requests import Ask
-from warrener.core.errors import Refused
-from warrener.core.ids import RunId, shard_of
-from warrener.core.json_utils import compact
-from warrener.db.base import Changes
-from warrener.db.rows.commands import What, Wish
+from tests.support.scheduler_harness import call, run_sync
+from tests.support.schedules_harness import SchedulesHarness
+from warrener.client.endpoints.data import DataApi
+from warrener.client.endpoints.schedules import ScheduleApi
+from warrener.client.requests import HttpRequest
+from warrener.core.errors import InvalidRequestError
+from warrener.core.ids import RunId, get_run_shard
+from warrener.core.json_utils import dump_json
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunRow
-from warrener.events.processor import Dispatcher
-from warrener.messages.control import Wake
-from warrener.messages.dispatches import Order
-from warrener.messages.reports import Outcome
-from warrener.messages.sensors import LookAt, Sighting
-from warrener.messages.submissions import RunRequest, Submit
-from warrener_services.gateway.app import make_app
-from warrener_services.gateway.middleware.admission_control import Refusals
-from warrener_services.gateway.middleware.auth import Tokens
+from warrener.events.processor import EventProcessor
+from warrener.messages.control import WakeupMessage
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener_services.gateway.app import create_app
+from warrener_services.gateway.middleware.admission_control import RejectionLogger
+from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.routes import circuits, subscriptions
 
 
-class _Current:
+class _CurrentGateway:
     """Stands for the gateway of the present request: making an app takes longer than most tests."""
 
     gateway: Any = None
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(_Current.gateway, name)
+        return getattr(_CurrentGateway.gateway, name)
 
 
 @cache
-def _app() -> Any:
-    return make_app(_Current(), tokens=Tokens(""), refusals=Refusals())
+def _get_app() -> Any:
+    return create_app(_CurrentGateway(), tokens=TokenAuthenticator(""), rejections=RejectionLogger())
 
 
-class MillClient(DataQuestions, ScheduleQuestions):
-    def __init__(self, mill: Mill) -> None:
-        self._mill = mill
+class InProcessClient(DataApi, ScheduleApi):
+    def __init__(self, events_harness: EventsHarness) -> None:
+        self._harness = events_harness
 
-    def _ask(self, ask: Ask) -> Any:
+    def _send(self, request: HttpRequest) -> Any:
         async def send() -> httpx.Response:
-            async with httpx.AsyncClient(transport=httpx.ASGITransport(_app()), base_url="http://mill") as client:
-                return await client.request(ask.method, ask.path, params=ask.query, **ask.sent)
+            async with httpx.AsyncClient(transport=httpx.ASGITransport(_get_app()), base_url="http://mill") as client:
+                return await client.request(request.method, request.path, params=request.query, **request.body_kwargs)
 
-        _Current.gateway = self._mill.gateway
-        _Current.gateway.broker = AsyncMock()
+        _CurrentGateway.gateway = self._harness.gateway
+        _CurrentGateway.gateway.broker = AsyncMock()
         with patch.object(circuits, "HEEDED_WITHIN_S", 0), patch.object(subscriptions, "HEEDED_WITHIN_S", 0):
             answer = asyncio.run(send())
         if answer.is_error:
-            raise Refused(f"{answer.status_code} {answer.json()['problems']}")
+            raise InvalidRequestError(f"{answer.status_code} {answer.json()['problems']}")
         return answer.json()
 
 
-class Mill(Office):
+class EventsHarness(SchedulesHarness):
     """`settle` lets ticks and dispatcher work until both rest."""
 
     def __init__(self, now: str = "2026-03-01T12:00:00Z", **more: Any) -> None:
         super().__init__(now, **more)
-        self.client = MillClient(self)
+        self.client = InProcessClient(self)
 
     def crash(self) -> None:
         super().crash()
-        self.dispatcher = Dispatcher(
-            self.store, lambda: self.now, self.terms.shards, self.terms.rng, self.terms.cpu_clock
+        self.event_processor = EventProcessor(
+            self.store, lambda: self.now, self.config.shards, self.config.rng, self.config.cpu_clock
         )
 
     def settle(self) -> None:
         for _ in range(500):
-            self.deliver(*(hand.beat() for hand in self.hands.values()), Wake(shards=[*self.epochs], dispatch=True))
-            if min(self.do(lambda tx: tx.dispatch.agenda()).values(), default=self.now + timedelta(1)) <= self.now:
-                at_once(self.dispatcher.step())
-            elif self.engine.book.look_at > self.now:
+            self.deliver(
+                *(worker.heartbeat() for worker in self.workers.values()),
+                WakeupMessage(shards=[*self.epochs], dispatch=True),
+            )
+            if (
+                min(self.transact(lambda tx: tx.events.get_next_due_times()).values(), default=self.now + timedelta(1))
+                <= self.now
+            ):
+                run_sync(self.event_processor.step())
+            elif self.engine.state.next_poll_at > self.now:
                 return
         raise AssertionError("the dispatcher finds no rest")
 
     def archive(self, run: RunId) -> None:
         """Take an ended run out of the store, with the others of its shard."""
-        self.do(lambda tx: tx.past.drop(tx.past.find(shard_of(run), self.now, 100), self.now))
-        assert not self.do(lambda tx: tx.runs.load([run]))
+        self.transact(
+            lambda tx: tx.retention.delete_rows(
+                tx.retention.find_expired_rows(get_run_shard(run), self.now, 100), self.now
+            )
+        )
+        assert not self.transact(lambda tx: tx.runs.load([run]))
 
-    def later(self, **length: float) -> None:
+    def advance_and_settle(self, **duration: float) -> None:
         self.settle()
-        self.now += timedelta(**length or {"seconds": 1})
+        self.now += timedelta(**duration or {"seconds": 1})
         self.settle()
 
-    def begin(self, tasks: Any, name: str = "w", top: Any = None, owner: str = "me", **request: Any) -> RunId:
+    def start_run(self, tasks: Any, name: str = "w", top: Any = None, owner: str = "me", **request: Any) -> RunId:
         workflow = {"workflow": name, "tasks": tasks, **(top or {})}
-        asked = Submit(owner=owner, workflow=workflow, runs=[RunRequest(key=f"k{next(self._numbers)}", **request)])
-        (result,) = self.reply(asked).results
+        submission = SubmitMessage(
+            owner=owner, workflow=workflow, runs=[RunSubmission(key=f"k{next(self._numbers)}", **request)]
+        )
+        (result,) = self.submit_and_get_reply(submission).results
         assert result.run, result.problems
         self.settle()
         return result.run
 
-    def put_up(self, name: str, tasks: Any = None, **top: Any) -> None:
+    def deploy_workflow(self, name: str, tasks: Any = None, **top: Any) -> None:
         self.client.deploy({"workflow": name, "tasks": tasks or {"a": call()}, **top})
         self.settle()
 
-    def flying(self, run: str | None = None) -> list[Order]:
-        held = {row.attempt_ref for row in self.engine.book.in_flight.values()}
-        return [*{one.ref: one for one in self.orders if one.ref in held and run in (None, one.run)}.values()]
+    def list_in_flight(self, run: str | None = None) -> list[Dispatch]:
+        held = {row.attempt_ref for row in self.engine.state.in_flight.values()}
+        return [*{one.ref: one for one in self.dispatches if one.ref in held and run in (None, one.run)}.values()]
 
-    def end(self, run: str | None = None, **report: Any) -> None:
+    def finish_attempts(self, run: str | None = None, **report: Any) -> None:
         """End the attempts in flight; with a `cause` they fail."""
-        outcome = Outcome.FAILED if "cause" in report else Outcome.SUCCEEDED
-        for one in self.flying(run):
-            hand = next(hand for hand in self.hands.values() if hand.kind == one.task_kind)
-            self.deliver(hand.report(one if one.token else self.grant(hand, one), outcome, **report))
+        outcome = AttemptOutcome.FAILED if "cause" in report else AttemptOutcome.SUCCEEDED
+        for one in self.list_in_flight(run):
+            worker = next(worker for worker in self.workers.values() if worker.kind == one.task_kind)
+            self.deliver(worker.report(one if one.token else self.grant(worker, one), outcome, **report))
         self.settle()
 
-    def wish(self, run: RunId, what: What, **detail: Any) -> None:
-        self.do(
-            lambda tx: tx.write(Changes(wanted=[Wish(run, what, self.now, detail=compact(detail) if detail else None)]))
+    def send_command(self, run: RunId, action: CommandAction, **detail: Any) -> None:
+        self.transact(
+            lambda tx: tx.write(
+                ChangeSet(
+                    forwarded_commands=[
+                        NewRunCommand(run, action, self.now, detail=dump_json(detail) if detail else None)
+                    ]
+                )
+            )
         )
         self.settle()
 
-    def see(self, state: str, **more: Any) -> list[LookAt]:
+    def answer_sensor_checks(self, state: str, **more: Any) -> list[SensorCheck]:
         """Answer the looks that the dispatcher wants, and return them."""
-        wanted, self.dispatcher.lookout.wanted = self.dispatcher.lookout.wanted, {}
-        at_once(self.dispatcher.hear({name: (one, Sighting(state=state, **more)) for name, one in wanted.items()}))
+        wanted, self.event_processor.sensors.requests = self.event_processor.sensors.requests, {}
+        run_sync(
+            self.event_processor.handle_sensor_results(
+                {name: (one, SensorResult(state=state, **more)) for name, one in wanted.items()}
+            )
+        )
         self.settle()
-        return [one.look for one in wanted.values()]
+        return [one.check for one in wanted.values()]
 
-    def why(self, run: RunId, task: str = "a") -> str:
-        return str(self.client._ask(Ask("GET", f"/runs/{run}/tasks/{task}/why")))
+    def explain(self, run: RunId, task: str = "a") -> str:
+        return str(self.client._send(HttpRequest("GET", f"/runs/{run}/tasks/{task}/why")))
 
-    def runs_of(self, workflow: str) -> list[RunRow]:
-        runs = (run for run in map(self.run, self.all_runs()) if run.workflow == workflow)
+    def list_runs_of(self, workflow: str) -> list[RunRow]:
+        runs = (run for run in map(self.get_run, self.list_runs()) if run.workflow == workflow)
         return sorted(runs, key=lambda run: (run.accepted_at, len(run.key), run.key))
 
-    def alerted(self, kind: str) -> list[tuple[str, bool]]:
+    def list_alerts(self, kind: str) -> list[tuple[str, bool]]:
         """Return the texts of the alerts of a kind, each with whether it is an end."""
-        rows = at_once(self.store.look(lambda db: db.exec_driver_sql("SELECT kind, text, over FROM alerts").all()))
+        rows = run_sync(self.store.read_raw(lambda db: db.exec_driver_sql("SELECT kind, text, over FROM alerts").all()))
         return [(text, bool(over)) for its, text, over in rows if its == kind]

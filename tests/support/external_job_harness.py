@@ -8,57 +8,59 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
-from tests.support.events_harness import Mill
-from tests.support.scheduler_harness import Hand
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import FakeWorker
 from warrener.config.settings import Settings
-from warrener.core.errors import Cause, TaskFailed
-from warrener.messages.reports import Outcome
-from warrener.worker.control import sighting_of
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.messages.reports import AttemptOutcome
+from warrener.worker.control import run_sensor_check
 from warrener.worker.executor import Assignment
-from warrener_services.external.executor import load_frameworks
+from warrener_services.external.executor import load_external_executors
 
 
-def example(language: str, begins: str = "") -> str:
+def read_doc_example(language: str, begins: str = "") -> str:
     page = (Path(__file__).parents[2] / "docs/frameworks.md").read_text()
     return begins + page.partition(f"```{language}\n{begins}")[2].partition("```")[0]
 
 
-class Served(Mill):
-    def __init__(self, folder: Path, name: str, options: Any) -> None:
-        (file := folder / "frameworks.yaml").write_text(json.dumps({"frameworks": {name: options}}))
-        settings = Settings(frameworks=file, secrets=folder, stage_hosts="127.0.0.1", gateway="http://mill")
-        (self.performer,) = load_frameworks(settings)
+class ExternalJobHarness(EventsHarness):
+    def __init__(self, directory: Path, name: str, options: Any) -> None:
+        (file := directory / "frameworks.yaml").write_text(json.dumps({"frameworks": {name: options}}))
+        settings = Settings(frameworks=file, secrets=directory, stage_hosts="127.0.0.1", gateway="http://mill")
+        (self.executor,) = load_external_executors(settings)
         super().__init__()
-        self.launcher = Hand("launcher", app=name)
-        self.hire(self.launcher)
+        self.launcher = FakeWorker("launcher", app=name)
+        self.add_workers(self.launcher)
 
-    def order(self, args: Any = None, **more: Any) -> Any:
-        return self.begin({"a": {"framework": {"name": self.performer.name, "args": args or {}}, **more}})
+    def submit_external(self, args: Any = None, **more: Any) -> Any:
+        return self.start_run({"a": {"framework": {"name": self.executor.name, "args": args or {}}, **more}})
 
-    def claimed(self) -> Assignment:
-        self.granted = self.grant(self.launcher, order := self.take_order())
-        return Assignment(order, Mock(), self.granted.token, self.launcher.boot, None, Mock())
+    def claim_assignment(self) -> Assignment:
+        self.granted = self.grant(self.launcher, dispatch := self.last_dispatch())
+        return Assignment(dispatch, Mock(), self.granted.token, self.launcher.instance_id, None, Mock())
 
     def launch(self) -> Any:
         try:
-            output = asyncio.run(self.performer.perform(self.claimed()))
-        except TaskFailed as error:
-            is_down = error.cause is Cause.TARGET_DOWN
-            return self.tell(Outcome.FAILED, cause="target_down" if is_down else "exit", message=str(error))
-        self.tell(output=output)
+            output = asyncio.run(self.executor.execute(self.claim_assignment()))
+        except TaskFailedError as error:
+            is_down = error.cause is FailureCause.TARGET_DOWN
+            return self.send_report(
+                AttemptOutcome.FAILED, cause="target_down" if is_down else "exit", message=str(error)
+            )
+        self.send_report(output=output)
         return output.get("id")
 
-    def tell(self, outcome: Outcome = Outcome.SUCCEEDED, **report: Any) -> None:
+    def send_report(self, outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED, **report: Any) -> None:
         self.deliver(self.launcher.report(self.granted, outcome, **report))
         self.settle()
 
     def poll(self, run: Any) -> str:
         """Let time pass, take the look that is wanted then, and return the state of the task."""
-        self.dispatcher.lookout.wanted.clear()
-        self.later(seconds=30)
-        for wanted in [*self.dispatcher.lookout.wanted.values()]:
-            self.see(**asyncio.run(sighting_of(self.performer, wanted.look)).model_dump())
-        return self.task(run).state
+        self.event_processor.sensors.requests.clear()
+        self.advance_and_settle(seconds=30)
+        for wanted in [*self.event_processor.sensors.requests.values()]:
+            self.answer_sensor_checks(**asyncio.run(run_sensor_check(self.executor, wanted.check)).model_dump())
+        return self.get_task(run).state
 
     def poll_to_end(self, run: Any) -> str:
         return next(state for _ in range(100) if (state := self.poll(run)) != "deferred")

@@ -24,29 +24,31 @@ from cryptography.x509.oid import NameOID
 USER, PASSWORD = "warrener", "correct horse"
 
 
-class Authority:
+class CertificateAuthority:
     """A certificate authority that lives as long as a test."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self._name = _name("A throw-away authority")
-        self.file = folder / "ca.pem"
-        certificate = self._signed(self._name, self._key, x509.BasicConstraints(ca=True, path_length=None), [])
+        self._name = _make_name("A throw-away authority")
+        self.file = directory / "ca.pem"
+        certificate = self._sign(self._name, self._key, x509.BasicConstraints(ca=True, path_length=None), [])
         self.file.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
-    def server(self, *names: str, days: int = 1) -> ssl.SSLContext:
+    def make_server_context(self, *names: str, days: int = 1) -> ssl.SSLContext:
         """Return the TLS of a server with a certificate for these names, which ends after so many days."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(self.certificate(*names, days=days))
+        context.load_cert_chain(self.issue_certificate(*names, days=days))
         return context
 
-    def certificate(self, *names: str, days: int = 1) -> Path:
+    def issue_certificate(self, *names: str, days: int = 1) -> Path:
         """Return a file with a key and its certificate for these names."""
         key = ec.generate_private_key(ec.SECP256R1())
         basic = x509.BasicConstraints(ca=False, path_length=None)
-        certificate = self._signed(_name(names[0]), key, basic, [_general(name) for name in names], days=days)
-        file = self._folder / f"{names[0]}-{days}.pem"
+        certificate = self._sign(
+            _make_name(names[0]), key, basic, [_make_general_name(name) for name in names], days=days
+        )
+        file = self._directory / f"{names[0]}-{days}.pem"
         file.write_bytes(
             key.private_bytes(
                 serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
@@ -55,7 +57,7 @@ class Authority:
         )
         return file
 
-    def _signed(self, subject: x509.Name, key: Any, basic: Any, names: list[Any], *, days: int = 1) -> x509.Certificate:
+    def _sign(self, subject: x509.Name, key: Any, basic: Any, names: list[Any], *, days: int = 1) -> x509.Certificate:
         now = datetime.now(UTC)
         begin = min(now, now + timedelta(days=days)) - timedelta(days=1)
         builder = (
@@ -75,11 +77,11 @@ class Authority:
         return builder.sign(self._key, hashes.SHA256())
 
 
-def _name(common: str) -> x509.Name:
+def _make_name(common: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common)])
 
 
-def _general(name: str) -> x509.GeneralName:
+def _make_general_name(name: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ip_address(name))
     except ValueError:
@@ -95,15 +97,15 @@ class MailServer:
     recipients: list[str] = field(default_factory=list)
     answers: dict[str, str] = field(default_factory=dict)
     accepts: bool = True
-    came: asyncio.Condition = field(default_factory=asyncio.Condition)
+    changed: asyncio.Condition = field(default_factory=asyncio.Condition)
     tries: int = 0
 
     async def handle_RCPT(  # noqa: N802 - aiosmtpd's name
         self, server: SMTP, session: Session, envelope: Envelope, address: str, options: list[str]
     ) -> str:
         self.tries += 1
-        async with self.came:
-            self.came.notify_all()
+        async with self.changed:
+            self.changed.notify_all()
         if address in self.answers:
             return self.answers[address]
         envelope.rcpt_tos.append(address)
@@ -115,23 +117,23 @@ class MailServer:
         assert isinstance(envelope.content, bytes)
         mail = message_from_bytes(envelope.content, policy=default)
         assert isinstance(mail, EmailMessage)
-        async with self.came:
+        async with self.changed:
             self.mails.append(mail)
             self.recipients += envelope.rcpt_tos
-            self.came.notify_all()
+            self.changed.notify_all()
         return "250 taken"
 
-    async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(60), self.came:
-            await self.came.wait_for(condition)
+    async def wait_until(self, condition: Callable[[], bool]) -> None:
+        async with asyncio.timeout(60), self.changed:
+            await self.changed.wait_for(condition)
 
-    async def until_mails(self, number: int) -> list[EmailMessage]:
-        await self.until(lambda: len(self.mails) >= number)
+    async def wait_for_mails(self, number: int) -> list[EmailMessage]:
+        await self.wait_until(lambda: len(self.mails) >= number)
         return self.mails
 
 
 @asynccontextmanager
-async def mail_server(
+async def run_mail_server(
     *, tls: ssl.SSLContext | None = None, implicit: bool = False, auth: bool = False, port: int = 0
 ) -> AsyncIterator[MailServer]:
     """Run a server: STARTTLS with `tls`, TLS from the beginning with `implicit`, neither without."""

@@ -7,18 +7,18 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from xml.etree import ElementTree as ET
 
-from tests.support.scheduler_harness import Hand, Rig, jobber
-from warrener.core.errors import Cause
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, make_job_worker
+from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.run_states import FINAL, RunState
-from warrener.core.task_states import State
-from warrener.messages.reports import Outcome
-from warrener.messages.submissions import RunRequest, Submit
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import TaskState
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.submissions import RunSubmission, SubmitMessage
 
 TRUE = ("${true}", "${ 2 gt 1 }", "true")
 
 
-class Walk:
+class OozieTokenWalk:
     """Where the token goes if these actions fail. Decisions have constants only.
 
     `killed`: whether it comes to a kill; `ran`: the actions on its way, if it does not.
@@ -41,10 +41,10 @@ class Walk:
         match node.tag:
             case "action":
                 self.ran.add(str(name))
-                return self._follow(_to(node, "error" if name in self._failing else "ok"))
+                return self._follow(_get_transition(node, "error" if name in self._failing else "ok"))
             case "decision":
                 cases = [case for case in node.iter("case") if (case.text or "").strip() in TRUE]
-                return self._follow(cases[0].get("to") if cases else _to(node, "switch/default"))
+                return self._follow(cases[0].get("to") if cases else _get_transition(node, "switch/default"))
             case "fork":
                 ends = {self._follow(path.get("start")) for path in node.iter("path")}
                 if "kill" in ends:
@@ -57,51 +57,60 @@ class Walk:
                 return node.tag
 
 
-def _to(node: ET.Element, way: str) -> str | None:
-    found = node.find(way)
+def _get_transition(node: ET.Element, tag: str) -> str | None:
+    found = node.find(tag)
     assert found is not None
     return found.get("to")
 
 
 def run_imported(
-    rig: Rig, definition: Mapping[str, Any], failing: frozenset[str], params: Mapping[str, str] | None = None
+    harness: SchedulerHarness,
+    definition: Mapping[str, Any],
+    failing: frozenset[str],
+    params: Mapping[str, str] | None = None,
 ) -> RunId:
     """Run a workflow; tasks of these names fail, others succeed. Jobs that end the run are really run."""
-    hand = jobber("job-a", slots=100)
-    rig.hire(hand)
-    request = RunRequest(key="k", params=dict(params or {}))
-    accepted = rig.reply(Submit(owner="me", workflow=dict(definition), runs=[request])).results[0]
+    worker = make_job_worker("job-a", slots=100)
+    harness.add_workers(worker)
+    request = RunSubmission(key="k", params=dict(params or {}))
+    accepted = harness.submit_and_get_reply(
+        SubmitMessage(owner="me", workflow=dict(definition), runs=[request])
+    ).results[0]
     assert accepted.run is not None, accepted.problems
     ending = {name for name, task in definition["tasks"].items() if "abort_on" in task}
     done = 0
     for _ in range(200):
-        for order in rig.orders[done:]:
+        for dispatch in harness.dispatches[done:]:
             done += 1
-            granted = len(hand.grants)
-            rig.deliver(hand.claim(order))
-            if len(hand.grants) > granted:  # it was not cancelled meanwhile
-                code = _run(order.body["argv"]) if order.task_name in ending else int(order.task_name in failing)
-                _report(rig, hand, code)
-        if rig.run(accepted.run).state in FINAL:
+            granted = len(worker.grants)
+            harness.deliver(worker.claim(dispatch))
+            if len(worker.grants) > granted:  # it was not cancelled meanwhile
+                code = (
+                    _run(dispatch.body["argv"]) if dispatch.task_name in ending else int(dispatch.task_name in failing)
+                )
+                _report(harness, worker, code)
+        if harness.get_run(accepted.run).state in FINAL_RUN_STATES:
             return accepted.run
-        rig.wait(seconds=1)
-    raise AssertionError(f"it does not end: {rig.states(accepted.run)}")
+        harness.advance(seconds=1)
+    raise AssertionError(f"it does not end: {harness.get_states(accepted.run)}")
 
 
 def _run(argv: Sequence[str]) -> int:
     return subprocess.run(argv, check=False, capture_output=True).returncode
 
 
-def _report(rig: Rig, hand: Hand, code: int) -> None:
+def _report(harness: SchedulerHarness, worker: FakeWorker, code: int) -> None:
     """Report how the attempt ended that was granted last."""
-    failed = {"outcome": Outcome.FAILED, "cause": Cause.EXIT, "message": f"exit code {code}"} if code else {}
-    rig.deliver(hand.report(hand.grants[-1], **failed, exit_code=code))
+    failed = (
+        {"outcome": AttemptOutcome.FAILED, "cause": FailureCause.EXIT, "message": f"exit code {code}"} if code else {}
+    )
+    harness.deliver(worker.report(worker.grants[-1], **failed, exit_code=code))
 
 
-def ran(rig: Rig, run: RunId) -> set[str]:
+def list_attempted_tasks(harness: SchedulerHarness, run: RunId) -> set[str]:
     """Return the tasks that were tried."""
-    return {name for name, state in rig.states(run).items() if state in (State.SUCCEEDED, State.FAILED)}
+    return {name for name, state in harness.get_states(run).items() if state in (TaskState.SUCCEEDED, TaskState.FAILED)}
 
 
-def succeeded(rig: Rig, run: RunId) -> bool:
-    return rig.run(run).state == RunState.SUCCEEDED
+def has_succeeded(harness: SchedulerHarness, run: RunId) -> bool:
+    return harness.get_run(run).state == RunState.SUCCEEDED

@@ -6,100 +6,102 @@ from random import Random
 from typing import Any
 
 from tests.support.scheduler_harness import call
-from warrener.messages.dispatches import Order
-from warrener.workflow.planning.map_items import Bookmark, Page, ReadSection
+from warrener.messages.dispatches import Dispatch
+from warrener.workflow.planning.map_items import ItemPage, PageCursor, ReadItemsSpec
 
 ITEMS: list[list[int]] = [[1, 2, 3], [], [1]]
 ABORTING_EXIT = 3
 
 
-def workflow(chance: Random) -> dict[str, Any]:
+def generate_workflow(rng: Random) -> dict[str, Any]:
     """Draw a workflow. It may be one that is refused: with a join that would always be skipped, for example."""
     inner: dict[str, Any] = {"tasks": {"w": call(), "v": call(needs=["w"])}}
-    if chance.random() < 0.4:
+    if rng.random() < 0.4:
         inner["tasks"]["m"] = call(for_each=[1, 2])
     top: dict[str, Any] = {"workflow": "w", "params": {"p": 0}, "workflows": {"in": inner}}
-    if chance.random() < 0.2:
-        top["max_parallel"] = chance.randrange(1, 4)
-    if chance.random() < 0.25:
-        top["on_failure"] = chance.choice(["stop", "fail_fast"])
-    if chance.random() < 0.3:
-        top["groups"] = {"g": {"max": chance.randrange(1, 3)}}
+    if rng.random() < 0.2:
+        top["max_parallel"] = rng.randrange(1, 4)
+    if rng.random() < 0.25:
+        top["on_failure"] = rng.choice(["stop", "fail_fast"])
+    if rng.random() < 0.3:
+        top["groups"] = {"g": {"max": rng.randrange(1, 3)}}
     tasks: dict[str, Any] = {}
-    for n in range(chance.randrange(3, 8)):
-        name, task = _task(chance, n, tasks)
-        if "groups" in top and "switch" not in task and chance.random() < 0.5:
+    for n in range(rng.randrange(3, 8)):
+        name, task = _generate_task(rng, n, tasks)
+        if "groups" in top and "switch" not in task and rng.random() < 0.5:
             task["group"] = "g"
         tasks[name] = task
     plain = [name for name, task in tasks.items() if "switch" not in task]
     for name in ("cleanup", "other-cleanup"):
-        if plain and chance.random() < 0.3:
-            tasks[name] = call(cleanup={"of": chance.choice(plain)})
-    if chance.random() < 0.4:
+        if plain and rng.random() < 0.3:
+            tasks[name] = call(cleanup={"of": rng.choice(plain)})
+    if rng.random() < 0.4:
         tasks |= {"last": call(), "very-last": call(needs=["last"])}
         top["finally"] = ["last", "very-last"]
     return {**top, "tasks": tasks}
 
 
-def added(chance: Random, adder: str) -> dict[str, Any]:
+def generate_added_tasks(rng: Random, adder: str) -> dict[str, Any]:
     """Draw the output of a task that adds tasks; another attempt may add others."""
     forms = [call(), call(args={"p": "{{ params.p }}"}), call(for_each=[1, 2]), {"workflow": "in"}]
-    return {"tasks": {f"{adder}-{name}": chance.choice(forms) for name in chance.sample("abc", chance.randrange(3))}}
+    return {"tasks": {f"{adder}-{name}": rng.choice(forms) for name in rng.sample("abc", rng.randrange(3))}}
 
 
-def page_for(order: Order) -> dict[str, Any]:
+def make_item_page(dispatch: Dispatch) -> dict[str, Any]:
     """Return the page that a reader is ordered to read. A file has the numbers below its name, and a page two."""
-    asked = ReadSection.model_validate(order.body)
-    lines, end = int(asked.read), asked.kept + 2
-    following = Bookmark(start_bytes=end, line=end + 1, version="1") if end < lines else None
-    return Page(items=[*range(lines)][asked.kept : end], next=following).model_dump()
+    request = ReadItemsSpec.model_validate(dispatch.body)
+    lines, end = int(request.read), request.kept + 2
+    following = PageCursor(start_bytes=end, line=end + 1, version="1") if end < lines else None
+    return ItemPage(items=[*range(lines)][request.kept : end], next=following).model_dump()
 
 
-def _task(chance: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[str, Any]]:
-    needed = chance.sample([*earlier], min(len(earlier), chance.choice([0, 1, 1, 2, 3])))
-    needs = [_need(chance, name, earlier[name]) for name in needed]
-    kind = chance.random()
+def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[str, Any]]:
+    needed = rng.sample([*earlier], min(len(earlier), rng.choice([0, 1, 1, 2, 3])))
+    needs = [_generate_dependency(rng, name, earlier[name]) for name in needed]
+    kind = rng.random()
     if kind < 0.12:
-        cases = {"on": str(chance.randrange(3)), "cases": {"0": "a", "1": "b"}, "default": "b"}
+        cases = {"on": str(rng.randrange(3)), "cases": {"0": "a", "1": "b"}, "default": "b"}
         return f"s{n}", {"switch": cases, "needs": needs}
-    task: dict[str, Any] = {"workflow": "in"} if kind < 0.27 else call(args=_perhaps(chance, 0.5, p="{{ params.p }}"))
+    task: dict[str, Any] = (
+        {"workflow": "in"} if kind < 0.27 else call(args=_sample_fields(rng, 0.5, p="{{ params.p }}"))
+    )
     maps = [name for name, one in earlier.items() if "for_each" in one or _is_chained(one)]
-    if maps and chance.random() < 0.35:
-        followed = chance.choice(maps)
+    if maps and rng.random() < 0.35:
+        followed = rng.choice(maps)
         needs = [need for need in needs if need != followed and (isinstance(need, str) or need["task"] != followed)]
         needs.append({"task": followed, "each": True})
-    elif chance.random() < 0.3:
-        bounds = _perhaps(chance, 0.3, max_parallel=1, tolerate=1, on_failure="fail_fast")
-        task["for_each"] = _source(chance, needed) | bounds
-        task |= _perhaps(chance, 0.2, when="item != 2")
-    elif "call" in task and chance.random() < 0.2:
+    elif rng.random() < 0.3:
+        bounds = _sample_fields(rng, 0.3, max_parallel=1, tolerate=1, on_failure="fail_fast")
+        task["for_each"] = _generate_item_source(rng, needed) | bounds
+        task |= _sample_fields(rng, 0.2, when="item != 2")
+    elif "call" in task and rng.random() < 0.2:
         task["adds"] = task["call"]["args"]["adds"] = True
     elif "call" in task:
-        task |= _perhaps(chance, 0.1, repeat={"max": 2}, approve={"timeout": "4s", "default": "approve"})
+        task |= _sample_fields(rng, 0.1, repeat={"max": 2}, approve={"timeout": "4s", "default": "approve"})
     if "call" in task:
-        task |= _perhaps(chance, 0.15, abort_on={"exit": ABORTING_EXIT, "as": chance.choice(["failed", "succeeded"])})
-    task |= _perhaps(chance, 0.2, retry={"count": 1, "delay": "1s"}, allow_failure=True, delay="3s")
+        task |= _sample_fields(rng, 0.15, abort_on={"exit": ABORTING_EXIT, "as": rng.choice(["failed", "succeeded"])})
+    task |= _sample_fields(rng, 0.2, retry={"count": 1, "delay": "1s"}, allow_failure=True, delay="3s")
     if any(isinstance(need, dict) and need.get("on") in ("failed", "done") for need in needs):
-        task |= _perhaps(chance, 0.5, recovers=True)
+        task |= _sample_fields(rng, 0.5, recovers=True)
     if len(needs) > 1:
-        task |= _perhaps(chance, 0.6, join=chance.choice(["none_failed", "any", "all_done"]))
+        task |= _sample_fields(rng, 0.6, join=rng.choice(["none_failed", "any", "all_done"]))
     return f"t{n}", {**task, "needs": needs}
 
 
-def _source(chance: Random, needed: list[str]) -> dict[str, Any]:
+def _generate_item_source(rng: Random, needed: list[str]) -> dict[str, Any]:
     """Draw where a map has its items from: a list, or a file that one of its needs has made."""
-    items = chance.choice(ITEMS)
-    if needed and chance.random() < 0.4:
-        return {"json_lines": str(len(items)), "made_by": chance.choice(needed)}
+    items = rng.choice(ITEMS)
+    if needed and rng.random() < 0.4:
+        return {"json_lines": str(len(items)), "made_by": rng.choice(needed)}
     return {"over": items}
 
 
-def _need(chance: Random, name: str, task: dict[str, Any]) -> str | dict[str, Any]:
-    if "adds" in task and chance.random() < 0.5:
+def _generate_dependency(rng: Random, name: str, task: dict[str, Any]) -> str | dict[str, Any]:
+    if "adds" in task and rng.random() < 0.5:
         return {"task": name, "with_added": True}
     if name.startswith("s"):
-        return {"task": name, "case": chance.choice(["a", "b"])}
-    on = chance.choices([None, "failed", "done", "skipped"], [60, 15, 20, 5])[0]
+        return {"task": name, "case": rng.choice(["a", "b"])}
+    on = rng.choices([None, "failed", "done", "skipped"], [60, 15, 20, 5])[0]
     return name if on is None else {"task": name, "on": on}
 
 
@@ -107,6 +109,6 @@ def _is_chained(task: dict[str, Any]) -> bool:
     return any(isinstance(need, dict) and need.get("each") for need in task.get("needs", ()))
 
 
-def _perhaps(chance: Random, share: float, **fields: Any) -> dict[str, Any]:
+def _sample_fields(rng: Random, probability: float, **fields: Any) -> dict[str, Any]:
     """Choose some of these fields, each with the same chance."""
-    return {name: value for name, value in fields.items() if chance.random() < share}
+    return {name: value for name, value in fields.items() if rng.random() < probability}

@@ -29,7 +29,7 @@ def replay_migrations() -> Iterator[None]:
 
 
 def _upgrade(connection: Connection) -> None:
-    migrations.take_turn(connection)
+    migrations.acquire_lock(connection)
     dialect = connection.dialect.name
     if inspect(connection).get_table_names():
         upgrade(connection)

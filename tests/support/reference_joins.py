@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 
-_BAD = ("failed", "expired", "cancelled", "upstream_failed")
+_UNSUCCESSFUL = ("failed", "expired", "cancelled", "upstream_failed")
 
 
-def edge(on: str | None, state: State, chosen: str | None, *, has_begun: bool = True) -> str:
+def evaluate_edge(on: str | None, state: TaskState, chosen: str | None, *, has_begun: bool = True) -> str:
     """Tell whether an edge is kept, void or broken, now that the task before it has ended; or says nothing."""
     if on == "over":
         return "neutral"
@@ -23,17 +23,17 @@ def edge(on: str | None, state: State, chosen: str | None, *, has_begun: bool = 
         return "void"
     if on == "done":
         return "kept" if state in ("succeeded", "failed", "expired") else "broken"
-    if state in _BAD:
+    if state in _UNSUCCESSFUL:
         return "broken"
     return "kept" if on in (None, "succeeded", "each") or chosen in on.removeprefix("case:").split(",") else "void"
 
 
-def fate(join: str, edges: Sequence[str]) -> str:
+def evaluate_join(join: str, edges: Sequence[str]) -> str:
     """Tell what becomes of a task once everything that it needs has ended."""
-    broken, kept = edges.count("broken"), edges.count("kept")
-    if join == "all_done" or (join == "any" and kept):
+    broken, satisfied = edges.count("broken"), edges.count("kept")
+    if join == "all_done" or (join == "any" and satisfied):
         return "run"
     if broken:
         return "fail"
-    enough = kept + edges.count("neutral") == len(edges) if join == "all_succeeded" else kept > 0
+    enough = satisfied + edges.count("neutral") == len(edges) if join == "all_succeeded" else satisfied > 0
     return "run" if enough else "skip"

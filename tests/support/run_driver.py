@@ -4,91 +4,93 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.scheduler_harness import Hand, Rig, begin
-from warrener.core.errors import Cause
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, submit_run
+from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.json_utils import compact
-from warrener.core.kinds import Kind
-from warrener.core.run_states import FINAL, RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import What, Wish
-from warrener.messages.dispatches import Order
-from warrener.messages.reports import Outcome
-from warrener.messages.submissions import CancelRuns
+from warrener.core.json_utils import dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.submissions import CancelRunsMessage
 
 
 class RunDriver:
     """Submits a workflow and plays its one worker and its operator. Tasks are named without their run."""
 
-    def __init__(self, tasks: dict[str, Any], rig: Rig | None = None, kind: Kind = Kind.CALL, **top: Any) -> None:
-        self.rig, self.worker = rig or Rig(), Hand("worker", kind, slots=50)
-        self.rig.hire(self.worker)
-        self.run = begin(self.rig, tasks, **top)
+    def __init__(
+        self, tasks: dict[str, Any], harness: SchedulerHarness | None = None, kind: TaskKind = TaskKind.CALL, **top: Any
+    ) -> None:
+        self.harness, self.worker = harness or SchedulerHarness(), FakeWorker("worker", kind, slots=50)
+        self.harness.add_workers(self.worker)
+        self.run = submit_run(self.harness, tasks, **top)
         self.settle()
 
     @property
     def state(self) -> RunState:
-        return self.rig.run(self.run).state
+        return self.harness.get_run(self.run).state
 
     @property
     def running(self) -> list[str]:
         """The names of the tasks that the worker has and should not stop, sorted."""
-        return sorted(order.task_name for order in self._orders())
+        return sorted(dispatch.task_name for dispatch in self._list_dispatches())
 
     def settle(self, seconds: float = 1) -> None:
         """Let time pass, then tick until the scheduler has nothing left to do."""
-        self.rig.wait(seconds=seconds)
+        self.harness.advance(seconds=seconds)
         for _ in range(100):
-            self.rig.deliver(self.worker.beat())
-            if self.rig.engine.book.look_at > self.rig.now:
+            self.harness.deliver(self.worker.heartbeat())
+            if self.harness.engine.state.next_poll_at > self.harness.now:
                 return
         raise AssertionError("the scheduler never becomes idle")
 
-    def order(self, name: str) -> Order:
+    def get_dispatch(self, name: str) -> Dispatch:
         """Return the dispatch message of a running task."""
         assert name in self.running, self.running
-        return next(order for order in self._orders() if order.task_name == name)
+        return next(dispatch for dispatch in self._list_dispatches() if dispatch.task_name == name)
 
     def succeed(self, *names: str, output: Any = None) -> None:
         for name in names:
-            self._report(name, Outcome.SUCCEEDED, output=output)
+            self._report(name, AttemptOutcome.SUCCEEDED, output=output)
 
     def fail(self, name: str, **report: Any) -> None:
-        self._report(name, Outcome.FAILED, cause=Cause.ERROR, **report)
+        self._report(name, AttemptOutcome.FAILED, cause=FailureCause.ERROR, **report)
 
     def finish(self) -> list[str]:
         """Let every task succeed until the run ends; return their names in that order."""
         done: list[str] = []
         for _ in range(100):
-            if self.state in FINAL:
-                self.rig.check()
+            if self.state in FINAL_RUN_STATES:
+                self.harness.check_invariants()
                 return done
             if running := self.running:
                 self.succeed(running[0])
                 done.append(running[0])
             else:
                 self.settle(seconds=6)  # cancelled calls end after five seconds
-        raise AssertionError(f"the run does not end: {self.rig.states(self.run)}")
+        raise AssertionError(f"the run does not end: {self.harness.get_states(self.run)}")
 
-    def command(self, what: What, run: RunId | None = None, **detail: Any) -> None:
+    def command(self, action: CommandAction, run: RunId | None = None, **detail: Any) -> None:
         """Send a command, as the gateway does. A cancel that is sent this way counts as an automatic one."""
-        wish = Wish(run or self.run, what, self.rig.now, detail=compact(detail) if detail else None)
-        self.rig.do(lambda tx: tx.write(Changes(wanted=[wish])))
+        command = NewRunCommand(run or self.run, action, self.harness.now, detail=dump_json(detail) if detail else None)
+        self.harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
         self.settle()
 
     def cancel(self) -> None:
         """Cancel the run as an operator."""
-        self.rig.deliver(CancelRuns(owner="me", runs=[self.run]))
+        self.harness.deliver(CancelRunsMessage(owner="me", runs=[self.run]))
         self.settle()
 
-    def _orders(self) -> list[Order]:
-        rows = self.rig.engine.book.in_flight.values()
-        live = {row.attempt_ref for row in rows if row.state is not State.CANCELLING}
-        return [*{order.ref: order for order in self.rig.orders if order.ref in live}.values()]
+    def _list_dispatches(self) -> list[Dispatch]:
+        rows = self.harness.engine.state.in_flight.values()
+        live = {row.attempt_ref for row in rows if row.state is not TaskState.CANCELLING}
+        return [*{dispatch.ref: dispatch for dispatch in self.harness.dispatches if dispatch.ref in live}.values()]
 
-    def _report(self, name: str, outcome: Outcome, **report: Any) -> None:
-        order = self.order(name)
-        proof = order if order.token else self.rig.grant(self.worker, order)
-        self.rig.deliver(self.worker.report(proof, outcome, **report))
+    def _report(self, name: str, outcome: AttemptOutcome, **report: Any) -> None:
+        dispatch = self.get_dispatch(name)
+        proof = dispatch if dispatch.token else self.harness.grant(self.worker, dispatch)
+        self.harness.deliver(self.worker.report(proof, outcome, **report))
         self.settle()

@@ -14,7 +14,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-ALL = bool(os.environ.get("TEST_ALL"))
+RUN_ALL = bool(os.environ.get("TEST_ALL"))
 SEED = int(os.environ.get("TEST_SEED") or 0)
 is_lower_tier = False
 """Whether pytest runs the fast or the standard tier. `conftest.py` sets this before the tests are collected."""
@@ -22,10 +22,10 @@ is_lower_tier = False
 
 def case_count(full: int) -> int:
     """Return how many random cases an expensive property test tries: `full`, or a third of it in the lower tiers."""
-    return math.ceil(full / 3) if is_lower_tier and not ALL else full
+    return math.ceil(full / 3) if is_lower_tier and not RUN_ALL else full
 
 
-def some(values: Collection[T], number: int) -> list[T]:
+def sample(values: Collection[T], number: int) -> list[T]:
     """Choose so many of what a test could be run with, in their order."""
     chosen = set(Random(SEED).sample(range(len(values)), min(number, len(values))))
-    return [value for place, value in enumerate(values) if ALL or place in chosen]
+    return [value for index, value in enumerate(values) if RUN_ALL or index in chosen]

@@ -20,32 +20,41 @@ from sqlalchemy.pool import StaticPool
 
 from warrener.broker.base import Delivery, Message
 from warrener.core.cpu_limit import CpuClock, stopped_cpu_clock
-from warrener.core.errors import Cause
-from warrener.core.ids import AttemptRef, BootId, RunId, TaskRef, WorkerName
-from warrener.core.json_utils import compact
-from warrener.core.kinds import Kind
-from warrener.core.task_states import IN_FLIGHT, State
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.host_restrictions import Drain
+from warrener.core.errors import FailureCause
+from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
+from warrener.core.json_utils import dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.host_restrictions import DrainRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.db.sqlite import Inline, begin_when_told
+from warrener.db.sqlite import InlineSqliteDriver, enable_explicit_transactions
 from warrener.db.store import SqlStore
-from warrener.messages.base import AttemptPart, Body, decode, encode
-from warrener.messages.control import Demand, Members, Wake
-from warrener.messages.dispatches import Answers, Grant, Limit, NameTaken, Order, Orders, Receipt, Stop
-from warrener.messages.events import Event, Events
-from warrener.messages.heartbeats import Heartbeat, Held, RollCall
-from warrener.messages.reports import Claim, Claims, Outcome, Report, Reports
-from warrener.messages.signing import HEADER, ClaimKey, Keys, OrderSigner, SubmitKey
-from warrener.messages.submissions import Accepted, CancelRuns, RunRequest, Submit
-from warrener.messages.topology import reports
+from warrener.messages.base import AttemptModel, MessageBody, decode, encode
+from warrener.messages.control import MembershipUpdate, SchedulerDemand, WakeupMessage
+from warrener.messages.dispatches import (
+    ClaimGrant,
+    Dispatch,
+    DispatchBatch,
+    DuplicateWorkerNotice,
+    ReportReceipt,
+    SchedulerReply,
+    SlotLimit,
+    StopCommand,
+)
+from warrener.messages.events import EventBatch, StateChangeEvent
+from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest, HeldAttempt
+from warrener.messages.reports import AttemptOutcome, AttemptReport, Claim, ClaimBatch, ReportBatch
+from warrener.messages.signing import SIGNATURE_HEADER, ClaimKey, DispatchSigner, SchedulerKeys, SubmitKey
+from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
+from warrener.messages.topology import get_report_queue
 from warrener.scheduling.alerts import Alert
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row, make_run
-from warrener_services.scheduler.config import Terms
-from warrener_services.scheduler.dispatch.limits import draw, trade
-from warrener_services.scheduler.engine import Effects, Engine
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row, build_run_row
+from warrener_services.scheduler.config import SchedulerConfig
+from warrener_services.scheduler.dispatch.limits import draw_tokens, rebalance_allocations
+from warrener_services.scheduler.engine import SchedulerEngine, TickEffects
 from warrener_services.scheduler.handlers import commands
 from warrener_services.scheduler.lifecycle import chunked_writes
 
@@ -54,12 +63,12 @@ T = TypeVar("T")
 START = datetime(2026, 3, 1, 12, tzinfo=UTC)
 SHARDS = 4
 LEASE = timedelta(seconds=30)
-ORDER_TIMEOUT = timedelta(seconds=60)
-DEAD_S = LEASE.total_seconds() + 6
+DISPATCH_TIMEOUT = timedelta(seconds=60)
+WORKER_DEAD_AFTER_S = LEASE.total_seconds() + 6
 """A worker that is silent for so long has lost what it held."""
 
 
-def at_once(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that waits for nothing."""
     try:
         coroutine.send(None)
@@ -78,7 +87,7 @@ def memory_engine() -> SqlEngine:
     engine = create_engine(
         "sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False}, hide_parameters=True
     )
-    begin_when_told(engine)
+    enable_explicit_transactions(engine)
     engine.dialect = _DIALECTS.setdefault("sqlite", engine.dialect)
     return engine.execution_options(compiled_cache=_STATEMENTS)
 
@@ -88,16 +97,16 @@ def memory_store(shards: int | None = None) -> Iterator[SqlStore]:
     """Lend a store over an empty SQLite database in memory; with `shards`, it has its tables."""
     engine = memory_engine() if shards is None else migrated_engine(shards)
     try:
-        yield SqlStore(Inline(engine))
+        yield SqlStore(InlineSqliteDriver(engine))
     finally:
         engine.dispose()
 
 
 @cache
-def _migrated(shards: int) -> bytes:
+def _get_migrated_image(shards: int) -> bytes:
     """Migrate once: it takes longer than most tests."""
     engine = memory_engine()
-    at_once(SqlStore(Inline(engine)).migrate(shards=shards))
+    run_sync(SqlStore(InlineSqliteDriver(engine)).migrate(shards=shards))
     try:
         with engine.connect() as connection:
             return _sqlite3(connection).serialize()
@@ -111,7 +120,7 @@ def migrated_engine(shards: int) -> SqlEngine:
     with engine.connect() as connection:
         driver = _sqlite3(connection)
         connection.rollback()
-        driver.deserialize(_migrated(shards))
+        driver.deserialize(_get_migrated_image(shards))
     return engine
 
 
@@ -122,185 +131,197 @@ def _sqlite3(connection: Connection) -> sqlite3.Connection:
 
 
 _QUEUES = {
-    Submit.KIND: "submissions", CancelRuns.KIND: "submissions", Heartbeat.KIND: "control.rig",
-    Members.KIND: "control.rig", Wake.KIND: "control.rig",
+    SubmitMessage.KIND: "submissions", CancelRunsMessage.KIND: "submissions", Heartbeat.KIND: "control.rig",
+    MembershipUpdate.KIND: "control.rig", WakeupMessage.KIND: "control.rig",
 }  # fmt: skip
 
 
-class Hand:
+class FakeWorker:
     """A worker, played by the test. What it was told is in `grants`, `refusals`, `receipts` and `stops`."""
 
     def __init__(
         self,
         name: str,
-        kind: Kind = Kind.CALL,
+        kind: TaskKind = TaskKind.CALL,
         *,
         app: str = "demo",
         slots: int = 4,
         site: str = "local",
-        boot: str = "b1",
+        instance_id: str = "b1",
     ) -> None:
-        self.name, self.kind, self.slots, self.site, self.boot = WorkerName(name), kind, slots, site, BootId(boot)
+        self.name, self.kind, self.slots, self.site, self.instance_id = (
+            WorkerName(name),
+            kind,
+            slots,
+            site,
+            InstanceId(instance_id),
+        )
         self.host = name
-        self.apps = [app] if kind is Kind.CALL else []
-        self.grants: list[Grant] = []
+        self.apps = [app] if kind is TaskKind.CALL else []
+        self.grants: list[ClaimGrant] = []
         self.refusals: list[tuple[AttemptRef, str]] = []
-        self.receipts: list[Receipt] = []
-        self.stops: list[Stop] = []
+        self.receipts: list[ReportReceipt] = []
+        self.stops: list[StopCommand] = []
         self.extended: list[AttemptRef] = []
-        self.limits: list[Limit] = []
+        self.limits: list[SlotLimit] = []
         self.proof: str | None = None
         self._numbers = itertools.count(1)
 
     @property
-    def limited_to(self) -> list[int | None]:
+    def slot_limits(self) -> list[int | None]:
         """How many slots it was told to fill, time after time; None: all."""
         return [limit.slots for limit in self.limits]
 
-    def hear(self, answers: Answers) -> None:
+    def receive(self, answers: SchedulerReply) -> None:
         self.receipts += answers.receipts
         self.stops += answers.stops
-        if answers.boot == self.boot:
+        if answers.boot == self.instance_id:
             self.proof = answers.proof or self.proof
             self.limits += [answers.limit] if answers.limit else []
             self.grants += answers.grants
             self.refusals += [(refusal.ref, refusal.reason) for refusal in answers.refusals]
             self.extended += [part.ref for extension in answers.extensions for part in extension.attempts]
 
-    def beat(self, *held: Grant, state: str = "up", **more: Any) -> Heartbeat:
-        beat = Heartbeat(
-            worker=self.name, boot=self.boot, seq=next(self._numbers), task_kind=self.kind, apps=self.apps,
+    def heartbeat(self, *held: ClaimGrant, state: str = "up", **more: Any) -> Heartbeat:
+        message = Heartbeat(
+            worker=self.name, boot=self.instance_id, seq=next(self._numbers), task_kind=self.kind, apps=self.apps,
             site=self.site, host=self.host, member=self.name, slots=self.slots, free=self.slots, state=state,
-            attempts=[Held(run=one.run, n=one.n, attempt=one.attempt, token=one.token) for one in held],
+            attempts=[HeldAttempt(run=one.run, n=one.n, attempt=one.attempt, token=one.token) for one in held],
         )  # fmt: skip
-        return beat.model_copy(update=more)
+        return message.model_copy(update=more)
 
-    def claim(self, *orders: AttemptPart) -> Claims:
-        claims = [Claim(run=order.run, n=order.n, attempt=order.attempt) for order in orders]
-        return Claims(worker=self.name, boot=self.boot, site=self.site, seq=next(self._numbers), claims=claims)
+    def claim(self, *dispatches: AttemptModel) -> ClaimBatch:
+        claims = [Claim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt) for dispatch in dispatches]
+        return ClaimBatch(
+            worker=self.name, boot=self.instance_id, site=self.site, seq=next(self._numbers), claims=claims
+        )
 
-    def report(self, one: Order | Grant, outcome: Outcome = Outcome.SUCCEEDED, **more: Any) -> Reports:
+    def report(
+        self, one: Dispatch | ClaimGrant, outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED, **more: Any
+    ) -> ReportBatch:
         report = {"run": one.run, "n": one.n, "attempt": one.attempt, "token": one.token, "outcome": outcome, **more}
-        return Reports(worker=self.name, boot=self.boot, reports=[Report(**report)])
+        return ReportBatch(worker=self.name, boot=self.instance_id, reports=[AttemptReport(**report)])
 
 
-def jobber(name: str, *, slots: int = 1, boot: str = "b1") -> Hand:
+def make_job_worker(name: str, *, slots: int = 1, instance_id: str = "b1") -> FakeWorker:
     """Make a worker of jobs."""
-    return Hand(name, Kind.JOB, slots=slots, boot=boot)
+    return FakeWorker(name, TaskKind.JOB, slots=slots, instance_id=instance_id)
 
 
-class Rig:
+class SchedulerHarness:
     """An engine and what goes in and comes out of it. `orders`, `events` and `routes` collect what was published."""
 
     def __init__(self, *, seed: int = 1, shards: int = SHARDS, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
         rng = Random(seed)
-        keys = Keys(
+        keys = SchedulerKeys(
             SubmitKey(b"submit"), ClaimKey(b"claims"),
-            OrderSigner(Ed25519PrivateKey.from_private_bytes(rng.randbytes(32))),
+            DispatchSigner(Ed25519PrivateKey.from_private_bytes(rng.randbytes(32))),
         )  # fmt: skip
-        self.terms = Terms(keys, shards, LEASE, ORDER_TIMEOUT, rng, cpu_clock=cpu_clock)
+        self.config = SchedulerConfig(keys, shards, LEASE, DISPATCH_TIMEOUT, rng, cpu_clock=cpu_clock)
         self.now = START
         self._database = migrated_engine(shards)
         finalize(self, self._database.dispose)  # however the test ends
-        self.store = SqlStore(Inline(self._database))
-        self.engine = Engine(self.terms)
-        self.engine.book.peers.name = "scheduler-a"
-        self.hands: dict[str, Hand] = {}
-        self.orders: list[Order] = []
+        self.store = SqlStore(InlineSqliteDriver(self._database))
+        self.engine = SchedulerEngine(self.config)
+        self.engine.state.peers.name = "scheduler-a"
+        self.workers: dict[str, FakeWorker] = {}
+        self.dispatches: list[Dispatch] = []
         self.routes: list[tuple[str, list[str], bool]] = []
-        self.events: list[Event] = []
-        self.hints: list[Wake | Demand] = []
-        self.ended: list[BootId] = []
+        self.events: list[StateChangeEvent] = []
+        self.hints: list[WakeupMessage | SchedulerDemand] = []
+        self.evicted_instances: list[InstanceId] = []
         """The lives that were told to end, because their name is another's."""
-        self._called: list[Hand] = []
+        self._heartbeat_requested: list[FakeWorker] = []
         self.homes: list[int | None] = []
         self.alerts: list[Alert] = []
-        self.effects = Effects()
+        self.effects = TickEffects()
         self._sent: list[str] = []
-        self._replies: dict[str, Accepted] = {}
+        self._replies: dict[str, SubmitReply] = {}
         self._numbers = itertools.count(1)
-        self.own()
+        self.acquire_shards()
 
     # ── the owner ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def own(self, only: Collection[int] = range(1024)) -> None:
+    def acquire_shards(self, only: Collection[int] = range(1024)) -> None:
         """Take shards, as a new scheduler or after a crash, and read the book."""
 
         def take(tx: Transaction) -> Mapping[int, int]:
-            return tx.shards.take([row for row in tx.shards.all() if row.shard in only], "rig")
+            return tx.shards.acquire([row for row in tx.shards.list_all() if row.shard in only], "rig")
 
-        self.epochs = self.do(take)
-        unsent = self.do(lambda tx: self.engine.load(tx, self.epochs, self.now))
+        self.epochs = self.transact(take)
+        unsent = self.transact(lambda tx: self.engine.load(tx, self.epochs, self.now))
         self._sent = [message.message_id for message in unsent]
         for message in unsent:
             self._publish(message)
 
     def crash(self) -> None:
         """Lose everything that was in memory."""
-        self.engine = Engine(self.terms)
-        self.engine.book.peers.name = "scheduler-a"
-        self.own()
+        self.engine = SchedulerEngine(self.config)
+        self.engine.state.peers.name = "scheduler-a"
+        self.acquire_shards()
 
     def lose_queues(self) -> None:
         """Hear that the broker is empty, as whoever subscribes first does; a moment later, as always."""
         self.now += timedelta(milliseconds=1)
         for shard in self.epochs:
-            self.engine.lose(reports(shard).name, self.now)
+            self.engine.record_lost_queue(get_report_queue(shard).name, self.now)
 
-    def do(self, work: Callable[[Transaction], T]) -> T:
-        return at_once(self.store.transact(work))
+    def transact(self, work: Callable[[Transaction], T]) -> T:
+        return run_sync(self.store.transact(work))
 
-    def deliver(self, *bodies: Body | Delivery) -> Effects:
+    def deliver(self, *bodies: MessageBody | Delivery) -> TickEffects:
         """Tick with these messages."""
-        deliveries = [body if isinstance(body, Delivery) else self.delivery(body) for body in bodies]
+        deliveries = [body if isinstance(body, Delivery) else self.make_delivery(body) for body in bodies]
         sent, self._sent = self._sent, []
-        effects = self.effects = at_once(self.store.apply(lambda tx: self._tick(tx, deliveries, sent)))
-        for message in (*effects.posted, *effects.loose):
+        effects = self.effects = run_sync(self.store.apply(lambda tx: self._tick(tx, deliveries, sent)))
+        for message in (*effects.reliable_messages, *effects.best_effort_messages):
             self._publish(message)
-        for run in effects.large:
-            self.grow(run)
-        self._sent = [message.message_id for message in effects.posted]
-        if self._called:
-            called, self._called = self._called, []
-            self.deliver(*(hand.beat() for hand in called))
-        if effects.put_off:
-            self.deliver(*effects.put_off)
-        if effects.is_short:
-            self.trade()
-        limits = self.engine.book.limits
-        if limits.to_draw(self.now) and limits.fill(self.do(lambda tx: draw(tx, limits, self.now))):
+        for run in effects.large_runs:
+            self.expand_run(run)
+        self._sent = [message.message_id for message in effects.reliable_messages]
+        if self._heartbeat_requested:
+            called, self._heartbeat_requested = self._heartbeat_requested, []
+            self.deliver(*(worker.heartbeat() for worker in called))
+        if effects.postponed:
+            self.deliver(*effects.postponed)
+        if effects.needs_rebalance:
+            self.rebalance_limits()
+        limits = self.engine.state.limits
+        if limits.get_wanted_tokens(self.now) and limits.add_tokens(
+            self.transact(lambda tx: draw_tokens(tx, limits, self.now))
+        ):
             self.deliver()
         return effects
 
-    def trade(self) -> None:
+    def rebalance_limits(self) -> None:
         """Ask for more of the limits that tasks wait for, as the program beside the ticks does."""
-        limits, name = self.engine.book.limits, self.engine.book.peers.name
-        asked = limits.asked()
-        found = self.do(lambda tx: trade(tx, name, self.epochs, asked))
-        if limits.cap({one: cap for one, (cap, _) in found.items()}):
+        limits, name = self.engine.state.limits, self.engine.state.peers.name
+        demand = limits.build_requests()
+        found = self.transact(lambda tx: rebalance_allocations(tx, name, self.epochs, demand))
+        if limits.set_caps({one: cap for one, (cap, _) in found.items()}):
             self.deliver()
 
-    def _tick(self, tx: Transaction, deliveries: list[Delivery], sent: list[str]) -> tuple[Effects, Changes]:
+    def _tick(self, tx: Transaction, deliveries: list[Delivery], sent: list[str]) -> tuple[TickEffects, ChangeSet]:
         effects, changes = self.engine.tick(tx, deliveries, sent, self.now)
         self.alerts += [alert for alert, _ in changes.alerts]
         return effects, changes
 
-    def grow(self, run: RunId) -> None:
+    def expand_run(self, run: RunId) -> None:
         """Plan a large run, as the program beside the ticks does."""
-        growth = self.engine.book.growths[run]
-        growth.parts.extend(self.do(self.engine.source(run, growth, self.now).read))
-        self.engine.book.look_by(self.now)
+        growth = self.engine.state.expansions[run]
+        growth.chunks.extend(self.transact(self.engine.build_planning_job(run, growth, self.now).plan))
+        self.engine.state.schedule_poll(self.now)
 
-    def wait(self, **length: float) -> None:
+    def advance(self, **duration: float) -> None:
         """Let time pass, and the engine look around."""
-        self.now += timedelta(**length)
+        self.now += timedelta(**duration)
         self.deliver()
 
-    def delivery(self, body: Body | bytes, *, kind: str = "", queue: str = "", **more: Any) -> Delivery:
+    def make_delivery(self, body: MessageBody | bytes, *, kind: str = "", queue: str = "", **more: Any) -> Delivery:
         """Return a message as it comes by `queue`; by default the one that it belongs to."""
         raw = body if isinstance(body, bytes) else encode(body)
         queue = queue or _QUEUES.get(kind or body.KIND, "reports.0")
-        headers = {HEADER: self.terms.keys.submit.sign(raw)}
+        headers = {SIGNATURE_HEADER: self.config.keys.submit.sign(raw)}
         fields = {
             "queue": queue, "exchange": "", "routing_key": "", "kind": kind or body.KIND, "body": raw,
             "message_id": f"m{next(self._numbers)}", "redelivered": False, "priority": 0, "reply_to": None,
@@ -310,50 +331,64 @@ class Rig:
 
     def _publish(self, message: Message) -> None:
         body = decode(
-            message.kind, message.body, Orders, Answers, Events, Accepted, Claims, Reports, Wake, Demand, RollCall,
-            NameTaken,
-        )  # fmt: skip
+            message.kind,
+            message.body,
+            DispatchBatch,
+            SchedulerReply,
+            EventBatch,
+            SubmitReply,
+            ClaimBatch,
+            ReportBatch,
+            WakeupMessage,
+            SchedulerDemand,
+            HeartbeatRequest,
+            DuplicateWorkerNotice,
+        )
         match body:
-            case Orders():
-                self.terms.keys.signer.verifier().check(message.body, message.headers[HEADER])
-                self.orders += body.orders
+            case DispatchBatch():
+                self.config.keys.signer.get_verifier().verify(message.body, message.headers[SIGNATURE_HEADER])
+                self.dispatches += body.orders
                 self.homes.append(body.home)
-                self.routes.append((message.routing_key, [order.task_name for order in body.orders], body.claim))
-            case Answers():
-                hand = self.hands.get(message.routing_key.removeprefix("answers."))
-                if hand is not None:
-                    hand.hear(body)
-            case RollCall():
+                self.routes.append((message.routing_key, [dispatch.task_name for dispatch in body.orders], body.claim))
+            case SchedulerReply():
+                worker = self.workers.get(message.routing_key.removeprefix("answers."))
+                if worker is not None:
+                    worker.receive(body)
+            case HeartbeatRequest():
                 # Of others than those that claim and were never heard, the test says itself who is alive.
-                known = self.engine.book.fleet.get
-                self._called += [self.hands[name] for name in body.describe if name in self.hands and not known(name)]
-            case NameTaken():
-                self.terms.keys.signer.verifier().check(message.body, message.headers[HEADER])
-                self.ended.append(body.boot)
-            case Wake() | Demand():
+                known = self.engine.state.fleet.get
+                self._heartbeat_requested += [
+                    self.workers[name] for name in body.describe if name in self.workers and not known(name)
+                ]
+            case DuplicateWorkerNotice():
+                self.config.keys.signer.get_verifier().verify(message.body, message.headers[SIGNATURE_HEADER])
+                self.evicted_instances.append(body.boot)
+            case WakeupMessage() | SchedulerDemand():
                 self.hints.append(body)
-                if isinstance(body, Demand):
-                    self.engine.book.peers.hear(body, self.now)
-            case Events():
+                if isinstance(body, SchedulerDemand):
+                    self.engine.state.peers.record_demand(body, self.now)
+            case EventBatch():
                 self.events += body.events
-            case Accepted():
+            case SubmitReply():
                 self._replies[message.correlation_id or ""] = body
 
     # ── those outside ────────────────────────────────────────────────────────────────────────────────────────
 
-    def hire(self, *hands: Hand) -> None:
+    def add_workers(self, *two_workers: FakeWorker) -> None:
         """Let workers say that they are there."""
-        self.hands.update({hand.name: hand for hand in hands})
-        self.deliver(*(hand.beat() for hand in hands))
+        self.workers.update({worker.name: worker for worker in two_workers})
+        self.deliver(*(worker.heartbeat() for worker in two_workers))
 
-    def ask(self, tasks: Mapping[str, Any], *requests: RunRequest) -> Submit:
+    def make_submission(self, tasks: Mapping[str, Any], *requests: RunSubmission) -> SubmitMessage:
         workflow = {"workflow": "w", "tasks": dict(tasks)}
-        return Submit(owner="me", workflow=workflow, runs=list(requests) or [RunRequest(key=f"k{next(self._numbers)}")])
+        return SubmitMessage(
+            owner="me", workflow=workflow, runs=list(requests) or [RunSubmission(key=f"k{next(self._numbers)}")]
+        )
 
-    def submit(self, tasks: Mapping[str, Any], *requests: RunRequest) -> RunId:
+    def submit(self, tasks: Mapping[str, Any], *requests: RunSubmission) -> RunId:
         """Submit runs and return the first one's id."""
-        delivery = self.delivery(
-            self.ask(tasks, *requests), reply_to="replies.client", correlation_id=f"c{next(self._numbers)}"
+        delivery = self.make_delivery(
+            self.make_submission(tasks, *requests), reply_to="replies.client", correlation_id=f"c{next(self._numbers)}"
         )
         self.deliver(delivery)
         accepted = self._replies.pop(delivery.correlation_id)
@@ -361,103 +396,106 @@ class Rig:
         assert run is not None, accepted.results[0].problems
         return run
 
-    def reply(self, submit: Submit) -> Accepted:
-        delivery = self.delivery(submit, reply_to="replies.client", correlation_id="c")
+    def submit_and_get_reply(self, submit: SubmitMessage) -> SubmitReply:
+        delivery = self.make_delivery(submit, reply_to="replies.client", correlation_id="c")
         self.deliver(delivery)
         return self._replies.pop("c")
 
-    def take_order(self, name: str | None = None) -> Order:
+    def last_dispatch(self, name: str | None = None) -> Dispatch:
         """Return the newest order (of this task)."""
-        return next(order for order in reversed(self.orders) if name in (None, order.task_name))
+        return next(dispatch for dispatch in reversed(self.dispatches) if name in (None, dispatch.task_name))
 
-    def grant(self, hand: Hand, order: Order) -> Grant:
+    def grant(self, worker: FakeWorker, dispatch: Dispatch) -> ClaimGrant:
         """Let a worker claim an order, and return its grant."""
-        self.deliver(hand.claim(order))
-        grant = hand.grants[-1]
-        assert grant.ref == order.ref
+        self.deliver(worker.claim(dispatch))
+        grant = worker.grants[-1]
+        assert grant.ref == dispatch.ref
         return grant
 
-    def start(self, hand: Hand, **fields: Any) -> tuple[RunId, Grant]:
+    def start_job(self, worker: FakeWorker, **fields: Any) -> tuple[RunId, ClaimGrant]:
         """Submit a job, and let a worker begin it."""
         run = self.submit({"a": job(**fields)})
-        return run, self.grant(hand, self.take_order("a"))
+        return run, self.grant(worker, self.last_dispatch("a"))
 
-    def outlive(self, hand: Hand) -> None:
+    def expire_other_workers(self, worker: FakeWorker) -> None:
         """Let every worker but one be silent until it has lost what it held."""
         for _ in range(4):
-            self.wait(seconds=DEAD_S / 4)
-            self.deliver(hand.beat())
+            self.advance(seconds=WORKER_DEAD_AFTER_S / 4)
+            self.deliver(worker.heartbeat())
 
     def drain(self, what: Literal["worker", "host", "target"], name: str, reason: str = "") -> None:
-        self.do(lambda tx: tx.restraints.drain(Drain(what, name, "anna", reason, self.now)))
+        self.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow(what, name, "anna", reason, self.now)))
 
     # ── what the store has ───────────────────────────────────────────────────────────────────────────────────
 
-    def task(self, run: RunId, n: int = 0) -> TaskRow:
-        return self.do(lambda tx: tx.tasks.load([TaskRef(run, n)]))[TaskRef(run, n)]
+    def get_task(self, run: RunId, n: int = 0) -> TaskRow:
+        return self.transact(lambda tx: tx.tasks.load([TaskRef(run, n)]))[TaskRef(run, n)]
 
-    def states(self, run: RunId) -> dict[str, State]:
-        return {row.name: row.state for row in self.do(lambda tx: tx.tasks.of_run(run))}
+    def get_states(self, run: RunId) -> dict[str, TaskState]:
+        return {row.name: row.state for row in self.transact(lambda tx: tx.tasks.list_by_run(run))}
 
-    def run(self, run: RunId) -> RunRow:
-        return self.do(lambda tx: tx.runs.load([run]))[run]
+    def get_run(self, run: RunId) -> RunRow:
+        return self.transact(lambda tx: tx.runs.load([run]))[run]
 
-    def told(self, run: RunId) -> list[str]:
+    def list_published_states(self, run: RunId) -> list[str]:
         """Return the states of a run that events have told."""
         return [event.state for event in self.events if event.run == run and event.n is None]
 
-    def strays(self, run: RunId, n: int = 0) -> list[str]:
-        return [stray.reason for stray in self.do(lambda tx: tx.evidence.strays(TaskRef(run, n)))]
+    def list_stale_reasons(self, run: RunId, n: int = 0) -> list[str]:
+        return [
+            stale_report.reason
+            for stale_report in self.transact(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(run, n)))
+        ]
 
-    def all_runs(self) -> list[RunId]:
-        return self.do(_all_runs)
+    def list_runs(self) -> list[RunId]:
+        return self.transact(_list_run_ids)
 
-    def check(self) -> None:
+    def check_invariants(self) -> None:
         """Compare the book with the store, and runs with their tasks."""
-        self.do(self._check)
+        self.transact(self._check)
 
     def _check(self, tx: Transaction) -> None:
-        book = self.engine.book
-        runs = tx.runs.load(_all_runs(tx))
-        rows = [row for run in runs for row in tx.tasks.of_run(run)]
-        _check_in_flight(book, [row for row in rows if row.state in IN_FLIGHT])
-        _check_ready(book, {row.ref: row for row in rows if row.state is State.READY})
+        state = self.engine.state
+        runs = tx.runs.load(_list_run_ids(tx))
+        rows = [row for run in runs for row in tx.tasks.list_by_run(run)]
+        _check_in_flight(state, [row for row in rows if row.state in IN_FLIGHT_STATES])
+        _check_ready(state, {row.ref: row for row in rows if row.state is TaskState.READY})
         for run in runs.values():
             _check_run(run, [row for row in rows if row.run == run.id])
 
 
-def _all_runs(tx: Transaction) -> list[RunId]:
+def _list_run_ids(tx: Transaction) -> list[RunId]:
     return [run.id for run in tx.runs.list(RunFilter(limit=100_000))]
 
 
-def _check_in_flight(book: Any, rows: list[TaskRow]) -> None:
-    assert {row.ref for row in rows} == book.in_flight.keys()
-    lanes: dict[str, int] = {}
+def _check_in_flight(state: Any, rows: list[TaskRow]) -> None:
+    assert {row.ref for row in rows} == state.in_flight.keys()
+    task_queues: dict[str, int] = {}
     used: dict[str, int] = {}
     for row in rows:
-        mine = book.in_flight[row.ref]
+        cached = state.in_flight[row.ref]
         for field in ("state", "attempt", "tries", "worker", "boot", "due_at", "started_at"):
-            assert getattr(mine, field) == getattr(row, field), (row.ref, field)
-        reached = row.state is not State.UNREACHABLE
-        lanes[row.lane] = lanes.get(row.lane, 0) + row.weight * reached
+            assert getattr(cached, field) == getattr(row, field), (row.ref, field)
+        reached = row.state is not TaskState.UNREACHABLE
+        task_queues[row.lane] = task_queues.get(row.lane, 0) + row.weight * reached
         if row.worker is not None and reached:
             used[row.worker] = used.get(row.worker, 0) + row.weight
         assert (row.boot is None) or row.worker is not None
-        assert row.state not in (State.RUNNING, State.UNREACHABLE) or row.boot is not None
-    filled = {lane: slots for lane, slots in lanes.items() if slots}
-    assert {lane: one.in_flight for lane, one in book.lanes.items() if one.in_flight} == filled
-    assert {worker: slots for worker, slots in book.used.items() if slots} == used
-    assert book.leases.keys() <= book.in_flight.keys()
+        assert row.state not in (TaskState.RUNNING, TaskState.UNREACHABLE) or row.boot is not None
+    filled = {task_queue: slots for task_queue, slots in task_queues.items() if slots}
+    assert {task_queue: one.in_flight for task_queue, one in state.queue_loads.items() if one.in_flight} == filled
+    assert {worker: slots for worker, slots in state.used_slots.items() if slots} == used
+    assert state.leases.keys() <= state.in_flight.keys()
 
 
-def _check_ready(book: Any, rows: dict[TaskRef, TaskRow]) -> None:
-    assert book.ready.keys() <= rows.keys()
-    for ref, mine in book.ready.items():
-        assert (mine.state, mine.level, mine.ready_at) == (State.READY, rows[ref].level, rows[ref].ready_at)
-        assert mine.queued_at == rows[ref].queued_at
+def _check_ready(state: Any, rows: dict[TaskRef, TaskRow]) -> None:
+    assert state.ready.keys() <= rows.keys()
+    for ref, cached in state.ready.items():
+        assert (cached.state, cached.level, cached.ready_at) == (TaskState.READY, rows[ref].level, rows[ref].ready_at)
+        assert cached.queued_at == rows[ref].queued_at
     for ref, row in rows.items():
-        window = book.lines.get(row.line).window
-        assert (ref in window) == (ref in book.ready)
+        window = state.ready_queues.get(row.ready_queue).window
+        assert (ref in window) == (ref in state.ready)
         assert ref in window or window._spilled
 
 
@@ -465,13 +503,13 @@ def _check_run(run: RunRow, rows: list[TaskRow]) -> None:
     if run.tasks == 0:
         assert not rows
         return
-    counted = {state: sum(row.state is state for row in rows) for state in State}
+    counted = {state: sum(row.state is state for row in rows) for state in TaskState}
     final = ("succeeded", "failed", "cancelled")
     missing = run.tasks - len(rows)
     assert missing >= 0 if run.state == "accepted" else not missing  # it grows
     assert run.unfinished == missing + sum(row.finished_at is None for row in rows)
     assert run.failed == sum(row.has_failed and not row.excused for row in rows)
-    assert run.cancelled == counted[State.CANCELLED]
+    assert run.cancelled == counted[TaskState.CANCELLED]
     assert run.rerun_pending or ((run.previous_state or run.state) in final) == (run.unfinished == 0)
     assert (run.state in final) == (run.finished_at is not None)
 
@@ -488,43 +526,55 @@ def job(**fields: Any) -> dict[str, Any]:
     return {"job": {"argv": ["true"]}, **fields}
 
 
-def accept(
-    rig: Rig, tasks: dict[str, Any], key: str = "rest", *, owner: str = "me", paused: bool = False, **top: Any
+def insert_run(
+    harness: SchedulerHarness,
+    tasks: dict[str, Any],
+    key: str = "rest",
+    *,
+    owner: str = "me",
+    paused: bool = False,
+    **top: Any,
 ) -> RunId:
     """Accept a run as the gateway does: a row in the store, nothing else."""
-    definition = Definition.accepted(compact({"workflow": "w", "tasks": tasks, **top}))
-    run = make_run(owner, definition, RunRequest(key=key), now=rig.now, shards=rig.terms.shards, rng=rig.terms.rng)
-    run.paused_at = rig.now if paused else None
+    definition = WorkflowDefinition.load_stored(dump_json({"workflow": "w", "tasks": tasks, **top}))
+    run = build_run_row(
+        owner, definition, RunSubmission(key=key), now=harness.now, shards=harness.config.shards, rng=harness.config.rng
+    )
+    run.paused_at = harness.now if paused else None
 
     def insert(tx: Transaction) -> None:
-        tx.write(Changes(definitions=[definition_row(definition, rig.now)]))
-        tx.write(Changes(new_runs=[run]))
+        tx.write(ChangeSet(definitions=[build_definition_row(definition, harness.now)]))
+        tx.write(ChangeSet(new_runs=[run]))
 
-    rig.do(insert)
+    harness.transact(insert)
     return run.id
 
 
-def begin(rig: Rig, tasks: dict[str, Any], **top: Any) -> RunId:
+def submit_run(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> RunId:
     """Submit a run of a workflow by message."""
     workflow = {"workflow": "w", "tasks": tasks, **top}
-    accepted = rig.reply(Submit(owner="me", workflow=workflow, runs=[RunRequest(key="k")])).results[0]
+    accepted = harness.submit_and_get_reply(
+        SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k")])
+    ).results[0]
     assert accepted.run is not None, accepted.problems
     return accepted.run
 
 
-def finish(rig: Rig, hand: Hand, name: str, *, code: int = 0, output: Any = None) -> None:
+def finish_call(harness: SchedulerHarness, worker: FakeWorker, name: str, *, code: int = 0, output: Any = None) -> None:
     """Let a worker end a quick call, with success or with an exit code."""
-    order = rig.take_order(name)
+    dispatch = harness.last_dispatch(name)
     if code:
-        rig.deliver(hand.report(order, Outcome.FAILED, cause=Cause.EXIT, exit_code=code, message="no"))
+        harness.deliver(
+            worker.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=code, message="no")
+        )
     else:
-        rig.deliver(hand.report(order, output=output))
+        harness.deliver(worker.report(dispatch, output=output))
 
 
 @contextmanager
-def in_parts(monkeypatch: pytest.MonkeyPatch, most: int = 0) -> Iterator[None]:
+def force_chunking(monkeypatch: pytest.MonkeyPatch, max_tasks: int = 0) -> Iterator[None]:
     """Let runs with more tasks than `most` that have ended go on as large ones do, in parts of one task."""
     with monkeypatch.context() as patch:
-        patch.setattr(commands, "LARGE_TASKS", most)
-        patch.setattr(chunked_writes, "PART_TASKS", 1)
+        patch.setattr(commands, "LARGE_RUN_TASKS", max_tasks)
+        patch.setattr(chunked_writes, "CHUNK_TASKS", 1)
         yield

@@ -8,58 +8,60 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-from tests.support.scheduler_harness import Hand, Rig, at_once, call
-from warrener.api.schedules import BackfillAsked, BackfillView, DeployAsked, Deployed, SchedulePauseAsked
-from warrener.core.field_types import LATEST
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, run_sync
+from warrener.api.schedules import BackfillRequest, BackfillView, DeployRequest, DeployResponse, PauseScheduleRequest
+from warrener.core.field_types import MAX_DATETIME
 from warrener.core.ids import RunId
-from warrener.db.rows.schedules import FireRow
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.middleware.auth import HOLDER
+from warrener.db.rows.schedules import OccurrenceRow
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 from warrener_services.gateway.routes import schedules as routes
 
-NAME = "default/w"
+SCHEDULE_NAME = "default/w"
 
 
-class Office(Rig):
+class SchedulesHarness(SchedulerHarness):
     """The workflow `w` has one call, which `hand` ends when the test says so."""
 
     def __init__(self, now: str = "2026-03-01T11:59:30Z", **more: Any) -> None:
         super().__init__(**more)
-        self.now, self.hand = datetime.fromisoformat(now), Hand("hand", slots=2_000)
+        self.now, self.worker = datetime.fromisoformat(now), FakeWorker("hand", slots=2_000)
         self.crash()
-        self.hire(self.hand)
+        self.add_workers(self.worker)
 
     @property
-    def gateway(self) -> Gateway:
+    def gateway(self) -> GatewayContext:
         clock = SimpleNamespace(now=lambda: self.now)
-        return Gateway(
+        return GatewayContext(
             self.store,
             None,
             clock,
             Random(next(self._numbers)),
             "gateway",
-            shards=self.terms.shards,
-            cpu_clock=self.terms.cpu_clock,
+            shards=self.config.shards,
+            cpu_clock=self.config.cpu_clock,
         )
 
-    def deploy(self, schedule: Any, **top: Any) -> Deployed:
-        asked = DeployAsked(workflow={"workflow": "w", "schedule": schedule, "tasks": {"a": call()}, **top}, by="me")
-        return asyncio.run(routes.deploy(asked, "default", HOLDER, self.gateway))
+    def deploy(self, schedule: Any, **top: Any) -> DeployResponse:
+        request = DeployRequest(
+            workflow={"workflow": "w", "schedule": schedule, "tasks": {"a": call()}, **top}, by="me"
+        )
+        return asyncio.run(routes.deploy(request, "default", TOKEN_HOLDER, self.gateway))
 
     def pause(self) -> None:
-        at_once(routes.pause_schedule(NAME, SchedulePauseAsked(), self.gateway))
+        run_sync(routes.pause_schedule(SCHEDULE_NAME, PauseScheduleRequest(), self.gateway))
 
     def resume(self) -> None:
-        at_once(routes.resume_schedule(NAME, self.gateway))
+        run_sync(routes.resume_schedule(SCHEDULE_NAME, self.gateway))
 
     def backfill(self, begins: str, ends: str, **more: Any) -> BackfillView:
-        asked = BackfillAsked(**{"from": begins, "to": ends, **more})
-        return asyncio.run(routes.backfill(NAME, asked, HOLDER, self.gateway))
+        request = BackfillRequest(**{"from": begins, "to": ends, **more})
+        return asyncio.run(routes.create_backfill(SCHEDULE_NAME, request, TOKEN_HOLDER, self.gateway))
 
-    def progress(self, backfill: BackfillView) -> BackfillView:
-        return at_once(routes.backfill_status(backfill.id, self.gateway))
+    def get_backfill(self, backfill: BackfillView) -> BackfillView:
+        return run_sync(routes.get_backfill(backfill.id, self.gateway))
 
-    def go_to(self, moment: str) -> None:
+    def advance_to(self, moment: str) -> None:
         """Leap to a moment, or to a time of this day in UTC, and do all that is due."""
         self.now = datetime.fromisoformat(moment if "T" in moment else f"{self.now.date()}T{moment}Z")
         self.settle()
@@ -67,27 +69,32 @@ class Office(Rig):
     def settle(self) -> None:
         """Tick until nothing is due."""
         for _ in range(200):
-            self.deliver(self.hand.beat())
-            if self.engine.book.look_at > self.now:
+            self.deliver(self.worker.heartbeat())
+            if self.engine.state.next_poll_at > self.now:
                 return
         raise AssertionError("the scheduler finds no rest")
 
-    def going(self) -> list[RunId]:
-        return sorted(run for runs in self.do(lambda tx: tx.schedules.going([NAME])).values() for run in runs)
+    def list_active_runs(self) -> list[RunId]:
+        return sorted(
+            run
+            for runs in self.transact(lambda tx: tx.schedules.get_active_runs([SCHEDULE_NAME])).values()
+            for run in runs
+        )
 
-    def finish(self) -> None:
+    def finish_calls(self) -> None:
         """Let the calls that go on succeed, and a second pass."""
-        flying = {row.attempt_ref for row in self.engine.book.in_flight.values()}
-        orders = [one for one in self.orders if one.ref in flying]
-        self.deliver(*(self.hand.report(one if one.token else self.grant(self.hand, one)) for one in orders))
-        self.wait(seconds=1)
+        in_flight = {row.attempt_ref for row in self.engine.state.in_flight.values()}
+        dispatches = [one for one in self.dispatches if one.ref in in_flight]
+        self.deliver(*(self.worker.report(one if one.token else self.grant(self.worker, one)) for one in dispatches))
+        self.advance(seconds=1)
         self.settle()
 
-    def fires(self, name: str = NAME) -> list[FireRow]:
-        return [*reversed(self.do(lambda tx: tx.fires.history(name, LATEST, 100_000)))]
+    def list_occurrences(self, name: str = SCHEDULE_NAME) -> list[OccurrenceRow]:
+        return [*reversed(self.transact(lambda tx: tx.occurrences.list_history(name, MAX_DATETIME, 100_000)))]
 
-    def ledger(self, form: str = "%H:%M") -> list[str]:
+    def format_history(self, time_format: str = "%H:%M") -> list[str]:
         """Return each fire as its logical time, and why it was skipped, or else its state."""
         return [
-            f"{one.logical_time:{form}} {one.reason if one.state == 'skipped' else one.state}" for one in self.fires()
+            f"{one.logical_time:{time_format}} {one.reason if one.state == 'skipped' else one.state}"
+            for one in self.list_occurrences()
         ]

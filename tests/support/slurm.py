@@ -10,16 +10,24 @@ from functools import cache
 from pathlib import Path
 
 from tests.support.servers.slurm import SlurmServer
-from warrener.targets.batch.command_runner import Here, Reach
-from warrener.targets.batch.slurm import Slurm
-from warrener.targets.batch.submitter import BatchPatience
+from warrener.targets.batch.command_runner import CommandRunner, LocalCommandRunner
+from warrener.targets.batch.slurm import SlurmBatchSystem
+from warrener.targets.batch.submitter import BatchTimeouts
 from warrener.targets.batch.target import BatchTarget
-from warrener.targets.failover import KeeperFolder
+from warrener.targets.failover import FailoverLeaseDirectory
 
-QUICK = BatchPatience(
-    gather=0.05, look=0.05, ask=0.5, ask_soon=0.2, settle=1.5, doubt=0.5, again=0.5, never=2.0, looks_a_minute=1000,
-    acts_a_second=50,
-)  # fmt: skip
+FAST_TIMEOUTS = BatchTimeouts(
+    batch_window_s=0.05,
+    file_poll_s=0.05,
+    queue_poll_s=0.5,
+    fast_queue_poll_s=0.2,
+    report_wait_s=1.5,
+    confirm_poll_s=0.5,
+    resubmit_delay_s=0.5,
+    unschedulable_s=2.0,
+    queries_per_minute=1000,
+    updates_per_second=50,
+)
 
 
 def has_slurm(*more: str) -> bool:
@@ -28,19 +36,26 @@ def has_slurm(*more: str) -> bool:
 
 
 @cache
-def shared_slurm() -> SlurmServer:
+def get_shared_slurm() -> SlurmServer:
     """Start a Slurm that ends with this process. Tests get it from the `slurm` fixture."""
-    folder = Path(tempfile.mkdtemp(prefix="warrener-slurm-"))
-    folder.chmod(0o755)
-    server = SlurmServer(folder, cpus=64, more={"MessageTimeout": 2})
+    directory = Path(tempfile.mkdtemp(prefix="warrener-slurm-"))
+    directory.chmod(0o755)
+    server = SlurmServer(directory, cpus=64, extra_config={"MessageTimeout": 2})
     atexit.register(server.stop)
     server.start()
     return server
 
 
-def batch_target(
-    folder: Path, env: Mapping[str, str], patience: BatchPatience = QUICK, *, options: Sequence[str] = (),
-    reach: Reach | None = None, keeper: KeeperFolder | None = None,
+def make_batch_target(
+    directory: Path, env: Mapping[str, str], timeouts: BatchTimeouts = FAST_TIMEOUTS, *, options: Sequence[str] = (),
+    runner: CommandRunner | None = None, failover_dir: FailoverLeaseDirectory | None = None,
 ) -> BatchTarget:  # fmt: skip
     """Make a target as each life of its worker does."""
-    return BatchTarget(folder / "attempts", Slurm(options), reach or Here(env), patience, heeds_s=0.1, keeper=keeper)
+    return BatchTarget(
+        directory / "attempts",
+        SlurmBatchSystem(options),
+        runner or LocalCommandRunner(env),
+        timeouts,
+        stop_poll_interval_s=0.1,
+        lease_dir=failover_dir,
+    )

@@ -14,33 +14,33 @@ from typing import Any
 
 from tests.support.servers.sshd import SshServer
 from warrener.config.settings import Settings
-from warrener.ssh.connections import SshHosts
-from warrener.targets.remote.ssh import by_ssh
+from warrener.ssh.connections import SshConnectionPool
+from warrener.targets.remote.ssh import build_ssh_connector
 from warrener.targets.remote.target import RemoteTarget
 
-_opened: list[SshHosts] = []
+_opened: list[SshConnectionPool] = []
 
 
 @cache
-def shared_sshd() -> SshServer:
+def get_shared_sshd() -> SshServer:
     """Start a server that ends with this process."""
-    return _started(SshServer(_new_folder()))
+    return _start(SshServer(_make_temp_dir()))
 
 
 @cache
-def noisy_sshd(name: str, *, with_sftp: bool = True) -> SshServer:
+def get_noisy_sshd(name: str, *, with_sftp: bool = True) -> SshServer:
     """Start a server whose account is at home in the server's folder, and whose bash greets before each command."""
-    folder = _new_folder()
-    (folder / "bin").mkdir()
-    (folder / ".bashrc").write_text(f"echo Welcome to {name}" if with_sftp else "printf 'Welcome\\n\\377 no break'")
-    variables = f"HOME={folder} TMPDIR={folder} PATH={folder}/bin:/usr/bin:/bin"
-    return _started(SshServer(folder, with_sftp=with_sftp, SetEnv=variables))
+    directory = _make_temp_dir()
+    (directory / "bin").mkdir()
+    (directory / ".bashrc").write_text(f"echo Welcome to {name}" if with_sftp else "printf 'Welcome\\n\\377 no break'")
+    variables = f"HOME={directory} TMPDIR={directory} PATH={directory}/bin:/usr/bin:/bin"
+    return _start(SshServer(directory, with_sftp=with_sftp, SetEnv=variables))
 
 
 @contextmanager
-def replaced(server: SshServer, program: str, script: str) -> Iterator[None]:
+def replace_program(server: SshServer, program: str, script: str) -> Iterator[None]:
     """Let a noisy server run a script in the place of a program."""
-    file = server.folder / "bin" / program
+    file = server.directory / "bin" / program
     file.write_text(f"#!/bin/sh\nPATH=/usr/bin:/bin\n{script}\n")
     file.chmod(0o755)
     try:
@@ -49,31 +49,31 @@ def replaced(server: SshServer, program: str, script: str) -> Iterator[None]:
         file.unlink()
 
 
-def _new_folder() -> Path:
-    folder = Path(tempfile.mkdtemp(prefix="warrener-sshd-"))
-    folder.chmod(0o755)
-    return folder
+def _make_temp_dir() -> Path:
+    directory = Path(tempfile.mkdtemp(prefix="warrener-sshd-"))
+    directory.chmod(0o755)
+    return directory
 
 
-def _started(server: SshServer) -> SshServer:
+def _start(server: SshServer) -> SshServer:
     atexit.register(server.stop)
     server.start()
     return server
 
 
-def remote_target(client: Path, port: int, said: Mapping[str, Any]) -> RemoteTarget:
+def make_remote_target(client: Path, port: int, overrides: Mapping[str, Any]) -> RemoteTarget:
     """Make a target on the SSH host at this port, as each life of its worker does."""
-    hosts = SshHosts(client)
+    hosts = SshConnectionPool(client)
     _opened.append(hosts)
-    told = {"worker": "hpc", "orphan_after_s": None, "patience": {}, **said}
-    return RemoteTarget(by_ssh(hosts, ("127.0.0.1", port), sys.executable, told), Random())
+    remote_config = {"worker": "hpc", "orphan_after_s": None, "patience": {}, **overrides}
+    return RemoteTarget(build_ssh_connector(hosts, ("127.0.0.1", port), sys.executable, remote_config), Random())
 
 
-def behind_ssh(folder: Path, server: SshServer | None = None, **more: Any) -> Settings:
+def make_ssh_settings(directory: Path, server: SshServer | None = None, **more: Any) -> Settings:
     """Return the settings of a worker whose jobs run in `there` of a folder, behind SSH."""
-    server = server or shared_sshd()
-    way = {"ssh": server.client, "jobs_at": f"ssh://127.0.0.1:{server.port}{folder}/there"}
-    return Settings(**{"state": folder, "jobs_python": sys.executable, **way, **more})
+    server = server or get_shared_sshd()
+    ssh_settings = {"ssh": server.client, "jobs_at": f"ssh://127.0.0.1:{server.port}{directory}/there"}
+    return Settings(**{"state": directory, "jobs_python": sys.executable, **ssh_settings, **more})
 
 
 async def close_hosts() -> None:

@@ -14,17 +14,20 @@ from unittest.mock import patch
 import requests
 from rocrate_validator import services
 
-OF_1_1 = {
+TERMS_OF_1_1 = {
     "ComputationalWorkflow": "https://bioschemas.org/ComputationalWorkflow",
     "FormalParameter": "https://bioschemas.org/FormalParameter",
     "input": "https://bioschemas.org/ComputationalWorkflow#input",
     "output": "https://bioschemas.org/ComputationalWorkflow#output",
 }
-NEWEST = json.loads(Path(str(distribution("rocrate").locate_file("rocrate/data/ro-crate.jsonld"))).read_bytes())
-CONTEXTS = {NEWEST["@id"]: NEWEST, "https://w3id.org/ro/crate/1.1/context": {"@context": NEWEST["@context"] | OF_1_1}}
+LATEST_CONTEXT = json.loads(Path(str(distribution("rocrate").locate_file("rocrate/data/ro-crate.jsonld"))).read_bytes())
+CONTEXTS = {
+    LATEST_CONTEXT["@id"]: LATEST_CONTEXT,
+    "https://w3id.org/ro/crate/1.1/context": {"@context": LATEST_CONTEXT["@context"] | TERMS_OF_1_1},
+}
 
 
-def answer(_: object, method: str, url: str, *_more: Any, **_named: Any) -> requests.Response:
+def fake_request(_: object, method: str, url: str, *_more: Any, **_named: Any) -> requests.Response:
     response = requests.Response()
     response.url, response.status_code = url, 200 if url in CONTEXTS else 404
     response.headers["Content-Type"] = "application/ld+json"
@@ -32,11 +35,11 @@ def answer(_: object, method: str, url: str, *_more: Any, **_named: Any) -> requ
     return response
 
 
-def findings(folder: str, profile: str) -> list[str]:
-    result = services.validate({"rocrate_uri": folder, "profile_identifier": profile, "no_cache": True})
+def validate_crate(directory: str, profile: str) -> list[str]:
+    result = services.validate({"rocrate_uri": directory, "profile_identifier": profile, "no_cache": True})
     return [str(one.message) for one in result.get_issues()]
 
 
 if __name__ == "__main__":
-    with patch.object(requests.Session, "request", answer):
-        sys.stdout.write(json.dumps([*map(findings, sys.argv[1::2], sys.argv[2::2])]) + "\n")
+    with patch.object(requests.Session, "request", fake_request):
+        sys.stdout.write(json.dumps([*map(validate_crate, sys.argv[1::2], sys.argv[2::2])]) + "\n")

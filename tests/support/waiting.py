@@ -11,55 +11,61 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-Errors = type[Exception] | tuple[type[Exception], ...]
+ExceptionTypes = type[Exception] | tuple[type[Exception], ...]
 
 
-async def until(
-    look: Callable[[], Any | Awaitable[Any]],
-    good: Callable[[Any], Any] = bool,
+async def wait_until(
+    poll: Callable[[], Any | Awaitable[Any]],
+    condition: Callable[[Any], Any] = bool,
     *,
-    despite: Errors = (),
-    within_s: float = 30.0,
+    ignore: ExceptionTypes = (),
+    timeout_s: float = 30.0,
 ) -> Any:
     """Look until what is found is good, and return it; raises TimeoutError, with what was found last.
 
     `despite`: errors that say that there is nothing to be seen yet.
     """
-    ends_s = time.monotonic() + within_s
+    deadline_s = time.monotonic() + timeout_s
     while True:
         try:
-            found = look()
+            found = poll()
             if inspect.isawaitable(found):
                 found = await found
-            if good(found):
+            if condition(found):
                 return found
-        except despite as error:
+        except ignore as error:
             found = error
-        if time.monotonic() > ends_s:
-            raise TimeoutError(f"it did not happen within {within_s:g} s; the last answer was {found!r}")
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(f"it did not happen within {timeout_s:g} s; the last answer was {found!r}")
         await asyncio.sleep(0.02)
 
 
-async def until_it_goes(act: Callable[[], Awaitable[Any]], despite: Errors, *, within_s: float = 60.0) -> Any:
+async def retry_until_success(
+    action: Callable[[], Awaitable[Any]], ignore: ExceptionTypes, *, timeout_s: float = 60.0
+) -> Any:
     """Do something again until it raises none of these errors, and return what it gave."""
-    return await until(act, lambda _: True, despite=despite, within_s=within_s)
+    return await wait_until(action, lambda _: True, ignore=ignore, timeout_s=timeout_s)
 
 
-def until_now(
-    look: Callable[[], Any], good: Callable[[Any], Any] = bool, *, despite: Errors = (), within_s: float = 30.0
+def wait_until_sync(
+    poll: Callable[[], Any],
+    condition: Callable[[Any], Any] = bool,
+    *,
+    ignore: ExceptionTypes = (),
+    timeout_s: float = 30.0,
 ) -> Any:
     """Wait in the same way, in a test without an event loop."""
-    ends_s = time.monotonic() + within_s
+    deadline_s = time.monotonic() + timeout_s
     while True:
         try:
-            found = look()
-            if good(found):
+            found = poll()
+            if condition(found):
                 return found
-        except despite as error:
+        except ignore as error:
             found = error
-        if time.monotonic() > ends_s:
-            raise TimeoutError(f"it did not happen within {within_s:g} s; the last answer was {found!r}")
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(f"it did not happen within {timeout_s:g} s; the last answer was {found!r}")
         time.sleep(0.05)
 
 
-__all__ = ["until", "until_it_goes", "until_now"]
+__all__ = ["retry_until_success", "wait_until", "wait_until_sync"]

@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 @dataclass
-class Page:
+class FakeResponse:
     body: bytes = b""
     status: int = 200
     headers: dict[str, str] = field(default_factory=dict)
@@ -25,11 +25,11 @@ class WebServer:
     """Serves `pages` by path; remembers the `Host` of each request."""
 
     def __init__(self, context: ssl.SSLContext | None = None) -> None:
-        self.pages: dict[str, Page] = {}
+        self.pages: dict[str, FakeResponse] = {}
         self.hosts: list[str] = []
-        self.asked = threading.Event()
-        self.ends = threading.Event()
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), self._handler())
+        self.request_received = threading.Event()
+        self.stopping = threading.Event()
+        self._server = ThreadingHTTPServer(("127.0.0.1", 0), self._make_handler())
         if context is not None:
             self._server.socket = context.wrap_socket(self._server.socket, server_side=True)
         self.port = int(self._server.server_address[1])
@@ -38,25 +38,25 @@ class WebServer:
         return f"{scheme}://{host}:{self.port}{path}"
 
     @contextmanager
-    def running(self) -> Iterator[WebServer]:
+    def serve(self) -> Iterator[WebServer]:
         thread = threading.Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         try:
             yield self
         finally:
-            self.ends.set()
+            self.stopping.set()
             self._server.shutdown()
             self._server.server_close()
             thread.join()
 
-    def _handler(self) -> type[BaseHTTPRequestHandler]:
+    def _make_handler(self) -> type[BaseHTTPRequestHandler]:
         web = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
                 web.hosts.append(self.headers["Host"])
-                web.asked.set()
-                page = web.pages.get(self.path, Page(b"nothing here", 404))
+                web.request_received.set()
+                page = web.pages.get(self.path, FakeResponse(b"nothing here", 404))
                 self.send_response(page.status)
                 for name, value in page.headers.items():
                     self.send_header(name, value)
@@ -68,9 +68,9 @@ class WebServer:
                 self.wfile.write(page.body[:half])
                 self.wfile.flush()
                 if page.stalls:
-                    web.ends.wait(30)
+                    web.stopping.wait(30)
                 with suppress(ConnectionError):  # a client may go
-                    while page.drips and not web.ends.wait(0.01):
+                    while page.drips and not web.stopping.wait(0.01):
                         self.wfile.write(b".")
                     self.wfile.write(page.body[half:])
 

@@ -14,30 +14,39 @@ from typing import Any, Self
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from tests.support.event_loop import Threadless
+from tests.support.event_loop import InlineExecutorLoop
 from warrener.broker.base import Delivery, Message
 from warrener.broker.memory import MemoryBroker, MemoryQueue
-from warrener.core.ids import AttemptRef, RunId, new_boot_id, new_run_id, new_token
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
+from warrener.core.ids import AttemptRef, RunId, new_instance_id, new_run_id, new_token
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
 from warrener.messages import topology
-from warrener.messages.base import AttemptPart, Body, decode, encode
-from warrener.messages.dispatches import Answers, Extension, Grant, Order, Orders, Receipt, Refusal, Stop
-from warrener.messages.heartbeats import Heartbeat, RollCall
-from warrener.messages.reports import Claims, Logs, Outcome, Report, Reports
-from warrener.messages.signing import HEADER, ClaimKey, OrderSigner
+from warrener.messages.base import AttemptModel, MessageBody, decode, encode
+from warrener.messages.dispatches import (
+    ClaimGrant,
+    ClaimRejection,
+    Dispatch,
+    DispatchBatch,
+    LeaseExtension,
+    ReportReceipt,
+    SchedulerReply,
+    StopCommand,
+)
+from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
+from warrener.messages.reports import AttemptOutcome, AttemptReport, ClaimBatch, LogBatch, ReportBatch
+from warrener.messages.signing import SIGNATURE_HEADER, ClaimKey, DispatchSigner
 from warrener.worker.executor import Assignment
-from warrener.worker.instance import Manners, World
-from warrener.worker.models import Identity
-from warrener.worker.persistence.spool import MemorySpool, Spooled
+from warrener.worker.instance import WorkerConfig, WorkerDependencies
+from warrener.worker.models import WorkerIdentity
+from warrener.worker.persistence.spool import MemorySpool, SpoolEntry
 from warrener.worker.service import WorkerService
 
 SHARD = 3
 EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
-SITE = Site("s1", Path("/proc/nonexistent"))
+SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 
 
-class VirtualLoop(Threadless, asyncio.SelectorEventLoop):
+class VirtualLoop(InlineExecutorLoop, asyncio.SelectorEventLoop):
     """A loop whose time passes only while nothing else can happen: an hour takes no time."""
 
     def __init__(self) -> None:
@@ -56,18 +65,18 @@ class VirtualLoop(Threadless, asyncio.SelectorEventLoop):
         super()._run_once()
 
 
-def in_virtual_time(main: Callable[[], Coroutine[Any, Any, None]]) -> None:
+def run_in_virtual_time(main: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Run a test on virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         runner.run(main())
 
 
-def virtual(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
+def virtual_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
     """Run a test on virtual time."""
 
     @functools.wraps(test)
     def run() -> None:
-        in_virtual_time(test)
+        run_in_virtual_time(test)
 
     return run
 
@@ -78,205 +87,219 @@ class LoopClock:
     ahead_s = 0.0
 
     def now(self) -> datetime:
-        return EPOCH + timedelta(seconds=self.boot_s())
+        return EPOCH + timedelta(seconds=self.uptime_s())
 
-    def boot_s(self) -> float:
+    def uptime_s(self) -> float:
         return asyncio.get_running_loop().time() + self.ahead_s
 
 
-class Scripted:
+class ScriptedExecutor:
     """A performer that does what the test says: `acts[n]` is awaited for task n."""
 
-    leased = True
+    enforces_lease = True
 
-    def __init__(self, kind: Kind = Kind.JOB) -> None:
+    def __init__(self, kind: TaskKind = TaskKind.JOB) -> None:
         self.kind = kind
-        self.acts: dict[int, Callable[[Assignment], Awaitable[Any]]] = {}
-        self.begun: list[AttemptRef] = []
+        self.actions: dict[int, Callable[[Assignment], Awaitable[Any]]] = {}
+        self.started: list[AttemptRef] = []
         self.stopped: list[tuple[AttemptRef, str | None]] = []
         self.extensions: list[float] = []
         self.forgotten: list[AttemptRef] = []
-        self.left: list[Assignment] = []
+        self.recoverable: list[Assignment] = []
         self.changed = asyncio.Condition()
 
-    async def perform(self, assignment: Assignment) -> Any:
-        self.begun.append(assignment.ref)
-        await self._note()
+    async def execute(self, assignment: Assignment) -> Any:
+        self.started.append(assignment.ref)
+        await self._notify()
         try:
-            act = self.acts.get(assignment.order.n)
-            return await act(assignment) if act else {"n": assignment.order.n}
+            act = self.actions.get(assignment.dispatch.n)
+            return await act(assignment) if act else {"n": assignment.dispatch.n}
         except asyncio.CancelledError:
-            self.stopped.append((assignment.ref, assignment.stop))
+            self.stopped.append((assignment.ref, assignment.stop_reason))
             raise
 
-    async def extended(self, assignment: Assignment) -> None:
+    async def extend_lease(self, assignment: Assignment) -> None:
         assert assignment.lease_until_s is not None
         self.extensions.append(assignment.lease_until_s)
-        await self._note()
+        await self._notify()
 
     async def recover(self) -> list[Assignment]:
-        return self.left
+        return self.recoverable
 
-    async def forget(self, ref: AttemptRef) -> None:
+    async def clean_up(self, ref: AttemptRef) -> None:
         self.forgotten.append(ref)
-        await self._note()
+        await self._notify()
 
-    async def _note(self) -> None:
+    async def _notify(self) -> None:
         async with self.changed:
             self.changed.notify_all()
 
-    async def until(self, condition: Callable[[], bool]) -> None:
+    async def wait_until(self, condition: Callable[[], bool]) -> None:
         async with self.changed:
             await self.changed.wait_for(condition)
 
 
-async def for_ever(_assignment: Assignment) -> None:
+async def run_forever(_assignment: Assignment) -> None:
     await asyncio.Event().wait()
 
 
-class Owner:
+class FakeScheduler:
     """Sends orders, hears claims, reports, logs and heartbeats, answers as the test says."""
 
     def __init__(self, broker: MemoryBroker | None = None, seed: int = 1) -> None:
         self.broker = broker or MemoryBroker()
         self.rng = Random(seed)
-        self.signer = OrderSigner(Ed25519PrivateKey.from_private_bytes(bytes(32)))
+        self.signer = DispatchSigner(Ed25519PrivateKey.from_private_bytes(bytes(32)))
         self.key = ClaimKey(b"test")
         self.run: RunId = new_run_id(EPOCH, SHARD, self.rng)
         self._last_seq: int | None = None
-        self.heard: dict[type[Body], asyncio.Queue[Any]] = {
-            kind: asyncio.Queue() for kind in (Claims, Reports, Logs, Heartbeat)
+        self.received: dict[type[MessageBody], asyncio.Queue[Any]] = {
+            kind: asyncio.Queue() for kind in (ClaimBatch, ReportBatch, LogBatch, Heartbeat)
         }
-        self.boot = self.previous = ""
+        self.instance_id = self.previous = ""
         self.worker = "w1"
 
     async def listen(self) -> None:
-        reports = await self.broker.subscribe([topology.reports(SHARD)], prefetch=1000)
-        control = await self.broker.subscribe([topology.control("owner", "heartbeat")], prefetch=1000)
-        self._tasks = [asyncio.create_task(self._hear(flow)) for flow in (reports, control)]
+        reports = await self.broker.subscribe([topology.get_report_queue(SHARD)], prefetch=1000)
+        control = await self.broker.subscribe([topology.get_control_queue("owner", "heartbeat")], prefetch=1000)
+        self._tasks = [asyncio.create_task(self._receive(flow)) for flow in (reports, control)]
 
     async def close(self) -> None:
         for task in self._tasks:
             task.cancel()
         await asyncio.wait(self._tasks)
 
-    async def _hear(self, flow: Any) -> None:
+    async def _receive(self, subscription: Any) -> None:
         while True:
-            deliveries: list[Delivery] = await flow.take(100)
+            deliveries: list[Delivery] = await subscription.receive(100)
             for delivery in deliveries:
-                body = decode(delivery.kind, delivery.body, Claims, Reports, Logs, Heartbeat)
+                body = decode(delivery.kind, delivery.body, ClaimBatch, ReportBatch, LogBatch, Heartbeat)
                 if isinstance(body, Heartbeat):
                     self._last_seq = body.seq
-                    self.boot = body.boot
-                self.heard[type(body)].put_nowait(body)
-            await flow.settle(deliveries)
+                    self.instance_id = body.boot
+                self.received[type(body)].put_nowait(body)
+            await subscription.ack(deliveries)
 
     # ── what comes ───────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def claims(self) -> Claims:
-        return await self.heard[Claims].get()
+    async def next_claims(self) -> ClaimBatch:
+        return await self.received[ClaimBatch].get()
 
-    async def reports(self) -> Reports:
-        return await self.heard[Reports].get()
+    async def next_reports(self) -> ReportBatch:
+        return await self.received[ReportBatch].get()
 
-    async def report(self) -> Report:
-        [report] = (await self.reports()).reports
+    async def next_report(self) -> AttemptReport:
+        [report] = (await self.next_reports()).reports
         return report
 
-    async def logs(self) -> Logs:
-        return await self.heard[Logs].get()
+    async def next_logs(self) -> LogBatch:
+        return await self.received[LogBatch].get()
 
-    async def heartbeat(self, condition: Callable[[Heartbeat], bool] = lambda _beat: True) -> Heartbeat:
+    async def next_heartbeat(self, condition: Callable[[Heartbeat], bool] = lambda _beat: True) -> Heartbeat:
         while True:
-            beat = await self.heard[Heartbeat].get()
+            beat = await self.received[Heartbeat].get()
             if condition(beat):
                 return beat
 
-    def nothing(self, kind: type[Body]) -> bool:
-        return self.heard[kind].empty()
+    def has_no_message(self, kind: type[MessageBody]) -> bool:
+        return self.received[kind].empty()
 
-    def queue(self, name: str) -> MemoryQueue:
+    def get_queue(self, name: str) -> MemoryQueue:
         return self.broker.node._queues[name]
 
     # ── what goes ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def make(self, n: int = 0, *, kind: Kind = Kind.JOB, attempt: int = 1, app: str = "", **fields: Any) -> Order:
+    def make_dispatch(
+        self, n: int = 0, *, kind: TaskKind = TaskKind.JOB, attempt: int = 1, app: str = "", **fields: Any
+    ) -> Dispatch:
         ref = AttemptRef(self.run, n, attempt)
         token = self.key.direct_token(ref, app) if app else None
-        return Order(
+        return Dispatch(
             run=self.run, n=n, attempt=attempt, task_name=f"t{n}", workflow="w", task_kind=kind,
             body=fields.pop("body", {}), token=token, **fields,
         )  # fmt: skip
 
-    async def order(
-        self, *orders: Order, lane: str = "job", claim: bool = True, issued_at: datetime | None = None,
+    async def send_dispatches(
+        self, *dispatches: Dispatch, task_queue: str = "job", claim: bool = True, issued_at: datetime | None = None,
         signature: str | None = None, headers: dict[str, str] | None = None,
     ) -> None:  # fmt: skip
-        body = encode(Orders(issued_at=issued_at or LoopClock().now(), orders=list(orders), claim=claim))
-        signed = {HEADER: self.signer.sign(body) if signature is None else signature, **(headers or {})}
-        await self._publish(topology.ORDERS, lane, Orders.KIND, body, signed)
+        body = encode(DispatchBatch(issued_at=issued_at or LoopClock().now(), orders=list(dispatches), claim=claim))
+        signed = {SIGNATURE_HEADER: self.signer.sign(body) if signature is None else signature, **(headers or {})}
+        await self._publish(topology.DISPATCH_EXCHANGE, task_queue, DispatchBatch.KIND, body, signed)
 
-    async def answer(self, boot: str | None = None, **parts: Any) -> None:
-        body = Answers(boot=boot or self.boot, **{"heard": self._last_seq, **parts})
-        await self._publish(topology.REPORTS, f"answers.{self.worker}", Answers.KIND, encode(body), {})
+    async def answer(self, instance_id: str | None = None, **parts: Any) -> None:
+        body = SchedulerReply(boot=instance_id or self.instance_id, **{"heard": self._last_seq, **parts})
+        await self._publish(topology.REPORTS_EXCHANGE, f"answers.{self.worker}", SchedulerReply.KIND, encode(body), {})
 
-    async def grant(self, claims: Claims, **more: Any) -> None:
-        await self.answer(grants=[self.granted(claim, claims.seq) for claim in claims.claims], **more)
+    async def grant(self, claims: ClaimBatch, **more: Any) -> None:
+        await self.answer(grants=[self.make_grant(claim, claims.seq) for claim in claims.claims], **more)
 
-    def granted(self, claim: AttemptPart, seq: int) -> Grant:
-        return Grant(**_of(claim), token=self.token(claim), seq=seq)
+    def make_grant(self, claim: AttemptModel, seq: int) -> ClaimGrant:
+        return ClaimGrant(**_get_ref_fields(claim), token=self.make_token(claim), seq=seq)
 
-    def token(self, part: AttemptPart, boot: str | None = None) -> str:
-        return self.key.token(part.ref, self.worker, boot or self.boot)  # type: ignore[arg-type]
+    def make_token(self, part: AttemptModel, instance_id: str | None = None) -> str:
+        return self.key.token(part.ref, self.worker, instance_id or self.instance_id)  # type: ignore[arg-type]
 
-    async def refuse(self, claims: Claims, reason: str = "another worker holds it", *, back: bool = False) -> None:
-        refusals = [Refusal(**_of(claim), reason=reason, seq=claims.seq, back=back) for claim in claims.claims]
+    async def refuse(self, claims: ClaimBatch, reason: str = "another worker holds it", *, back: bool = False) -> None:
+        refusals = [
+            ClaimRejection(**_get_ref_fields(claim), reason=reason, seq=claims.seq, back=back)
+            for claim in claims.claims
+        ]
         await self.answer(refusals=refusals)
 
-    async def receive(self, *reports: Report, boot: str | None = None) -> None:
-        await self.answer(boot=boot, receipts=[Receipt(**_of(report), applied=True) for report in reports])
+    async def send_receipts(self, *reports: AttemptReport, instance_id: str | None = None) -> None:
+        await self.answer(
+            instance_id=instance_id,
+            receipts=[ReportReceipt(**_get_ref_fields(report), applied=True) for report in reports],
+        )
 
-    async def stop(self, part: AttemptPart, reason: str) -> None:
-        await self.answer(stops=[Stop(**_of(part), reason=reason)])  # type: ignore[arg-type]
+    async def stop(self, part: AttemptModel, reason: str) -> None:
+        await self.answer(stops=[StopCommand(**_get_ref_fields(part), reason=reason)])  # type: ignore[arg-type]
 
     async def extend(self, beat: Heartbeat) -> None:
-        attempts = [AttemptPart(**_of(held)) for held in beat.attempts]
-        await self.answer(extensions=[Extension(seq=beat.seq, attempts=attempts)])
+        attempts = [AttemptModel(**_get_ref_fields(held)) for held in beat.attempts]
+        await self.answer(extensions=[LeaseExtension(seq=beat.seq, attempts=attempts)])
 
-    async def call_roll(self) -> None:
-        await self._publish(topology.CONTROL, "rollcall", RollCall.KIND, encode(RollCall()), {})
+    async def request_heartbeats(self) -> None:
+        await self._publish(
+            topology.CONTROL_EXCHANGE, "rollcall", HeartbeatRequest.KIND, encode(HeartbeatRequest()), {}
+        )
 
     async def _publish(self, exchange: str, key: str, kind: str, body: bytes, headers: dict[str, str]) -> None:
-        mandatory = exchange != topology.CONTROL
+        mandatory = exchange != topology.CONTROL_EXCHANGE
         await self.broker.publish(
             Message(exchange, key, kind, body, new_token(self.rng), mandatory=mandatory, headers=headers)
         )
 
 
-def _of(part: AttemptPart) -> dict[str, Any]:
+def _get_ref_fields(part: AttemptModel) -> dict[str, Any]:
     return {"run": part.run, "n": part.n, "attempt": part.attempt}
 
 
-class Life:
+class WorkerHarness:
     """One life of a worker beside an owner: `async with`; leaving stops it as planned."""
 
-    def __init__(self, owner: Owner, performer: Any, site: Site, **given: Any) -> None:
-        self.owner = owner
-        self.clock = given.pop("clock", None) or LoopClock()
-        self.spool = MemorySpool() if (spool := given.pop("spool", None)) is None else spool
-        self.broker = MemoryBroker(owner.broker.node)
-        apps = ("app",) if performer.kind is Kind.CALL else ()
-        rng, slots, member = given.pop("rng", owner.rng), given.pop("slots", 2), given.pop("member", None)
-        boot = new_boot_id(self.clock.now(), rng)
-        who = Identity(owner.worker, boot, performer.kind, given.pop("apps", apps), site, slots, "h1", member)
-        around = {name: given.pop(name) for name in ("load", "attributes", "look_at_host") if name in given}
-        world = World(self.broker, owner.signer.verifier(), self.clock, rng, self.spool, **around)
-        self.service = WorkerService(performer, who, world, Manners(**{"grace_s": 5.0, **given}))
+    def __init__(self, scheduler: FakeScheduler, executor: Any, site: SiteLayout, **options: Any) -> None:
+        self.scheduler = scheduler
+        self.clock = options.pop("clock", None) or LoopClock()
+        self.spool = MemorySpool() if (spool := options.pop("spool", None)) is None else spool
+        self.broker = MemoryBroker(scheduler.broker.node)
+        apps = ("app",) if executor.kind is TaskKind.CALL else ()
+        rng, slots, member = options.pop("rng", scheduler.rng), options.pop("slots", 2), options.pop("member", None)
+        instance_id = new_instance_id(self.clock.now(), rng)
+        identity = WorkerIdentity(
+            scheduler.worker, instance_id, executor.kind, options.pop("apps", apps), site, slots, "h1", member
+        )
+        around = {name: options.pop(name) for name in ("load", "attributes", "look_at_host") if name in options}
+        dependencies = WorkerDependencies(
+            self.broker, scheduler.signer.get_verifier(), self.clock, rng, self.spool, **around
+        )
+        self.service = WorkerService(executor, identity, dependencies, WorkerConfig(**{"grace_s": 5.0, **options}))
 
     async def __aenter__(self) -> Self:
         self.task = asyncio.create_task(self.service.run())
-        await self.service.up.wait()
-        await self.owner.heartbeat(lambda beat: beat.boot == self.service.who.boot)
+        await self.service.ready.wait()
+        await self.scheduler.next_heartbeat(lambda beat: beat.boot == self.service.identity.instance_id)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -284,16 +307,16 @@ class Life:
         await self.task
         await self.broker.close()
 
-    def cut_off(self) -> None:
+    def disconnect(self) -> None:
         """Take its connection and its disk away at once: whatever it still does, nobody hears."""
         closing = self.broker.close()
         with contextlib.suppress(StopIteration):
             closing.send(None)
-        self.service._spooled._spool = MemorySpool()
+        self.service._spooled_reports._spool = MemorySpool()
 
     async def kill(self) -> None:
         """End it at once, as a crash would."""
-        self.cut_off()
+        self.disconnect()
         self.task.cancel()
         await asyncio.sleep(0)
         self.task.cancel()
@@ -302,27 +325,27 @@ class Life:
             self.task.exception()
 
 
-def spooled(n: int = 0, output: str = "x") -> Spooled:
+def make_spooled_report(n: int = 0, output: str = "x") -> SpoolEntry:
     """Return a report of the task n, as a spool keeps it."""
-    order = Owner().make(n)
-    report = Report(
-        run=order.run, n=n, attempt=1, token="0" * 32, outcome=Outcome.SUCCEEDED, output=output, seconds=1.5
+    dispatch = FakeScheduler().make_dispatch(n)
+    report = AttemptReport(
+        run=dispatch.run, n=n, attempt=1, token="0" * 32, outcome=AttemptOutcome.SUCCEEDED, output=output, seconds=1.5
     )
-    return Spooled(worker="w1", boot="b", report=report)  # type: ignore[arg-type]
+    return SpoolEntry(worker="w1", boot="b", report=report)  # type: ignore[arg-type]
 
 
-async def an_owner() -> Owner:
-    owner = Owner()
-    await owner.listen()
-    return owner
+async def start_fake_scheduler() -> FakeScheduler:
+    scheduler = FakeScheduler()
+    await scheduler.listen()
+    return scheduler
 
 
 def now_s() -> float:
     return asyncio.get_running_loop().time()
 
 
-async def granted(owner: Owner, n: int = 0, **fields: Any) -> Claims:
-    await owner.order(owner.make(n, **fields))
-    claims = await owner.claims()
-    await owner.grant(claims)
+async def dispatch_and_grant(scheduler: FakeScheduler, n: int = 0, **fields: Any) -> ClaimBatch:
+    await scheduler.send_dispatches(scheduler.make_dispatch(n, **fields))
+    claims = await scheduler.next_claims()
+    await scheduler.grant(claims)
     return claims

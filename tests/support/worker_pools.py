@@ -10,12 +10,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from tests.support.waiting import until
-from warrener_services.autoscaler.config import Compose
+from tests.support.waiting import wait_until
+from warrener_services.autoscaler.config import ComposeDriverConfig
 from warrener_services.autoscaler.drivers.compose import ComposeDriver
 from warrener_services.autoscaler.drivers.processes import ProcessDriver
 
-MEMBER = """
+WORKER_SCRIPT = """
 import os, signal, sys, time
 open(os.environ["WARRENER_WORKER"] + ".env", "w").write(os.environ.get("COLOUR", ""))
 def end(*_):
@@ -31,54 +31,54 @@ while True:
 """
 
 
-class Pool:
+class ProcessPoolHarness:
     """Makes lives of the driver of one pool."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.argv = [sys.executable, "-c", MEMBER]
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.argv = [sys.executable, "-c", WORKER_SCRIPT]
         self.environment = {**os.environ, "COLOUR": "blue"}
-        self.patience_s = 3600.0
+        self.timeout_s = 3600.0
 
-    def driver(self) -> ProcessDriver:
+    def make_driver(self) -> ProcessDriver:
         return ProcessDriver(
-            "pool", self.argv, self.folder / "pool", host="h", environment=self.environment,
-            patience_s=self.patience_s,
+            "pool", self.argv, self.directory / "pool", host="h", environment=self.environment,
+            drain_timeout_s=self.timeout_s,
         )  # fmt: skip
 
     def pids(self) -> dict[int, int]:
-        return {int(path.stem): int(path.read_text().split()[0]) for path in (self.folder / "pool").glob("*.pid")}
+        return {int(path.stem): int(path.read_text().split()[0]) for path in (self.directory / "pool").glob("*.pid")}
 
-    async def all_up(self, *numbers: int) -> None:
+    async def wait_until_up(self, *numbers: int) -> None:
         async def up() -> bool:
-            return all((self.folder / f"pool-h-{number}.up").exists() for number in numbers)
+            return all((self.directory / f"pool-h-{number}.up").exists() for number in numbers)
 
-        await until(up)
+        await wait_until(up)
 
 
 @asynccontextmanager
-async def pool_in(folder: Path) -> AsyncIterator[Pool]:
+async def open_process_pool(directory: Path) -> AsyncIterator[ProcessPoolHarness]:
     """Lend a pool of processes, which write into the current folder; whoever is left is killed."""
-    pool = Pool(folder)
+    pool = ProcessPoolHarness(directory)
     try:
         yield pool
     finally:
-        driver = pool.driver()
+        driver = pool.make_driver()
 
         async def gone() -> bool:
-            crew = await driver.look()
+            worker_group = await driver.list_members()
             for number, pid in pool.pids().items():
-                if f"pool-h-{number}" in crew.working | crew.leaving:
+                if f"pool-h-{number}" in worker_group.active | worker_group.draining:
                     os.kill(pid, signal.SIGKILL)
-            return not crew.working | crew.leaving
+            return not worker_group.active | worker_group.draining
 
-        await until(gone)
+        await wait_until(gone)
         with contextlib.suppress(ChildProcessError):
             while os.waitpid(-1, os.WNOHANG) != (0, 0):
                 pass
 
 
-DOCKER = """
+FAKE_DOCKER_SCRIPT = """
 import json, pathlib, sys
 path = pathlib.Path(__file__).with_name("containers.json")
 known = json.loads(path.read_text()) if path.exists() else {}
@@ -123,7 +123,7 @@ path.write_text(json.dumps(known))
 """
 
 
-def compose_driver(docker: Path, patience_s: float = 60) -> ComposeDriver:
+def make_compose_driver(docker: Path, timeout_s: float = 60) -> ComposeDriver:
     run = (sys.executable, str(docker / "docker.py"))
-    told = Compose(service="job", folder=docker, compose=(*run, "compose"), docker=run)
-    return ComposeDriver("jobs", told, patience_s=patience_s)
+    compose_config = ComposeDriverConfig(service="job", folder=docker, compose=(*run, "compose"), docker=run)
+    return ComposeDriver("jobs", compose_config, drain_timeout_s=timeout_s)

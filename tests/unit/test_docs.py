@@ -11,20 +11,20 @@ from _pytest.mark import ParameterSet
 
 from generators import architecture, asyncapi, language, man_page, settings, states
 from warrener import Workflow
-from warrener.config.reference import meanings
+from warrener.config.reference import get_descriptions
 from warrener.config.settings import Settings
-from warrener.core.task_states import State
-from warrener.messages.registry import KINDS
-from warrener.scheduling.alerts import RULES
-from warrener.workflow.loader import read_admin_file, read_workflow
-from warrener.workflow.planning.plan import RunFacts
-from warrener.workflow.scheduling_policy import read_scheduling
-from warrener.workflow.spec.json_schema import json_schema
-from warrener.workflow.spec.triggers import checked_sources
-from warrener.workflow.targets_config import read_described
+from warrener.core.task_states import TaskState
+from warrener.messages.registry import MESSAGE_TYPES
+from warrener.scheduling.alerts import ALERT_KIND_INFO
+from warrener.workflow.loader import load_config_file, load_workflow
+from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.scheduling_policy import parse_scheduling_policy
+from warrener.workflow.spec.json_schema import build_json_schema
+from warrener.workflow.spec.triggers import parse_sources
+from warrener.workflow.targets_config import parse_targets_config
 from warrener.workflow.templates import filters
-from warrener_services.autoscaler.config import read_rules
-from warrener_services.external.executor import load_frameworks
+from warrener_services.autoscaler.config import read_autoscaler_config
+from warrener_services.external.executor import load_external_executors
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
@@ -38,8 +38,9 @@ def _examples(language: str) -> list[ParameterSet]:
     return [
         pytest.param(text, id=f"{page.relative_to(ROOT)}-{number}")
         for page in PAGES
-        for number, (said, text) in enumerate(_BLOCK.findall(page.read_text()))
-        if said == language and not text.startswith("routes:\n")  # of alerts: tests/unit/gossip/alerting/test_routes.py
+        for number, (content, text) in enumerate(_BLOCK.findall(page.read_text()))
+        if content == language
+        and not text.startswith("routes:\n")  # of alerts: tests/unit/gossip/alerting/test_routes.py
     ]
 
 
@@ -47,31 +48,31 @@ def _examples(language: str) -> list[ParameterSet]:
 def test_every_workflow_of_the_documentation_is_accepted_and_written_back_the_same(text: str, tmp_path: Path) -> None:
     if text.startswith("pools:"):
         (tmp_path / "elastic.yaml").write_text(text)
-        assert read_rules(tmp_path / "elastic.yaml").pools
+        assert read_autoscaler_config(tmp_path / "elastic.yaml").pools
         return
     if text.startswith("targets:"):
         (tmp_path / "targets.yaml").write_text(text)
-        assert read_admin_file(tmp_path / "targets.yaml", read_described)
+        assert load_config_file(tmp_path / "targets.yaml", parse_targets_config)
         return
     if text.startswith("classes:"):
         (tmp_path / "scheduling.yaml").write_text(text)
-        assert read_admin_file(tmp_path / "scheduling.yaml", read_scheduling)
+        assert load_config_file(tmp_path / "scheduling.yaml", parse_scheduling_policy)
         return
     if text.startswith("sources:"):
         (tmp_path / "sources.yaml").write_text(text)
-        assert read_admin_file(tmp_path / "sources.yaml", checked_sources)
+        assert load_config_file(tmp_path / "sources.yaml", parse_sources)
         return
     if text.startswith("frameworks:"):
         (tmp_path / "frameworks.yaml").write_text(text)
-        assert load_frameworks(Settings(frameworks=tmp_path / "frameworks.yaml"))
+        assert load_external_executors(Settings(frameworks=tmp_path / "frameworks.yaml"))
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
-    assert read_workflow(Workflow.from_yaml(text).to_yaml()).digest == read_workflow(text).digest
+    assert load_workflow(Workflow.from_yaml(text).to_yaml()).digest == load_workflow(text).digest
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.yaml")), ids=lambda path: path.name)
 def test_every_example_file_is_accepted(path: Path) -> None:
-    assert read_rules(path).pools if path.name == "elastic.yaml" else read_workflow(path).task_names
+    assert read_autoscaler_config(path).pools if path.name == "elastic.yaml" else load_workflow(path).task_names
 
 
 @pytest.mark.parametrize("text", _examples("python"))
@@ -81,43 +82,43 @@ def test_every_program_of_the_documentation_is_python(text: str) -> None:
 
 @pytest.mark.parametrize("page", ["branches.md", "maps.md"])
 def test_the_programs_that_need_no_server_run(page: str) -> None:
-    programs = [text for said, text in _BLOCK.findall((DOCS / page).read_text()) if said == "python"]
+    programs = [text for content, text in _BLOCK.findall((DOCS / page).read_text()) if content == "python"]
     assert programs
     for text in programs:
         found: dict[str, Workflow] = {}
         exec(text, found)
-        assert read_workflow(found["wf"].to_yaml()).plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks
+        assert load_workflow(found["wf"].to_yaml()).plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
 
 
 def test_the_workflows_built_in_python_are_accepted() -> None:
     found: dict[str, object] = {}
-    for said, text in _BLOCK.findall((DOCS / "workflows.md").read_text()):
-        if said == "python":
+    for content, text in _BLOCK.findall((DOCS / "workflows.md").read_text()):
+        if content == "python":
             exec(text, found)
     built, sweep = found["wf"], found["sweep"]
     assert isinstance(built, Workflow)
     assert isinstance(sweep, Workflow)
-    assert read_workflow(built.to_yaml()).task_names == ("python", "table", "plot", "thumbnail")
-    assert read_workflow(sweep.to_yaml()).task_names == ("try-0", "try-1", "try-2", "best")
+    assert load_workflow(built.to_yaml()).task_names == ("python", "table", "plot", "thumbnail")
+    assert load_workflow(sweep.to_yaml()).task_names == ("try-0", "try-1", "try-2", "best")
 
 
 @pytest.mark.parametrize("part", [architecture, language, settings, states], ids=lambda part: part.__name__)
 def test_the_drawn_parts_are_up_to_date(part: object) -> None:
     page = (DOCS / part.PAGE).read_text()  # type: ignore[attr-defined]
-    assert part.page(page) == page, f"run scripts/draw-{part.__name__.rpartition('.')[2]}"  # type: ignore[attr-defined]
+    assert part.render_page(page) == page, f"run scripts/draw-{part.__name__.rpartition('.')[2]}"  # type: ignore[attr-defined]
 
 
 def test_the_amqp_contract_is_up_to_date() -> None:
-    assert asyncapi.page("") == (DOCS / asyncapi.FILE).read_text(), "run scripts/draw-messages"
+    assert asyncapi.render_page("") == (DOCS / asyncapi.FILE).read_text(), "run scripts/draw-messages"
 
 
 def test_the_manual_page_is_up_to_date() -> None:
-    assert man_page.page("") == (DOCS / man_page.FILE).read_text(), "run scripts/draw-manual"
+    assert man_page.render_page("") == (DOCS / man_page.FILE).read_text(), "run scripts/draw-manual"
 
 
 def test_the_amqp_contract_describes_every_kind_and_refers_to_what_it_has() -> None:
     contract = yaml.safe_load((DOCS / asyncapi.FILE).read_text())
-    assert {message["name"] for message in contract["components"]["messages"].values()} == set(KINDS)
+    assert {message["name"] for message in contract["components"]["messages"].values()} == set(MESSAGE_TYPES)
     for reference in re.findall(r"\$ref: '?#/([^'\n]+)", (DOCS / asyncapi.FILE).read_text()):
         found = contract
         for step in reference.split("/"):
@@ -134,31 +135,31 @@ def test_the_examples_of_the_documentation_are_those_that_are_tested(example: st
 
 def test_every_state_and_every_setting_is_explained() -> None:
     explained = (DOCS / "states.md").read_text()
-    assert [state for state in State if f"| `{state}` |" not in explained] == []
-    assert meanings().keys() == Settings.model_fields.keys()
+    assert [state for state in TaskState if f"| `{state}` |" not in explained] == []
+    assert get_descriptions().keys() == Settings.model_fields.keys()
 
 
 def test_every_kind_of_alert_is_explained_with_its_severity() -> None:
     explained = re.findall(r"^\| `([\w-]+)` \| (\w+) \|", (DOCS / "alerts.md").read_text(), re.MULTILINE)
-    assert dict(explained) == {kind: rule.severity for kind, rule in RULES.items()}
+    assert dict(explained) == {kind: rule.severity for kind, rule in ALERT_KIND_INFO.items()}
 
 
 def _glossary() -> set[str]:
-    words = re.findall(r"^\| \*\*(.+?)\*\* \|", (DOCS / "glossary.md").read_text(), re.MULTILINE)
-    assert len(words) == len(set(words)), "a word stands there once"
-    return {word for row in words for word in row.split(", ")}
+    args = re.findall(r"^\| \*\*(.+?)\*\* \|", (DOCS / "glossary.md").read_text(), re.MULTILINE)
+    assert len(args) == len(set(args)), "a word stands there once"
+    return {token for row in args for token in row.split(", ")}
 
 
 def test_every_word_of_the_glossary_is_used() -> None:
     pages = [page for page in PAGES if page.name != "glossary.md"]
     code = [path for top in ("common", "services") for path in (ROOT / top).rglob("*.py")]
     text = " ".join(" ".join(path.read_text().split()) for path in (*pages, *code)).lower().replace("_", " ")
-    assert sorted(word for word in _glossary() if not re.search(rf"\b{word}", text)) == []
+    assert sorted(token for token in _glossary() if not re.search(rf"\b{token}", text)) == []
 
 
 def test_every_field_and_filter_of_the_language_is_named() -> None:
     page = "".join((DOCS / name).read_text() for name in ("workflows.md", "branches.md", "maps.md"))
-    schema = json_schema()
+    schema = build_json_schema()
     named = set(schema["properties"]) | set(filters.FILTERS)
     for definition in schema["$defs"].values():
         named |= set(definition.get("properties", ()))
@@ -173,7 +174,9 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_the_ways_of_data_name_files_that_are_there() -> None:
     places = {"library": "common/warrener", "scheduler": "services/warrener_services/scheduler",
               "gateway": "services/warrener_services/gateway", "services": "services/warrener_services"}  # fmt: skip
-    schedules = {f"{room}/schedules.py" for room in ("rules", "store", "scheduler/acts", "scheduler/book", "cli/runs")}
+    schedules = {
+        f"{capacity}/schedules.py" for capacity in ("rules", "store", "scheduler/acts", "scheduler/book", "cli/runs")
+    }
     shown_only = {"targets/slurm.py", "transfers/s3.py", "gateway/pages/", "warrener_services/", *schedules}
     for page in ("architecture.md", "extending.md"):
         named = re.findall(r"`(library|scheduler|gateway|services)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())

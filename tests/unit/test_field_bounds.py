@@ -17,16 +17,16 @@ from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 import warrener
 from warrener.api import admin, alerts, data, runs, schedules, tasks
 from warrener.core import field_types
-from warrener.core.errors import InvalidMessage
-from warrener.core.field_types import Instant
+from warrener.core.errors import InvalidMessageError
+from warrener.core.field_types import UtcDatetime
 from warrener.messages.base import decode
-from warrener.messages.dispatches import Refusal
+from warrener.messages.dispatches import ClaimRejection
 from warrener.messages.heartbeats import Heartbeat
-from warrener.messages.registry import KINDS
+from warrener.messages.registry import MESSAGE_TYPES
 from warrener_services.gateway import routes
 
 MODELS: dict[str, type[BaseModel]] = {
-    **KINDS,
+    **MESSAGE_TYPES,
     **{
         name: found
         for part in (alerts, data, admin, runs, schedules, admin, tasks)
@@ -45,7 +45,7 @@ def parts(checks: Checks, path: str, known: Mapping[str, Checks]) -> Iterator[tu
     known = {**known, **{one["ref"]: one for one in checks.get("definitions", ())}}
     if checks["type"] == "definition-ref":
         checks = known[checks["schema_ref"]]
-    if checks["type"] == "function-wrap" and checks["function"]["function"] is field_types._read:
+    if checks["type"] == "function-wrap" and checks["function"]["function"] is field_types._validate_datetime:
         return
     yield path, checks
     if checks["type"] == "model-fields":
@@ -138,10 +138,10 @@ def takes(check: TypeAdapter[Any], text: str) -> bool:
     return True
 
 
-@pytest.mark.parametrize(("folder", "where"), [("common", ["instants.py"]), ("services", [])])
-def test_moments_have_one_type(folder: str, where: list[str]) -> None:
+@pytest.mark.parametrize(("directory", "where"), [("common", ["instants.py"]), ("services", [])])
+def test_moments_have_one_type(directory: str, where: list[str]) -> None:
     """Another type of moments would let the ends of the calendar in again."""
-    top = Path(warrener.__file__).parents[2] / folder
+    top = Path(warrener.__file__).parents[2] / directory
     assert [path.name for path in top.rglob("*.py") if "AwareDatetime" in path.read_text()] == where
 
 
@@ -164,7 +164,7 @@ def test_moments_have_one_type(folder: str, where: list[str]) -> None:
 )
 def test_a_moment_is_one_in_utc_or_refused_with_a_sentence(text: object, read: str) -> None:
     try:
-        found = TypeAdapter(Instant).validate_python(text).isoformat()
+        found = TypeAdapter(UtcDatetime).validate_python(text).isoformat()
     except ValidationError as error:
         (problem,) = error.errors()
         found = problem["msg"]
@@ -172,9 +172,11 @@ def test_a_moment_is_one_in_utc_or_refused_with_a_sentence(text: object, read: s
 
 
 def test_words_for_people_are_cut_and_never_refused() -> None:
-    assert len(Refusal(run="0" * 16, n=0, attempt=1, seq=1, reason="x" * 5_000).reason) == 1_000
+    assert len(ClaimRejection(run="0" * 16, n=0, attempt=1, seq=1, reason="x" * 5_000).reason) == 1_000
 
 
 def test_a_body_is_refused_by_its_length_before_it_is_read() -> None:
-    with pytest.raises(InvalidMessage, match=r"^a heartbeat/1 message of 900,000 bytes: at most 524,288 are read$"):
+    with pytest.raises(
+        InvalidMessageError, match=r"^a heartbeat/1 message of 900,000 bytes: at most 524,288 are read$"
+    ):
         decode("heartbeat/1", b"{" * 900_000, Heartbeat)

@@ -10,7 +10,7 @@ from typing import Any
 
 from warrener import messages, scheduling
 from warrener.db import base as store
-from warrener.messages.base import Part
+from warrener.messages.base import MessageModel
 
 CHANGING = {
     "Arrivals",
@@ -41,6 +41,6 @@ def test_only_what_is_still_being_written_can_be_changed() -> None:
 
 
 def test_no_message_can_be_changed() -> None:
-    found = [one for one in classes() if isinstance(one, type) and issubclass(one, Part)]
+    found = [one for one in classes() if isinstance(one, type) and issubclass(one, MessageModel)]
     assert len(found) > 20
     assert [one for one in found if not one.model_config.get("frozen")] == []

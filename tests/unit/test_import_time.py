@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from warrener.runtime.gc_tuning import GARBAGE_AFTER
+from warrener.runtime.gc_tuning import GC_THRESHOLDS
 
 PROGRAMS = ("warrener_services.scheduler", "warrener_services.gateway", "warrener_services.job_submission")
 NEEDLESS = ("alembic", "pydantic_settings", "sqlalchemy.orm", "typer")
@@ -22,33 +22,36 @@ def printed_by(code: str) -> str:
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_program_starts_without_what_it_does_not_need(program: str) -> None:
-    look = f"import sys, {program}.__main__; print([name for name in {NEEDLESS} if name in sys.modules])"
-    assert printed_by(look) == "[]"
+    poll = f"import sys, {program}.__main__; print([name for name in {NEEDLESS} if name in sys.modules])"
+    assert printed_by(poll) == "[]"
 
 
 @pytest.mark.parametrize("worker", ["warrener_services.job_submission.__main__", "warrener.worker.startup"])
 def test_a_worker_of_jobs_or_calls_loads_nothing_that_only_other_programs_need(worker: str) -> None:
     others = ("warrener.store", "warrener.environments.venv", "httpx")
-    look = f"import sys, {worker}; print([name for name in {others} if name in sys.modules])"
-    assert printed_by(look) == "[]"
+    poll = f"import sys, {worker}; print([name for name in {others} if name in sys.modules])"
+    assert printed_by(poll) == "[]"
 
 
 def test_programs_look_for_cycles_seldom_before_they_load_their_modules() -> None:
-    look = "import gc, sys, warrener_services; print(gc.get_threshold()[0], 'pydantic' in sys.modules)"
-    assert printed_by(look) == f"{GARBAGE_AFTER[0]} False"
+    poll = "import gc, sys, warrener_services; print(gc.get_threshold()[0], 'pydantic' in sys.modules)"
+    assert printed_by(poll) == f"{GC_THRESHOLDS[0]} False"
 
 
 def test_a_client_loads_no_messages_but_those_that_it_shows() -> None:
-    look = "import sys, warrener.client.sync_client; print(*(name for name in sys.modules if 'warrener.messages.' in name))"
-    assert set(printed_by(look).split()) == {
+    poll = (
+        "import sys, warrener.client.sync_client; "
+        "print(*(name for name in sys.modules if 'warrener.messages.' in name))"
+    )
+    assert set(printed_by(poll).split()) == {
         f"warrener.messages.{name}" for name in ("wire", "heartbeats", "run_ends", "usage")
     }
 
 
-@pytest.mark.parametrize("words", [["runs"], ["status", "01h8xk2m"]])
-def test_a_command_that_looks_reads_no_workflows(words: list[str], tmp_path: Path) -> None:
-    look = "import atexit, sys; atexit.register(lambda: print('jinja2' in sys.modules, 'yaml' in sys.modules))"
-    command = [sys.executable, "-c", f"{look}\nfrom warrener_services.cli.__main__ import main; main()", *words]
+@pytest.mark.parametrize("args", [["runs"], ["status", "01h8xk2m"]])
+def test_a_command_that_looks_reads_no_workflows(args: list[str], tmp_path: Path) -> None:
+    poll = "import atexit, sys; atexit.register(lambda: print('jinja2' in sys.modules, 'yaml' in sys.modules))"
+    command = [sys.executable, "-c", f"{poll}\nfrom warrener_services.cli.__main__ import main; main()", *args]
     environment = {**os.environ, "WARRENER_STATE": str(tmp_path)}
     loaded = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert "no gateway answers" in loaded.stderr

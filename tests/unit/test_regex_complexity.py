@@ -16,7 +16,7 @@ import pytest
 
 import warrener
 import warrener_services
-from tests.support.complexity import grows_too_fast
+from tests.support.complexity import is_superlinear
 
 PIECES = (
     "a", "Z", "0", "é", " ", "\n", "-", "_", ".", "/", ":", "=", "%", "\\", "'", '"', "+", "a-", "a.", "a_", "0.", "1e",
@@ -34,19 +34,19 @@ OF_RE = {f"re.{way}" for way in (*SEARCHES, "fullmatch")}
 
 
 @dataclass(frozen=True)
-class Use:
+class PatternUse:
     """A pattern, and how the code looks for it."""
 
     place: str
     pattern: re.Pattern[Any]
     way: str
 
-    def look_through(self, text: str) -> None:
+    def scan(self, text: str) -> None:
         """Look once through a text."""
-        look: Callable[..., Any] = getattr(self.pattern, self.way)
+        poll: Callable[..., Any] = getattr(self.pattern, self.way)
         there, nothing = (text.encode(), b"") if isinstance(self.pattern.pattern, bytes) else (text, "")
         for _ in (
-            look(there) if self.way == "finditer" else [look(nothing, there) if self.way == "sub" else look(there)]
+            poll(there) if self.way == "finditer" else [poll(nothing, there) if self.way == "sub" else poll(there)]
         ):
             pass
 
@@ -58,7 +58,7 @@ def modules() -> Iterator[ModuleType]:
                 yield importlib.import_module(found.name)
 
 
-def uses_in(module: ModuleType) -> Iterator[Use]:
+def uses_in(module: ModuleType) -> Iterator[PatternUse]:
     assert module.__file__
     tree = ast.parse(Path(module.__file__).read_text(encoding="utf-8"))
     nodes = list(ast.walk(tree))
@@ -67,7 +67,7 @@ def uses_in(module: ModuleType) -> Iterator[Use]:
     for name, value in vars(module).items():
         for pattern in patterns_in(value):
             own = [way for way in SEARCHES if (name, way) in called] if isinstance(value, re.Pattern) else ["search"]
-            yield from (Use(f"{module.__name__}.{name}", pattern, way) for way in own or ["fullmatch"])
+            yield from (PatternUse(f"{module.__name__}.{name}", pattern, way) for way in own or ["fullmatch"])
     for node in nodes:
         if isinstance(node, ast.Call):
             yield from uses_by(node, module)
@@ -81,16 +81,16 @@ def patterns_in(value: object) -> Iterator[re.Pattern[str]]:
             yield from patterns_in(item)
 
 
-def uses_by(call: ast.Call, module: ModuleType) -> Iterator[Use]:
+def uses_by(call: ast.Call, module: ModuleType) -> Iterator[PatternUse]:
     """Yield what a call spells out: `re.sub("…", …)`, `Field(pattern="…")`."""
     place = f"{module.__name__}:{call.lineno}"
     function = ast.unparse(call.func) if getattr(call.func, "attr", "") in (*SEARCHES, "fullmatch") else ""
     if function in OF_RE and isinstance(call.args[0], ast.Constant):
-        yield Use(place, re.compile(str(call.args[0].value)), function.removeprefix("re."))
+        yield PatternUse(place, re.compile(str(call.args[0].value)), function.removeprefix("re."))
     for keyword in call.keywords:
         if keyword.arg == "pattern":
             value = eval(compile(ast.Expression(keyword.value), place, "eval"), vars(module))
-            yield Use(place, re.compile(value), "search")
+            yield PatternUse(place, re.compile(value), "search")
 
 
 USES = list({(use.pattern, use.way): use for module in modules() for use in uses_in(module)}.values())
@@ -100,8 +100,8 @@ def test_the_patterns_of_the_code_are_found() -> None:
     places = {use.place.partition(":")[0] for use in USES}
 
     assert {
-        "warrener.scheduling.alerts._STEERING",
-        "warrener.scheduling.alerts._SECRETS",
+        "warrener.scheduling.alerts._ESCAPE_SEQUENCES",
+        "warrener.scheduling.alerts._SECRET_PATTERN",
         "warrener.messages.base",
         "warrener.workflow.importers.base",
     } <= places
@@ -109,7 +109,7 @@ def test_the_patterns_of_the_code_are_found() -> None:
 
 
 @pytest.mark.parametrize("use", USES, ids=lambda use: f"{use.place}-{use.way}")
-def test_four_times_the_text_takes_at_most_six_times_as_long(use: Use) -> None:
+def test_four_times_the_text_takes_at_most_six_times_as_long(use: PatternUse) -> None:
     assert not [piece for piece in PIECES if grows(use, piece)]
 
 
@@ -118,6 +118,6 @@ def test_no_group_keeps_what_it_took() -> None:
     assert not [use.place for use in USES if re.search(r"\)([*+?]|\{[0-9,]+\})\+|\(\?>", str(use.pattern.pattern))]
 
 
-def grows(use: Use, piece: str) -> bool:
+def grows(use: PatternUse, piece: str) -> bool:
     texts = {length: piece * (length // len(piece)) + END for length in (SHORT, LONG)}
-    return grows_too_fast(lambda length: use.look_through(texts[length]), SHORT, LONG)
+    return is_superlinear(lambda length: use.scan(texts[length]), SHORT, LONG)

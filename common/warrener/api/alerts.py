@@ -4,74 +4,74 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from warrener.api.base import Asked, View
-from warrener.core.field_types import MANY, Instant, Number, Text
+from warrener.api.base import RequestModel, ResponseModel
+from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.messages.base import NameText
 from warrener.scheduling.alerts import Severity
 
 
-class ParkedView(View):
+class DeadLetterView(ResponseModel):
     """A parked message."""
 
-    id: Number
-    message_id: Text
-    reason: Text
-    exchange: Text
-    routing_key: Text
-    kind: Text
-    size_bytes: Number
-    at: Instant
-    project: Text = DEFAULT_PROJECT
+    id: Int64
+    message_id: LongString
+    reason: LongString
+    exchange: LongString
+    routing_key: LongString
+    kind: LongString
+    size_bytes: Int64
+    at: UtcDatetime
+    project: LongString = DEFAULT_PROJECT
 
 
-class ParkedDetail(ParkedView):
+class DeadLetterDetailView(DeadLetterView):
     """A parked message with its body, as text, and its headers."""
 
-    headers: dict[Text, Text] = Field(default={}, max_length=MANY)
-    body: Text = ""
+    headers: dict[LongString, LongString] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
+    body: LongString = ""
 
 
-class AlertView(View):
+class AlertView(ResponseModel):
     """An alert. `sorted`: an alert desk has seen it; `repeats`: how often it was raised again."""
 
-    id: Number
-    kind: Text
-    subject: Text
+    id: Int64
+    kind: LongString
+    subject: LongString
     severity: Severity
-    site: Text = ""
-    owner: Text = ""
-    project: Text = DEFAULT_PROJECT
-    text: Text
-    cause: Text = ""
-    look: Text = ""
-    at: Instant
+    site: LongString = ""
+    owner: LongString = ""
+    project: LongString = DEFAULT_PROJECT
+    text: LongString
+    cause: LongString = ""
+    look: LongString = ""
+    at: UtcDatetime
     sorted: bool = True
-    repeats: Number = 0
-    over_at: Instant | None = None
-    over_text: Text = ""
-    acked_at: Instant | None = None
-    acked_by: Text = ""
-    note: Text = ""
+    repeats: Int64 = 0
+    over_at: UtcDatetime | None = None
+    over_text: LongString = ""
+    acked_at: UtcDatetime | None = None
+    acked_by: LongString = ""
+    note: LongString = ""
 
 
-class LetterView(View):
+class NotificationView(ResponseModel):
     """A mail to one address, or a call of one webhook, with its outcome or the reason why it waits."""
 
-    destination: Text
-    tries: Number = 0
-    ended_at: Instant | None = None
-    outcome: Text = ""
+    destination: LongString
+    tries: Int64 = 0
+    ended_at: UtcDatetime | None = None
+    outcome: LongString = ""
 
 
-class AlertDetail(AlertView):
+class AlertDetailView(AlertView):
     """An alert with the end of the log; a test also with its letters."""
 
-    excerpt: Text = ""
-    letters: list[LetterView] = Field(default=[], max_length=MANY)
+    excerpt: LongString = ""
+    letters: list[NotificationView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
 
 
-class AckAsked(Asked):
+class AckAlertRequest(RequestModel):
     """A person takes care of an alert; the note says how."""
 
     by: str = Field(
@@ -82,23 +82,23 @@ class AckAsked(Asked):
     )
 
 
-class MailboxAsked(Asked):
+class SetMailboxRequest(RequestModel):
     """An address for the mails of `notify`."""
 
     address: str = Field(max_length=320)
     owner: NameText | None = Field(default=None, description="Without it: the caller, which is refused for now.")
 
 
-class ConfirmAsked(Asked):
+class ConfirmMailboxRequest(RequestModel):
     """The code that was mailed to an address."""
 
     code: str = Field(max_length=100)
 
 
-class MailboxView(View):
+class MailboxView(ResponseModel):
     """The mailbox of an owner."""
 
-    owner: Text
-    address: Text | None = Field(default=None, description="The confirmed address, which gets the mails.")
-    wanted: Text | None = Field(default=None, description="An address that waits for its code.")
-    outcome: Text = Field(default="", description="How the mail with the code went.")
+    owner: LongString
+    address: LongString | None = Field(default=None, description="The confirmed address, which gets the mails.")
+    wanted: LongString | None = Field(default=None, description="An address that waits for its code.")
+    outcome: LongString = Field(default="", description="How the mail with the code went.")

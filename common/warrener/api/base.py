@@ -8,17 +8,17 @@ from __future__ import annotations
 
 from pydantic import BaseModel, ConfigDict
 
-LIMIT = 1000
+MAX_PAGE_SIZE = 1000
 """The most rows in one answer."""
 
 
-class View(BaseModel):
+class ResponseModel(BaseModel):
     """An answer: frozen, and tolerant of unknown fields."""
 
     model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
 
 
-class Asked(BaseModel):
+class RequestModel(BaseModel):
     """A request of a person: an unknown field is an error."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")  # built at once: FastAPI warns of unfinished bodies

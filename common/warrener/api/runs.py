@@ -9,30 +9,30 @@ from typing import Annotated
 
 from pydantic import ConfigDict, Field
 
-from warrener.api.base import LIMIT, Asked, View
+from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseModel
 from warrener.api.tasks import TaskView
-from warrener.core.field_types import MANY, Instant, Number, Storable, Text
+from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL
-from warrener.messages.base import MOST_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
+from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.messages.base import MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 
-Name = Annotated[str, Storable, Field(min_length=1, max_length=300)]
+TaskNameText = Annotated[str, SanitizeForStorage, Field(min_length=1, max_length=300)]
 
 
-class InterventionAsked(Asked):
+class RunCommandRequest(RequestModel):
     """The name and the reason of a person; both are kept with the run."""
 
-    reason: Annotated[str, Storable] = Field(default="", max_length=500)
-    name: Annotated[str, Storable] = Field(
+    reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500)
+    name: Annotated[str, SanitizeForStorage] = Field(
         default="", max_length=100, description="Your name. It is shown as claimed: nothing proves it yet."
     )
 
 
-class RerunAsked(InterventionAsked):
+class RerunRequest(RunCommandRequest):
     """The tasks of a run that run again."""
 
-    tasks: list[Name] = Field(
+    tasks: list[TaskNameText] = Field(
         default=[], max_length=1_000, description="These, and all that follows them; none: those that failed."
     )
     alone: bool = Field(default=False, description="Only the named tasks, and nothing that follows them.")
@@ -43,55 +43,57 @@ class RerunAsked(InterventionAsked):
     )
 
 
-class ChangeAsked(InterventionAsked):
+class ChangeRunRequest(RunCommandRequest):
     """New parameters, another priority or new fields, for the tasks of a run that have not begun."""
 
     params: dict[str, Json] = Field(default={}, description="Other values for some parameters.")
     priority: int | None = Field(default=None, ge=0, le=9)
-    task: Name | None = Field(default=None, description="The task whose fields change.")
+    task: TaskNameText | None = Field(default=None, description="The task whose fields change.")
     fields: dict[str, Json] = Field(default={}, description="Its new fields; null takes one away.")
     workflow: dict[str, Json] | None = Field(default=None, description="The whole definition anew.")
 
 
-class AddAsked(InterventionAsked):
+class AddTasksRequest(RunCommandRequest):
     """Tasks for a run that goes on."""
 
     workflow: dict[str, Json] = Field(description="A definition with the new tasks, and the workflows that they run.")
 
 
-class SkipAsked(InterventionAsked):
+class SkipTaskRequest(RunCommandRequest):
     """A task to pass over."""
 
-    task: Name
+    task: TaskNameText
     succeeded: bool = Field(default=False, description="The run goes on as if the task had succeeded.")
     output: Json = Field(default=None, description="Its output, if it counts as succeeded.")
 
 
-class AnswerAsked(InterventionAsked):
+class ApprovalRequest(RunCommandRequest):
     """The answer to a task that waits for a person."""
 
-    task: Name
+    task: TaskNameText
     rejected: bool = False
-    answer: dict[Text, Json] = Field(default={}, max_length=100, description="Values for the fields that it asks for.")
+    answer: dict[LongString, Json] = Field(
+        default={}, max_length=100, description="Values for the fields that it asks for."
+    )
 
 
-class InterventionView(View):
+class AuditEntryView(ResponseModel):
     """An intervention in a run. `who`: the known caller, and the claimed name: `token (claims to be 'ada')`."""
 
-    what: Text
-    at: Instant
-    who: Text | None = None
-    reason: Text | None = None
-    detail: dict[Text, Json] = Field(default={}, max_length=MANY)
-    problem: Text | None = Field(default=None, description="Why it had no effect.")
-    ticket: Text | None = Field(default=None, description="The answer to the request had the same one.")
+    what: LongString
+    at: UtcDatetime
+    who: LongString | None = None
+    reason: LongString | None = None
+    detail: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
+    problem: LongString | None = Field(default=None, description="Why it had no effect.")
+    ticket: LongString | None = Field(default=None, description="The answer to the request had the same one.")
 
 
-MANY_RUNS = 10_000
+MAX_BULK_RUNS = 10_000
 """The most runs that one request cancels or retries."""
 
 
-class RunAsked(Asked):
+class RunRequest(RequestModel):
     """One run of a batch."""
 
     key: KeyText | None = Field(default=None, description="Idempotency key: the same owner and key, the same run.")
@@ -102,11 +104,11 @@ class RunAsked(Asked):
     task_class: NameText | None = Field(default=None, description="The class of every task, such as urgent.")
     project: ProjectText | None = Field(default=None, description="Its project: a part of its key, and of its folder.")
     strict: bool = Field(default=False, description="Refuse it if no known worker could do one of its tasks.")
-    logical_time: Instant | None = Field(default=None, description="The moment that the run is about.")
-    not_before: Instant | None = Field(default=None, description="It waits until this moment.")
-    expires: Instant | None = Field(default=None, description="It is cancelled if no task has started by then.")
+    logical_time: UtcDatetime | None = Field(default=None, description="The moment that the run is about.")
+    not_before: UtcDatetime | None = Field(default=None, description="It waits until this moment.")
+    expires: UtcDatetime | None = Field(default=None, description="It is cancelled if no task has started by then.")
     tags: list[TagText] = Field(
-        default_factory=list, max_length=MOST_TAGS, description="Words to find the run again by."
+        default_factory=list, max_length=MAX_TAGS, description="Words to find the run again by."
     )
     note: NoteText = Field(default="", description="For people.")
     rescue: dict[str, Json] | None = Field(
@@ -115,7 +117,7 @@ class RunAsked(Asked):
     )
 
 
-class Submission(RunAsked):
+class SubmitRequest(RunRequest):
     """A workflow and what to run of it: one run, or a batch with `runs`."""
 
     model_config = ConfigDict(
@@ -141,35 +143,37 @@ class Submission(RunAsked):
         }
     )
 
-    workflow: dict[str, Json] | Text = Field(description="The definition: a JSON object, or YAML text.")
+    workflow: dict[str, Json] | LongString = Field(description="The definition: a JSON object, or YAML text.")
     owner: NameText = Field(default="local", description="The owner of the run.")
-    runs: list[RunAsked] | None = Field(default=None, min_length=1, max_length=LIMIT, description="The batch form.")
-
-
-class SubmittedRun(View):
-    """An accepted run; `new` is false if the key was known."""
-
-    id: Text
-    key: Text
-    new: bool = True
-    note: Text = Field(default="", description="How the request differs from the run of its key; or a warning.")
-
-
-class Submitted(View):
-    """The runs of a submission, in its order. All of them are committed."""
-
-    runs: list[SubmittedRun] = Field(max_length=MANY)
-
-
-class RunsNamed(Asked):
-    """Runs that are to be cancelled, retried or looked up, all in one transaction."""
-
-    runs: list[Annotated[str, Field(pattern=r"^[0-9a-hjkmnp-tv-z]{16}$")]] = Field(
-        min_length=1, max_length=MANY_RUNS, description="Whole ids; beginnings are for one run."
+    runs: list[RunRequest] | None = Field(
+        default=None, min_length=1, max_length=MAX_PAGE_SIZE, description="The batch form."
     )
 
 
-class ResultsAsked(RunsNamed):
+class SubmittedRun(ResponseModel):
+    """An accepted run; `new` is false if the key was known."""
+
+    id: LongString
+    key: LongString
+    new: bool = True
+    note: LongString = Field(default="", description="How the request differs from the run of its key; or a warning.")
+
+
+class SubmitResponse(ResponseModel):
+    """The runs of a submission, in its order. All of them are committed."""
+
+    runs: list[SubmittedRun] = Field(max_length=MAX_RESPONSE_ITEMS)
+
+
+class BulkRunsRequest(RequestModel):
+    """Runs that are to be cancelled, retried or looked up, all in one transaction."""
+
+    runs: list[Annotated[str, Field(pattern=r"^[0-9a-hjkmnp-tv-z]{16}$")]] = Field(
+        min_length=1, max_length=MAX_BULK_RUNS, description="Whole ids; beginnings are for one run."
+    )
+
+
+class PollResultsRequest(BulkRunsRequest):
     """Runs whose results are wanted, as soon as there are any."""
 
     wait: float = Field(
@@ -177,90 +181,96 @@ class ResultsAsked(RunsNamed):
     )
 
 
-class CancelAsked(RunsNamed):
+class BulkCancelRequest(BulkRunsRequest):
     """Runs to cancel, and why."""
 
-    reason: Annotated[str, Storable] = Field(default="", max_length=500, description="Why; their tasks show it.")
+    reason: Annotated[str, SanitizeForStorage] = Field(
+        default="", max_length=500, description="Why; their tasks show it."
+    )
 
 
-class Intended(View):
+class BulkCommandResult(ResponseModel):
     """The answer for one of many runs: the intent is committed, unless there is a problem."""
 
-    run: Text
-    problem: Text = Field(default="", description="Why the request had no effect on this run.")
-    pending: Text = Field(default="", description="Why a stored retry is not carried out yet; empty if it is.")
+    run: LongString
+    problem: LongString = Field(default="", description="Why the request had no effect on this run.")
+    pending: LongString = Field(default="", description="Why a stored retry is not carried out yet; empty if it is.")
 
 
-class RunResult(View):
+class RunResult(ResponseModel):
     """The result of a run of one task, as a call is; of a larger run, that of its first task."""
 
-    run: Text
-    state: Text | None = Field(default=None, description="Where the run ended; null if the store does not have it.")
+    run: LongString
+    state: LongString | None = Field(
+        default=None, description="Where the run ended; null if the store does not have it."
+    )
     output: Json = None
-    cause: Text | None = None
-    message: Text | None = None
-    exit_code: Number | None = None
+    cause: LongString | None = None
+    message: LongString | None = None
+    exit_code: Int64 | None = None
 
 
-class RunView(View):
+class RunView(ResponseModel):
     """A run."""
 
-    id: Text
-    workflow: Text
-    owner: Text
-    project: Text = DEFAULT_PROJECT
-    key: Text
-    state: Text
-    priority: Number | None = None
-    logical_time: Instant | None = None
-    not_before: Instant | None = Field(default=None, description="While it waits for this moment.")
-    site: Text | None = None
-    parent: Text | None = Field(default=None, description="Of an inner run: the run that it works for.")
-    accepted_at: Instant
-    finished_at: Instant | None = None
-    task_count: Number = Field(default=0, description="0 until a scheduler has taken the run up. Replaced items count.")
-    unfinished: Number = 0
-    failed: Number = 0
-    cancelled: Number = 0
-    paused_at: Instant | None = Field(default=None, description="If the run has ended, it is about to go on.")
+    id: LongString
+    workflow: LongString
+    owner: LongString
+    project: LongString = DEFAULT_PROJECT
+    key: LongString
+    state: LongString
+    priority: Int64 | None = None
+    logical_time: UtcDatetime | None = None
+    not_before: UtcDatetime | None = Field(default=None, description="While it waits for this moment.")
+    site: LongString | None = None
+    parent: LongString | None = Field(default=None, description="Of an inner run: the run that it works for.")
+    accepted_at: UtcDatetime
+    finished_at: UtcDatetime | None = None
+    task_count: Int64 = Field(default=0, description="0 until a scheduler has taken the run up. Replaced items count.")
+    unfinished: Int64 = 0
+    failed: Int64 = 0
+    cancelled: Int64 = 0
+    paused_at: UtcDatetime | None = Field(default=None, description="If the run has ended, it is about to go on.")
     goes_on: bool = Field(
         default=False,
         description="The run has ended, but a retry, rerun or skip waits for its scheduler. Lists do not tell this.",
     )
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the run has ended, and is not about to go on."""
-        return self.state in FINAL and self.paused_at is None and not self.goes_on
+        return self.state in FINAL_RUN_STATES and self.paused_at is None and not self.goes_on
 
 
-class Intervened(RunView):
+class RunCommandResponse(RunView):
     """A run after an intervention; with `pending`, the run before it."""
 
-    pending: Text = Field(default="", description="Why the stored intent is not carried out yet; empty if it is.")
-    ticket: Text = Field(default="", description="The intervention has this ticket among those of the run.")
+    pending: LongString = Field(default="", description="Why the stored intent is not carried out yet; empty if it is.")
+    ticket: LongString = Field(default="", description="The intervention has this ticket among those of the run.")
 
 
-class RunDetail(RunView):
+class RunDetailView(RunView):
     """A run with its parameters and tasks. `seen` names this picture: send it back to wait for another one."""
 
-    params: dict[Text, Json] = Field(default={}, max_length=MANY)
-    tags: list[Text] = Field(default=[], max_length=MANY)
-    note: Text = ""
-    counts: dict[Text, Number] = Field(default={}, max_length=MANY, description="How many tasks are in each state.")
-    tasks: list[TaskView] = Field(default=[], max_length=MANY)
-    left_out: Number = Field(default=0, description="How many further tasks the run has: fewer were asked for.")
-    interventions: list[InterventionView] = Field(
-        default=[], max_length=MANY, description="What people did to the run, oldest first."
+    params: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
+    tags: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    note: LongString = ""
+    counts: dict[LongString, Int64] = Field(
+        default={}, max_length=MAX_RESPONSE_ITEMS, description="How many tasks are in each state."
     )
-    seen: Text = ""
+    tasks: list[TaskView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    left_out: Int64 = Field(default=0, description="How many further tasks the run has: fewer were asked for.")
+    interventions: list[AuditEntryView] = Field(
+        default=[], max_length=MAX_RESPONSE_ITEMS, description="What people did to the run, oldest first."
+    )
+    seen: LongString = ""
 
 
-class RunPage(View):
+class RunPage(ResponseModel):
     """Runs, newest first. `next` is the `before` of the following page.
 
     A search looks through some thousand runs for a page, so that one with few runs, or none, may have a `next`.
     """
 
-    runs: list[RunView] = Field(max_length=MANY)
-    next: Text | None = None
+    runs: list[RunView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    next: LongString | None = None

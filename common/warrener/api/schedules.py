@@ -6,49 +6,59 @@ from typing import Annotated
 
 from pydantic import Field
 
-from warrener.api.base import LIMIT, Asked, View
-from warrener.core.field_types import LARGEST, MANY, Instant, Number, Storable, Text, Word
+from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseModel
+from warrener.core.field_types import (
+    MAX_INT32,
+    MAX_RESPONSE_ITEMS,
+    Int64,
+    LongString,
+    SanitizeForStorage,
+    ShortString,
+    UtcDatetime,
+)
 from warrener.core.json_utils import Json
 from warrener.messages.base import KeyText, NameText
 
-UNASKED = 1_000
+MAX_UNCONFIRMED_RUNS = 1_000
 """The most runs of a backfill that need no confirmation."""
 
 
-class ByAsked(Asked):
+class ActorRequest(RequestModel):
     """A wish that is kept with a person's name."""
 
-    by: Annotated[str, Storable] = Field(default="somebody", min_length=1, max_length=100, description="The person.")
+    by: Annotated[str, SanitizeForStorage] = Field(
+        default="somebody", min_length=1, max_length=100, description="The person."
+    )
 
 
-class DeployAsked(ByAsked):
+class DeployRequest(ActorRequest):
     """A workflow that should be deployed under its name."""
 
-    workflow: dict[str, Json] | Text = Field(description="The definition: a JSON object, or YAML text.")
+    workflow: dict[str, Json] | LongString = Field(description="The definition: a JSON object, or YAML text.")
     owner: NameText | None = Field(default=None, description="The owner of its runs; default: as before, else `by`.")
-    after: int | None = Field(default=None, ge=0, le=LARGEST - 1, description="The version that it must follow.")
+    after: int | None = Field(default=None, ge=0, le=MAX_INT32 - 1, description="The version that it must follow.")
     dry_run: bool = Field(default=False, description="Only tell what would change.")
 
 
-class SchedulePauseAsked(ByAsked):
+class PauseScheduleRequest(ActorRequest):
     """The wish to pause a schedule."""
 
-    reason: Annotated[str, Storable] = Field(default="", max_length=500, description="Why.")
+    reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500, description="Why.")
 
 
-class TriggerAsked(ByAsked):
+class TriggerRequest(ActorRequest):
     """The wish for a run of a deployed workflow, now."""
 
     key: KeyText | None = Field(default=None, description="Idempotency key: the same key, the same run.")
     params: dict[str, Json] = Field(default_factory=dict, description="They override those of the schedule.")
 
 
-class BackfillAsked(ByAsked):
+class BackfillRequest(ActorRequest):
     """The wish for runs of past logical times. Moments without an offset are wall times of the schedule's zone."""
 
     id: NameText | None = Field(default=None, description="The same id, the same backfill.")
-    begins: Word = Field(alias="from", description="A date or a moment; included.")
-    ends: Word = Field(alias="to", description="A moment, which is not included; or a date, which is.")
+    begins: ShortString = Field(alias="from", description="A date or a moment; included.")
+    ends: ShortString = Field(alias="to", description="A moment, which is not included; or a date, which is.")
     parallel: int = Field(default=1, ge=1, le=1_000, description="How many of its runs go on at once.")
     newest_first: bool = False
     again: bool = Field(default=False, description="Also run the logical times that have a run.")
@@ -56,107 +66,111 @@ class BackfillAsked(ByAsked):
     task_class: NameText | None = Field(
         default=None, description="The class of every task. Default: batch, but with the workflow's own retries."
     )
-    confirmed: bool = Field(default=False, description=f"Needed for more than {UNASKED:,} runs.")
+    confirmed: bool = Field(default=False, description=f"Needed for more than {MAX_UNCONFIRMED_RUNS:,} runs.")
     dry_run: bool = Field(default=False, description="Only tell what would run.")
 
 
-class ComingFire(View):
+class UpcomingOccurrenceView(ResponseModel):
     """A fire of the future. It is due later than its logical time by its jitter."""
 
-    logical_time: Instant
-    due_at: Instant
+    logical_time: UtcDatetime
+    due_at: UtcDatetime
 
 
-class ScheduleView(View):
+class ScheduleView(ResponseModel):
     """A deployed workflow."""
 
-    workflow: Text
-    project: Text
-    version: Number
-    owner: Text
-    state: Text = Field(description="active, paused, ended, unscheduled, removed, or damaged.")
+    workflow: LongString
+    project: LongString
+    version: Int64
+    owner: LongString
+    state: LongString = Field(description="active, paused, ended, unscheduled, removed, or damaged.")
     schedule: Json = Field(default=None, description="Its schedule, as it was written.")
-    zone: Text = "UTC"
-    next: list[ComingFire] = Field(default=[], max_length=LIMIT)
-    waiting: Number = Field(default=0, description="How many fires wait for their turn.")
-    overdue_since: Instant | None = Field(default=None, description="Since when it waits for a scheduler.")
-    held_back_since: Instant | None = Field(default=None, description="The oldest time that `max_waiting` holds back.")
-    paused_at: Instant | None = None
-    paused_for: Text = ""
+    zone: LongString = "UTC"
+    next: list[UpcomingOccurrenceView] = Field(default=[], max_length=MAX_PAGE_SIZE)
+    waiting: Int64 = Field(default=0, description="How many fires wait for their turn.")
+    overdue_since: UtcDatetime | None = Field(default=None, description="Since when it waits for a scheduler.")
+    held_back_since: UtcDatetime | None = Field(
+        default=None, description="The oldest time that `max_waiting` holds back."
+    )
+    paused_at: UtcDatetime | None = None
+    paused_for: LongString = ""
 
 
-class Deployed(ScheduleView):
+class DeployResponse(ScheduleView):
     """A workflow after a deploy, or as it would be."""
 
-    changes: list[Text] = Field(default=[], max_length=LIMIT, description="Empty: it keeps its version.")
-    warnings: list[Text] = Field(default=[], max_length=LIMIT)
+    changes: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE, description="Empty: it keeps its version.")
+    warnings: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE)
 
 
-class VersionView(View):
+class WorkflowVersionView(ResponseModel):
     """A version of a deployed workflow; one without a digest has removed it."""
 
-    version: Number
-    digest: Text | None
-    by: Text
-    at: Instant
+    version: Int64
+    digest: LongString | None
+    by: LongString
+    at: UtcDatetime
 
 
-class BackfillView(View):
+class BackfillView(ResponseModel):
     """A backfill. Each of its `total` logical times is `started` in the end, `existing`, or `refused`."""
 
-    id: Text
-    workflow: Text
-    version: Number
-    zone: Text = "UTC"
-    state: Text = Field(description="planned, running, paused, cancelled, or finished.")
-    begins_at: Instant
-    ends_at: Instant
-    total: Number
-    started: Number = 0
-    existing: Number = 0
+    id: LongString
+    workflow: LongString
+    version: Int64
+    zone: LongString = "UTC"
+    state: LongString = Field(description="planned, running, paused, cancelled, or finished.")
+    begins_at: UtcDatetime
+    ends_at: UtcDatetime
+    total: Int64
+    started: Int64 = 0
+    existing: Int64 = 0
     only_failed: bool = Field(default=False, description="Then `existing` counts the times without a failed run.")
-    refused: Number = 0
-    going: Number = Field(default=0, description="Its unfinished runs.")
-    failed: Number = Field(default=0, description="Its runs that have failed, or were cancelled.")
-    times: list[Instant] = Field(default=[], max_length=LIMIT, description="Of a dry run: the first that would run.")
+    refused: Int64 = 0
+    going: Int64 = Field(default=0, description="Its unfinished runs.")
+    failed: Int64 = Field(default=0, description="Its runs that have failed, or were cancelled.")
+    times: list[UtcDatetime] = Field(
+        default=[], max_length=MAX_PAGE_SIZE, description="Of a dry run: the first that would run."
+    )
 
 
-class ScheduleDetail(ScheduleView):
+class ScheduleDetailView(ScheduleView):
     """A deployed workflow with its latest versions and backfills, and its unfinished runs."""
 
     definition: Json = None
-    versions: list[VersionView] = Field(default=[], max_length=LIMIT)
-    backfills: list[BackfillView] = Field(default=[], max_length=LIMIT)
-    going: list[Text] = Field(default=[], max_length=LIMIT)
+    versions: list[WorkflowVersionView] = Field(default=[], max_length=MAX_PAGE_SIZE)
+    backfills: list[BackfillView] = Field(default=[], max_length=MAX_PAGE_SIZE)
+    going: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE)
 
 
-class FireView(View):
+class OccurrenceView(ResponseModel):
     """A fire: waiting, started, or skipped."""
 
-    logical_time: Instant
-    offset_s: Number = Field(description="Of the schedule's zone at that time.")
-    tz: Text = Field(description="The version of the tz database.")
-    origin: Text = Field(description="clock, hand, or backfill:ID.")
-    version: Number
-    state: Text
-    reason: Text | None = None
-    detail: Text | None = None
-    run: Text | None = None
-    run_state: Text | None = None
-    at: Instant = Field(description="When it was decided.")
+    logical_time: UtcDatetime
+    offset_s: Int64 = Field(description="Of the schedule's zone at that time.")
+    tz: LongString = Field(description="The version of the tz database.")
+    origin: LongString = Field(description="clock, hand, or backfill:ID.")
+    version: Int64
+    state: LongString
+    reason: LongString | None = None
+    detail: LongString | None = None
+    run: LongString | None = None
+    run_state: LongString | None = None
+    at: UtcDatetime = Field(description="When it was decided.")
 
 
-class FoldedDayView(View):
+class CompactedDayView(ResponseModel):
     """The fires of an old day in UTC, counted."""
 
-    day: Instant
-    started: Number
-    skipped: Number
+    day: UtcDatetime
+    started: Int64
+    skipped: Int64
 
 
-class FirePage(View):
+class OccurrencePage(ResponseModel):
     """A part of the ledger, the latest logical time first."""
 
-    fires: list[FireView] = Field(max_length=MANY)
-    folded: list[FoldedDayView] = Field(default=[], max_length=LIMIT)
-    next: Instant | None = Field(default=None, description="`before` of the next page.")
+    fires: list[OccurrenceView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    folded: list[CompactedDayView] = Field(default=[], max_length=MAX_PAGE_SIZE)
+    next: UtcDatetime | None = Field(default=None, description="`before` of the next page.")

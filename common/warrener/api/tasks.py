@@ -4,189 +4,191 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from warrener.api.base import View
-from warrener.core.field_types import MANY, Instant, Number, Text
+from warrener.api.base import ResponseModel
+from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
-from warrener.core.task_states import State
-from warrener.messages.usage import KnownProgress, Used
+from warrener.core.task_states import TaskState
+from warrener.messages.usage import ProgressSnapshot, ResourceUsage
 
 
-class ItemsView(View):
+class MapItemsView(ResponseModel):
     """The items of a task with `for_each`. They become tasks bit by bit: `counts` has those that did, by state."""
 
-    size: Number
-    counts: dict[Text, Number] = Field(default={}, max_length=MANY)
+    size: Int64
+    counts: dict[LongString, Int64] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
 
 
-class TaskView(View):
+class TaskView(ResponseModel):
     """A task of a run."""
 
-    n: Number
-    name: Text
-    kind: Text
-    lane: Text
-    state: State
-    priority: Number
-    weight: Number = 1
-    project: Text = DEFAULT_PROJECT
-    attempt: Number = Field(default=0, description="The number of the latest attempt, from 1; 0 before the first.")
-    tries: Number = Field(
+    n: Int64
+    name: LongString
+    kind: LongString
+    lane: LongString
+    state: TaskState
+    priority: Int64
+    weight: Int64 = 1
+    project: LongString = DEFAULT_PROJECT
+    attempt: Int64 = Field(default=0, description="The number of the latest attempt, from 1; 0 before the first.")
+    tries: Int64 = Field(
         default=0, description="How many tries have failed, of those that `retry` allows. A lost attempt is none."
     )
-    worker: Text | None = None
-    ready_at: Instant | None = None
-    due_at: Instant | None = None
-    ordered_at: Instant | None = None
-    started_at: Instant | None = None
-    finished_at: Instant | None = None
-    cause: Text | None = None
-    message: Text | None = None
-    exit_code: Number | None = None
-    items: ItemsView | None = Field(default=None, description="Its items, if it runs once for each.")
-    progress: KnownProgress | None = Field(
+    worker: LongString | None = None
+    ready_at: UtcDatetime | None = None
+    due_at: UtcDatetime | None = None
+    ordered_at: UtcDatetime | None = None
+    started_at: UtcDatetime | None = None
+    finished_at: UtcDatetime | None = None
+    cause: LongString | None = None
+    message: LongString | None = None
+    exit_code: Int64 | None = None
+    items: MapItemsView | None = Field(default=None, description="Its items, if it runs once for each.")
+    progress: ProgressSnapshot | None = Field(
         default=None, description="How far a running attempt is by its own words, and when it will probably end."
     )
 
 
-class TaskPage(View):
+class TaskPage(ResponseModel):
     """Some tasks of a run, by their numbers."""
 
-    tasks: list[TaskView] = Field(max_length=MANY)
-    next: Number | None = Field(default=None, description="Give it as `after` for the following page; null at the end.")
-    changed: Text | None = Field(
+    tasks: list[TaskView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    next: Int64 | None = Field(default=None, description="Give it as `after` for the following page; null at the end.")
+    changed: LongString | None = Field(
         default=None, description="Only on a first page. Give it as `since` later, for the tasks that have changed."
     )
 
 
-class GroupView(View):
+class TaskGroupView(ResponseModel):
     """The tasks of a run that name one group, or the items of a map that have begun."""
 
-    name: Text = Field(description="That of the group or of the map; empty for all tasks of the run.")
-    counts: dict[Text, Number] = Field(max_length=MANY, description="How many tasks are in each state.")
-    first_start: Instant | None = None
-    last_end: Instant | None = None
+    name: LongString = Field(description="That of the group or of the map; empty for all tasks of the run.")
+    counts: dict[LongString, Int64] = Field(
+        max_length=MAX_RESPONSE_ITEMS, description="How many tasks are in each state."
+    )
+    first_start: UtcDatetime | None = None
+    last_end: UtcDatetime | None = None
 
 
-class GroupPage(View):
+class TaskGroupPage(ResponseModel):
     """The first groups of a run, and how many more it has."""
 
-    groups: list[GroupView] = Field(max_length=MANY)
-    left_out: Number = 0
+    groups: list[TaskGroupView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    left_out: Int64 = 0
 
 
-class AttemptView(View):
+class AttemptView(ResponseModel):
     """An attempt that ended without ending its task."""
 
-    attempt: Number
-    ended: Text
-    worker: Text | None = None
-    ordered_at: Instant | None = None
-    started_at: Instant | None = None
-    ended_at: Instant
-    cause: Text | None = None
-    message: Text | None = None
-    exit_code: Number | None = None
-    used: Used | None = Field(default=None, description="What it used, beside what it asked for.")
-    progress: KnownProgress | None = Field(default=None, description="How far it came, by its own words.")
+    attempt: Int64
+    ended: LongString
+    worker: LongString | None = None
+    ordered_at: UtcDatetime | None = None
+    started_at: UtcDatetime | None = None
+    ended_at: UtcDatetime
+    cause: LongString | None = None
+    message: LongString | None = None
+    exit_code: Int64 | None = None
+    used: ResourceUsage | None = Field(default=None, description="What it used, beside what it asked for.")
+    progress: ProgressSnapshot | None = Field(default=None, description="How far it came, by its own words.")
 
 
-class StrayView(View):
+class StaleReportView(ResponseModel):
     """A report that was late or strange; kept, and never applied."""
 
-    attempt: Number
-    worker: Text
-    reason: Text
-    at: Instant
+    attempt: Int64
+    worker: LongString
+    reason: LongString
+    at: UtcDatetime
 
 
-class TaskDetail(TaskView):
+class TaskDetailView(TaskView):
     """A task with its output, its needs and its history."""
 
-    run: Text
-    needs: list[Text] = Field(default=[], max_length=MANY)
+    run: LongString
+    needs: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     output: Json = None
-    output_length: Number | None = Field(
+    output_length: Int64 | None = Field(
         default=None, description="How long the outputs of its items are, in characters, if that is too long to show."
     )
     section: Json = Field(default=None, description="What an attempt was told to do; only if `attempt` asks for one.")
-    used: Used | None = Field(
+    used: ResourceUsage | None = Field(
         default=None, description="What the latest attempt used, beside what it asked for, once it has ended."
     )
     attempts: list[AttemptView] = Field(
         default=[],
-        max_length=MANY,
+        max_length=MAX_RESPONSE_ITEMS,
         description="Those that ended without ending the task. Of the latest the task itself tells.",
     )
-    strays: list[StrayView] = Field(default=[], max_length=MANY)
+    strays: list[StaleReportView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
 
 
-class LogPieceView(View):
+class LogChunkView(ResponseModel):
     """A piece of a stream, from an offset in characters.
 
     `at` is the offset in both streams together: pieces of the two, sorted by it, stand as they were printed.
     """
 
-    start: Number
-    text: Text
-    at: Number | None = None
+    start: Int64
+    text: LongString
+    at: Int64 | None = None
 
 
-class LogPage(View):
+class LogPage(ResponseModel):
     """Pieces of one stream of one attempt. Ask again from `next`; `open` tells whether more may come."""
 
-    attempt: Number
-    stream: Text
-    pieces: list[LogPieceView] = Field(max_length=MANY)
-    next: Number
+    attempt: Int64
+    stream: LongString
+    pieces: list[LogChunkView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    next: Int64
     open: bool
 
 
-class WholeLogPiece(View):
+class FullLogChunkView(ResponseModel):
     """A piece of one stream."""
 
-    stream: Text
-    text: Text
+    stream: LongString
+    text: LongString
 
 
-class WholeLogPage(View):
+class FullLogPageView(ResponseModel):
     """Pieces of both streams in the order of printing. Ask again from `next` until it is null."""
 
-    attempt: Number
-    pieces: list[WholeLogPiece] = Field(max_length=MANY)
-    next: Number | None
+    attempt: Int64
+    pieces: list[FullLogChunkView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    next: Int64 | None
 
 
-class NeedView(View):
+class DependencyView(ResponseModel):
     """A task of a run that needs another one."""
 
-    task: Text
-    needs: Text
-    condition: Text = Field(
+    task: LongString
+    needs: LongString
+    condition: LongString = Field(
         default="succeeded",
         description="What lets it run: `succeeded`, `failed`, `done`, `skipped`, or `case:many,few`; `each`: item by"
         " item; `well` links two such items; `began` and `over` are the conditions of cleanup tasks.",
     )
 
 
-class NeedsPage(View):
+class DependencyPage(ResponseModel):
     """Which tasks of a run need which."""
 
-    needs: list[NeedView] = Field(max_length=MANY)
+    needs: list[DependencyView] = Field(max_length=MAX_RESPONSE_ITEMS)
 
 
-class Waiting(View):
+class TaskExplanationView(ResponseModel):
     """A task, with one sentence that explains its waiting."""
 
-    task: Text
-    state: State
-    why: Text
+    task: LongString
+    state: TaskState
+    why: LongString
 
 
-class WaitingPage(View):
+class RunExplanationView(ResponseModel):
     """A run and its first unfinished tasks, each with one sentence that explains its waiting."""
 
-    run: Text
-    state: Text
-    why: Text
-    tasks: list[Waiting] = Field(default=[], max_length=MANY)
+    run: LongString
+    state: LongString
+    why: LongString
+    tasks: list[TaskExplanationView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)

@@ -3,9 +3,9 @@
 The promises of an implementation:
 
 * `publish` returns when the broker has the message safely (RabbitMQ: confirmed, after the queues took it). It raises
-  `Unroutable` when no queue takes a mandatory message, `QueueFull` when its queue refuses more, and `BrokerUnavailable`
+  `Unroutable` when no queue takes a mandatory message, `QueueFullError` when its queue refuses more, and `BrokerUnavailableError`
   when there is no confirm in time; the message may have arrived all the same, so every receiver is idempotent.
-* A broker that is short of memory or disk blocks publishers: `publish` waits for a while, then raises `BrokerBlocked`
+* A broker that is short of memory or disk blocks publishers: `publish` waits for a while, then raises `BrokerBlockedError`
   with the broker's reason. Waiting messages are not sent meanwhile, so none pile up in the connection. Taking and
   settling go on.
 * Many publishes may be in flight at a time; each waits for its own confirm only.
@@ -22,14 +22,14 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Protocol
 
-from warrener.core.closeable import Closing
+from warrener.core.closeable import AsyncCloseable
 
 MAX_BODY_BYTES = 1024 * 1024
 """The largest body of a message: references travel, not data."""
 
 MAX_PRIORITY = 9
 
-OnGone = Callable[[str], None]
+QueueLostCallback = Callable[[str], None]
 """Hears the name of a durable queue that is gone, or was made anew, with the loss of its messages."""
 
 
@@ -70,7 +70,7 @@ class Delivery:
 
 
 @dataclass(frozen=True, slots=True)
-class Queue:
+class QueueDeclaration:
     """A queue and the routing keys that lead to it.
 
     `exclusive`: the queue lives and dies with its subscriber's connection, is not durable, and is declared anew after a
@@ -85,24 +85,24 @@ class Queue:
     expires: timedelta | None = None
     max_length: int | None = None
     max_bytes: int | None = None
-    refuses: bool = False
+    rejects_when_full: bool = False
 
 
 class Subscription(Protocol):
     """A flow of deliveries from one or more queues, over one channel."""
 
-    async def take(self, limit: int) -> Sequence[Delivery]:
+    async def receive(self, limit: int) -> Sequence[Delivery]:
         """Wait for a delivery; return all waiting ones, up to `limit`, in the order of arrival.
 
         Raises BrokerUnavailable only when the subscription was closed.
         """
         ...
 
-    async def settle(self, deliveries: Iterable[Delivery]) -> None:
+    async def ack(self, deliveries: Iterable[Delivery]) -> None:
         """Acknowledge these deliveries: they are done, and must not come back."""
         ...
 
-    async def give_back(self, deliveries: Iterable[Delivery]) -> None:
+    async def requeue(self, deliveries: Iterable[Delivery]) -> None:
         """Return these deliveries to the front of their queues, for the next consumer."""
         ...
 
@@ -119,10 +119,10 @@ class Subscription(Protocol):
         ...
 
 
-class Broker(Closing, Protocol):
+class Broker(AsyncCloseable, Protocol):
     """A connection to a broker. An implementation's `connect` makes it, without waiting."""
 
-    async def declare(self, queues: Iterable[Queue]) -> Sequence[str]:
+    async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
         """Make sure that the exchanges of `warrener.messages.topology` and these queues exist; repeating is harmless.
 
         Returns the names of the durable queues that were missing. Raises BrokerUnavailable; a queue that exists with
@@ -137,14 +137,16 @@ class Broker(Closing, Protocol):
         """
         ...
 
-    async def throw(self, messages: Sequence[Message]) -> None:
+    async def publish_best_effort(self, messages: Sequence[Message]) -> None:
         """Publish messages that may get lost, all at once, and wait until the broker has taken the last one.
 
         A message without a queue is lost. Raises BrokerUnavailable if all of them may be lost.
         """
         ...
 
-    async def subscribe(self, queues: Sequence[Queue], *, prefetch: int, lost: OnGone | None = None) -> Subscription:
+    async def subscribe(
+        self, queues: Sequence[QueueDeclaration], *, prefetch: int, on_queue_lost: QueueLostCallback | None = None
+    ) -> Subscription:
         """Declare these queues and consume them; at most `prefetch` deliveries are handed out and not settled.
 
         A server may send that many from each of several queues. Those that are not handed out wait here, out of the
@@ -153,15 +155,15 @@ class Broker(Closing, Protocol):
         """
         ...
 
-    async def ready(self) -> bool:
+    async def is_ready(self) -> bool:
         """Tell whether the broker is usable right now."""
         ...
 
-    def trouble(self) -> str:
+    def get_error(self) -> str:
         """Say why the broker cannot be used right now; empty if no trouble is known."""
         ...
 
-    def renew(self, why: str) -> None:
+    def reconnect(self, reason: str) -> None:
         """Replace the connections, because they do not work although they look healthy.
 
         Unsettled deliveries come back, and subscriptions go on over the new connections. Returns at once.

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from warrener.broker.base import Broker
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 
 
 def open_broker(url: str, *, name: str) -> Broker:
@@ -21,20 +21,20 @@ def open_broker(url: str, *, name: str) -> Broker:
 
         return MemoryBroker.connect(url)
     if scheme in ("amqp", "amqps"):
-        from warrener.broker.rabbitmq.broker import RabbitMQ
+        from warrener.broker.rabbitmq.broker import RabbitMQBroker
 
-        return RabbitMQ.connect(url, name=name)
-    raise InvalidSettings(
+        return RabbitMQBroker.connect(url, name=name)
+    raise InvalidSettingsError(
         "WARRENER_BROKER: no broker has a URL like this; give amqp://user:password@host:port/vhost, amqps://… or"
         " memory://"
     )
 
 
 @asynccontextmanager
-async def lent_or_own(lent: Broker | None, url: str, *, name: str) -> AsyncIterator[Broker]:
+async def use_or_open_broker(existing: Broker | None, url: str, *, name: str) -> AsyncIterator[Broker]:
     """Lend the given broker, or one of our own until the context ends. Raises InvalidSettings."""
-    if lent is not None:
-        yield lent
+    if existing is not None:
+        yield existing
         return
-    async with open_broker(url, name=name) as own:
-        yield own
+    async with open_broker(url, name=name) as opened:
+        yield opened

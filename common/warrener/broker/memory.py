@@ -16,17 +16,17 @@ from contextlib import suppress
 from typing import Protocol, cast
 from weakref import WeakValueDictionary
 
-from warrener.broker.base import MAX_PRIORITY, Delivery, Message, OnGone, Queue
-from warrener.broker.validation import check_publishable, full, unroutable
-from warrener.core.closeable import Closing
-from warrener.core.errors import BrokerUnavailable, Refused, Unroutable
+from warrener.broker.base import MAX_PRIORITY, Delivery, Message, QueueDeclaration, QueueLostCallback
+from warrener.broker.validation import build_queue_full_error, build_unroutable_error, check_publishable
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, UnroutableError
 from warrener.messages.topology import EXCHANGES
 
 
 class Consumer(Protocol):
     """A consumer of a queue."""
 
-    def notice(self, queue: MemoryQueue) -> None:
+    def mark_nonempty(self, queue: MemoryQueue) -> None:
         """Note that this queue may have a message."""
         ...
 
@@ -35,7 +35,7 @@ class Consumer(Protocol):
         ...
 
 
-class Stored:
+class StoredMessage:
     """A message in a queue, or on its way to a consumer."""
 
     __slots__ = ("expires_at", "message", "number", "redelivered")
@@ -44,13 +44,13 @@ class Stored:
         self.message = message
         self.number = number
         self.redelivered = False
-        self.expires_at = _now() + message.expires.total_seconds() if message.expires is not None else None
+        self.expires_at = _get_loop_time() + message.expires.total_seconds() if message.expires is not None else None
 
 
 class MemoryQueue:
     """One queue: a lane for each priority, each in the order of arrival."""
 
-    def __init__(self, queue: Queue, owner: object | None) -> None:
+    def __init__(self, queue: QueueDeclaration, owner: object | None) -> None:
         self.name = queue.name
         self.owner = owner
         self.exclusive = queue.exclusive
@@ -58,18 +58,18 @@ class MemoryQueue:
         self.declared = queue
         self.max_length = queue.max_length
         self.max_bytes = queue.max_bytes
-        self.refuses = queue.refuses
+        self.rejects_when_full = queue.rejects_when_full
         self.consumers: deque[Consumer] = deque()
-        self._lanes: list[deque[Stored]] = [deque() for _ in range(MAX_PRIORITY + 1)]
-        self._filled = 0  # bit p is set when lane p has something
+        self._by_priority: list[deque[StoredMessage]] = [deque() for _ in range(MAX_PRIORITY + 1)]
+        self._nonempty_mask = 0  # bit p is set when lane p has something
         self._length = 0
         self._bytes = 0
-        self._unused_since = _now() if queue.expires is not None else 0.0
+        self._unused_since = _get_loop_time() if queue.expires is not None else 0.0
 
     def __len__(self) -> int:
         return self._length
 
-    def full_for(self, message: Message) -> bool:
+    def is_full_for(self, message: Message) -> bool:
         """Tell whether a message is one too many, or too large for the rest of the room."""
         too_long = self.max_length is not None and self._length >= self.max_length
         return too_long or (self.max_bytes is not None and self._bytes + len(message.body) > self.max_bytes)
@@ -78,48 +78,48 @@ class MemoryQueue:
     def expired(self) -> bool:
         if self.expires is None or self.consumers:
             return False
-        return _now() - self._unused_since >= self.expires.total_seconds()
+        return _get_loop_time() - self._unused_since >= self.expires.total_seconds()
 
     def touch(self) -> None:
         """Count the time without consumers from now."""
         if self.expires is not None:
-            self._unused_since = _now()
+            self._unused_since = _get_loop_time()
 
-    def push(self, stored: Stored) -> None:
+    def push(self, stored: StoredMessage) -> None:
         """Add a message at the end of its lane."""
         priority = stored.message.priority
-        self._lanes[priority].append(stored)
-        self._filled |= 1 << priority
+        self._by_priority[priority].append(stored)
+        self._nonempty_mask |= 1 << priority
         self._length += 1
         self._bytes += len(stored.message.body)
-        self._announce()
+        self._notify_consumers()
 
-    def put_back(self, stored: Stored) -> None:
+    def requeue(self, stored: StoredMessage) -> None:
         """Return a message to its place: before all messages of its priority that arrived later."""
         stored.redelivered = True
         priority = stored.message.priority
-        lane = self._lanes[priority]
+        messages = self._by_priority[priority]
         earlier = []
-        while lane and lane[0].number < stored.number:
-            earlier.append(lane.popleft())
-        lane.appendleft(stored)
-        lane.extendleft(reversed(earlier))
-        self._filled |= 1 << priority
+        while messages and messages[0].number < stored.number:
+            earlier.append(messages.popleft())
+        messages.appendleft(stored)
+        messages.extendleft(reversed(earlier))
+        self._nonempty_mask |= 1 << priority
         self._length += 1
         self._bytes += len(stored.message.body)
-        self._announce()
+        self._notify_consumers()
 
-    def pull(self) -> Stored | None:
+    def pull(self) -> StoredMessage | None:
         """Remove and return the oldest message of the highest priority."""
-        while self._filled:
-            priority = self._filled.bit_length() - 1
-            lane = self._lanes[priority]
-            stored = lane.popleft()
+        while self._nonempty_mask:
+            priority = self._nonempty_mask.bit_length() - 1
+            messages = self._by_priority[priority]
+            stored = messages.popleft()
             self._length -= 1
             self._bytes -= len(stored.message.body)
-            if not lane:
-                self._filled &= ~(1 << priority)
-            if stored.expires_at is None or stored.expires_at > _now():
+            if not messages:
+                self._nonempty_mask &= ~(1 << priority)
+            if stored.expires_at is None or stored.expires_at > _get_loop_time():
                 return stored
         return None
 
@@ -131,21 +131,21 @@ class MemoryQueue:
             if consumer.wake():
                 return
 
-    def _announce(self) -> None:
+    def _notify_consumers(self) -> None:
         for consumer in self.consumers:
-            consumer.notice(self)
+            consumer.mark_nonempty(self)
         self.wake()
 
 
 def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[int]) -> None:
     """Put a message into its queues, which drop their oldest ones to make room; raises QueueFull if one refuses."""
     for queue in queues:
-        if queue.refuses and queue.full_for(message):
-            raise full(queue.declared)
+        if queue.rejects_when_full and queue.is_full_for(message):
+            raise build_queue_full_error(queue.declared)
     for queue in queues:
-        while queue.full_for(message) and queue.pull() is not None:
+        while queue.is_full_for(message) and queue.pull() is not None:
             pass
-        queue.push(Stored(message, next(numbers)))
+        queue.push(StoredMessage(message, next(numbers)))
 
 
 class MemoryNode:
@@ -158,24 +158,24 @@ class MemoryNode:
         self._routes: dict[tuple[str, str], tuple[MemoryQueue, ...]] = {}
 
     def __contains__(self, queue: str) -> bool:
-        known = self._queues.get(queue)
-        return known is not None and not known.expired
+        existing = self._queues.get(queue)
+        return existing is not None and not existing.expired
 
-    def declare(self, queue: Queue, owner: object) -> MemoryQueue:
+    def declare(self, queue: QueueDeclaration, owner: object) -> MemoryQueue:
         """Make sure that a queue exists with these arguments and bindings; `owner` is the connection."""
-        known = self._queues.get(queue.name)
-        if known is not None and known.expired:
-            self.delete(known)
-            known = None
-        if known is None:
-            known = MemoryQueue(queue, owner if queue.exclusive else None)
-            self._queues[queue.name] = known
-        _check_same(known, queue, owner)
-        known.touch()
+        existing = self._queues.get(queue.name)
+        if existing is not None and existing.expired:
+            self.delete(existing)
+            existing = None
+        if existing is None:
+            existing = MemoryQueue(queue, owner if queue.exclusive else None)
+            self._queues[queue.name] = existing
+        _check_same_arguments(existing, queue, owner)
+        existing.touch()
         for exchange, key in queue.bindings:
             self._bindings[exchange][key, queue.name] = None
         self._routes.clear()
-        return known
+        return existing
 
     def delete(self, queue: MemoryQueue) -> None:
         """Remove a queue, its bindings and its messages."""
@@ -187,14 +187,14 @@ class MemoryNode:
                 del bindings[binding]
         self._routes.clear()
 
-    def owned_by(self, owner: object) -> list[MemoryQueue]:
+    def list_exclusive_queues(self, owner: object) -> list[MemoryQueue]:
         return [queue for queue in self._queues.values() if queue.exclusive and queue.owner is owner]
 
     def route(self, exchange: str, key: str) -> tuple[MemoryQueue, ...]:
         """Return the queues that a message of this exchange and routing key goes to, each once."""
         queues = self._routes.get((exchange, key))
         if queues is None:
-            queues = tuple(self._queues[name] for name in dict.fromkeys(self._matching(exchange, key)))
+            queues = tuple(self._queues[name] for name in dict.fromkeys(self._iter_matching_queues(exchange, key)))
             if queues:  # keys that lead nowhere are not remembered: their number has no end
                 self._routes[exchange, key] = queues
         for queue in queues:
@@ -203,49 +203,49 @@ class MemoryNode:
                 return self.route(exchange, key)
         return queues
 
-    def _matching(self, exchange: str, key: str) -> Iterator[str]:
+    def _iter_matching_queues(self, exchange: str, key: str) -> Iterator[str]:
         if exchange == "":
             yield from [key] if key in self._queues else []
             return
         kind = EXCHANGES[exchange]
         for pattern, queue in self._bindings[exchange]:
-            if kind == "fanout" or pattern == key or (kind == "topic" and topic_matches(pattern, key)):
+            if kind == "fanout" or pattern == key or (kind == "topic" and matches_topic(pattern, key)):
                 yield queue
 
 
-def topic_matches(pattern: str, key: str) -> bool:
+def matches_topic(pattern: str, key: str) -> bool:
     """Tell whether a topic pattern fits a routing key: `*` is one word, `#` any number, dots between."""
     reached = {0}  # how many words of the key may be matched
-    words = key.split(".") if key else []
+    segments = key.split(".") if key else []
     for part in pattern.split(".") if pattern else []:
         if part == "#":
-            reached = set(range(min(reached), len(words) + 1))
+            reached = set(range(min(reached), len(segments) + 1))
         else:
-            reached = {at + 1 for at in reached if at < len(words) and part in ("*", words[at])}
+            reached = {at + 1 for at in reached if at < len(segments) and part in ("*", segments[at])}
         if not reached:
             return False
-    return len(words) in reached
+    return len(segments) in reached
 
 
-def _check_same(known: MemoryQueue, queue: Queue, owner: object) -> None:
-    if known.exclusive and queue.exclusive and known.owner is not owner:
-        raise BrokerUnavailable(f"the queue {queue.name} belongs to another connection; close that one first")
-    differences = list(_differences(known, queue))
+def _check_same_arguments(existing: MemoryQueue, queue: QueueDeclaration, owner: object) -> None:
+    if existing.exclusive and queue.exclusive and existing.owner is not owner:
+        raise BrokerUnavailableError(f"the queue {queue.name} belongs to another connection; close that one first")
+    differences = list(_iter_differences(existing, queue))
     if differences:
-        raise BrokerUnavailable(
+        raise BrokerUnavailableError(
             f"the queue {queue.name} exists with other arguments: {'; '.join(differences)}; "
             "delete it, or upgrade the other programs"
         )
 
 
-def _differences(known: MemoryQueue, queue: Queue) -> Iterable[str]:
+def _iter_differences(existing: MemoryQueue, queue: QueueDeclaration) -> Iterable[str]:
     for name in ("exclusive", "expires", "max_length", "max_bytes", "refuses"):
-        is_now, wanted = getattr(known, name), getattr(queue, name)
-        if is_now != wanted:
-            yield f"{name} is {is_now}, wanted {wanted}"
+        actual, wanted = getattr(existing, name), getattr(queue, name)
+        if actual != wanted:
+            yield f"{name} is {actual}, wanted {wanted}"
 
 
-def _now() -> float:
+def _get_loop_time() -> float:
     return asyncio.get_running_loop().time()
 
 
@@ -255,14 +255,14 @@ _YIELD_AFTER = 64
 _nodes: WeakValueDictionary[str, MemoryNode] = WeakValueDictionary()
 
 
-class MemoryBroker(Closing):
+class MemoryBroker(AsyncCloseable):
     """A connection to an in-process broker; without a node given, to a new one of its own."""
 
     def __init__(self, node: MemoryNode | None = None) -> None:
         self.node = node or MemoryNode()
         self._subscriptions: dict[MemorySubscription, None] = {}
         self._closed = False
-        self._unyielding = 0
+        self._calls_since_yield = 0
 
     @classmethod
     def connect(cls, url: str) -> MemoryBroker:
@@ -272,10 +272,10 @@ class MemoryBroker(Closing):
             node = _nodes[url] = MemoryNode()
         return cls(node)
 
-    async def declare(self, queues: Iterable[Queue]) -> Sequence[str]:
+    async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
         self._check_open()
         declared = list(queues)
-        missing = self._missing(declared)
+        missing = self._find_missing_queues(declared)
         for queue in declared:
             self.node.declare(queue, self)
         return missing
@@ -283,61 +283,61 @@ class MemoryBroker(Closing):
     async def publish(self, message: Message) -> None:
         self._check_open()
         check_publishable(message)
-        await self._yield_sometimes()
+        await self._yield_periodically()
         queues = self.node.route(message.exchange, message.routing_key)
         if not queues and message.mandatory:
-            raise unroutable(message)
+            raise build_unroutable_error(message)
         deliver(queues, message, self.node.numbers)
 
-    async def throw(self, messages: Sequence[Message]) -> None:
+    async def publish_best_effort(self, messages: Sequence[Message]) -> None:
         for message in messages:
-            with suppress(Refused, Unroutable):
+            with suppress(InvalidRequestError, UnroutableError):
                 await self.publish(message)
 
     async def subscribe(
-        self, queues: Sequence[Queue], *, prefetch: int, lost: OnGone | None = None
+        self, queues: Sequence[QueueDeclaration], *, prefetch: int, on_queue_lost: QueueLostCallback | None = None
     ) -> MemorySubscription:
         """Declare these queues and consume them. `lost` is called here only: nobody can delete one that is consumed."""
         self._check_open()
-        missing = self._missing(queues)
+        missing = self._find_missing_queues(queues)
         declared = [self.node.declare(queue, self) for queue in queues]
-        if lost is not None:
+        if on_queue_lost is not None:
             for name in missing:
-                lost(name)
-        subscription = MemorySubscription(self.node, declared, prefetch=prefetch, closed=self._forget)
+                on_queue_lost(name)
+        subscription = MemorySubscription(self.node, declared, prefetch=prefetch, closed=self._remove_subscription)
         self._subscriptions[subscription] = None
         return subscription
 
-    async def ready(self) -> bool:
+    async def is_ready(self) -> bool:
         return not self._closed
 
-    def trouble(self) -> str:
+    def get_error(self) -> str:
         return "this connection to the in-process broker was closed" if self._closed else ""
 
-    def renew(self, why: str) -> None:
+    def reconnect(self, reason: str) -> None:
         """Change nothing: within a process no connection can look healthy and fail."""
 
     async def close(self) -> None:
         self._closed = True
         while self._subscriptions:
             await self._subscriptions.popitem()[0].close()
-        for queue in self.node.owned_by(self):
+        for queue in self.node.list_exclusive_queues(self):
             self.node.delete(queue)
 
-    def _missing(self, queues: Sequence[Queue]) -> list[str]:
+    def _find_missing_queues(self, queues: Sequence[QueueDeclaration]) -> list[str]:
         return [queue.name for queue in queues if not queue.exclusive and queue.name not in self.node]
 
-    def _forget(self, subscription: MemorySubscription) -> None:
+    def _remove_subscription(self, subscription: MemorySubscription) -> None:
         self._subscriptions.pop(subscription, None)
 
     def _check_open(self) -> None:
         if self._closed:
-            raise BrokerUnavailable("this connection to the in-process broker was closed")
+            raise BrokerUnavailableError("this connection to the in-process broker was closed")
 
-    async def _yield_sometimes(self) -> None:
-        self._unyielding += 1
-        if self._unyielding >= _YIELD_AFTER:
-            self._unyielding = 0
+    async def _yield_periodically(self) -> None:
+        self._calls_since_yield += 1
+        if self._calls_since_yield >= _YIELD_AFTER:
+            self._calls_since_yield = 0
             await asyncio.sleep(0)
             self._check_open()
 
@@ -358,45 +358,45 @@ class MemorySubscription:
         self._on_closed = closed
         self._queues = queues
         self._prefetch = prefetch
-        self._filled: dict[MemoryQueue, None] = {queue: None for queue in queues if len(queue)}
-        self._unsettled: dict[int, tuple[MemoryQueue, Stored]] = {}
+        self._nonempty_queues: dict[MemoryQueue, None] = {queue: None for queue in queues if len(queue)}
+        self._unacked: dict[int, tuple[MemoryQueue, StoredMessage]] = {}
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._paused = False
         self._closed = False
-        self._unyielding = 0
+        self._calls_since_yield = 0
         for queue in queues:
             queue.consumers.append(self)
 
-    async def take(self, limit: int) -> Sequence[Delivery]:
-        await self._yield_sometimes()
+    async def receive(self, limit: int) -> Sequence[Delivery]:
+        await self._yield_periodically()
         while True:
             self._check_open()
-            taken = self._pull(min(limit, self._room))
+            taken = self._pull(min(limit, self._free_prefetch))
             if taken:
-                self._unyielding += len(taken)
+                self._calls_since_yield += len(taken)
                 return taken
             await self._wait()
 
-    async def settle(self, deliveries: Iterable[Delivery]) -> None:
+    async def ack(self, deliveries: Iterable[Delivery]) -> None:
         for delivery in deliveries:
-            self._unsettled.pop(cast("int", delivery.tag), None)
-        self._wake_if_filled()
+            self._unacked.pop(cast("int", delivery.tag), None)
+        self._wake_if_nonempty()
 
-    async def give_back(self, deliveries: Iterable[Delivery]) -> None:
+    async def requeue(self, deliveries: Iterable[Delivery]) -> None:
         for delivery in deliveries:
-            held = self._unsettled.pop(cast("int", delivery.tag), None)
+            held = self._unacked.pop(cast("int", delivery.tag), None)
             if held is not None:
                 queue, stored = held
-                queue.put_back(stored)
-        self._wake_if_filled()
+                queue.requeue(stored)
+        self._wake_if_nonempty()
 
     async def pause(self) -> None:
         self._paused = True
-        self._pass_on()
+        self._wake_other_consumers()
 
     async def resume(self) -> None:
         self._paused = False
-        self._wake_if_filled()
+        self._wake_if_nonempty()
 
     async def close(self) -> None:
         if self._closed:
@@ -406,60 +406,60 @@ class MemorySubscription:
         for queue in self._queues:
             queue.consumers.remove(self)
             queue.touch()
-        for queue, stored in self._unsettled.values():
-            queue.put_back(stored)
-        self._unsettled.clear()
+        for queue, stored in self._unacked.values():
+            queue.requeue(stored)
+        self._unacked.clear()
         for queue in self._queues:
             if queue.exclusive:
                 self._node.delete(queue)
         while self._waiting:
-            _finish(self._waiting.popleft())
-        self._pass_on()
+            _resolve_waiter(self._waiting.popleft())
+        self._wake_other_consumers()
 
-    def notice(self, queue: MemoryQueue) -> None:
-        self._filled[queue] = None
+    def mark_nonempty(self, queue: MemoryQueue) -> None:
+        self._nonempty_queues[queue] = None
 
     def wake(self) -> bool:
-        if self._paused or self._room <= 0:
+        if self._paused or self._free_prefetch <= 0:
             return False
         while self._waiting:
-            if _finish(self._waiting.popleft()):
+            if _resolve_waiter(self._waiting.popleft()):
                 return True
         return False
 
     @property
-    def _room(self) -> int:
-        return self._prefetch - len(self._unsettled)
+    def _free_prefetch(self) -> int:
+        return self._prefetch - len(self._unacked)
 
     def _check_open(self) -> None:
         if self._closed:
-            raise BrokerUnavailable("this subscription was closed")
+            raise BrokerUnavailableError("this subscription was closed")
 
     def _pull(self, limit: int) -> list[Delivery]:
         taken: list[Delivery] = []
         if self._paused:
             return taken
-        while len(taken) < limit and self._filled:
-            queue = next(iter(self._filled))
+        while len(taken) < limit and self._nonempty_queues:
+            queue = next(iter(self._nonempty_queues))
             stored = queue.pull()
             if stored is None:
-                del self._filled[queue]
+                del self._nonempty_queues[queue]
                 continue
             number = next(self._node.numbers)
-            self._unsettled[number] = (queue, stored)
-            taken.append(_delivery(queue, stored, number))
-        self._take_turns()
+            self._unacked[number] = (queue, stored)
+            taken.append(_build_delivery(queue, stored, number))
+        self._rotate_queues()
         return taken
 
-    def _take_turns(self) -> None:
+    def _rotate_queues(self) -> None:
         """Let the next `take` begin at another queue, and let other subscriptions have the rest."""
-        if self._filled:
-            queue = next(iter(self._filled))
+        if self._nonempty_queues:
+            queue = next(iter(self._nonempty_queues))
             if len(queue):
                 queue.wake()
-            if len(self._filled) > 1:
-                del self._filled[queue]
-                self._filled[queue] = None
+            if len(self._nonempty_queues) > 1:
+                del self._nonempty_queues[queue]
+                self._nonempty_queues[queue] = None
 
     async def _wait(self) -> None:
         waiting: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -471,33 +471,33 @@ class MemorySubscription:
                 if waiting in self._waiting:  # else a waker passed it over meanwhile
                     self._waiting.remove(waiting)
             else:
-                self._pass_on()  # it was woken for a message that another one should have now
+                self._wake_other_consumers()  # it was woken for a message that another one should have now
             raise
-        self._unyielding = 0
+        self._calls_since_yield = 0
 
-    def _wake_if_filled(self) -> None:
-        if self._filled:
+    def _wake_if_nonempty(self) -> None:
+        if self._nonempty_queues:
             self.wake()
 
-    def _pass_on(self) -> None:
+    def _wake_other_consumers(self) -> None:
         for queue in self._queues:
             if len(queue):
                 queue.wake()
 
-    async def _yield_sometimes(self) -> None:
-        if self._unyielding >= _YIELD_AFTER:
-            self._unyielding = 0
+    async def _yield_periodically(self) -> None:
+        if self._calls_since_yield >= _YIELD_AFTER:
+            self._calls_since_yield = 0
             await asyncio.sleep(0)
 
 
-def _finish(waiting: asyncio.Future[None]) -> bool:
+def _resolve_waiter(waiting: asyncio.Future[None]) -> bool:
     if waiting.done():
         return False
     waiting.set_result(None)
     return True
 
 
-def _delivery(queue: MemoryQueue, stored: Stored, number: int) -> Delivery:
+def _build_delivery(queue: MemoryQueue, stored: StoredMessage, number: int) -> Delivery:
     message = stored.message
     return Delivery(
         queue.name,

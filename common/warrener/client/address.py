@@ -9,22 +9,22 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from warrener.config.settings import Settings
-from warrener.core.errors import Refused
-from warrener.scheduling.alerts import redacted
+from warrener.core.errors import InvalidRequestError
+from warrener.scheduling.alerts import redact_secrets
 
 UP_LOCK = "up.lock"
 """The file beside the gateway's socket with the process id of a living `warrener up`."""
 
 
 @dataclass(frozen=True, slots=True)
-class Address:
+class GatewayAddress:
     """The address of the gateway: a Unix socket, or a URL."""
 
-    shown: str
+    display_name: str
     base_url: str
     socket: str | None
     token: str
-    in_fleet: bool = False
+    is_distributed: bool = False
     """Whether the address or a broker is set: there is no `warrener up` then."""
 
     @property
@@ -32,12 +32,12 @@ class Address:
         return {"Authorization": f"Bearer {self.token}"} if self.token else {}
 
     @property
-    def has_certificate(self) -> bool:
+    def uses_tls(self) -> bool:
         """Whether the gateway shows a certificate. Reading the authorities takes a good part of a command's time."""
         return self.base_url.startswith("https://")
 
     @property
-    def up(self) -> int | None:
+    def up_pid(self) -> int | None:
         """The process id of the living `warrener up` beside this socket; None without one."""
         if self.socket is None:
             return None
@@ -49,28 +49,28 @@ class Address:
         return pid
 
 
-def read_address(gateway: str | None, token: str | None) -> Address:
+def resolve_gateway_address(gateway: str | None, token: str | None) -> GatewayAddress:
     """Find the gateway: as given, otherwise by WARRENER_GATEWAY and WARRENER_TOKEN. Raises InvalidSettings."""
     settings = Settings.read()
     url = gateway or settings.gateway_url
-    fleet = bool(gateway or settings.gateway or settings.join or not settings.broker.startswith("memory:"))
+    is_distributed = bool(gateway or settings.gateway or settings.join or not settings.broker.startswith("memory:"))
     token = settings.token.partition(",")[0].strip() if token is None else token
     if url.startswith("unix:"):
         path = url.removeprefix("unix:")
-        return Address(path, "http://warrener", path, token, in_fleet=fleet)
+        return GatewayAddress(path, "http://warrener", path, token, is_distributed=is_distributed)
     if not url.startswith(("http://", "https://")):
-        raise Refused(
-            f"WARRENER_GATEWAY is {_unread(url)}, no address of a gateway; give unix:/path or http(s)://host:port"
+        raise InvalidRequestError(
+            f"WARRENER_GATEWAY is {_format_invalid_url(url)}, no address of a gateway; give unix:/path or http(s)://host:port"
         )
-    return Address(redacted(url), url.rstrip("/"), None, token, in_fleet=fleet)
+    return GatewayAddress(redact_secrets(url), url.rstrip("/"), None, token, is_distributed=is_distributed)
 
 
-def _unread(url: str) -> str:
+def _format_invalid_url(url: str) -> str:
     """Quote an invalid URL, unless it may hold a password."""
     return "a text with @" if "@" in url else repr(url)
 
 
-def default_owner() -> str:
+def get_default_owner() -> str:
     """Return the user's name as an owner: lower case, with `-` for what names cannot have."""
     try:
         user = getpass.getuser()

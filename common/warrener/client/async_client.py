@@ -15,24 +15,41 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self
 
-from warrener.api.admin import Health
-from warrener.api.runs import Intended, Intervened, RunAsked, RunDetail, RunPage, RunView, Submitted, SubmittedRun
-from warrener.api.tasks import LogPage, NeedsPage, NeedView, TaskDetail, Waiting, WaitingPage, WholeLogPage
+from warrener.api.admin import GatewayHealthView
+from warrener.api.runs import (
+    BulkCommandResult,
+    RunCommandResponse,
+    RunDetailView,
+    RunPage,
+    RunRequest,
+    RunView,
+    SubmitResponse,
+    SubmittedRun,
+)
+from warrener.api.tasks import (
+    DependencyPage,
+    DependencyView,
+    FullLogPageView,
+    LogPage,
+    RunExplanationView,
+    TaskDetailView,
+    TaskExplanationView,
+)
 from warrener.client import address, requests, responses
-from warrener.client.batching import Together
-from warrener.client.endpoints.admin import AsyncDeploymentQuestions
-from warrener.client.endpoints.tasks import AsyncPages
-from warrener.client.function_calls import AsyncCalling, Calls
-from warrener.client.requests import Ask, Identified
-from warrener.core.errors import ClientClosedError, GatewayUnavailable, Overloaded, Unavailable
+from warrener.client.batching import SubmissionBatcher
+from warrener.client.endpoints.admin import AsyncAdminApi
+from warrener.client.endpoints.tasks import AsyncTaskListApi
+from warrener.client.function_calls import AsyncFunctionCallApi, FunctionCallManager
+from warrener.client.requests import HasRunId, HttpRequest
+from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, UnavailableError
 from warrener.core.json_utils import Json
-from warrener.messages.control import RunEnd
+from warrener.messages.control import RunCompletion
 
 if TYPE_CHECKING:
     from warrener.workflow.builder import Workflow
 
 
-class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
+class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
     """A connection to the gateway, for programs on asyncio; the methods are those of `Client`."""
 
     def __init__(
@@ -40,8 +57,8 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
         gateway: str | None = None,
         *,
         token: str | None = None,
-        patience_s: float = responses.PATIENCE_S,
-        on_busy: Callable[[Overloaded, float], None] | None = None,
+        overload_timeout_s: float = responses.OVERLOAD_TIMEOUT_S,
+        on_busy: Callable[[OverloadedError, float], None] | None = None,
     ) -> None:
         """`patience_s`: how long a call goes on trying while the gateway takes no more; Overloaded is raised then.
 
@@ -49,15 +66,17 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
         """
         import httpx
 
-        self._at = address.read_address(gateway, token)
-        self._patience_s, self._on_busy = patience_s, on_busy
-        self._owner = address.default_owner()
-        self._together = Together(self._ask)
-        self.calls = Calls(self._ask, self._together, owner=self._owner, patience_s=patience_s)
+        self._address = address.resolve_gateway_address(gateway, token)
+        self._overload_timeout_s, self._on_busy = overload_timeout_s, on_busy
+        self._owner = address.get_default_owner()
+        self._batcher = SubmissionBatcher(self._send)
+        self.calls = FunctionCallManager(
+            self._send, self._batcher, owner=self._owner, overload_timeout_s=overload_timeout_s
+        )
         self._http = httpx.AsyncClient(
-            base_url=self._at.base_url,
-            headers=self._at.headers,
-            transport=httpx.AsyncHTTPTransport(verify=self._at.has_certificate, uds=self._at.socket),
+            base_url=self._address.base_url,
+            headers=self._address.headers,
+            transport=httpx.AsyncHTTPTransport(verify=self._address.uses_tls, uds=self._address.socket),
             trust_env=False,
         )
 
@@ -88,40 +107,40 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
         tags: Sequence[str] = (),
         note: str = "",
         rescue: Mapping[str, Json] | None = None,
-        **more: Any,
+        **extra: Any,
     ) -> AsyncRun:
         """Submit a workflow (built, a mapping, or the path of a YAML file); returns when its run is committed.
 
         The same owner (default: the user's name) and key give the same run. While the gateway takes no more,
         this waits and tries again. Runs of a workflow that are submitted at the same time share requests. `more`
-        are further fields of `RunAsked`, such as `task_class`. Raises InvalidWorkflow, GatewayUnavailable, Overloaded.
+        are further fields of `RunRequest`, such as `task_class`. Raises InvalidWorkflow, GatewayUnavailable, Overloaded.
         """
-        one = requests.one_run(
-            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **more
+        run_request = requests.build_run_request(
+            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **extra
         )
-        definition = requests.definition_text(workflow)
-        return AsyncRun(self, await self._together.submit(definition, owner or self._owner, one))
+        definition = requests.serialize_definition(workflow)
+        return AsyncRun(self, await self._batcher.submit(definition, owner or self._owner, run_request))
 
     async def submit_many(
         self,
         workflow: Workflow | Mapping[str, Json] | Path | str,
-        runs: Sequence[RunAsked | Mapping[str, Any]],
+        runs: Sequence[RunRequest | Mapping[str, Any]],
         *,
         owner: str | None = None,
     ) -> list[AsyncRun]:
         """Submit many runs of one workflow in one transaction: all are accepted, or none.
 
-        Each is a `RunAsked`, or a mapping with any of its fields: `{"params": {"day": 1}, "key": "day-1"}`.
+        Each is a `RunRequest`, or a mapping with any of its fields: `{"params": {"day": 1}, "key": "day-1"}`.
         """
-        answer = await self._ask(requests.submission(workflow, owner=owner, runs=runs))
-        return [AsyncRun(self, run) for run in responses.read(Submitted, answer).runs]
+        response = await self._send(requests.build_submission(workflow, owner=owner, runs=runs))
+        return [AsyncRun(self, run) for run in responses.parse_view(SubmitResponse, response).runs]
 
-    async def run(self, run: str) -> AsyncRun:
+    async def get_run(self, run: str) -> AsyncRun:
         """Find a run by its id or the beginning of one; raises NotFound, Conflict."""
-        found = await self.status(run)
+        found = await self.get_status(run)
         return AsyncRun(self, SubmittedRun(id=found.id, key=found.key, new=False))
 
-    async def runs(
+    async def list_runs(
         self,
         *,
         state: Sequence[str] = (),
@@ -138,72 +157,91 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
         A run is listed if it has all of `tags`, was given all of `params`, and its tasks have all of `outputs`. For one
         page, only some thousand runs are searched: a page may be empty, so go on until `next` is None.
         """
-        ask = requests.list_runs(
+        request = requests.build_list_runs(
             state=state, owner=owner, workflow=workflow, tags=tags, params=params, outputs=outputs,
             before=before, limit=limit,
         )  # fmt: skip
-        return responses.read(RunPage, await self._ask(ask))
+        return responses.parse_view(RunPage, await self._send(request))
 
-    async def status(self, run: str, *, wait_s: float = 0, seen: str = "", most: int | None = None) -> RunDetail:
+    async def get_status(
+        self, run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None
+    ) -> RunDetailView:
         """Look at a run; with `wait_s`, wait that long for a picture other than `seen`.
 
         `most` bounds the tasks of a large run; the failed and the running ones come first.
         """
-        return responses.read(RunDetail, await self._ask(requests.show_run(run, wait_s=wait_s, seen=seen, most=most)))
+        return responses.parse_view(
+            RunDetailView, await self._send(requests.build_get_run(run, wait_s=wait_s, etag=etag, max_tasks=max_tasks))
+        )
 
-    async def outputs(self, run: str) -> dict[str, Json]:
+    async def get_outputs(self, run: str) -> dict[str, Json]:
         """Return the outputs of the tasks that succeeded, by name."""
-        outputs: dict[str, Json] = await self._ask(Ask("GET", requests.path_of("runs", run, "outputs")))
+        outputs: dict[str, Json] = await self._send(HttpRequest("GET", requests.build_path("runs", run, "outputs")))
         return outputs
 
-    async def rescue_file(self, run: str) -> dict[str, Json]:
+    async def get_rescue_file(self, run: str) -> dict[str, Json]:
         """Return the rescue file of a run, for `submit(rescue=…)`; raises NotFound, Conflict."""
-        found: dict[str, Json] = await self._ask(Ask("GET", requests.path_of("runs", run, "rescue")))
+        found: dict[str, Json] = await self._send(HttpRequest("GET", requests.build_path("runs", run, "rescue")))
         return found
 
     async def cancel(self, run: str, *, reason: str = "") -> RunView:
         """Ask for the end of a run, whose tasks show the reason; raises Conflict when it has ended."""
-        return responses.read(RunView, await self._ask(requests.cancel(run, reason)))
+        return responses.parse_view(RunView, await self._send(requests.build_cancel(run, reason)))
 
-    async def retry(self, run: str) -> Intervened:
+    async def retry(self, run: str) -> RunCommandResponse:
         """Try the tasks again that did not succeed; raises Conflict unless the run has failed or was cancelled.
 
         Like every intervention, this waits a moment for the scheduler, and raises Conflict if that refuses. `pending`
         of the answer tells if the intent is only stored so far. A later `wait` sees the new end in either case.
         """
-        return responses.read(Intervened, await self._ask(Ask("POST", requests.path_of("runs", run, "retry"))))
+        return responses.parse_view(
+            RunCommandResponse, await self._send(HttpRequest("POST", requests.build_path("runs", run, "retry")))
+        )
 
-    async def cancel_many(self, runs: Sequence[str | Identified], *, reason: str = "") -> list[Intended]:
+    async def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCommandResult]:
         """Cancel up to 10,000 runs, by id or as submitted, in one go; each answer has a problem if there is one."""
-        return [responses.read(Intended, one) for one in await self._ask(requests.intend("cancel", runs, reason))]
+        return [
+            responses.parse_view(BulkCommandResult, item)
+            for item in await self._send(requests.build_bulk_command("cancel", runs, reason))
+        ]
 
-    async def retry_many(self, runs: Sequence[str | Identified]) -> list[Intended]:
+    async def retry_many(self, runs: Sequence[str | HasRunId]) -> list[BulkCommandResult]:
         """Retry up to 10,000 runs, by id or as submitted; each answer has a problem if there is one.
 
         Like `retry`, this waits a moment for the schedulers. A retry that is queued or still undecided has `pending`.
         """
-        return [responses.read(Intended, one) for one in await self._ask(requests.intend("retry", runs))]
+        return [
+            responses.parse_view(BulkCommandResult, item)
+            for item in await self._send(requests.build_bulk_command("retry", runs))
+        ]
 
     async def rerun(
         self,
         run: str,
         tasks: Sequence[str] = (),
         *,
-        alone: bool = False,
+        skip_downstream: bool = False,
         cancel: bool = False,
         fresh_items: bool = False,
         workflow: Workflow | Mapping[str, Json] | Path | str | None = None,
         reason: str = "",
-    ) -> Intervened:
+    ) -> RunCommandResponse:
         """Run tasks of a run again, and all that follows them; without names, those that failed.
 
         `alone`: no tasks that follow. `cancel`: the present attempts of these tasks are cancelled first. `workflow`: a
         mended definition; tasks that it changes run again, too. `fresh_items`: maps find their items anew.
         """
-        more: dict[str, Json] = {"tasks": list(tasks), "alone": alone, "cancel": cancel, "fresh_items": fresh_items}
+        extra: dict[str, Json] = {
+            "tasks": list(tasks),
+            "alone": skip_downstream,
+            "cancel": cancel,
+            "fresh_items": fresh_items,
+        }
         if workflow is not None:
-            more["workflow"] = requests.definition_of(workflow)
-        return responses.read(Intervened, await self._ask(requests.intervene("rerun", run, reason, **more)))
+            extra["workflow"] = requests.load_definition(workflow)
+        return responses.parse_view(
+            RunCommandResponse, await self._send(requests.build_run_command("rerun", run, reason, **extra))
+        )
 
     async def change(
         self,
@@ -214,73 +252,91 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
         task: str | None = None,
         fields: Mapping[str, Json] | None = None,
         reason: str = "",
-    ) -> Intervened:
+    ) -> RunCommandResponse:
         """Change the parameters or the priority of a run, or the fields of a task, for tasks that have not begun.
 
         Raises InvalidWorkflow if they do not fit, and Conflict for a run that is over.
         """
-        more = {
+        extra = {
             "params": requests.as_dict("params", params),
             "priority": priority,
             "task": task,
             "fields": requests.as_dict("fields", fields),
         }
-        return responses.read(Intervened, await self._ask(requests.intervene("change", run, reason, **more)))
+        return responses.parse_view(
+            RunCommandResponse, await self._send(requests.build_run_command("change", run, reason, **extra))
+        )
 
-    async def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> Intervened:
+    async def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> RunCommandResponse:
         """Add the tasks of a definition to a run; they may need those that it has. Raises InvalidWorkflow, Conflict."""
-        return responses.read(
-            Intervened, await self._ask(requests.intervene("add", run, reason, workflow=dict(workflow)))
+        return responses.parse_view(
+            RunCommandResponse,
+            await self._send(requests.build_run_command("add", run, reason, workflow=dict(workflow))),
         )
 
     async def skip(
         self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""
-    ) -> Intervened:
+    ) -> RunCommandResponse:
         """Pass over a task that waits or has failed; `succeeded`: as if it had succeeded with this output."""
-        more = {"task": task, "succeeded": succeeded, "output": output}
-        return responses.read(Intervened, await self._ask(requests.intervene("skip", run, reason, **more)))
+        extra = {"task": task, "succeeded": succeeded, "output": output}
+        return responses.parse_view(
+            RunCommandResponse, await self._send(requests.build_run_command("skip", run, reason, **extra))
+        )
 
     async def approve(
         self, run: str, task: str, answer: Mapping[str, Json] | None = None, *, rejected: bool = False, reason: str = ""
-    ) -> Intervened:
+    ) -> RunCommandResponse:
         """Approve a task that waits for a person, or reject it: then it has failed.
 
         `answer`: values for the fields that the task asks for. Raises InvalidWorkflow if they do not fit.
         """
-        more = {"task": task, "rejected": rejected, "answer": dict(answer or {})}
-        return responses.read(Intervened, await self._ask(requests.intervene("approve", run, reason, **more)))
+        extra = {"task": task, "rejected": rejected, "answer": dict(answer or {})}
+        return responses.parse_view(
+            RunCommandResponse, await self._send(requests.build_run_command("approve", run, reason, **extra))
+        )
 
-    async def pause(self, run: str, *, reason: str = "") -> Intervened:
+    async def pause(self, run: str, *, reason: str = "") -> RunCommandResponse:
         """Pause a run: nothing new begins, and what runs goes on."""
-        return responses.read(Intervened, await self._ask(requests.intervene("pause", run, reason)))
+        return responses.parse_view(
+            RunCommandResponse, await self._send(requests.build_run_command("pause", run, reason))
+        )
 
-    async def resume(self, run: str, *, reason: str = "") -> Intervened:
+    async def resume(self, run: str, *, reason: str = "") -> RunCommandResponse:
         """Let a paused run go on."""
-        return responses.read(Intervened, await self._ask(requests.intervene("resume", run, reason)))
+        return responses.parse_view(
+            RunCommandResponse, await self._send(requests.build_run_command("resume", run, reason))
+        )
 
-    async def ends(self, runs: Sequence[str | Identified]) -> list[RunEnd]:
+    async def list_run_ends(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
         """Return which of up to 10,000 runs, by id or as submitted, are over; runs that left the store are missing."""
-        return [responses.read(RunEnd, one) for one in await self._ask(requests.ends(runs))]
+        return [responses.parse_view(RunCompletion, item) for item in await self._send(requests.build_list_ends(runs))]
 
-    async def needs(self, run: str) -> list[NeedView]:
+    async def list_dependencies(self, run: str) -> list[DependencyView]:
         """Return which tasks of a run need which."""
-        return responses.read(NeedsPage, await self._ask(Ask("GET", requests.path_of("runs", run, "needs")))).needs
+        return responses.parse_view(
+            DependencyPage, await self._send(HttpRequest("GET", requests.build_path("runs", run, "needs")))
+        ).needs
 
-    async def why(self, run: str) -> WaitingPage:
+    async def explain_run(self, run: str) -> RunExplanationView:
         """Say what a run and its tasks wait for."""
-        return responses.read(WaitingPage, await self._ask(Ask("GET", requests.path_of("runs", run, "why"))))
+        return responses.parse_view(
+            RunExplanationView, await self._send(HttpRequest("GET", requests.build_path("runs", run, "why")))
+        )
 
     # ── tasks ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetail:
+    async def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:
         """Look at a task with its output and history, and at what one attempt was told to do."""
-        return responses.read(TaskDetail, await self._ask(requests.task(run, task, attempt)))
+        return responses.parse_view(TaskDetailView, await self._send(requests.build_get_task(run, task, attempt)))
 
-    async def why_task(self, run: str, task: str) -> Waiting:
+    async def explain_task(self, run: str, task: str) -> TaskExplanationView:
         """Say what a task waits for."""
-        return responses.read(Waiting, await self._ask(Ask("GET", requests.path_of("runs", run, "tasks", task, "why"))))
+        return responses.parse_view(
+            TaskExplanationView,
+            await self._send(HttpRequest("GET", requests.build_path("runs", run, "tasks", task, "why"))),
+        )
 
-    async def log_page(
+    async def get_log_page(
         self,
         run: str,
         task: str,
@@ -290,66 +346,74 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
         start: int = 0,
     ) -> LogPage:
         """Read a part of a task's log, from an offset; ask again from `next` while `open`."""
-        ask = requests.log_page(run, task, stream=stream, attempt=attempt, start=start)
-        return responses.read(LogPage, await self._ask(ask))
+        request = requests.build_get_log_page(run, task, stream=stream, attempt=attempt, start=start)
+        return responses.parse_view(LogPage, await self._send(request))
 
-    async def logs(
+    async def get_logs(
         self, run: str, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
     ) -> str:
         """Return the log of a task so far, of one stream."""
-        pieces: list[str] = []
+        chunks: list[str] = []
         start = 0
         while True:
-            page = await self.log_page(run, task, stream=stream, attempt=attempt, start=start)
+            page = await self.get_log_page(run, task, stream=stream, attempt=attempt, start=start)
             if not page.pieces:
-                return "".join(pieces)
-            pieces += [piece.text for piece in page.pieces]
+                return "".join(chunks)
+            chunks += [chunk.text for chunk in page.pieces]
             start = page.next
 
-    async def whole_log_page(self, run: str, task: str, *, attempt: int | None = None, start: int = 0) -> WholeLogPage:
+    async def get_full_log_page(
+        self, run: str, task: str, *, attempt: int | None = None, start: int = 0
+    ) -> FullLogPageView:
         """Read the whole log of a job, from its site; ask again from `next` until that is None.
 
         Raises NotFound when the site keeps no more than the store, and Conflict when no worker answers there.
         """
-        ask = requests.whole_log_page(run, task, attempt=attempt, start=start)
-        return responses.read(WholeLogPage, await self._ask(ask))
+        request = requests.build_get_full_log_page(run, task, attempt=attempt, start=start)
+        return responses.parse_view(FullLogPageView, await self._send(request))
 
-    async def health(self) -> Health:
+    async def get_health(self) -> GatewayHealthView:
         """Tell whether store and broker are there; raises GatewayUnavailable."""
         import httpx
 
         try:
-            return responses.read(Health, (await self._http.get("/health", timeout=requests.TIMEOUT_S)).json())
+            return responses.parse_view(
+                GatewayHealthView, (await self._http.get("/health", timeout=requests.TIMEOUT_S)).json()
+            )
         except (httpx.TransportError, ValueError) as error:
-            raise responses.unavailable(self._at, error) from None
+            raise responses.build_unavailable_error(self._address, error) from None
 
     # ── asking ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _ask(self, ask: Ask) -> Json:
-        tries = responses.Tries(ask, self._patience_s)
+    async def _send(self, request: HttpRequest) -> Json:
+        retrier = responses.RequestRetrier(request, self._overload_timeout_s)
         while True:
             try:
-                return await self._ask_once(ask)
-            except (GatewayUnavailable, Overloaded) as error:
-                pause_s = tries.pause_s(error)
-                if pause_s is None:
+                return await self._send_once(request)
+            except (GatewayUnavailableError, OverloadedError) as error:
+                delay_s = retrier.next_delay_s(error)
+                if delay_s is None:
                     raise
-                if isinstance(error, Overloaded) and self._on_busy is not None:
-                    self._on_busy(error, pause_s)
-            await asyncio.sleep(pause_s)
+                if isinstance(error, OverloadedError) and self._on_busy is not None:
+                    self._on_busy(error, delay_s)
+            await asyncio.sleep(delay_s)
 
-    async def _ask_once(self, ask: Ask) -> Json:
+    async def _send_once(self, request: HttpRequest) -> Json:
         import httpx
 
         if self._http.is_closed:
             raise ClientClosedError
         try:
             response = await self._http.request(
-                ask.method, ask.path, params=ask.query, **ask.sent, timeout=httpx.Timeout(ask.timeout_s, pool=None)
+                request.method,
+                request.path,
+                params=request.query,
+                **request.body_kwargs,
+                timeout=httpx.Timeout(request.timeout_s, pool=None),
             )
         except httpx.TransportError as error:
-            raise responses.unavailable(self._at, error) from None
-        return responses.check(response, self._at)
+            raise responses.build_unavailable_error(self._address, error) from None
+        return responses.parse_response(response, self._address)
 
 
 class AsyncRun:
@@ -366,69 +430,69 @@ class AsyncRun:
     def __repr__(self) -> str:
         return f"AsyncRun({self.id!r}, key={self.key!r})"
 
-    async def status(self) -> RunDetail:
+    async def status(self) -> RunDetailView:
         """Look at the run and its tasks."""
-        return await self._client.status(self.id)
+        return await self._client.get_status(self.id)
 
-    async def changes(self) -> AsyncIterator[RunDetail]:
+    async def watch(self) -> AsyncIterator[RunDetailView]:
         """Yield the run now and after each change; the last picture is its end."""
         detail = await self.status()
         yield detail
-        while not detail.is_over:
-            newer = await self._client.status(self.id, wait_s=requests.LONG_POLL_S, seen=detail.seen)
+        while not detail.is_finished:
+            newer = await self._client.get_status(self.id, wait_s=requests.LONG_POLL_S, etag=detail.seen)
             if newer.seen != detail.seen:
                 yield newer
             detail = newer
 
-    async def wait(self, timeout: timedelta | float | None = None) -> RunDetail:  # noqa: ASYNC109 - as Run.wait
+    async def wait(self, timeout: timedelta | float | None = None) -> RunDetailView:  # noqa: ASYNC109 - as Run.wait
         """Wait for the end of the run, at most `timeout` (seconds); raises TimeoutError, and the run goes on.
 
         This also waits for a gateway that is away meanwhile.
         """
-        until = responses.deadline(timeout)
-        seen = ""
+        deadline_s = responses.compute_deadline(timeout)
+        etag = ""
         while True:
-            left_s = until - time.monotonic()
-            wait_s = round(max(0.0, min(requests.LONG_POLL_S, left_s)), 3)
+            remaining_s = deadline_s - time.monotonic()
+            wait_s = round(max(0.0, min(requests.LONG_POLL_S, remaining_s)), 3)
             try:
-                detail = await self._client.status(self.id, wait_s=wait_s if seen else 0, seen=seen)
-            except Unavailable:
-                if left_s <= 0:
+                detail = await self._client.get_status(self.id, wait_s=wait_s if etag else 0, etag=etag)
+            except UnavailableError:
+                if remaining_s <= 0:
                     raise
-                await asyncio.sleep(min(1.0, left_s))
+                await asyncio.sleep(min(1.0, remaining_s))
                 continue
-            if detail.is_over:
+            if detail.is_finished:
                 return detail
-            if left_s <= 0:
+            if remaining_s <= 0:
                 raise TimeoutError(f"run {self.id} is still {detail.state}; it goes on")
-            seen = detail.seen
+            etag = detail.seen
 
     async def result(self, timeout: timedelta | float | None = None) -> dict[str, Json]:  # noqa: ASYNC109
         """Wait for the end and return the outputs; raises TaskFailed when the run did not succeed."""
         detail = await self.wait(timeout)
-        failure = responses.failure(detail)
+        failure = responses.build_run_error(detail)
         if failure is not None:
             raise failure
         return await self.outputs()
 
     async def outputs(self) -> dict[str, Json]:
         """Return the outputs of the tasks that succeeded, by name."""
-        return await self._client.outputs(self.id)
+        return await self._client.get_outputs(self.id)
 
     async def logs(
         self, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
     ) -> str:
         """Return the log of a task so far."""
-        return await self._client.logs(self.id, task, stream=stream, attempt=attempt)
+        return await self._client.get_logs(self.id, task, stream=stream, attempt=attempt)
 
     async def cancel(self) -> RunView:
         """Ask for the end of the run; raises Conflict when it has ended."""
         return await self._client.cancel(self.id)
 
-    async def retry(self) -> Intervened:
+    async def retry(self) -> RunCommandResponse:
         """Try the tasks again that did not succeed."""
         return await self._client.retry(self.id)
 
-    async def why(self) -> WaitingPage:
+    async def explain(self) -> RunExplanationView:
         """Say what the run and its tasks wait for."""
-        return await self._client.why(self.id)
+        return await self._client.explain_run(self.id)

@@ -10,131 +10,135 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
-from warrener.api.base import LIMIT
-from warrener.api.runs import RunAsked, Submitted, SubmittedRun
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.runs import RunRequest, SubmitResponse, SubmittedRun
 from warrener.client import requests, responses
-from warrener.client.requests import Ask
-from warrener.core.errors import GatewayUnavailable, InvalidWorkflow
+from warrener.client.requests import HttpRequest
+from warrener.core.errors import GatewayUnavailableError, InvalidWorkflowError
 from warrener.core.json_utils import Json
 
-_MOST_CHARACTERS = 256 * 1024
+_MAX_BATCH_CHARS = 256 * 1024
 """The longest request, if it has several runs."""
-_OF_ONE = re.compile(r"runs\[(\d+)\](?:: |\.)")
+_RUN_PROBLEM_PREFIX = re.compile(r"runs\[(\d+)\](?:: |\.)")
 """The beginning of a problem that belongs to one run of several."""
 
 
 @dataclass(slots=True, eq=False)
 class _PendingRun:
     run: str
-    unwanted: Callable[[str], None] | None = None
-    answer: asyncio.Future[SubmittedRun] = field(default_factory=asyncio.Future)
+    on_abandoned: Callable[[str], None] | None = None
+    future: asyncio.Future[SubmittedRun] = field(default_factory=asyncio.Future)
 
 
-class Together:
+class SubmissionBatcher:
     """The runs that a client on asyncio submits one by one."""
 
-    def __init__(self, ask: Callable[[Ask], Awaitable[Json]]) -> None:
-        self._ask = ask
-        self._lines: dict[tuple[str, str], list[_PendingRun]] = {}
-        self._sending: set[asyncio.Task[None]] = set()
+    def __init__(self, send_request: Callable[[HttpRequest], Awaitable[Json]]) -> None:
+        self._send_request = send_request
+        self._queues: dict[tuple[str, str], list[_PendingRun]] = {}
+        self._send_tasks: set[asyncio.Task[None]] = set()
 
     async def submit(
-        self, definition: str, owner: str, run: RunAsked, *, unwanted: Callable[[str], None] | None = None
+        self, definition: str, owner: str, run: RunRequest, *, on_abandoned: Callable[[str], None] | None = None
     ) -> SubmittedRun:
         """Submit a run of a definition (JSON); returns when it is committed.
 
         `unwanted` hears of the run if this was cancelled, and the run is accepted all the same.
         """
-        asked = _PendingRun(requests.written(run), unwanted)
-        line = self._lines.get((definition, owner))
-        if line is None:
-            line = self._lines[definition, owner] = []
-            task = asyncio.create_task(self._send_all(definition, owner, line))
-            self._sending.add(task)
-            task.add_done_callback(self._sending.discard)
-        line.append(asked)
+        pending = _PendingRun(requests.serialize_run(run), on_abandoned)
+        queue = self._queues.get((definition, owner))
+        if queue is None:
+            queue = self._queues[definition, owner] = []
+            task = asyncio.create_task(self._send_all(definition, owner, queue))
+            self._send_tasks.add(task)
+            task.add_done_callback(self._send_tasks.discard)
+        queue.append(pending)
         try:
-            return await asked.answer
+            return await pending.future
         except asyncio.CancelledError:
-            if unwanted and not asked.answer.cancelled() and not asked.answer.exception():  # it came just now
-                unwanted(asked.answer.result().id)
+            if on_abandoned and not pending.future.cancelled() and not pending.future.exception():  # it came just now
+                on_abandoned(pending.future.result().id)
             raise
 
     async def close(self) -> None:
         """Give up the runs without an answer."""
-        for task in self._sending:
+        for task in self._send_tasks:
             task.cancel()
-        await asyncio.gather(*self._sending, return_exceptions=True)
-        for line in self._lines.values():
-            _fail(line, _closed())
+        await asyncio.gather(*self._send_tasks, return_exceptions=True)
+        for queue in self._queues.values():
+            _fail_batch(queue, _build_closed_error())
 
-    async def _send_all(self, definition: str, owner: str, line: list[_PendingRun]) -> None:
+    async def _send_all(self, definition: str, owner: str, queue: list[_PendingRun]) -> None:
         batch: Sequence[_PendingRun] = ()
         try:
-            while line:
-                batch = _next(line)
+            while queue:
+                batch = _take_batch(queue)
                 await self._send(definition, owner, batch)
         finally:
-            del self._lines[definition, owner]
-            _fail((*batch, *line), _closed())  # has no effect on an answered run
+            del self._queues[definition, owner]
+            _fail_batch((*batch, *queue), _build_closed_error())  # has no effect on an answered run
 
     async def _send(self, definition: str, owner: str, batch: Sequence[_PendingRun]) -> None:
         """Submit some runs; a refused run does not keep the others out."""
-        batch = [asked for asked in batch if not asked.answer.done()]  # no caller waits for the other runs any more
+        batch = [
+            pending for pending in batch if not pending.future.done()
+        ]  # no caller waits for the other runs any more
         if not batch:
             return
         try:
-            answer = await self._ask(requests.submission_of(definition, owner, [asked.run for asked in batch]))
-            answered = list(zip(batch, responses.read(Submitted, answer).runs, strict=True))
+            response = await self._send_request(
+                requests.build_raw_submission(definition, owner, [pending.run for pending in batch])
+            )
+            results = list(zip(batch, responses.parse_view(SubmitResponse, response).runs, strict=True))
         except Exception as error:  # noqa: BLE001 - whoever asked hears of it
-            own = _own_problems(error, len(batch))
-            if not own:
-                _fail(batch, error)
+            by_run = _split_problems_by_run(error, len(batch))
+            if not by_run:
+                _fail_batch(batch, error)
                 return
-            for n, problems in own.items():
-                _fail([batch[n]], InvalidWorkflow(problems))
+            for n, problems in by_run.items():
+                _fail_batch([batch[n]], InvalidWorkflowError(problems))
             await self._send(definition, owner, batch)
             return
-        for asked, run in answered:
-            if not asked.answer.done():
-                asked.answer.set_result(run)
-            elif asked.unwanted:
-                asked.unwanted(run.id)
+        for pending, run in results:
+            if not pending.future.done():
+                pending.future.set_result(run)
+            elif pending.on_abandoned:
+                pending.on_abandoned(run.id)
 
 
-def _next(line: list[_PendingRun]) -> Sequence[_PendingRun]:
-    characters = number = 0
-    for asked in line[:LIMIT]:
-        characters += len(asked.run)
-        if number and characters > _MOST_CHARACTERS:
+def _take_batch(queue: list[_PendingRun]) -> Sequence[_PendingRun]:
+    characters = count = 0
+    for pending in queue[:MAX_PAGE_SIZE]:
+        characters += len(pending.run)
+        if count and characters > _MAX_BATCH_CHARS:
             break
-        number += 1
-    batch = line[:number]
-    del line[:number]
+        count += 1
+    batch = queue[:count]
+    del queue[:count]
     return batch
 
 
-def _fail(batch: Sequence[_PendingRun], error: Exception) -> None:
-    for asked in batch:
-        if not asked.answer.done():
-            asked.answer.set_exception(error)
+def _fail_batch(batch: Sequence[_PendingRun], error: Exception) -> None:
+    for pending in batch:
+        if not pending.future.done():
+            pending.future.set_exception(error)
 
 
-def _closed() -> GatewayUnavailable:
-    return GatewayUnavailable(
+def _build_closed_error() -> GatewayUnavailableError:
+    return GatewayUnavailableError(
         "the client was closed before the gateway had answered, so the run may be accepted or not; submit it again with"
         " its key"
     )
 
 
-def _own_problems(error: Exception, runs: int) -> dict[int, list[str]]:
+def _split_problems_by_run(error: Exception, runs: int) -> dict[int, list[str]]:
     """Return the problems of single runs by their place in the request; none if the whole request is at fault."""
-    own: dict[int, list[str]] = {}
+    by_run: dict[int, list[str]] = {}
     if runs == 1:
-        return own
-    for problem in error.problems if isinstance(error, InvalidWorkflow) else ():
-        found = _OF_ONE.match(problem)
+        return by_run
+    for problem in error.problems if isinstance(error, InvalidWorkflowError) else ():
+        found = _RUN_PROBLEM_PREFIX.match(problem)
         if found is None or int(found[1]) >= runs:  # a workflow may have a field `runs[7]`
             return {}
-        own.setdefault(int(found[1]), []).append(problem[found.end() :])
-    return own
+        by_run.setdefault(int(found[1]), []).append(problem[found.end() :])
+    return by_run

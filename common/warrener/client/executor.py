@@ -17,15 +17,15 @@ from threading import Lock, Thread
 from typing import Any, TypeVar
 
 from warrener.client.async_client import AsyncClient
-from warrener.client.function_calls import Arguments, Function
+from warrener.client.function_calls import Arguments, RemoteFunction
 from warrener.core.errors import ClientClosedError
 from warrener.core.json_utils import Json
-from warrener.core.kinds import REGISTERED
+from warrener.core.kinds import REGISTRATION_ATTRIBUTE
 
 T = TypeVar("T")
 
 
-class CallThread:
+class FunctionCallThread:
     """The thread that makes the calls of a `Client`."""
 
     def __init__(self, client: AsyncClient) -> None:
@@ -35,24 +35,24 @@ class CallThread:
         self._thread = Thread(target=self._loop.run_forever, name="warrener-calls", daemon=True)
         self._thread.start()
 
-    def call(self, function: Function, args: Arguments) -> futures.Future[Json]:
+    def call(self, function: RemoteFunction, args: Arguments) -> futures.Future[Json]:
         with self._lock:  # after `close` nobody would answer
             if self._is_closed:
                 raise ClientClosedError
             return asyncio.run_coroutine_threadsafe(self._client.calls.call(function, args), self._loop)
 
-    def map(self, function: Function, each: Iterator[Arguments], in_flight: int) -> Iterator[Json]:
+    def map(self, function: RemoteFunction, argument_sets: Iterator[Arguments], in_flight: int) -> Iterator[Json]:
         """Yield the result of each call in order. Calls that nobody waits for any more are cancelled."""
-        begun: deque[futures.Future[Json]] = deque()
+        pending: deque[futures.Future[Json]] = deque()
         try:
             while True:
-                begun.extend(self.call(function, args) for args in islice(each, in_flight - len(begun)))
-                if not begun:
+                pending.extend(self.call(function, args) for args in islice(argument_sets, in_flight - len(pending)))
+                if not pending:
                     return
-                yield begun[0].result()
-                begun.popleft()
+                yield pending[0].result()
+                pending.popleft()
         finally:
-            for future in begun:
+            for future in pending:
                 future.cancel()
 
     def close(self) -> None:
@@ -65,43 +65,45 @@ class CallThread:
         self._loop.close()
 
 
-class CallExecutor(futures.Executor):
+class RemoteExecutor(futures.Executor):
     """An executor whose functions run on users' own workers, as `Client.executor` makes it."""
 
-    def __init__(self, thread: CallThread, *, once: bool, task: Mapping[str, Any] | None) -> None:
+    def __init__(self, thread: FunctionCallThread, *, once: bool, task: Mapping[str, Any] | None) -> None:
         self._thread = thread
-        self._function = lru_cache(partial(Function.of, once=once, task=task))
-        self._open: set[futures.Future[Any]] = set()
+        self._function = lru_cache(partial(RemoteFunction.create, once=once, task=task))
+        self._pending: set[futures.Future[Any]] = set()
         self._lock = Lock()
-        self._shut = False
+        self._is_shut_down = False
 
     def submit(self, fn: Callable[..., T] | str, /, *args: Any, **kwargs: Any) -> futures.Future[T]:
         """Call a function, given as the one that `@worker.function` registered, or by its name `app.function`.
 
         With a name alone, arguments go by name, too.
         """
-        name, arguments = _called(fn, args, kwargs)
+        name, arguments = _bind_arguments(fn, args, kwargs)
         with self._lock:
-            if self._shut:
+            if self._is_shut_down:
                 raise RuntimeError("cannot schedule new futures after shutdown")
             future = self._thread.call(self._function(name), arguments)
-            self._open.add(future)
-        future.add_done_callback(self._open.discard)
+            self._pending.add(future)
+        future.add_done_callback(self._pending.discard)
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002 - as Executor has it
         """Take no more calls. With `cancel_futures` those that have not ended are cancelled, running ones too."""
         with self._lock:
-            self._shut = True
-            begun = list(self._open)
+            self._is_shut_down = True
+            pending = list(self._pending)
         if cancel_futures:
-            for future in begun:
+            for future in pending:
                 future.cancel()
         if wait:
-            futures.wait(begun)
+            futures.wait(pending)
 
 
-def _called(function: Callable[..., Any] | str, args: Sequence[Any], kwargs: Arguments) -> tuple[str, Arguments]:
+def _bind_arguments(
+    function: Callable[..., Any] | str, args: Sequence[Any], kwargs: Arguments
+) -> tuple[str, Arguments]:
     """Return the name of a function and its arguments by name; raises TypeError."""
     if isinstance(function, str):
         if args:
@@ -110,14 +112,14 @@ def _called(function: Callable[..., Any] | str, args: Sequence[Any], kwargs: Arg
                 " itself, imported from the module of its worker"
             )
         return function, kwargs
-    name, registered = getattr(function, REGISTERED, ("", None))
+    name, registered = getattr(function, REGISTRATION_ATTRIBUTE, ("", None))
     if registered is not function:
         raise TypeError(f"{function!r} is no function of a worker: register it with @worker.function, or give its name")
     signature = inspect.signature(function)
-    given = signature.bind(*args, **kwargs).arguments
+    bound = signature.bind(*args, **kwargs).arguments
     for parameter in signature.parameters.values():
         if parameter.kind is parameter.VAR_KEYWORD:
-            given |= given.pop(parameter.name, {})
-        elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL) and parameter.name in given:
+            bound |= bound.pop(parameter.name, {})
+        elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL) and parameter.name in bound:
             raise TypeError(f"{name} takes {parameter.name} by position only, and arguments of calls go by name")
-    return name, given
+    return name, bound

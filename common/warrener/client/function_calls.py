@@ -17,42 +17,42 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from warrener.api.runs import MANY_RUNS, RunAsked, RunResult, SubmittedRun
+from warrener.api.runs import MAX_BULK_RUNS, RunRequest, RunResult, SubmittedRun
 from warrener.client import requests, responses
-from warrener.client.batching import Together
-from warrener.client.requests import Ask
-from warrener.core.errors import Cause, GatewayUnavailable, NotFound, TaskFailed, Unavailable
+from warrener.client.batching import SubmissionBatcher
+from warrener.client.requests import HttpRequest
+from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.workflow.builder import Workflow
 
 Arguments = Mapping[str, Json]
 """The arguments of a call, by name."""
-_MOST_LOOKS = 4
+_MAX_POLLS = 4
 """How many requests wait for results at a time. The last of them is short: later calls wait for its end."""
-_SHORT_LOOK_S = 0.1
-_AWAY_S = 0.5
+_SHORT_POLL_S = 0.1
+_RETRY_DELAY_S = 0.5
 """The pause before the next try while the gateway is away."""
-_CLOSING_S = 5.0
+_CLOSE_TIMEOUT_S = 5.0
 """How long a client that is closed still tries to cancel runs."""
 
 
 @dataclass(frozen=True, slots=True)
-class Function:
+class RemoteFunction:
     """A function of a user's own worker, as a workflow of one task with the parameter `args`."""
 
     name: str
     definition: str
 
     @classmethod
-    def of(cls, name: str, *, once: bool = False, task: Mapping[str, Any] | None = None) -> Function:
+    def create(cls, name: str, *, once: bool = False, task: Mapping[str, Any] | None = None) -> RemoteFunction:
         """`task` holds further fields of the task, such as `retry` and `timeout`."""
-        workflow = Workflow(_workflow_name(name), params={"args": {"type": "object"}})
+        workflow = Workflow(_derive_workflow_name(name), params={"args": {"type": "object"}})
         call = {"function": name, "args": workflow.params["args"]} | ({"once": once} if once else {})
         workflow.task(name.rpartition(".")[2].strip("_") or "call", call=call, **(task or {}))
-        return cls(name, requests.definition_text(workflow))
+        return cls(name, requests.serialize_definition(workflow))
 
-    def each(self, arguments: Mapping[str, Iterable[Json]], in_flight: int) -> Iterator[Arguments]:
+    def zip_arguments(self, arguments: Mapping[str, Iterable[Json]], in_flight: int) -> Iterator[Arguments]:
         """Return the arguments of each call of a `map`, until one of the iterables ends; raises TypeError."""
         if not arguments or in_flight < 1:
             raise TypeError(f"map of {self.name} needs an argument to go over, and room for a call in flight")
@@ -64,179 +64,197 @@ class Function:
                 )
         return (dict(zip(arguments, values, strict=True)) for values in zip(*arguments.values(), strict=False))
 
-    def output(self, result: RunResult) -> Json:
+    def get_output(self, result: RunResult) -> Json:
         """Return what the function returned; raises TaskFailed with the cause and the message of its failure."""
         if result.state == RunState.SUCCEEDED:
             return result.output
         if result.state is None:
-            raise NotFound(
+            raise NotFoundError(
                 f"{self.name}: run {result.run} has left the store, and its result with it; `warrener archive list` has"
                 " the runs of the past"
             )
         cancelled = result.state == RunState.CANCELLED
-        cause = Cause(result.cause) if result.cause in set(Cause) else Cause.CANCELLED if cancelled else Cause.ERROR
-        says = result.message or f"it has {'been ' * cancelled}{result.state}"
-        raise TaskFailed(cause, f"{self.name} (run {result.run}): {says}", exit_code=result.exit_code)
+        cause = (
+            FailureCause(result.cause)
+            if result.cause in set(FailureCause)
+            else FailureCause.CANCELLED
+            if cancelled
+            else FailureCause.ERROR
+        )
+        message = result.message or f"it has {'been ' * cancelled}{result.state}"
+        raise TaskFailedError(cause, f"{self.name} (run {result.run}): {message}", exit_code=result.exit_code)
 
 
-def _workflow_name(function: str) -> str:
+def _derive_workflow_name(function: str) -> str:
     """Return the name that lists of runs show for calls of a function: `images-thumbnail`."""
     return re.sub(r"[^a-z0-9]+", "-", function.lower())[:64].strip("-") or "call"
 
 
-class Calls:
+class FunctionCallManager:
     """The calls of a client on asyncio."""
 
     def __init__(
-        self, ask: Callable[[Ask], Awaitable[Json]], together: Together, *, owner: str, patience_s: float
+        self,
+        send: Callable[[HttpRequest], Awaitable[Json]],
+        batcher: SubmissionBatcher,
+        *,
+        owner: str,
+        overload_timeout_s: float,
     ) -> None:
         """`patience_s`: how long a call goes on trying to be accepted while the gateway is away."""
-        self._ask, self._together, self._owner, self._patience_s = ask, together, owner, patience_s
-        self._open: set[asyncio.Task[Any]] = set()
-        self._ends: dict[str, asyncio.Future[RunResult]] = {}
+        self._send, self._batcher, self._owner, self._overload_timeout_s = send, batcher, owner, overload_timeout_s
+        self._active_calls: set[asyncio.Task[Any]] = set()
+        self._result_futures: dict[str, asyncio.Future[RunResult]] = {}
         """By run; of the calls that are accepted."""
-        self._unasked: dict[str, None] = {}
+        self._unpolled: dict[str, None] = {}
         """Those of these runs that no request asks for."""
-        self._looks: set[asyncio.Task[None]] = set()
-        self._unwanted: list[str] = []
-        self._cancelling: asyncio.Task[None] | None = None
-        self._met = self._closed = False
+        self._poll_tasks: set[asyncio.Task[None]] = set()
+        self._runs_to_cancel: list[str] = []
+        self._cancel_task: asyncio.Task[None] | None = None
+        self._has_connected = self._closed = False
 
-    async def call(self, function: Function, args: Arguments) -> Json:
+    async def call(self, function: RemoteFunction, args: Arguments) -> Json:
         """Return what the function returns. A call that is cancelled cancels its run."""
         task = asyncio.current_task()
         assert task is not None
-        self._open.add(task)
+        self._active_calls.add(task)
         try:
-            run = await self._accepted(function, RunAsked(key=secrets.token_hex(10), params={"args": dict(args)}))
-            return function.output(await self._end(run.id))
+            run = await self._submit(function, RunRequest(key=secrets.token_hex(10), params={"args": dict(args)}))
+            return function.get_output(await self._wait_for_result(run.id))
         finally:
-            self._open.discard(task)
+            self._active_calls.discard(task)
 
-    async def map(self, function: Function, each: Iterator[Arguments], in_flight: int) -> AsyncIterator[Json]:
+    async def map(
+        self, function: RemoteFunction, argument_sets: Iterator[Arguments], in_flight: int
+    ) -> AsyncIterator[Json]:
         """Yield the result of each call in order. Calls that nobody waits for any more are cancelled."""
-        begun: deque[asyncio.Task[Json]] = deque()
+        pending: deque[asyncio.Task[Json]] = deque()
         try:
             while True:
-                some = islice(each, in_flight - len(begun))
-                begun.extend(asyncio.create_task(self.call(function, args)) for args in some)
-                if not begun:
+                batch = islice(argument_sets, in_flight - len(pending))
+                pending.extend(asyncio.create_task(self.call(function, args)) for args in batch)
+                if not pending:
                     return
-                yield await begun[0]
-                begun.popleft()
+                yield await pending[0]
+                pending.popleft()
         finally:
-            for task in begun:
+            for task in pending:
                 task.cancel()
 
     async def close(self) -> None:
         """Give up the calls that have not ended; their runs go on. Cancelled ones are told to the gateway first."""
         self._closed = True
-        await self._together.close()
-        for run, end in self._ends.items():
-            if not end.done():
-                end.set_exception(_closed(run))
-        if self._open:
-            await asyncio.wait(self._open)
-        if self._cancelling is not None:
-            await asyncio.wait([self._cancelling], timeout=_CLOSING_S)
-            self._cancelling.cancel()
-        for look in self._looks:
-            look.cancel()
-        await asyncio.gather(*self._looks, return_exceptions=True)
+        await self._batcher.close()
+        for run, future in self._result_futures.items():
+            if not future.done():
+                future.set_exception(_build_closed_error(run))
+        if self._active_calls:
+            await asyncio.wait(self._active_calls)
+        if self._cancel_task is not None:
+            await asyncio.wait([self._cancel_task], timeout=_CLOSE_TIMEOUT_S)
+            self._cancel_task.cancel()
+        for poll_task in self._poll_tasks:
+            poll_task.cancel()
+        await asyncio.gather(*self._poll_tasks, return_exceptions=True)
 
-    async def _accepted(self, function: Function, one: RunAsked) -> SubmittedRun:
+    async def _submit(self, function: RemoteFunction, request: RunRequest) -> SubmittedRun:
         """Submit a run. Once the gateway has answered this client, a call waits while it is away."""
-        until_s = time.monotonic() + self._patience_s
+        deadline_s = time.monotonic() + self._overload_timeout_s
         while True:
             try:
-                run = await self._together.submit(function.definition, self._owner, one, unwanted=self._cancel)
-            except Unavailable:
-                if self._met:
-                    await asyncio.sleep(_AWAY_S)
-                if not self._met or self._closed or time.monotonic() > until_s:
+                run = await self._batcher.submit(function.definition, self._owner, request, on_abandoned=self._cancel)
+            except UnavailableError:
+                if self._has_connected:
+                    await asyncio.sleep(_RETRY_DELAY_S)
+                if not self._has_connected or self._closed or time.monotonic() > deadline_s:
                     raise
             else:
-                self._met = True
+                self._has_connected = True
                 return run
 
     # ── results ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _end(self, run: str) -> RunResult:
+    async def _wait_for_result(self, run: str) -> RunResult:
         if self._closed:
-            raise _closed(run)
-        end: asyncio.Future[RunResult] = asyncio.get_running_loop().create_future()
-        self._ends[run] = end
-        self._look_for([run])
+            raise _build_closed_error(run)
+        future: asyncio.Future[RunResult] = asyncio.get_running_loop().create_future()
+        self._result_futures[run] = future
+        self._schedule_poll([run])
         try:
-            return await end
+            return await future
         except asyncio.CancelledError:
             self._cancel(run)
             raise
         finally:
-            del self._ends[run]
-            self._unasked.pop(run, None)
+            del self._result_futures[run]
+            self._unpolled.pop(run, None)
 
-    def _look_for(self, runs: Collection[str]) -> None:
+    def _schedule_poll(self, runs: Collection[str]) -> None:
         """Ask for the results of these runs, and of all others that come in the same moment."""
-        self._unasked.update(dict.fromkeys(runs))
-        asyncio.get_running_loop().call_soon(self._look)
+        self._unpolled.update(dict.fromkeys(runs))
+        asyncio.get_running_loop().call_soon(self._start_polls)
 
-    def _look(self) -> None:
-        while self._unasked and len(self._looks) < _MOST_LOOKS:
-            runs = list(islice(self._unasked, MANY_RUNS))
+    def _start_polls(self) -> None:
+        while self._unpolled and len(self._poll_tasks) < _MAX_POLLS:
+            runs = list(islice(self._unpolled, MAX_BULK_RUNS))
             for run in runs:
-                del self._unasked[run]
-            wait_s = requests.LONG_POLL_S if len(self._looks) < _MOST_LOOKS - 1 else _SHORT_LOOK_S
-            self._looks.add(look := asyncio.create_task(self._results(runs, wait_s)))
-            look.add_done_callback(self._looks.discard)
-            look.add_done_callback(lambda _: self._look())
+                del self._unpolled[run]
+            wait_s = requests.LONG_POLL_S if len(self._poll_tasks) < _MAX_POLLS - 1 else _SHORT_POLL_S
+            self._poll_tasks.add(poll_task := asyncio.create_task(self._poll_results(runs, wait_s)))
+            poll_task.add_done_callback(self._poll_tasks.discard)
+            poll_task.add_done_callback(lambda _: self._start_polls())
 
-    async def _results(self, runs: Sequence[str], wait_s: float) -> None:
+    async def _poll_results(self, runs: Sequence[str], wait_s: float) -> None:
         """Wait for results of these runs, and hand them to their calls."""
         try:
-            told = [responses.read(RunResult, one) for one in await self._ask(requests.results(runs, wait_s))]
-        except Unavailable:
-            await asyncio.sleep(_AWAY_S)
-            told = []
+            results = [
+                responses.parse_view(RunResult, result)
+                for result in await self._send(requests.build_poll_results(runs, wait_s))
+            ]
+        except UnavailableError:
+            await asyncio.sleep(_RETRY_DELAY_S)
+            results = []
         except Exception as error:  # noqa: BLE001 - whoever asked hears of it
-            for end in self._waited(runs).values():
-                end.set_exception(error)
+            for future in self._get_pending_futures(runs).values():
+                future.set_exception(error)
             return
-        for one in told:
-            for end in self._waited([one.run]).values():
-                end.set_result(one)
-        self._unasked.update(dict.fromkeys(self._waited(runs)))
+        for result in results:
+            for future in self._get_pending_futures([result.run]).values():
+                future.set_result(result)
+        self._unpolled.update(dict.fromkeys(self._get_pending_futures(runs)))
 
-    def _waited(self, runs: Iterable[str]) -> dict[str, asyncio.Future[RunResult]]:
+    def _get_pending_futures(self, runs: Iterable[str]) -> dict[str, asyncio.Future[RunResult]]:
         """Return the futures of those of these runs that somebody still waits for."""
-        return {run: end for run in runs if (end := self._ends.get(run)) is not None and not end.done()}
+        return {
+            run: future for run in runs if (future := self._result_futures.get(run)) is not None and not future.done()
+        }
 
     # ── calls that nobody wants any more ────────────────────────────────────────────────────────────────────────
 
     def _cancel(self, run: str) -> None:
-        self._unwanted.append(run)
-        if self._cancelling is None or self._cancelling.done():
-            self._cancelling = asyncio.create_task(self._cancel_unwanted())
+        self._runs_to_cancel.append(run)
+        if self._cancel_task is None or self._cancel_task.done():
+            self._cancel_task = asyncio.create_task(self._send_cancellations())
 
-    async def _cancel_unwanted(self) -> None:
-        while self._unwanted:
-            some = self._unwanted[:MANY_RUNS]
+    async def _send_cancellations(self) -> None:
+        while self._runs_to_cancel:
+            batch = self._runs_to_cancel[:MAX_BULK_RUNS]
             try:
-                await self._ask(requests.intend("cancel", some, "its future was cancelled"))
-            except Unavailable:
-                await asyncio.sleep(_AWAY_S)
+                await self._send(requests.build_bulk_command("cancel", batch, "its future was cancelled"))
+            except UnavailableError:
+                await asyncio.sleep(_RETRY_DELAY_S)
             else:
-                del self._unwanted[: len(some)]
+                del self._runs_to_cancel[: len(batch)]
 
 
-def _closed(run: str) -> GatewayUnavailable:
-    return GatewayUnavailable(f"the client was closed; run {run} goes on, see `warrener status {run}`")
+def _build_closed_error(run: str) -> GatewayUnavailableError:
+    return GatewayUnavailableError(f"the client was closed; run {run} goes on, see `warrener status {run}`")
 
 
-class AsyncCalling:
+class AsyncFunctionCallApi:
     """The calls of `AsyncClient`."""
 
-    calls: Calls
+    calls: FunctionCallManager
 
     def call(
         self, function: str, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
@@ -245,18 +263,18 @@ class AsyncCalling:
 
         As `Client.call`, with a future of asyncio.
         """
-        return asyncio.create_task(self.calls.call(Function.of(function, once=once, task=task), args))
+        return asyncio.create_task(self.calls.call(RemoteFunction.create(function, once=once, task=task), args))
 
     def map(
         self,
         function: str,
         /,
         *,
-        in_flight: int = requests.IN_FLIGHT,
+        in_flight: int = requests.DEFAULT_IN_FLIGHT,
         once: bool = False,
         task: Mapping[str, Any] | None = None,
         **args: Iterable[Json],
     ) -> AsyncIterator[Json]:
         """Call a function for each value of its arguments; yield the results in this order, as `Client.map` does."""
-        called = Function.of(function, once=once, task=task)
-        return self.calls.map(called, called.each(args, in_flight), in_flight)
+        remote_function = RemoteFunction.create(function, once=once, task=task)
+        return self.calls.map(remote_function, remote_function.zip_arguments(args, in_flight), in_flight)

@@ -16,12 +16,12 @@ from urllib.parse import quote
 from pydantic import ValidationError
 from pydantic_core import from_json
 
-from warrener.api.runs import RunAsked
-from warrener.client.address import default_owner
-from warrener.core.errors import InvalidWorkflow, NotFound
-from warrener.core.ids import ITEM_NAME
-from warrener.core.json_utils import Json, compact, in_letters
-from warrener.core.validation import in_words, not_json, sentences
+from warrener.api.runs import RunRequest
+from warrener.client.address import get_default_owner
+from warrener.core.errors import InvalidWorkflowError, NotFoundError
+from warrener.core.ids import ITEM_NAME_PATTERN
+from warrener.core.json_utils import Json, dump_json, dump_json_unicode
+from warrener.core.validation import find_non_json, format_error_detail, format_problems
 
 if TYPE_CHECKING:
     from warrener.workflow.builder import Workflow
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
 
 TIMEOUT_S = 30.0
 LARGE_TIMEOUT_S = 600.0
-_LARGE_BYTES = 512 * 1024
+_LARGE_BODY_BYTES = 512 * 1024
 """A workflow of this size takes the gateway some time to read."""
 LONG_POLL_S = 20.0
-IN_FLIGHT = 1_000
+DEFAULT_IN_FLIGHT = 1_000
 """How many calls of a `map` are under way at a time, unless it is told otherwise."""
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class HttpRequest:
     """A request. `safe`: a repetition has no further effect, so the request is repeated when its fate is unknown."""
 
     method: str
@@ -45,11 +45,11 @@ class Ask:
     query: Mapping[str, Any] = field(default_factory=dict)
     body: Json = None
     """The body, sent as JSON; bytes are JSON already."""
-    safe: bool = True
+    idempotent: bool = True
     timeout_s: float = TIMEOUT_S
 
     @property
-    def sent(self) -> dict[str, Any]:
+    def body_kwargs(self) -> dict[str, Any]:
         """Return the arguments of httpx for the body."""
         if isinstance(self.body, bytes):
             return {"content": self.body, "headers": {"Content-Type": "application/json"}}
@@ -62,132 +62,144 @@ class Ask:
 # ── what is asked ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def definition_of(workflow: Workflow | Mapping[str, Json] | Path | str) -> dict[str, Json]:
+def load_definition(workflow: Workflow | Mapping[str, Json] | Path | str) -> dict[str, Json]:
     """Return the JSON of a workflow: from the builder, a mapping, or a YAML file. Raises InvalidWorkflow."""
     if isinstance(workflow, Mapping):
         return dict(workflow)
     if isinstance(workflow, (str, Path)):
-        from warrener.workflow.loader import read_workflow
+        from warrener.workflow.loader import load_workflow
 
-        return read_workflow(Path(workflow)).definition
+        return load_workflow(Path(workflow)).definition
     if not hasattr(workflow, "definition"):
-        what = type(workflow).__name__
-        raise InvalidWorkflow([f"expected a Workflow, a mapping, or the path of a YAML file, got a {what}"])
+        type_name = type(workflow).__name__
+        raise InvalidWorkflowError([f"expected a Workflow, a mapping, or the path of a YAML file, got a {type_name}"])
     return workflow.definition()
 
 
-def submission(
+def build_submission(
     workflow: Workflow | Mapping[str, Json] | Path | str,
     *,
     owner: str | None,
-    runs: Sequence[RunAsked | Mapping[str, Any]],
-) -> Ask:
+    runs: Sequence[RunRequest | Mapping[str, Any]],
+) -> HttpRequest:
     """Ask for runs of a workflow; raises InvalidWorkflow."""
-    return submission_of(definition_text(workflow), owner or default_owner(), [written(checked(run)) for run in runs])
+    return build_raw_submission(
+        serialize_definition(workflow),
+        owner or get_default_owner(),
+        [serialize_run(validate_run_request(run)) for run in runs],
+    )
 
 
-def definition_text(workflow: Workflow | Mapping[str, Json] | Path | str) -> str:
-    """Return the JSON text of a workflow, like `definition_of`."""
-    return _text(definition_of(workflow), "the workflow")
+def serialize_definition(workflow: Workflow | Mapping[str, Json] | Path | str) -> str:
+    """Return the JSON text of a workflow, like `load_definition`."""
+    return _dump_json(load_definition(workflow), "the workflow")
 
 
-def written(run: RunAsked) -> str:
+def serialize_run(run: RunRequest) -> str:
     """Return the JSON of a run. One without a key gets one now, so that repeating the request is safe.
 
     Raises InvalidWorkflow for parameters that JSON cannot hold.
     """
-    asked: dict[str, Json] = {"key": run.key or secrets.token_hex(10)}
+    fields: dict[str, Json] = {"key": run.key or secrets.token_hex(10)}
     if run.params:
-        asked["params"] = run.params
+        fields["params"] = run.params
     if run.priority is not None:
-        asked["priority"] = run.priority
+        fields["priority"] = run.priority
     if run.task_class or run.project or run.strict:
-        asked |= run.model_dump(include={"task_class", "project", "strict"}, exclude_defaults=True)
+        fields |= run.model_dump(include={"task_class", "project", "strict"}, exclude_defaults=True)
     if run.logical_time or run.not_before or run.expires:
-        asked |= run.model_dump(mode="json", include={"logical_time", "not_before", "expires"}, exclude_none=True)
+        fields |= run.model_dump(mode="json", include={"logical_time", "not_before", "expires"}, exclude_none=True)
     if run.tags:
-        asked["tags"] = run.tags
+        fields["tags"] = run.tags
     if run.note:
-        asked["note"] = run.note
+        fields["note"] = run.note
     if run.rescue is not None:
-        asked["rescue"] = run.rescue
-    text = _text(asked, "params")
+        fields["rescue"] = run.rescue
+    text = _dump_json(fields, "params")
     try:
-        from_json(_sent(f"[[{text}]]"))  # as deep as among several runs, where one would refuse the others
+        from_json(_encode_body(f"[[{text}]]"))  # as deep as among several runs, where one would refuse the others
     except ValueError as error:
-        told = sentences(not_json(asked)) or [f"params: the gateway could not read this as JSON: {error}"]
-        raise InvalidWorkflow(told) from None
+        problems = format_problems(find_non_json(fields)) or [
+            f"params: the gateway could not read this as JSON: {error}"
+        ]
+        raise InvalidWorkflowError(problems) from None
     return text
 
 
-def _text(value: Json, what: str) -> str:
+def _dump_json(value: Json, label: str) -> str:
     try:
-        return in_letters(value)
+        return dump_json_unicode(value)
     except RecursionError:
-        raise InvalidWorkflow([f"{what}: it is nested too deeply for JSON"]) from None
+        raise InvalidWorkflowError([f"{label}: it is nested too deeply for JSON"]) from None
     except (TypeError, ValueError) as error:
-        raise InvalidWorkflow([f"{what}: JSON cannot hold it: {error}"]) from None
+        raise InvalidWorkflowError([f"{label}: JSON cannot hold it: {error}"]) from None
 
 
-def _sent(text: str) -> bytes:
+def _encode_body(text: str) -> bytes:
     """Return JSON as it travels. Half a character becomes an escape, so that an error can name its place."""
     return text.encode(errors="backslashreplace")
 
 
-def json_body(value: Json) -> bytes:
+def encode_json_body(value: Json) -> bytes:
     """Return the body of a request; raises InvalidWorkflow for values that JSON cannot hold."""
-    return _sent(_text(value, "the request"))
+    return _encode_body(_dump_json(value, "the request"))
 
 
-def submission_of(definition: str, owner: str, runs: Sequence[str]) -> Ask:
+def build_raw_submission(definition: str, owner: str, runs: Sequence[str]) -> HttpRequest:
     """Ask for runs (as `written` has them) of a definition in JSON."""
     # A single run goes without the list, so that its problems have no number.
-    asked = runs[0][1:-1] if len(runs) == 1 else f'"runs":[{",".join(runs)}]'
-    body = _sent(f'{{"workflow":{definition},"owner":{json.dumps(owner)},{asked}}}')
-    return Ask("POST", "/runs", body=body, timeout_s=TIMEOUT_S if len(body) < _LARGE_BYTES else LARGE_TIMEOUT_S)
+    runs_json = runs[0][1:-1] if len(runs) == 1 else f'"runs":[{",".join(runs)}]'
+    body = _encode_body(f'{{"workflow":{definition},"owner":{json.dumps(owner)},{runs_json}}}')
+    return HttpRequest(
+        "POST", "/runs", body=body, timeout_s=TIMEOUT_S if len(body) < _LARGE_BODY_BYTES else LARGE_TIMEOUT_S
+    )
 
 
-def cancel(run: str, reason: str) -> Ask:
+def build_cancel(run: str, reason: str) -> HttpRequest:
     """Ask for a run to be cancelled."""
-    return Ask("POST", path_of("runs", run, "cancel"), {"reason": reason} if reason else {})
+    return HttpRequest("POST", build_path("runs", run, "cancel"), {"reason": reason} if reason else {})
 
 
-class Identified(Protocol):
+class HasRunId(Protocol):
     """A run as a submission returned it."""
 
     id: str
 
 
-def intend(what: Literal["cancel", "retry"], runs: Sequence[str | Identified], reason: str = "") -> Ask:
+def build_bulk_command(
+    action: Literal["cancel", "retry"], runs: Sequence[str | HasRunId], reason: str = ""
+) -> HttpRequest:
     """Ask for many runs to be cancelled or retried."""
-    return Ask("POST", path_of("runs", what), body={"runs": _ids(runs)} | ({"reason": reason} if reason else {}))
+    return HttpRequest(
+        "POST", build_path("runs", action), body={"runs": _get_run_ids(runs)} | ({"reason": reason} if reason else {})
+    )
 
 
-def intervene(what: str, run: str, reason: str, **more: Json) -> Ask:
+def build_run_command(action: str, run: str, reason: str, **extra: Json) -> HttpRequest:
     """Ask for a change of a run's course. It is no safe request: a repetition would change it once more."""
-    body = {"name": default_owner(), "reason": reason, **more}
-    return Ask("POST", path_of("runs", run, what), body=body, safe=False)
+    body = {"name": get_default_owner(), "reason": reason, **extra}
+    return HttpRequest("POST", build_path("runs", run, action), body=body, idempotent=False)
 
 
-def ends(runs: Sequence[str | Identified]) -> Ask:
+def build_list_ends(runs: Sequence[str | HasRunId]) -> HttpRequest:
     """Ask which of many runs are over."""
-    return Ask("POST", path_of("runs", "ends"), body={"runs": _ids(runs)})
+    return HttpRequest("POST", build_path("runs", "ends"), body={"runs": _get_run_ids(runs)})
 
 
-def results(runs: Sequence[str], wait_s: float) -> Ask:
+def build_poll_results(runs: Sequence[str], wait_s: float) -> HttpRequest:
     """Ask for the results of those runs that are over, and wait that long for the first."""
-    body = {"runs": _ids(runs), "wait": wait_s}
-    return Ask("POST", path_of("runs", "results"), body=body, timeout_s=TIMEOUT_S + wait_s)
+    body = {"runs": _get_run_ids(runs), "wait": wait_s}
+    return HttpRequest("POST", build_path("runs", "results"), body=body, timeout_s=TIMEOUT_S + wait_s)
 
 
-def _ids(runs: Sequence[str | Identified]) -> list[Json]:
+def _get_run_ids(runs: Sequence[str | HasRunId]) -> list[Json]:
     return [run if isinstance(run, str) else run.id for run in runs]
 
 
-def configure(name: str, value: str | None) -> Ask:
+def build_set_config(name: str, value: str | None) -> HttpRequest:
     """Ask for a setting of all programs; None unsets it."""
-    path = path_of("configuration", name)
-    return Ask("DELETE", path) if value is None else Ask("PUT", path, body={"value": value})
+    path = build_path("configuration", name)
+    return HttpRequest("DELETE", path) if value is None else HttpRequest("PUT", path, body={"value": value})
 
 
 def as_dict(argument: str, value: Mapping[str, Json] | None) -> dict[str, Json]:
@@ -203,72 +215,79 @@ def as_dict(argument: str, value: Mapping[str, Json] | None) -> dict[str, Json]:
     given: object = {} if value is None else value
     if not isinstance(given, Mapping):
         problem = f"{argument}: expected a dict of names and values, such as {{'day': 1}}, got {type(given).__name__}"
-        raise InvalidWorkflow([problem])
+        raise InvalidWorkflowError([problem])
     return dict(given)
 
 
-def one_run(params: Mapping[str, Json] | None, **fields: Any) -> RunAsked:
-    """Check the request for a run, by the further fields of `RunAsked`; raises InvalidWorkflow."""
-    return checked({"params": as_dict("params", params), **fields})
+def build_run_request(params: Mapping[str, Json] | None, **fields: Any) -> RunRequest:
+    """Check the request for a run, by the further fields of `RunRequest`; raises InvalidWorkflow."""
+    return validate_run_request({"params": as_dict("params", params), **fields})
 
 
-def checked(run: RunAsked | Mapping[str, Any]) -> RunAsked:
+def validate_run_request(run: RunRequest | Mapping[str, Any]) -> RunRequest:
     """Return the request for a run, which may be given as a mapping; raises InvalidWorkflow."""
-    if isinstance(run, RunAsked):
+    if isinstance(run, RunRequest):
         return run
     try:
-        return RunAsked.model_validate(run)
+        return RunRequest.model_validate(run)
     except ValidationError as error:
-        named = [(".".join(map(str, one["loc"])) or "a run", one) for one in error.errors(include_url=False)]
-        raise InvalidWorkflow([f"{name}: {in_words(one)}" for name, one in named]) from None
+        named = [
+            (".".join(map(str, problem["loc"])) or "a run", problem) for problem in error.errors(include_url=False)
+        ]
+        raise InvalidWorkflowError([f"{name}: {format_error_detail(problem)}" for name, problem in named]) from None
 
 
-def path_of(*steps: object) -> str:
+def build_path(*segments: object) -> str:
     """Build a path from names that cannot lead elsewhere. Raises NotFound for an impossible name.
 
     Only the name of an item may have a slash, in its key: `convert[data/a.csv]`.
     """
-    for before, step in pairwise(("", *map(str, steps))):
-        if step in ("", ".", "..") or ("/" in step and not (before == "tasks" and re.fullmatch(ITEM_NAME, step))):
-            hint = "; name a run alone, without a task" if "/" in step else ""
-            raise NotFound(f"there is nothing with the name {step[:40]!r}{hint}")
-    return "/" + "/".join(quote(str(step), safe="") for step in steps)
+    for previous, segment in pairwise(("", *map(str, segments))):
+        if segment in ("", ".", "..") or (
+            "/" in segment and not (previous == "tasks" and re.fullmatch(ITEM_NAME_PATTERN, segment))
+        ):
+            hint = "; name a run alone, without a task" if "/" in segment else ""
+            raise NotFoundError(f"there is nothing with the name {segment[:40]!r}{hint}")
+    return "/" + "/".join(quote(str(segment), safe="") for segment in segments)
 
 
-def show_run(run: str, *, wait_s: float = 0, seen: str = "", most: int | None = None) -> Ask:
+def build_get_run(run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None) -> HttpRequest:
     """Ask for a run and its tasks, or for a bounded number of them."""
-    query: dict[str, Any] = {"wait": wait_s, "seen": seen} if wait_s else {}
-    if most is not None:
-        query["most"] = most
-    return Ask("GET", path_of("runs", run), query, timeout_s=TIMEOUT_S + wait_s)
+    query: dict[str, Any] = {"wait": wait_s, "seen": etag} if wait_s else {}
+    if max_tasks is not None:
+        query["most"] = max_tasks
+    return HttpRequest("GET", build_path("runs", run), query, timeout_s=TIMEOUT_S + wait_s)
 
 
-def list_runs(
+def build_list_runs(
     *,
     state: Sequence[str],
     tags: Sequence[str] = (),
     params: Mapping[str, Json] | None = None,
     outputs: Mapping[str, Json] | None = None,
     **fields: str | int | None,
-) -> Ask:
+) -> HttpRequest:
     """Ask for a page of runs; `fields`: owner, workflow, before, limit."""
-    several = {
-        "state": _several(state), "tag": _several(tags), "param": _pairs(params), "output": _pairs(outputs),
-    }  # fmt: skip
-    query = {**several, **fields}
-    return Ask("GET", "/runs", {name: value for name, value in query.items() if value not in (None, [])})
+    filters = {
+        "state": _as_list(state),
+        "tag": _as_list(tags),
+        "param": _format_pairs(params),
+        "output": _format_pairs(outputs),
+    }
+    query = {**filters, **fields}
+    return HttpRequest("GET", "/runs", {name: value for name, value in query.items() if value not in (None, [])})
 
 
-def _pairs(values: Mapping[str, Json] | None) -> list[str]:
-    return [f"{name}={value if isinstance(value, str) else compact(value)}" for name, value in (values or {}).items()]
+def _format_pairs(values: Mapping[str, Json] | None) -> list[str]:
+    return [f"{name}={value if isinstance(value, str) else dump_json(value)}" for name, value in (values or {}).items()]
 
 
-def _several(words: Sequence[str]) -> list[str]:
+def _as_list(values: Sequence[str]) -> list[str]:
     """Return some words; a single one is a sequence of letters to Python."""
-    return [words] if isinstance(words, str) else list(words)
+    return [values] if isinstance(values, str) else list(values)
 
 
-def list_alerts(
+def build_list_alerts(
     *,
     open_only: bool,
     kind: Sequence[str],
@@ -277,68 +296,72 @@ def list_alerts(
     owner: str | None,
     before: int | None,
     limit: int,
-) -> Ask:
+) -> HttpRequest:
     """Ask for alerts."""
-    query: dict[str, Any] = {"limit": limit, "open": open_only, "kind": _several(kind), "severity": _several(severity)}
+    query: dict[str, Any] = {"limit": limit, "open": open_only, "kind": _as_list(kind), "severity": _as_list(severity)}
     query |= {
         name: value for name, value in (("site", site), ("owner", owner), ("before", before)) if value is not None
     }
-    return Ask("GET", "/alerts", query)
+    return HttpRequest("GET", "/alerts", query)
 
 
-def list_tasks(run: str, *, state: Sequence[str], **fields: str | int | None) -> Ask:
+def build_list_tasks(run: str, *, state: Sequence[str], **fields: str | int | None) -> HttpRequest:
     """Ask for a page of a run's tasks; `fields`: group, after, since, limit."""
     query = {name: value for name, value in fields.items() if value is not None}
-    return Ask("GET", path_of("runs", run, "tasks"), {"state": _several(state), **query})
+    return HttpRequest("GET", build_path("runs", run, "tasks"), {"state": _as_list(state), **query})
 
 
-def task(run: str, name: str, attempt: int | None) -> Ask:
+def build_get_task(run: str, name: str, attempt: int | None) -> HttpRequest:
     """Ask for a task, and for what an attempt was told to do."""
-    return Ask("GET", path_of("runs", run, "tasks", name), {} if attempt is None else {"attempt": attempt})
+    return HttpRequest("GET", build_path("runs", run, "tasks", name), {} if attempt is None else {"attempt": attempt})
 
 
-def log_page(run: str, task: str, *, stream: str, attempt: int | None, start: int) -> Ask:
+def build_get_log_page(run: str, task: str, *, stream: str, attempt: int | None, start: int) -> HttpRequest:
     """Ask for a part of a task's log."""
     query: dict[str, Any] = {"stream": stream, "start": start}
     if attempt is not None:
         query["attempt"] = attempt
-    return Ask("GET", path_of("runs", run, "tasks", task, "logs"), query)
+    return HttpRequest("GET", build_path("runs", run, "tasks", task, "logs"), query)
 
 
-def whole_log_page(run: str, task: str, *, attempt: int | None, start: int) -> Ask:
+def build_get_full_log_page(run: str, task: str, *, attempt: int | None, start: int) -> HttpRequest:
     """Ask for a part of a job's whole log."""
     query = {"start": start} if attempt is None else {"start": start, "attempt": attempt}
-    return Ask("GET", path_of("runs", run, "tasks", task, "logs", "whole"), query)
+    return HttpRequest("GET", build_path("runs", run, "tasks", task, "logs", "whole"), query)
 
 
-def apply_file(path: str, file: Mapping[str, Json], after: int) -> Ask:
+def build_apply_file(path: str, file: Mapping[str, Json], after: int) -> HttpRequest:
     """Ask for another file of admins, which follows a version."""
-    return Ask("PUT", path, body={"file": dict(file), "after": after, "by": default_owner()})
+    return HttpRequest("PUT", path, body={"file": dict(file), "after": after, "by": get_default_owner()})
 
 
-def drain(what: str, name: str, reason: str, by: str | None, **moments: datetime | None) -> Ask:
+def build_drain(scope: str, name: str, reason: str, by: str | None, **moments: datetime | None) -> HttpRequest:
     """Ask that workers get no more work, or that tasks are paused."""
     times = {field: moment.isoformat() for field, moment in moments.items() if moment is not None}
-    return Ask("PUT", path_of("drains", what, name), body={"by": by or default_owner(), "reason": reason, **times})
+    return HttpRequest(
+        "PUT", build_path("drains", scope, name), body={"by": by or get_default_owner(), "reason": reason, **times}
+    )
 
 
-def undrain(what: str, name: str) -> Ask:
+def build_undrain(scope: str, name: str) -> HttpRequest:
     """Ask for the end of a drain or a pause."""
-    return Ask("DELETE", path_of("drains", what, name), safe=False)
+    return HttpRequest("DELETE", build_path("drains", scope, name), idempotent=False)
 
 
-def set_limit(name: str, reason: str, by: str | None, **fields: Json) -> Ask:
+def build_set_limit(name: str, reason: str, by: str | None, **fields: Json) -> HttpRequest:
     """Ask for a limit."""
     given = {field: value for field, value in fields.items() if value is not None}
-    return Ask("PUT", path_of("limits", name), body={**given, "by": by or default_owner(), "reason": reason})
+    return HttpRequest(
+        "PUT", build_path("limits", name), body={**given, "by": by or get_default_owner(), "reason": reason}
+    )
 
 
-def hold(name: str, seconds: float, weight: int, reason: str, hold_id: str | None) -> Ask:
+def build_hold(name: str, seconds: float, weight: int, reason: str, hold_id: str | None) -> HttpRequest:
     """Ask for a hold, or for more time for one."""
-    body = {"seconds": seconds, "weight": weight, "by": default_owner(), "reason": reason}
-    return Ask("PUT", path_of("limits", name, "holds", hold_id or secrets.token_hex(6)), body=body)
+    body = {"seconds": seconds, "weight": weight, "by": get_default_owner(), "reason": reason}
+    return HttpRequest("PUT", build_path("limits", name, "holds", hold_id or secrets.token_hex(6)), body=body)
 
 
-def plan(workflow: Workflow | Mapping[str, Json] | Path | str, run: RunAsked, owner: str | None) -> Ask:
+def build_plan(workflow: Workflow | Mapping[str, Json] | Path | str, run: RunRequest, owner: str | None) -> HttpRequest:
     """Ask how a run would go."""
-    return replace(submission(workflow, owner=owner, runs=[run]), path="/plans")
+    return replace(build_submission(workflow, owner=owner, runs=[run]), path="/plans")

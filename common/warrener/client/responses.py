@@ -10,77 +10,81 @@ from typing import TYPE_CHECKING, TypeVar
 
 from pydantic import BaseModel, ValidationError
 
-from warrener.api.runs import RunDetail
-from warrener.client.address import Address
-from warrener.client.requests import Ask
+from warrener.api.runs import RunDetailView
+from warrener.client.address import GatewayAddress
+from warrener.client.requests import HttpRequest
 from warrener.core.errors import (
-    Cause,
-    Conflict,
-    GatewayUnavailable,
-    InvalidWorkflow,
-    NotFound,
-    Overloaded,
-    Refused,
-    TaskFailed,
-    in_short,
-    plain_words,
+    ConflictError,
+    FailureCause,
+    GatewayUnavailableError,
+    InvalidRequestError,
+    InvalidWorkflowError,
+    NotFoundError,
+    OverloadedError,
+    TaskFailedError,
+    describe_error,
+    explain_connection_error,
 )
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.core.validation import in_words
+from warrener.core.task_states import TaskState
+from warrener.core.validation import format_error_detail
 
 if TYPE_CHECKING:
     import httpx
 
 V = TypeVar("V", bound=BaseModel)
-TRIES = 4
+MAX_TRIES = 4
 FIRST_DELAY_S = 0.25
 """How often a safe request is tried: again after 0.25, 0.5 and 1 s."""
-PATIENCE_S = 300.0
+OVERLOAD_TIMEOUT_S = 300.0
 """How long a call goes on trying while the gateway takes no more requests."""
 _RETRY_AFTER_S = 2.0
-_START_S, _START_LOOK_S = 15.0, 0.1
+_STARTUP_TIMEOUT_S, _STARTUP_POLL_S = 15.0, 0.1
 """How long a client waits for a gateway that is just starting, and how often it looks."""
-_LONGEST_PAUSE_S = 30.0
-_SLOWER = 1.5
+_MAX_DELAY_S = 30.0
+_BACKOFF_FACTOR = 1.5
 _random = secrets.SystemRandom()
 
 
-class NobodyListens(GatewayUnavailable):
+class GatewayNotRunningError(GatewayUnavailableError):
     """There is no gateway at all: a person should know at once."""
 
 
-class StillStarting(GatewayUnavailable):
+class GatewayStartingError(GatewayUnavailableError):
     """A gateway is about to start. Nothing was sent, so any request may be repeated."""
 
 
-def unavailable(where: Address, error: Exception) -> GatewayUnavailable:
+def build_unavailable_error(address: GatewayAddress, error: Exception) -> GatewayUnavailableError:
     """Raise an error that says what to do when no gateway answers.
 
     It hides the frames of the HTTP library below, which would not help.
     """
     import httpx
 
-    why = "another program answers there" if isinstance(error, ValueError) else plain_words(in_short(error))
-    if isinstance(error, httpx.ConnectError) and (pid := where.up) is not None:
-        return StillStarting(
-            f"no gateway answers at {where.shown} ({why}), though `warrener up` (process {pid}) is there;"
+    reason = (
+        "another program answers there"
+        if isinstance(error, ValueError)
+        else explain_connection_error(describe_error(error))
+    )
+    if isinstance(error, httpx.ConnectError) and (pid := address.up_pid) is not None:
+        return GatewayStartingError(
+            f"no gateway answers at {address.display_name} ({reason}), though `warrener up` (process {pid}) is there;"
             " see what it says"
         )
-    program = "warrener serve gateway" if where.in_fleet else "warrener up"
-    return (NobodyListens if isinstance(error, httpx.ConnectError) else GatewayUnavailable)(
-        f"no gateway answers at {where.shown} ({why}); is `{program}` running? Start it, or say with"
+    command = "warrener serve gateway" if address.is_distributed else "warrener up"
+    return (GatewayNotRunningError if isinstance(error, httpx.ConnectError) else GatewayUnavailableError)(
+        f"no gateway answers at {address.display_name} ({reason}); is `{command}` running? Start it, or say with"
         " WARRENER_GATEWAY where the gateway is"
     )
 
 
-def delays(ask: Ask) -> list[float]:
+def get_retry_delays(request: HttpRequest) -> list[float]:
     """Return how long to wait before each further try."""
-    return [FIRST_DELAY_S * 2**n for n in range(TRIES - 1)] if ask.safe else []
+    return [FIRST_DELAY_S * 2**n for n in range(MAX_TRIES - 1)] if request.idempotent else []
 
 
-class Tries:
+class RequestRetrier:
     """The tries of one call.
 
     A safe request is repeated a few times, and any request while the gateway is busy.
@@ -89,89 +93,95 @@ class Tries:
     between clients, until the patience is over.
     """
 
-    def __init__(self, ask: Ask, patience_s: float) -> None:
-        self._delays_s = delays(ask)
-        self._until_s = time.monotonic() + patience_s
-        self._started_by_s = time.monotonic() + _START_S
-        self._refusals = 0
+    def __init__(self, request: HttpRequest, overload_timeout_s: float) -> None:
+        self._delays_s = get_retry_delays(request)
+        self._deadline_s = time.monotonic() + overload_timeout_s
+        self._startup_deadline_s = time.monotonic() + _STARTUP_TIMEOUT_S
+        self._overload_count = 0
 
-    def pause_s(self, error: GatewayUnavailable | Overloaded) -> float | None:
+    def next_delay_s(self, error: GatewayUnavailableError | OverloadedError) -> float | None:
         """Return how long to wait before the next try; None if there is none."""
-        if isinstance(error, Overloaded):
-            longer = error.retry_after_s * _SLOWER ** min(self._refusals, 10)
-            pause_s = max(error.retry_after_s, min(longer, _LONGEST_PAUSE_S)) * _random.uniform(1.0, 1.5)
-            self._refusals += 1
-            return pause_s if time.monotonic() + pause_s <= self._until_s else None
-        if isinstance(error, StillStarting):
-            return _START_LOOK_S if time.monotonic() < self._started_by_s else None
-        if not self._delays_s or isinstance(error, NobodyListens):
+        if isinstance(error, OverloadedError):
+            backoff_s = error.retry_after_s * _BACKOFF_FACTOR ** min(self._overload_count, 10)
+            delay_s = max(error.retry_after_s, min(backoff_s, _MAX_DELAY_S)) * _random.uniform(1.0, 1.5)
+            self._overload_count += 1
+            return delay_s if time.monotonic() + delay_s <= self._deadline_s else None
+        if isinstance(error, GatewayStartingError):
+            return _STARTUP_POLL_S if time.monotonic() < self._startup_deadline_s else None
+        if not self._delays_s or isinstance(error, GatewayNotRunningError):
             return None
         return self._delays_s.pop(0)
 
 
-def deadline(timeout: timedelta | float | None) -> float:
+def compute_deadline(timeout: timedelta | float | None) -> float:
     """Return the end of a time-out on the monotonic clock."""
     if timeout is None:
         return math.inf
     return time.monotonic() + (timeout.total_seconds() if isinstance(timeout, timedelta) else timeout)
 
 
-def failure(run: RunDetail) -> TaskFailed | None:
+def build_run_error(run: RunDetailView) -> TaskFailedError | None:
     """Return the error for a run that ended without success."""
     if run.state == RunState.SUCCEEDED:
         return None
-    bad = next((task for task in run.tasks if task.state is State.FAILED), None)
-    if bad is None:
+    failed_task = next((task for task in run.tasks if task.state is TaskState.FAILED), None)
+    if failed_task is None:
         if run.state == RunState.CANCELLED:
-            return TaskFailed(Cause.CANCELLED, f"run {run.id} was cancelled")
-        return TaskFailed(Cause.ERROR, f"run {run.id} has {run.state}")
-    cause = Cause(bad.cause) if bad.cause in set(Cause) else Cause.ERROR
-    return TaskFailed(cause, f"run {run.id}, task {bad.name}: {bad.message or bad.cause}", exit_code=bad.exit_code)
+            return TaskFailedError(FailureCause.CANCELLED, f"run {run.id} was cancelled")
+        return TaskFailedError(FailureCause.ERROR, f"run {run.id} has {run.state}")
+    cause = FailureCause(failed_task.cause) if failed_task.cause in set(FailureCause) else FailureCause.ERROR
+    return TaskFailedError(
+        cause,
+        f"run {run.id}, task {failed_task.name}: {failed_task.message or failed_task.cause}",
+        exit_code=failed_task.exit_code,
+    )
 
 
-def check(response: httpx.Response, where: Address) -> Json:
+def parse_response(response: httpx.Response, address: GatewayAddress) -> Json:
     """Return the JSON of an answer, or raise the error of its status, with the gateway's own sentences."""
     if response.is_success:
         try:
             return response.json()
         except ValueError:
-            raise GatewayUnavailable(_problems(response, where)[0]) from None
-    problems = _problems(response, where)
+            raise GatewayUnavailableError(_parse_problems(response, address)[0]) from None
+    problems = _parse_problems(response, address)
     text = "\n".join(problems)
     match response.status_code:
         case 404:
-            raise NotFound(text)
+            raise NotFoundError(text)
         case 409:
-            raise Conflict(text)
+            raise ConflictError(text)
         case 400 | 422:
-            raise InvalidWorkflow(problems)
+            raise InvalidWorkflowError(problems)
         case 429:
-            raise Overloaded(text, retry_after_s=_retry_after_s(response))
+            raise OverloadedError(text, retry_after_s=_parse_retry_after_s(response))
         case status if status < 500:  # noqa: PLR2004
-            raise Refused(text)
+            raise InvalidRequestError(text)
         case 503:
-            raise GatewayUnavailable(text)
+            raise GatewayUnavailableError(text)
         case status:
-            raise GatewayUnavailable(f"the gateway at {where.shown} answered {status}: {text}")
+            raise GatewayUnavailableError(f"the gateway at {address.display_name} answered {status}: {text}")
 
 
-def _retry_after_s(response: httpx.Response) -> float:
-    given = response.headers.get("retry-after", "")
-    return float(given) if given.isdecimal() and len(given) <= 6 else _RETRY_AFTER_S  # noqa: PLR2004 - it may be a date
+def _parse_retry_after_s(response: httpx.Response) -> float:
+    header = response.headers.get("retry-after", "")
+    return float(header) if header.isdecimal() and len(header) <= 6 else _RETRY_AFTER_S  # noqa: PLR2004 - it may be a date
 
 
-def _problems(response: httpx.Response, where: Address) -> list[str]:
+def _parse_problems(response: httpx.Response, address: GatewayAddress) -> list[str]:
     try:
         problems = response.json()["problems"]
     except (ValueError, KeyError, TypeError):
-        told = f"an answer that is not the gateway's came from {where.shown}"
-        return [f"{told} ({response.status_code} {response.reason_phrase}); say with WARRENER_GATEWAY where it is"]
+        message = f"an answer that is not the gateway's came from {address.display_name}"
+        return [f"{message} ({response.status_code} {response.reason_phrase}); say with WARRENER_GATEWAY where it is"]
     return [str(problem) for problem in problems]
 
 
-def read(view: type[V], value: Json) -> V:
+def parse_view(view: type[V], value: Json) -> V:
     """Read an answer as a view; raises GatewayUnavailable if another program answers there."""
     try:
         return view.model_validate(value)
     except ValidationError as error:
-        raise GatewayUnavailable(f"the answer is not a gateway's: {in_words(error.errors()[0])}") from None
+        raise GatewayUnavailableError(
+            f"the answer is not a gateway's: {format_error_detail(error.errors()[0])}"
+        ) from None

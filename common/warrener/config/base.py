@@ -17,8 +17,8 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
-from warrener.core.ids import is_name
-from warrener.core.sizes import read_size
+from warrener.core.ids import is_valid_name
+from warrener.core.sizes import parse_size
 from warrener.scheduling.retries import PositiveDuration
 
 Preset = Literal["laptop", "lab", "fleet"]
@@ -47,41 +47,41 @@ PRESETS: Mapping[Preset, Mapping[str, str]] = MappingProxyType(
 """The differences of each preset to the defaults, in the form of the environment."""
 
 
-def _listed(value: object) -> object:
+def _parse_comma_list(value: object) -> object:
     if not isinstance(value, str):
         return value
     return tuple(part.strip() for part in value.split(",") if part.strip())
 
 
-def _checked(value: str) -> str:
-    if value and not is_name(value):
+def _validate_name(value: str) -> str:
+    if value and not is_valid_name(value):
         raise ValueError("a name has 1 to 64 of a-z, 0-9 and -, and begins and ends without -")
     return value
 
 
-def _sized(value: object) -> object:
-    return read_size(value) if isinstance(value, str) else value
+def _parse_size(value: object) -> object:
+    return parse_size(value) if isinstance(value, str) else value
 
 
-Size = Annotated[int, BeforeValidator(_sized)]
+ByteSize = Annotated[int, BeforeValidator(_parse_size)]
 """A size such as `50GB`, in bytes."""
 
-Listed = Annotated[tuple[str, ...], BeforeValidator(_listed)]
+CommaList = Annotated[tuple[str, ...], BeforeValidator(_parse_comma_list)]
 """Texts, separated by commas."""
 
-Name = Annotated[str, AfterValidator(_checked)]
+OptionalName = Annotated[str, AfterValidator(_validate_name)]
 """A name, or nothing."""
 
 OptionalPath = Annotated[Path | None, BeforeValidator(lambda value: value or None)]
 """A path. An empty variable is like none; it does not mean the current folder."""
 
-OR_FOREVER = BeforeValidator(lambda value: None if value == "forever" else value)
+ACCEPTS_FOREVER = BeforeValidator(lambda value: None if value == "forever" else value)
 
-KeptFor = Annotated[PositiveDuration | None, OR_FOREVER]
+Retention = Annotated[PositiveDuration | None, ACCEPTS_FOREVER]
 """How long something is kept; None, written `forever`, has no end."""
 
 
-def _host() -> str:
+def _get_default_host() -> str:
     name = re.sub(r"[^a-z0-9-]+", "-", platform.node().lower()).strip("-")[:40]
     return name or "localhost"
 
@@ -119,7 +119,7 @@ class CommonSettings(BaseModel):
     """
     keys: OptionalPath = None
     """The folder of the deployment's keys; default `<state>/keys`."""
-    host: str = Field(default_factory=_host, min_length=1, max_length=255)
+    host: str = Field(default_factory=_get_default_host, min_length=1, max_length=255)
     """This host's name, as shown to people."""
     log: Literal["debug", "info", "warning", "error"] = "info"
     """The least level of a program's log, on its standard error."""
@@ -131,7 +131,7 @@ class CommonSettings(BaseModel):
 
     @field_validator("state", mode="before")
     @classmethod
-    def _is_one_place(cls, value: object) -> object:
+    def _validate_state_dir(cls, value: object) -> object:
         if value == "":
             raise ValueError("must not be empty; without the variable it is the default")
         return Path(value).absolute() if isinstance(value, (str, Path)) else value
@@ -141,9 +141,9 @@ class CommonSettings(BaseModel):
         return self.store or f"sqlite:///{self.state / 'warrener.db'}"
 
     @property
-    def keys_folder(self) -> Path:
+    def keys_dir(self) -> Path:
         return self.keys or self.state / "keys"
 
     @property
-    def health_folder(self) -> Path:
+    def health_dir(self) -> Path:
         return self.state / "health"

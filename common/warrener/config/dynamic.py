@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from warrener.config.base import CommonSettings
 
-LIVE = frozenset(
+DYNAMIC_SETTINGS = frozenset(
     {
         "log", "backlog", "workers_most", "order_timeout", "alert_window", "alert_backlog", "alert_stuck",
         "keep_runs", "old_runs", "keep_archive", "keep_evidence", "keep_folders", "keep_logs",
@@ -22,30 +22,30 @@ LIVE = frozenset(
 
 S = TypeVar("S", bound=CommonSettings)
 
-_configured: dict[str, str] = {}
+_overrides: dict[str, str] = {}
 
 
-def configure(values: Mapping[str, str]) -> bool:
+def set_overrides(values: Mapping[str, str]) -> bool:
     """Let these configured values hold, in place of all earlier ones; return whether anything changes."""
-    wanted = {name: value for name, value in values.items() if name in LIVE}
-    if wanted == _configured:
+    overrides = {name: value for name, value in values.items() if name in DYNAMIC_SETTINGS}
+    if overrides == _overrides:
         return False
-    _configured.clear()
-    _configured.update(wanted)
+    _overrides.clear()
+    _overrides.update(overrides)
     return True
 
 
-def live(settings: S) -> S:
+def get_effective_settings(settings: S) -> S:
     """Return the present settings. Ask again at every use, because an old answer may be outdated."""
-    return overlaid(settings, _configured)
+    return apply_overrides(settings, _overrides)
 
 
-def overlaid(settings: S, values: Mapping[str, str]) -> S:
+def apply_overrides(settings: S, values: Mapping[str, str]) -> S:
     """Return the settings with these values in place of their own; raises ValidationError."""
-    return _with(settings, tuple(sorted(values.items()))) if values else settings
+    return _apply_overrides_cached(settings, tuple(sorted(values.items()))) if values else settings
 
 
 @lru_cache(maxsize=16)
-def _with(settings: S, configured: tuple[tuple[str, str], ...]) -> S:
-    own = {name: value for name, value in configured if name in type(settings).model_fields}
-    return type(settings).model_validate({**vars(settings), **own})
+def _apply_overrides_cached(settings: S, overrides: tuple[tuple[str, str], ...]) -> S:
+    applicable = {name: value for name, value in overrides if name in type(settings).model_fields}
+    return type(settings).model_validate({**vars(settings), **applicable})

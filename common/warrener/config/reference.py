@@ -12,18 +12,24 @@ from typing import Any
 
 from pydantic_core import PydanticUndefined
 
-from warrener.config.base import OR_FOREVER, CommonSettings
+from warrener.config.base import ACCEPTS_FOREVER, CommonSettings
 from warrener.config.settings import Settings
-from warrener.core.credentials import with_hidden_login
-from warrener.scheduling.alerts import redacted
-from warrener.scheduling.retries import duration_text
+from warrener.core.credentials import redact_url
+from warrener.scheduling.alerts import redact_secrets
+from warrener.scheduling.retries import format_duration
 
-_SECRET = frozenset({"token", "broker_login", "store_login", "webhook"})
-_WITH_LOGIN = frozenset({"broker", "store", "gossip", "gateway", "mail_servers"})
-_COMPUTED = {"state": "~/.local/state/warrener", "host": "the host's name", "slots": "the number of CPUs, at least 2"}
-_FOREVER = frozenset(name for name, field in Settings.model_fields.items() if OR_FOREVER in field.metadata)
+_SECRET_SETTINGS = frozenset({"token", "broker_login", "store_login", "webhook"})
+_URL_SETTINGS = frozenset({"broker", "store", "gossip", "gateway", "mail_servers"})
+_COMPUTED_DEFAULTS = {
+    "state": "~/.local/state/warrener",
+    "host": "the host's name",
+    "slots": "the number of CPUs, at least 2",
+}
+_RETENTION_SETTINGS = frozenset(
+    name for name, field in Settings.model_fields.items() if ACCEPTS_FOREVER in field.metadata
+)
 
-GROUPS: Mapping[str, type[CommonSettings]] = MappingProxyType(
+SETTING_GROUPS: Mapping[str, type[CommonSettings]] = MappingProxyType(
     {
         group.__name__.removesuffix("Settings").lower(): group
         for group in (CommonSettings, *reversed(Settings.__bases__))
@@ -32,43 +38,47 @@ GROUPS: Mapping[str, type[CommonSettings]] = MappingProxyType(
 """The groups of settings, by name."""
 
 
-def names_of(group: type[CommonSettings]) -> list[str]:
+def list_setting_names(group: type[CommonSettings]) -> list[str]:
     """Return the settings that a group adds to those that all programs have."""
     common = () if group is CommonSettings else CommonSettings.model_fields
     return [name for name in group.model_fields if name not in common]
 
 
 @cache
-def meanings() -> Mapping[str, str]:
+def get_descriptions() -> Mapping[str, str]:
     """Return the text below each field in the source, on one line."""
-    return {name: says for group in GROUPS.values() for name, says in _said_below(group).items()}
+    return {
+        name: description
+        for group in SETTING_GROUPS.values()
+        for name, description in _parse_field_docstrings(group).items()
+    }
 
 
-def _said_below(group: type[CommonSettings]) -> dict[str, str]:
+def _parse_field_docstrings(group: type[CommonSettings]) -> dict[str, str]:
     (tree,) = ast.parse(inspect.getsource(group)).body
     assert isinstance(tree, ast.ClassDef)
     found: dict[str, str] = {}
     for field, after in zip(tree.body, tree.body[1:], strict=False):
         match field, after:
-            case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(says))):
-                found[name] = " ".join(says.split())
+            case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(description))):
+                found[name] = " ".join(description.split())
     return found
 
 
-def default_of(name: str) -> str:
+def format_default(name: str) -> str:
     """Return the default of a setting, for people."""
-    return _COMPUTED.get(name) or value_text(name, Settings.model_fields[name].default)
+    return _COMPUTED_DEFAULTS.get(name) or format_value(name, Settings.model_fields[name].default)
 
 
-def value_text(name: str, value: Any) -> str:
+def format_value(name: str, value: Any) -> str:
     """Write a value in the form of the environment, without any secret."""
     if value in (None, "", (), PydanticUndefined):
-        return "forever" if name in _FOREVER else ""
-    if name in _SECRET:
+        return "forever" if name in _RETENTION_SETTINGS else ""
+    if name in _SECRET_SETTINGS:
         return "(secret)"
     if isinstance(value, timedelta):
-        return duration_text(value.total_seconds()) if value.days else f"{value.total_seconds():g}s"
+        return format_duration(value.total_seconds()) if value.days else f"{value.total_seconds():g}s"
     if isinstance(value, tuple):
-        return (":" if name == "stage_roots" else ",").join(value_text(name, one) for one in value)
-    text = redacted(str(value).lower() if isinstance(value, bool) else str(value))
-    return with_hidden_login(text) if name in _WITH_LOGIN else text
+        return (":" if name == "stage_roots" else ",").join(format_value(name, item) for item in value)
+    text = redact_secrets(str(value).lower() if isinstance(value, bool) else str(value))
+    return redact_url(text) if name in _URL_SETTINGS else text

@@ -29,32 +29,32 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationError, ValidationInfo, field_validator
 
-from warrener.config.base import PRESETS, CommonSettings, KeptFor, Listed, Name, OptionalPath, Size
-from warrener.config.secret_files import SUFFIX, read_setting_files
-from warrener.core.credentials import REFERENCE, SECRET_NAME, is_reference
-from warrener.core.errors import InvalidSettings
-from warrener.core.ids import is_name
-from warrener.core.sizes import read_size
-from warrener.core.task_queues import HERE, is_target_name, with_account
-from warrener.core.validation import in_words
+from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
+from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
+from warrener.core.credentials import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
+from warrener.core.errors import InvalidSettingsError
+from warrener.core.ids import is_valid_name
+from warrener.core.sizes import parse_size
+from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with_account
+from warrener.core.validation import format_error_detail
 from warrener.scheduling.retries import LeaseDuration, PositiveDuration
 
-_FOLDER_ON_A_HOST = re.compile(r"ssh://([A-Za-z0-9._-]+@)?[A-Za-z0-9._-]+(:(?P<port>[0-9]{1,5}))?/(?!~)\S+")
+_SSH_DIR_URL = re.compile(r"ssh://([A-Za-z0-9._-]+@)?[A-Za-z0-9._-]+(:(?P<port>[0-9]{1,5}))?/(?!~)\S+")
 
 
 class WorkerSettings(CommonSettings):
     """Workers: their name, their slots, and how much of the host they leave to others."""
 
-    worker: Name = ""
+    worker: OptionalName = ""
     """This worker's name; default `<kind>-<host>`. Two live workers must not share one, unless their jobs run on
     another host or in a batch system: then one works, and the other one stands by."""
     slots: int = Field(default_factory=lambda: max(2, os.cpu_count() or 2), ge=1, le=100_000)
     """The slots of a worker: so many tasks run at a time. More: better use of idle waiting; too many: the host
     swaps."""
-    target: Name = ""
+    target: OptionalName = ""
     """The name of the target that this worker of jobs has: it takes the jobs that name it (`target: hpc`), and no
     others. Default: those that name none."""
-    account: Name = ""
+    account: OptionalName = ""
     """The account that this worker has at a target whose owners have accounts of their own. It takes the jobs of that
     account alone, and logs in as that user unless `WARRENER_JOBS_AT` names another."""
     jobs_at: str = ""
@@ -62,7 +62,7 @@ class WorkerSettings(CommonSettings):
     folder there; `ssh://ada@hpc.example.org:2222/…` with a user and a port."""
     jobs_python: str = "python3"
     """The Python 3.11 or newer of that host, by its name or path."""
-    other_sites: Listed = ()
+    other_sites: CommaList = ()
     """The ways of this worker of jobs to sites whose folders it does not share, separated by commas:
     `east=ssh://warrener@gw.example.org/var/lib/warrener/site`. Jobs of runs there get their files that way."""
     other_sites_python: str = "python3"
@@ -75,22 +75,22 @@ class WorkerSettings(CommonSettings):
     orphan_after: PositiveDuration | Literal["never"] = timedelta(days=7)
     """How long jobs on another host or in a batch system go on while no worker looks after them; with `never`
     they go on to their own end. Longer: they outlive longer failures; forgotten ones cost as much more."""
-    software: Listed = (
+    software: CommaList = (
         "apptainer", "docker", "gcc", "git", "mpirun", "nvidia-smi", "podman", "python3", "R", "sbatch", "ssh",
     )  # fmt: skip
     """Programs, separated by commas, that a worker looks for on its PATH and among the modules of MODULEPATH;
     `warrener workers NAME` shows those that it has."""
-    labels: Listed = ()
+    labels: CommaList = ()
     """Labels of a worker's host, separated by commas: `ssd`, `rack=a3`. Tasks can require them."""
     build: str = Field(default="", max_length=100)
     """The build of this worker's own code, such as a commit. Tasks can require it."""
-    dedicated: Listed = ()
+    dedicated: CommaList = ()
     """The only tasks that this worker does, separated by commas: `class=urgent`, `owner=ada`, `project=nisar`."""
     cpus: int = Field(default=0, ge=0, le=100_000)
     """The cores that the jobs of this worker may ask for together; 0: those of its host. More: jobs share cores."""
-    memory: Annotated[int, BeforeValidator(lambda size: read_size(str(size))), Field(le=2**59)] = 0
+    memory: Annotated[int, BeforeValidator(lambda size: parse_size(str(size))), Field(le=2**59)] = 0
     """The memory that the jobs of this worker may ask for together; 0: that of its host. More: the host may swap."""
-    gpus: Listed = ()
+    gpus: CommaList = ()
     """The GPUs that this worker gives to its jobs, by number or UUID, separated by commas; default: all of them."""
     honour_load: bool = True
     """Whether a worker keeps slots empty while its host is busy with other things, or short of memory."""
@@ -112,45 +112,49 @@ class WorkerSettings(CommonSettings):
     """
 
     @property
-    def ways_to_sites(self) -> dict[str, str]:
+    def site_urls(self) -> dict[str, str]:
         """The URLs of the other sites, by their names."""
-        return dict(way.split("=", 1) for way in self.other_sites)
+        return dict(entry.split("=", 1) for entry in self.other_sites)
 
     @field_validator("other_sites")
     @classmethod
-    def _are_ways_to_sites(cls, ways: tuple[str, ...]) -> tuple[str, ...]:
-        urls = {name: url for name, _, url in (way.partition("=") for way in ways)}
-        if len(urls) < len(ways) or not all(is_name(name) and _is_on_a_host(url) for name, url in urls.items()):
+    def _validate_other_sites(cls, entries: tuple[str, ...]) -> tuple[str, ...]:
+        urls = {name: url for name, _, url in (entry.partition("=") for entry in entries)}
+        if len(urls) < len(entries) or not all(
+            is_valid_name(name) and _is_ssh_dir_url(url) for name, url in urls.items()
+        ):
             raise ValueError("write SITE=ssh://USER@HOST/FOLDER once for each site, with its WARRENER_SITE_ROOT")
-        return ways
+        return entries
 
     @field_validator("dedicated")
     @classmethod
-    def _are_dedications(cls, words: tuple[str, ...]) -> tuple[str, ...]:
-        pairs = [word.partition("=")[::2] for word in words]
-        if pairs[16:] or not all(what in ("class", "owner", "project") and is_name(name) for what, name in pairs):
+    def _validate_dedicated(cls, entries: tuple[str, ...]) -> tuple[str, ...]:
+        pairs = [entry.partition("=")[::2] for entry in entries]
+        if pairs[16:] or not all(key in ("class", "owner", "project") and is_valid_name(name) for key, name in pairs):
             raise ValueError("write up to 16 of class=NAME, owner=NAME and project=NAME")
-        return words
+        return entries
 
     @field_validator("gpus")
     @classmethod
-    def _are_devices(cls, names: tuple[str, ...]) -> tuple[str, ...]:
-        if len({*names}) < len(names) or not all(re.fullmatch(r"[0-9]{1,3}|(GPU|MIG)-\S{1,80}", one) for one in names):
+    def _validate_gpus(cls, names: tuple[str, ...]) -> tuple[str, ...]:
+        if len({*names}) < len(names) or not all(
+            re.fullmatch(r"[0-9]{1,3}|(GPU|MIG)-\S{1,80}", name) for name in names
+        ):
             raise ValueError("name each device once, as in CUDA_VISIBLE_DEVICES: 0,1")
         return names
 
     @field_validator("target")
     @classmethod
-    def _names_no_account(cls, text: str) -> str:
+    def _validate_target(cls, text: str) -> str:
         if text and not is_target_name(text):
             raise ValueError("the name of a target has no --; WARRENER_ACCOUNT names an account")
         return text
 
     @field_validator("account")
     @classmethod
-    def _is_at_a_target(cls, text: str, info: ValidationInfo) -> str:
+    def _validate_account(cls, text: str, info: ValidationInfo) -> str:
         target = info.data.get("target", "")
-        if text and (target in ("", HERE) or not is_name(with_account(target, text))):
+        if text and (target in ("", LOCAL_TARGET) or not is_valid_name(qualify_with_account(target, text))):
             raise ValueError(
                 "an account belongs to a target: set WARRENER_TARGET, and both as the targets file has them"
             )
@@ -158,8 +162,8 @@ class WorkerSettings(CommonSettings):
 
     @field_validator("jobs_at")
     @classmethod
-    def _is_a_folder_on_a_host(cls, text: str) -> str:
-        if text and not _is_on_a_host(text):
+    def _validate_target_url(cls, text: str) -> str:
+        if text and not _is_ssh_dir_url(text):
             raise ValueError(
                 "write ssh://HOST/FOLDER or ssh://USER@HOST:PORT/FOLDER, with the whole path of the folder"
             )
@@ -167,27 +171,27 @@ class WorkerSettings(CommonSettings):
 
     @field_validator("batch_options")
     @classmethod
-    def _is_a_command_line(cls, text: str) -> str:
-        words = shlex.split(text)  # a ValueError says what is wrong with it
-        if words and not words[0].startswith("-"):
-            raise ValueError(f"{words[0]!r} is no option: write them as on a command line, such as --partition=long")
+    def _validate_batch_options(cls, text: str) -> str:
+        args = shlex.split(text)  # a ValueError says what is wrong with it
+        if args and not args[0].startswith("-"):
+            raise ValueError(f"{args[0]!r} is no option: write them as on a command line, such as --partition=long")
         return text
 
 
-def _is_on_a_host(url: str) -> bool:
-    found = _FOLDER_ON_A_HOST.fullmatch(url)
+def _is_ssh_dir_url(url: str) -> bool:
+    found = _SSH_DIR_URL.fullmatch(url)
     return found is not None and 0 < int(found["port"] or 22) < 2**16
 
 
-def _roots(value: object) -> object:
+def _parse_stage_roots(value: object) -> object:
     if not isinstance(value, str):
         return value
     return tuple(part.strip() for part in re.findall(r"(?:ro:)?[^:\s][^:]*", value))
 
 
-def _in_a_folder(text: str) -> str:
-    folder, _, name = text.rpartition("/")
-    if text and not (is_reference(folder) and SECRET_NAME.fullmatch(name)):
+def _validate_ssh_key_reference(text: str) -> str:
+    directory, _, name = text.rpartition("/")
+    if text and not (is_secret_reference(directory) and SECRET_NAME_PATTERN.fullmatch(name)):
         raise ValueError("write secret://FOLDER/NAME, such as secret://hpc/key: any job could ask for secret://NAME")
     return text
 
@@ -195,27 +199,27 @@ def _in_a_folder(text: str) -> str:
 class SiteSettings(CommonSettings):
     """The site of a worker: its folders, and its sources of files."""
 
-    site: Name = "local"
+    site: OptionalName = "local"
     """The name of the place whose file system this worker shares."""
     site_root: OptionalPath = None
     """The folder of the site on this host; default `<state>/site`."""
-    stage_roots: Annotated[tuple[Path, ...], BeforeValidator(_roots)] = ()
+    stage_roots: Annotated[tuple[Path, ...], BeforeValidator(_parse_stage_roots)] = ()
     """Folders, separated by colons, outside the site that `file:` sources and destinations may lie in.
 
     `ro:/data` is only read. Default: none; for `warrener up` the folder that it was started in.
     """
-    stage_hosts: Listed = ()
+    stage_hosts: CommaList = ()
     """Hosts (`host` or `host:port`), separated by commas, with private addresses that staging may fetch from."""
-    stage_sftp: Listed = ()
+    stage_sftp: CommaList = ()
     """Folders on SSH hosts, separated by commas, that `sftp:` and `scp:` sources and destinations may lie in:
     `data.example.org/archive`, or `ro:data.example.org/archive` for one that is only read. Default: none."""
-    stage_direct: Listed = ()
+    stage_direct: CommaList = ()
     """SSH hosts, separated by commas, that may fetch large files directly from one another. Each file adds a throw-away
     key to `~/.ssh/authorized_keys` of its source; `host/path` names another file of keys. Default: none."""
     ssh: OptionalPath = None
     """The folder of this worker's SSH files, as OpenSSH writes them: `known_hosts`, `id_ed25519` or other keys, and
     `config` if users or ports differ. Default `<state>/ssh`."""
-    ssh_key: Annotated[str, AfterValidator(_in_a_folder)] = ""
+    ssh_key: Annotated[str, AfterValidator(_validate_ssh_key_reference)] = ""
     """The private key of this worker's logins, in place of those among its SSH files: `secret://hpc/key` is the file
     `hpc/key` among its secrets. No workflow can name a secret in a folder."""
     env_builder: Literal["auto", "uv", "pip"] = "auto"
@@ -241,7 +245,7 @@ class SiteSettings(CommonSettings):
     them sooner. Longer: more disk; a run can be retried for as long.
     """
 
-    keep_inputs: Size | None = None
+    keep_inputs: ByteSize | None = None
     """The room at a site for files that came from elsewhere with a `sha256`, such as `50GB`.
 
     Another run that wants the same file gets a copy, and nothing travels. Unset: none are kept. Larger: more disk.
@@ -250,19 +254,19 @@ class SiteSettings(CommonSettings):
     """
 
     @property
-    def site_folder(self) -> Path:
+    def site_dir(self) -> Path:
         return self.site_root or self.state / "site"
 
     @property
-    def ssh_folder(self) -> Path:
+    def ssh_dir(self) -> Path:
         return self.ssh or self.state / "ssh"
 
     @property
     def ssh_key_file(self) -> Path | None:
-        return self.secrets_folder / self.ssh_key.removeprefix(REFERENCE) if self.ssh_key else None
+        return self.secrets_dir / self.ssh_key.removeprefix(SECRET_PREFIX) if self.ssh_key else None
 
     @property
-    def secrets_folder(self) -> Path:
+    def secrets_dir(self) -> Path:
         return self.secrets or self.state / "secrets"
 
 
@@ -278,24 +282,24 @@ class AgentSettings(CommonSettings):
     """`address[:port]` that other hosts reach the agent at, where it differs (NAT, several networks)."""
     agent_profile: Literal["lan", "wan", "local"] = "lan"
     """How patient Serf is: `lan` finds a failed host in about 7 s, `wan` in 30 s and more, and gossips less."""
-    seeds: Listed = ()
+    seeds: CommaList = ()
     """`host[:port]`, separated by commas: members that the agent joins; two or three are enough for any pool."""
     gossip_key: OptionalPath = None
     """The file of the key that encrypts gossip, the same on every host; default `<keys>/gossip.key`."""
 
     @property
     def gossip_key_file(self) -> Path:
-        return self.gossip_key or self.keys_folder / "gossip.key"
+        return self.gossip_key or self.keys_dir / "gossip.key"
 
     @property
-    def agent_folder(self) -> Path:
+    def agent_dir(self) -> Path:
         return self.state / "agent"
 
 
 class AlertSettings(CommonSettings):
     """Alerts: their receivers, their ways, and their delays."""
 
-    mail_servers: Listed = ()
+    mail_servers: CommaList = ()
     """The mail servers for alerts, separated by commas, tried in turn: `smtp://user@host:587` (STARTTLS) or
     `smtps://user@host:465` (TLS from the beginning); `plain://127.0.0.1:25` for a relay on this host."""
     mail_secret: OptionalPath = None
@@ -304,7 +308,7 @@ class AlertSettings(CommonSettings):
     """The certificates, in PEM, of authorities for the mail servers and the webhooks; default: the system's."""
     mail_from: str = ""
     """The sender of alert mails; default `warrener@<host>`."""
-    mail_to: Listed = ()
+    mail_to: CommaList = ()
     """Addresses, separated by commas, that get every alert; with WARRENER_ALERT_ROUTES those that no route takes."""
     webhook: str = ""
     """Where alerts are also posted as JSON: `https://…`; this gets the same alerts as WARRENER_MAIL_TO."""
@@ -375,38 +379,38 @@ class SchedulerSettings(CommonSettings):
     """How long all workers of a site may be silent before `on_site_lost` applies. Longer: outlives longer repairs."""
     elastic: OptionalPath = None
     """The file of rules by which `warrener serve elastic` starts and stops workers."""
-    keep_runs: KeptFor = None
+    keep_runs: Retention = None
     """How long finished runs stay in the store, with their keys, or `forever`. Longer: a larger database."""
     old_runs: Literal["archive", "purge"] = "archive"
     """Whether finished runs then go into files of the archive, or away."""
     archive: OptionalPath = None
     """The folder of the archive, on each scheduler's host; default `<state>/archive`."""
-    keep_archive: KeptFor = None
+    keep_archive: Retention = None
     """How long a file of the archive is kept after the last run came into it, or `forever`. Longer: more disk."""
     keep_evidence: PositiveDuration = timedelta(days=90)
     """How long parked messages are kept, and reports that were not applied. Longer: a larger database."""
 
     @field_validator("order_timeout")
     @classmethod
-    def _leaves_time_for_a_claim(cls, value: timedelta) -> timedelta:
+    def _validate_dispatch_timeout(cls, value: timedelta) -> timedelta:
         if value < timedelta(seconds=1):
             raise ValueError("must be 1s or more, or orders expire before a worker can claim them")
         return value
 
     @field_validator("site_lost_after")
     @classmethod
-    def _outlasts_heartbeats(cls, value: timedelta) -> timedelta:
+    def _validate_site_lost_after(cls, value: timedelta) -> timedelta:
         if value < timedelta(seconds=30):
             raise ValueError("must be 30s or more, or a site is lost between two heartbeats")
         return value
 
     @property
-    def archive_folder(self) -> Path:
+    def archive_dir(self) -> Path:
         return self.archive or self.state / "archive"
 
 
 _PREFIX = "WARRENER_"
-_OTHER_VARIABLES = frozenset(
+_NON_SETTING_VARIABLES = frozenset(
     f"{_PREFIX}{name}"
     for name in (
         "CRASH_AT",
@@ -427,45 +431,45 @@ _OTHER_VARIABLES = frozenset(
 """Our variables that are no settings: for tests, for logs, and for jobs and isolated functions."""
 
 
-def _told(says: str) -> str:
-    return f" {says}" if says.startswith("must ") else f": {says}"
+def _format_problem_suffix(message: str) -> str:
+    return f" {message}" if message.startswith("must ") else f": {message}"
 
 
 class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, GatewaySettings, AgentSettings):
     """The settings of a program. A part that needs one group of settings takes that group."""
 
     @classmethod
-    def read(cls, **given: Any) -> Self:
+    def read(cls, **overrides: Any) -> Self:
         """Read the environment and the files that it names; `given` values win.
 
         Raises InvalidSettings, which names each wrong variable.
         """
-        cls._refuse_unknown(os.environ)
-        variables = {f"{_PREFIX}{name.upper()}": name for name in cls.model_fields if name not in given}
+        cls._reject_unknown_variables(os.environ)
+        variables = {f"{_PREFIX}{name.upper()}": name for name in cls.model_fields if name not in overrides}
         files = {variables[name]: text for name, text in read_setting_files(os.environ, variables).items()}
-        said = {name: os.environ[variable] for variable, name in variables.items() if variable in os.environ}
-        told = said | files | given
+        from_env = {name: os.environ[variable] for variable, name in variables.items() if variable in os.environ}
+        values = from_env | files | overrides
         try:
-            return cls.model_validate({**PRESETS.get(told.get("preset", "laptop"), {}), **told})
+            return cls.model_validate({**PRESETS.get(values.get("preset", "laptop"), {}), **values})
         except ValidationError as error:
             problems = [
-                f"WARRENER_{field.upper()}{SUFFIX if field in files else ''}{_told(in_words(problem))}"
+                f"WARRENER_{field.upper()}{FILE_SUFFIX if field in files else ''}{_format_problem_suffix(format_error_detail(problem))}"
                 for problem in error.errors(include_url=False)
                 for field in [str(problem["loc"][0]) if problem["loc"] else ""]
             ]
-            raise InvalidSettings("\n".join(problems)) from error
+            raise InvalidSettingsError("\n".join(problems)) from error
 
     @classmethod
-    def _refuse_unknown(cls, environ: Mapping[str, str]) -> None:
+    def _reject_unknown_variables(cls, environ: Mapping[str, str]) -> None:
         """Raise InvalidSettings for unknown variables of our prefix: a misspelt one must not be ignored."""
         settings = {f"{_PREFIX}{name.upper()}" for name in cls.model_fields}
-        known = settings | {name + SUFFIX for name in settings} | _OTHER_VARIABLES
+        known = settings | {name + FILE_SUFFIX for name in settings} | _NON_SETTING_VARIABLES
         unknown = sorted(name for name in environ if name.startswith(_PREFIX) and name not in known)
         if unknown:
-            near = [difflib.get_close_matches(name, known, n=1) for name in unknown]
-            raise InvalidSettings(
+            suggestions = [difflib.get_close_matches(name, known, n=1) for name in unknown]
+            raise InvalidSettingsError(
                 "\n".join(
                     f"{name}: there is no such setting" + (f"; did you mean {match[0]}?" if match else "")
-                    for name, match in zip(unknown, near, strict=True)
+                    for name, match in zip(unknown, suggestions, strict=True)
                 )
             )

@@ -13,14 +13,14 @@ from typing import Protocol
 
 import structlog
 
-from warrener.core.backoff import Pauses
-from warrener.core.errors import StoreUnavailable
+from warrener.core.backoff import Backoff
+from warrener.core.errors import StoreUnavailableError
 
 log = structlog.get_logger(__name__)
 
-APART = timedelta(seconds=2)
+MAX_CLOCK_SKEW = timedelta(seconds=2)
 """How far two clocks may be apart without a warning."""
-_FOLLOW_EVERY_S = 15.0
+_SYNC_INTERVAL_S = 15.0
 
 
 class Clock(Protocol):
@@ -30,7 +30,7 @@ class Clock(Protocol):
         """Return the time of day, aware, in UTC; it never goes back while the program runs."""
         ...
 
-    def boot_s(self) -> float:
+    def uptime_s(self) -> float:
         """Return seconds since the machine's boot, suspended time included: leases count on this clock."""
         ...
 
@@ -43,69 +43,75 @@ class SystemClock:
     """
 
     def __init__(self) -> None:
-        self._wall = datetime.now(UTC)
-        self._steady = time.monotonic()
+        self._wall_start = datetime.now(UTC)
+        self._monotonic_start = time.monotonic()
 
     def now(self) -> datetime:
-        return self._wall + timedelta(seconds=time.monotonic() - self._steady)
+        return self._wall_start + timedelta(seconds=time.monotonic() - self._monotonic_start)
 
-    def boot_s(self) -> float:
+    def uptime_s(self) -> float:
         return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class SharedClock:
+class DatabaseSyncedClock:
     """The clock of a deployment: set by the database's clock, and carried on by the program's own.
 
     So moments of several programs can be compared, whatever the clocks of their hosts say. `now` jumps only in
     `follow`.
     """
 
-    def __init__(self, own: Clock, ask: Callable[[], Awaitable[datetime]]) -> None:
+    def __init__(self, local_clock: Clock, read_database_time: Callable[[], Awaitable[datetime]]) -> None:
         """`ask` reads the database's clock."""
-        self._own, self._ask = own, ask
-        self.ahead = timedelta()
+        self._local_clock, self._read_database_time = local_clock, read_database_time
+        self.offset = timedelta()
         """How far it is ahead of the program's own clock."""
 
     def now(self) -> datetime:
-        return self._own.now() + self.ahead
+        return self._local_clock.now() + self.offset
 
-    def own(self) -> datetime:
+    def local_now(self) -> datetime:
         """Return the program's own time, which never jumps: for durations, not for moments that others read."""
-        return self._own.now()
+        return self._local_clock.now()
 
-    def boot_s(self) -> float:
-        return self._own.boot_s()
+    def uptime_s(self) -> float:
+        return self._local_clock.uptime_s()
 
-    async def behind(self) -> timedelta:
+    async def measure_lag(self) -> timedelta:
         """Return how far this clock is behind the database's; zero if the time for asking explains the difference."""
-        asked = self.now()
-        theirs = await self._ask()
-        answered = self.now()
-        return theirs - answered if theirs > answered else min(theirs - asked, timedelta())
+        requested_at = self.now()
+        database_time = await self._read_database_time()
+        answered_at = self.now()
+        return (
+            database_time - answered_at
+            if database_time > answered_at
+            else min(database_time - requested_at, timedelta())
+        )
 
-    async def follow(self) -> timedelta:
+    async def sync(self) -> timedelta:
         """Set the clock by the database's if they are apart; return the difference."""
-        behind = await self.behind()
-        if abs(behind) < APART:
+        lag = await self.measure_lag()
+        if abs(lag) < MAX_CLOCK_SKEW:
             return timedelta()
-        self.ahead += behind
-        return behind
+        self.offset += lag
+        return lag
 
-    async def found(self) -> None:
+    async def sync_with_retry(self) -> None:
         """Follow the database's clock as soon as the database answers."""
-        pauses = Pauses()
+        backoff = Backoff()
         while True:
             try:
-                moved = await self.follow()
-            except StoreUnavailable:
-                await pauses.rest()
+                adjustment = await self.sync()
+            except StoreUnavailableError:
+                await backoff.wait()
                 continue
-            if moved:
-                log.warning("the clock is not the database's; following that", behind_s=round(moved.total_seconds()))
+            if adjustment:
+                log.warning(
+                    "the clock is not the database's; following that", behind_s=round(adjustment.total_seconds())
+                )
             return
 
-    async def keep(self) -> None:
+    async def sync_forever(self) -> None:
         """Follow the database's clock for ever."""
         while True:
-            await asyncio.sleep(_FOLLOW_EVERY_S)
-            await self.found()
+            await asyncio.sleep(_SYNC_INTERVAL_S)
+            await self.sync_with_retry()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol, Self
 
 
-class Closing(Protocol):
+class AsyncCloseable(Protocol):
     """An object for `async with`; it connects at its first use."""
 
     async def close(self) -> None:

@@ -2,7 +2,7 @@
 
 Cost estimates (`Effort`) reject most expensive inputs, and do so in the same way on every host. A `CpuLimit` is the
 backstop for what they miss. Like `asyncio.timeout`, it applies to everything that runs inside its `with` block, so it
-also covers code that forgets to count its cost. The code that parses and evaluates templates polls `cpu_limit_error`.
+also covers code that forgets to count its cost. The code that parses and evaluates templates polls `get_cpu_limit_error`.
 """
 
 from __future__ import annotations
@@ -32,33 +32,33 @@ _MESSAGE = (
 )
 
 
-class _FullCollections(threading.local):
+class _FullGcTimer(threading.local):
     """The CPU time that one thread has spent in full garbage collections."""
 
     total_s = 0.0
     started_s = 0.0
 
 
-_collections = _FullCollections()
+_gc_timer = _FullGcTimer()
 
 
 def _record_collection(phase: str, info: dict[str, int]) -> None:
     if info["generation"] != _OLDEST_GENERATION:
         return
     if phase == "start":
-        _collections.started_s = time.thread_time()
+        _gc_timer.started_s = time.thread_time()
     else:
-        _collections.total_s += time.thread_time() - _collections.started_s
+        _gc_timer.total_s += time.thread_time() - _gc_timer.started_s
 
 
-def thread_cpu_s() -> float:
+def get_thread_cpu_s() -> float:
     """Return the CPU seconds of the calling thread, without full garbage collections.
 
     A full collection of a large heap can take a second, and the step that happens to trigger it is not at fault.
     """
     if _record_collection not in gc.callbacks:
         gc.callbacks.append(_record_collection)
-    return time.thread_time() - _collections.total_s
+    return time.thread_time() - _gc_timer.total_s
 
 
 def stopped_cpu_clock() -> float:
@@ -108,7 +108,7 @@ class CpuLimit:
 _current: ContextVar[CpuLimit | None] = ContextVar("cpu_limit", default=None)
 
 
-def cpu_limit_error() -> str | None:
+def get_cpu_limit_error() -> str | None:
     """Return an error message if the enclosing `CpuLimit` is exceeded; None if it is not, or if there is none."""
     limit = _current.get()
     return None if limit is None else limit.poll()

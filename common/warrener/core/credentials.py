@@ -13,7 +13,7 @@ from urllib.parse import urlsplit, urlunsplit
 
 from pydantic import AfterValidator, Field
 
-IN_A_TEXT = r"""
+URL_PASSWORD_REGEX = r"""
     (?P<url>(?P<store>(?<=postgres)|(?<=postgresql))? ://(?!\[)[^\s:/]*+) :
     (?: [^\s/@]++
       | (?!\d{1,5}[/?#]) [^\s/@"']*+ (?:/(?!/)[^\s/@"']*+)+
@@ -25,8 +25,8 @@ IN_A_TEXT = r"""
 Digits and a `/` behind the colon are a port and a path, but not to the store's driver, unless parameters follow.
 """
 
-_PASSWORD = re.compile(IN_A_TEXT, re.VERBOSE)
-_STORE_LOGIN = re.compile(
+_URL_PASSWORD_PATTERN = re.compile(URL_PASSWORD_REGEX, re.VERBOSE)
+_DATABASE_USERINFO_PATTERN = re.compile(
     r"""
     \A (postgres[^:/]*://)
     [^:/]* (?: : (?!\d{1,5}/[^@?]*\?ssl) [^@]* )? @    # as the driver reads it, but for an @ in a certificate's path
@@ -36,10 +36,10 @@ _STORE_LOGIN = re.compile(
 )
 
 
-def without_login(url: str) -> str:
+def strip_credentials(url: str) -> str:
     """Return the server and the path of a URL, for other programs; empty if it names no server that can be read."""
     try:
-        parts = urlsplit(_STORE_LOGIN.sub(r"\1", url))
+        parts = urlsplit(_DATABASE_USERINFO_PATTERN.sub(r"\1", url))
         if not parts.hostname or parts.port == 0:  # what follows the colon of a mistyped login raises as a port
             return ""
     except ValueError:
@@ -47,41 +47,43 @@ def without_login(url: str) -> str:
     return urlunsplit((parts.scheme, parts.netloc.rpartition("@")[2], parts.path, "", ""))
 
 
-def is_cut_short(store: str) -> bool:
+def has_unescaped_at_sign(database_url: str) -> bool:
     """Return whether the driver would take the end of a store's password for its host, because of an `@` in it."""
-    login = _STORE_LOGIN.match(store)
-    return login is not None and login["rest"] is not None
+    userinfo = _DATABASE_USERINFO_PATTERN.match(database_url)
+    return userinfo is not None and userinfo["rest"] is not None
 
 
-def with_hidden_login(url: str) -> str:
+def redact_url(url: str) -> str:
     """Return a URL for people, with `***` for its password or for Serf's key. In doubt, more is hidden."""
     scheme, _, rest = url.partition("://")
-    login, _, place = rest.rpartition("@")
-    user, has_password, _ = login.partition(":")
+    userinfo, _, address = rest.rpartition("@")
+    user, has_password, _ = userinfo.partition(":")
     if has_password:
-        return f"{scheme}://{user}:***@{place}"
-    return f"{scheme}://***@{place}" if login and scheme == "serf" else url
+        return f"{scheme}://{user}:***@{address}"
+    return f"{scheme}://***@{address}" if userinfo and scheme == "serf" else url
 
 
-def with_hidden_passwords(text: str) -> str:
+def redact_passwords(text: str) -> str:
     """Return a text with `***` for the password of every URL in it."""
-    return _PASSWORD.sub(r"\1:***@", text)
+    return _URL_PASSWORD_PATTERN.sub(r"\1:***@", text)
 
 
-REFERENCE: Final = "secret://"
-SECRET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
-SECRET_RULE: Final = "a name has 1 to 64 letters, digits, '.', '_', '-', and begins with a letter or digit"  # noqa: S105
+SECRET_PREFIX: Final = "secret://"
+SECRET_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+SECRET_NAME_RULE: Final = "a name has 1 to 64 letters, digits, '.', '_', '-', and begins with a letter or digit"  # noqa: S105
 
 
-def is_reference(text: str) -> bool:
+def is_secret_reference(text: str) -> bool:
     """Tell whether a text names a secret, and is nothing else."""
-    return text.startswith(REFERENCE) and SECRET_NAME.fullmatch(text.removeprefix(REFERENCE)) is not None
+    return (
+        text.startswith(SECRET_PREFIX) and SECRET_NAME_PATTERN.fullmatch(text.removeprefix(SECRET_PREFIX)) is not None
+    )
 
 
-def _reference(text: str) -> str:
-    if not is_reference(text):
+def _validate_secret_reference(text: str) -> str:
+    if not is_secret_reference(text):
         raise ValueError("write secret://NAME, and keep the value in a file of that name in WARRENER_SECRETS")
     return text
 
 
-SecretReference = Annotated[str, Field(max_length=1_000), AfterValidator(_reference)]
+SecretReference = Annotated[str, Field(max_length=1_000), AfterValidator(_validate_secret_reference)]

@@ -45,11 +45,11 @@ class ClientClosedError(WarrenerError, RuntimeError):
         super().__init__(message)
 
 
-class Refused(WarrenerError):
+class InvalidRequestError(WarrenerError):
     """The input is wrong; repeating it unchanged is useless."""
 
 
-class InvalidWorkflow(Refused):
+class InvalidWorkflowError(InvalidRequestError):
     """A workflow definition, or the parameters of a run, cannot be accepted.
 
     `problems` has a sentence for each fault, with its place (file:line where known).
@@ -60,35 +60,35 @@ class InvalidWorkflow(Refused):
         super().__init__("\n".join(self.problems))
 
 
-class InvalidMessage(Refused):
+class InvalidMessageError(InvalidRequestError):
     """A message cannot be read: malformed, of an unknown kind, or of a newer version."""
 
 
-class Forged(Refused):
+class ForgedMessageError(InvalidRequestError):
     """A message lacks the proof that it needs; its sender has no right to send it."""
 
 
-class InvalidSettings(Refused):
+class InvalidSettingsError(InvalidRequestError):
     """A setting is missing or wrong; the error names its variable."""
 
 
-class StoreRefused(Refused):
+class StoreRejectedError(InvalidRequestError):
     """The database does not take a value (a duplicate key, a number out of range); the transaction was undone."""
 
 
-class NotFound(Refused):
+class NotFoundError(InvalidRequestError):
     """The gateway does not have what the request names."""
 
 
-class Conflict(Refused):
+class ConflictError(InvalidRequestError):
     """The state of the run, the task or the worker does not allow this request."""
 
 
-class Unavailable(WarrenerError):
+class UnavailableError(WarrenerError):
     """A part of the system is away; repeat later."""
 
 
-class Overloaded(Unavailable):
+class OverloadedError(UnavailableError):
     """More is asked for than can be taken now.
 
     The request had no effect; repeat it after `retry_after_s`, and more slowly.
@@ -99,50 +99,50 @@ class Overloaded(Unavailable):
         super().__init__(message)
 
 
-class BrokerUnavailable(Unavailable):
+class BrokerUnavailableError(UnavailableError):
     """The broker cannot be reached, or did not confirm in time (the message may still have arrived)."""
 
 
-class Unroutable(BrokerUnavailable):
+class UnroutableError(BrokerUnavailableError):
     """The broker has no queue for this routing key; it did not keep the message."""
 
 
-class QueueFull(BrokerUnavailable):
+class QueueFullError(BrokerUnavailableError):
     """A queue that must not grow holds as much as it may; the broker did not keep the message."""
 
 
-class BrokerBlocked(BrokerUnavailable):
+class BrokerBlockedError(BrokerUnavailableError):
     """The broker takes no messages because it is short of memory or disk; consuming goes on meanwhile.
 
     A message that was on its way before may arrive afterwards.
     """
 
 
-class StoreUnavailable(Unavailable):
+class StoreUnavailableError(UnavailableError):
     """The database cannot be reached; the transaction did not commit, as far as can be known."""
 
 
-class GossipUnavailable(Unavailable):
+class MembershipUnavailableError(UnavailableError):
     """The Serf agent cannot be reached, or refused the key."""
 
 
-class GatewayUnavailable(Unavailable):
+class GatewayUnavailableError(UnavailableError):
     """The gateway cannot be reached."""
 
 
-class Fenced(WarrenerError):
+class FencedError(WarrenerError):
     """A write carried an epoch of a shard, or a token of a keeper, that is no longer the newest; it had no effect."""
 
 
-class Undone(WarrenerError):
+class DependentWriteError(WarrenerError):
     """An earlier change could not be written, and this one was built on it: neither was written."""
 
 
-class IllegalMove(WarrenerError):
+class IllegalTransitionError(WarrenerError):
     """The table of states has no such move."""
 
 
-class Cause(StrEnum):
+class FailureCause(StrEnum):
     """The reason why an attempt failed; retry rules choose by it."""
 
     EXIT = "exit"  # the command ended with another code than 0, or by a signal
@@ -161,29 +161,31 @@ class Cause(StrEnum):
     CANCELLED = "cancelled"  # stopped on request
 
 
-class TaskFailed(WarrenerError):
+class TaskFailedError(WarrenerError):
     """The work failed.
 
     Retry rules look at `cause`, people read the message. `blames_host`: the host is at fault, and the work could
     succeed on another one.
     """
 
-    def __init__(self, cause: Cause, message: str, *, exit_code: int | None = None, blames_host: bool = False) -> None:
+    def __init__(
+        self, cause: FailureCause, message: str, *, exit_code: int | None = None, blames_host: bool = False
+    ) -> None:
         self.cause = cause
         self.exit_code = exit_code
         self.blames_host = blames_host
         super().__init__(message)
 
 
-def plain_words(text: str) -> str:
+def explain_connection_error(text: str) -> str:
     """Return the meaning of a system's or library's words for a failed connection; other text stays as it is."""
-    for theirs, ours in _PLAIN:
-        if theirs in text:
-            return ours
+    for fragment, explanation in _CONNECTION_ERROR_EXPLANATIONS:
+        if fragment in text:
+            return explanation
     return text
 
 
-_PLAIN = (
+_CONNECTION_ERROR_EXPLANATIONS = (
     ("Connect call failed", "connection refused: nothing listens there"),
     ("Connection refused", "connection refused: nothing listens there"),
     ("Name or service not known", "there is no host of this name"),
@@ -204,13 +206,13 @@ _PLAIN = (
 )
 
 
-def in_short(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Return the text of an error, or its name if it has none."""
     return str(error) or type(error).__name__
 
 
-class TargetDown(TaskFailed):
+class TargetDownError(TaskFailedError):
     """The service behind a task cannot be used now. The task waits for its circuit, and spends no retry."""
 
     def __init__(self, message: str) -> None:
-        super().__init__(Cause.TARGET_DOWN, message)
+        super().__init__(FailureCause.TARGET_DOWN, message)

@@ -22,93 +22,93 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, AwareDatetime, BeforeValidator, Field, ValidationError, WrapValidator
 from pydantic_core import PydanticCustomError
 
-LARGEST = 2**31 - 1
+MAX_INT32 = 2**31 - 1
 """The largest number of a column of whole numbers."""
 
-Count = Annotated[int, Field(ge=0, le=LARGEST)]
+Count = Annotated[int, Field(ge=0, le=MAX_INT32)]
 """A count."""
-Serial = Annotated[int, Field(ge=0, le=2**63 - 1)]
+SequenceNumber = Annotated[int, Field(ge=0, le=2**63 - 1)]
 """A number that counts up for as long as a program lives, or a table."""
-Number = Annotated[int, Field(ge=-(2**63), le=2**63 - 1)]
+Int64 = Annotated[int, Field(ge=-(2**63), le=2**63 - 1)]
 """Any whole number in the store: an odd one must not make an answer fail."""
-Code = Annotated[int, Field(ge=-LARGEST, le=LARGEST)]
+ExitCode = Annotated[int, Field(ge=-MAX_INT32, le=MAX_INT32)]
 """The exit code of a process."""
-LONGEST_S = 1e9
-Seconds = Annotated[float, Field(ge=0, le=LONGEST_S, allow_inf_nan=False)]
+MAX_DURATION_S = 1e9
+Seconds = Annotated[float, Field(ge=0, le=MAX_DURATION_S, allow_inf_nan=False)]
 """A length of time, of at most thirty years."""
-Load = Annotated[float, Field(ge=0, le=1e6, allow_inf_nan=False)]
+CpuLoad = Annotated[float, Field(ge=0, le=1e6, allow_inf_nan=False)]
 """Runnable threads per core."""
 
-LONGEST_WORD = 255
-Word = Annotated[str, Field(max_length=LONGEST_WORD)]
+MAX_SHORT_STRING_LENGTH = 255
+ShortString = Annotated[str, Field(max_length=MAX_SHORT_STRING_LENGTH)]
 """A name that others gave: of a host, a lane, a member."""
-Text = Annotated[str, Field(max_length=64 * 1024 * 1024)]
+LongString = Annotated[str, Field(max_length=64 * 1024 * 1024)]
 """A text that this deployment kept itself, such as a definition or a log."""
 
-_LONGEST_SENTENCE = 1_000
+_MAX_MESSAGE_LENGTH = 1_000
 
 
-def _cut(value: Any) -> Any:
-    if isinstance(value, str) and len(value) > _LONGEST_SENTENCE:
-        return f"{value[: _LONGEST_SENTENCE - 1]}…"
+def _truncate_message(value: Any) -> Any:
+    if isinstance(value, str) and len(value) > _MAX_MESSAGE_LENGTH:
+        return f"{value[: _MAX_MESSAGE_LENGTH - 1]}…"
     return value
 
 
-Sentence = Annotated[str, Field(max_length=_LONGEST_SENTENCE), BeforeValidator(_cut)]
+MessageText = Annotated[str, Field(max_length=_MAX_MESSAGE_LENGTH), BeforeValidator(_truncate_message)]
 """A text for people. A longer one is cut, and never refused."""
 
 
-def storable(text: str) -> str:
+def sanitize_for_storage(text: str) -> str:
     """Replace NUL, which programs print and PostgreSQL does not keep, and half characters, which no store keeps."""
     return text.replace("\0", "\N{REPLACEMENT CHARACTER}").encode(errors="replace").decode()
 
 
-Storable = AfterValidator(storable)
+SanitizeForStorage = AfterValidator(sanitize_for_storage)
 """Of every text of a message that is stored as it is."""
 
-MANY = 100_000
+MAX_RESPONSE_ITEMS = 100_000
 """The most items of an answer of this deployment's own."""
 
 
-EARLIEST = datetime(2, 1, 1, tzinfo=UTC)
-LATEST = datetime(9998, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC)
+MIN_DATETIME = datetime(2, 1, 1, tzinfo=UTC)
+MAX_DATETIME = datetime(9998, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC)
 
 
-def in_utc(moment: datetime) -> datetime:
+def to_utc(timestamp: datetime) -> datetime:
     """Return an aware moment in UTC; raises ValueError near the ends of the calendar."""
     try:
-        found = moment.astimezone(UTC)
+        found = timestamp.astimezone(UTC)
     except OverflowError:
         found = None
-    if found is None or not EARLIEST <= found <= LATEST:
-        raise ValueError(f"a moment lies between {EARLIEST.date()} and {LATEST.date()}, in UTC")
+    if found is None or not MIN_DATETIME <= found <= MAX_DATETIME:
+        raise ValueError(f"a moment lies between {MIN_DATETIME.date()} and {MAX_DATETIME.date()}, in UTC")
     return found
 
 
-def _read(value: Any, read: Any) -> datetime:
+def _validate_datetime(value: Any, handler: Any) -> datetime:
     try:
-        moment: datetime = read(value)
+        timestamp: datetime = handler(value)
     except ValidationError:
         raise PydanticCustomError(
             "instant", "a moment has a date, a time and an offset from UTC, such as 2026-12-18T09:30:00Z"
         ) from None
     try:
-        return in_utc(moment)
+        return to_utc(timestamp)
     except ValueError as error:
         raise PydanticCustomError("instant", "{why}", {"why": str(error)}) from None
 
 
-Instant = Annotated[AwareDatetime, WrapValidator(_read)]
+UtcDatetime = Annotated[AwareDatetime, WrapValidator(_validate_datetime)]
 """The type of every moment in a message, a request or an answer."""
 
 
-_ADDRESS = re.compile(r"[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252}[A-Za-z0-9])?")
+_EMAIL_PATTERN = re.compile(r"[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252}[A-Za-z0-9])?")
 
 
-def address(text: str) -> str:
+def validate_email_address(text: str) -> str:
     """Return an address of mail; raises ValueError."""
     try:
-        if _ADDRESS.fullmatch(text):
+        if _EMAIL_PATTERN.fullmatch(text):
             return Address(addr_spec=text).addr_spec
     except (MessageError, IndexError, ValueError):  # any error of the library that writes mails
         pass

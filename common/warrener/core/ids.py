@@ -16,25 +16,25 @@ from typing import NamedTuple, NewType
 RunId = NewType("RunId", str)
 WorkerName = NewType("WorkerName", str)
 """A worker's name, unique in the deployment: `[a-z0-9-]{1,64}`."""
-BootId = NewType("BootId", str)
+InstanceId = NewType("InstanceId", str)
 """One life of a worker process; a later one of the same worker sorts behind it."""
 
 ProjectName = NewType("ProjectName", str)
 """A project's name, as `is_project_name` has it."""
 DEFAULT_PROJECT = ProjectName("default")
 
-ITEM_NAME = r"[^/\[]+\[[^\]]*\]"
+ITEM_NAME_PATTERN = r"[^/\[]+\[[^\]]*\]"
 """The pattern of an item's name, `map[key]`. Its key may have any letter but the closing bracket."""
 
 MAX_SHARDS = 1024
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
-_VALUES = {letter: value for value, letter in enumerate(_ALPHABET)}
-_PAIRS = [high + low for high in _ALPHABET for low in _ALPHABET]
-_CHANCE_BITS = 28
-_BOOT_CHANCE_BITS = 38
+_DIGIT_VALUES = {letter: value for value, letter in enumerate(_ALPHABET)}
+_DIGIT_PAIRS = [high + low for high in _ALPHABET for low in _ALPHABET]
+_RANDOM_BITS = 28
+_INSTANCE_RANDOM_BITS = 38
 _SHARD_BITS = 10
-_NAME = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?")
-_RUN = re.compile(f"[{_ALPHABET}]{{16}}")
+_NAME_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?")
+_RUN_ID_PATTERN = re.compile(f"[{_ALPHABET}]{{16}}")
 
 
 class RunKey(NamedTuple):
@@ -82,50 +82,50 @@ NO_ATTEMPT = AttemptRef(RunId("0" * 16), 0, 1)
 def new_run_id(now: datetime, shard: int, rng: Random) -> RunId:
     """Make an id for a run of this shard."""
     milliseconds = int(now.timestamp() * 1000)
-    number = (milliseconds << _SHARD_BITS | shard) << _CHANCE_BITS | rng.getrandbits(_CHANCE_BITS)
-    return RunId(_letters(number))
+    number = (milliseconds << _SHARD_BITS | shard) << _RANDOM_BITS | rng.getrandbits(_RANDOM_BITS)
+    return RunId(_encode_base32(number))
 
 
-def new_boot_id(now: datetime, rng: Random) -> BootId:
+def new_instance_id(now: datetime, rng: Random) -> InstanceId:
     """Make an id for a worker's new life: 42 bits of milliseconds since 1970, 38 bits of chance."""
-    number = int(now.timestamp() * 1000) << _BOOT_CHANCE_BITS | rng.getrandbits(_BOOT_CHANCE_BITS)
-    return BootId(_letters(number))
+    number = int(now.timestamp() * 1000) << _INSTANCE_RANDOM_BITS | rng.getrandbits(_INSTANCE_RANDOM_BITS)
+    return InstanceId(_encode_base32(number))
 
 
-def shard_of(run: str) -> int:
+def get_run_shard(run: str) -> int:
     """Return the shard that a run's id carries."""
     # The shard's 10 bits lie above 28 bits of chance: within the characters 9 to 7 counted from the right.
-    high = _VALUES[run[-8]] << 10 | _VALUES[run[-7]] << 5 | _VALUES[run[-6]]
+    high = _DIGIT_VALUES[run[-8]] << 10 | _DIGIT_VALUES[run[-7]] << 5 | _DIGIT_VALUES[run[-6]]
     return high >> 3 & MAX_SHARDS - 1
 
 
-def shard_for(name: RunKey, shards: int) -> int:
+def choose_shard(run_key: RunKey, shards: int) -> int:
     """Choose the shard of a new run: the same key always gives the same shard."""
-    within = "" if name.project == DEFAULT_PROJECT else f"{name.project}\0"
-    digest = hashlib.blake2b(f"{within}{name.owner}\0{name.key}".encode(), digest_size=8).digest()
+    project_prefix = "" if run_key.project == DEFAULT_PROJECT else f"{run_key.project}\0"
+    digest = hashlib.blake2b(f"{project_prefix}{run_key.owner}\0{run_key.key}".encode(), digest_size=8).digest()
     return int.from_bytes(digest) % shards
 
 
 def new_token(rng: Random) -> str:
     """Make a random name of 80 bits: message ids, boot ids, idempotency keys."""
-    return _letters(rng.getrandbits(80))
+    return _encode_base32(rng.getrandbits(80))
 
 
-def _letters(number: int) -> str:
+def _encode_base32(number: int) -> str:
     """Write 80 bits in 16 characters."""
-    return "".join([_PAIRS[number >> place & 1023] for place in range(70, -1, -10)])
+    return "".join([_DIGIT_PAIRS[number >> shift & 1023] for shift in range(70, -1, -10)])
 
 
-def is_name(text: str) -> bool:
+def is_valid_name(text: str) -> bool:
     """Tell whether a text may name a worker, a site or an app: it travels in routing keys and file names."""
-    return _NAME.fullmatch(text) is not None
+    return _NAME_PATTERN.fullmatch(text) is not None
 
 
 def is_run_id(text: str) -> bool:
     """Tell whether a text is the id of a run."""
-    return _RUN.fullmatch(text) is not None
+    return _RUN_ID_PATTERN.fullmatch(text) is not None
 
 
 def is_project_name(text: str) -> bool:
     """Tell whether a text may name a project: a name, but no run's id, because folders of both lie side by side."""
-    return is_name(text) and not is_run_id(text)
+    return is_valid_name(text) and not is_run_id(text)

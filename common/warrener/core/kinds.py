@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 
-class Kind(StrEnum):
+class TaskKind(StrEnum):
     """The kinds of tasks. The first four have workers of their own; the scheduler sees to the others."""
 
     ENV = "env"
@@ -18,17 +18,21 @@ class Kind(StrEnum):
     APPROVE = "approve"  # a person answers, and nothing else happens
 
 
-WITHOUT_WORKERS = frozenset({Kind.SWITCH, Kind.WORKFLOW, Kind.APPROVE})
+WORKERLESS_KINDS = frozenset({TaskKind.SWITCH, TaskKind.WORKFLOW, TaskKind.APPROVE})
 """The kinds whose tasks no worker does."""
 
-PROGRAMS: Mapping[str, str] = {Kind.ENV: "env_setup", Kind.STAGE: "data_staging", Kind.JOB: "job_submission"}
+SERVICE_BY_KIND: Mapping[str, str] = {
+    TaskKind.ENV: "env_setup",
+    TaskKind.STAGE: "data_staging",
+    TaskKind.JOB: "job_submission",
+}
 """The program of each kind, for `warrener serve`; users' own programs serve calls."""
 
-SITE_BOUND = frozenset({Kind.ENV, Kind.STAGE, Kind.JOB})
+SITE_BOUND_KINDS = frozenset({TaskKind.ENV, TaskKind.STAGE, TaskKind.JOB})
 """The kinds whose tasks of one run must share a file system."""
 
 MAX_OUTPUT_BYTES = 64 * 1024
 """The largest output of a task, as JSON; larger data is staged."""
 
-REGISTERED = "__warrener__"
+REGISTRATION_ATTRIBUTE = "__warrener__"
 """The attribute of a function of a user's own worker: its name in workflows, and the function itself."""

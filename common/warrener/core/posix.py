@@ -23,7 +23,7 @@ exec /bin/sh -e "$@"
 """
 
 
-def script_command(script: str) -> list[str]:
+def build_script_command(script: str) -> list[str]:
     """Return the command that runs a script.
 
     Args:
@@ -44,13 +44,13 @@ def script_command(script: str) -> list[str]:
     return [*interpreter, "-c", script]
 
 
-def with_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
+def add_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
     """Let the default command of a script also work on a host without bash.
 
     The choice is made when the command starts, because only the host that runs it knows which shells it has.
 
     Args:
-        argv: Any command. Only the default command of `script_command` is changed.
+        argv: Any command. Only the default command of `build_script_command` is changed.
 
     Returns:
         A command that runs bash if it exists, and otherwise prints a warning and runs `/bin/sh -e`.

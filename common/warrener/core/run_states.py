@@ -2,7 +2,7 @@
 
 One table has its moves, and its end follows from its tasks.
 
-Every change of a run's state is a row of `RUN_MOVES`; `move_run` applies one. `scripts/draw-states` draws the table.
+Every change of a run's state is a row of `RUN_TRANSITIONS`; `apply_run_transition` applies one. `scripts/draw-states` draws the table.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import NamedTuple
 
-from warrener.core.errors import IllegalMove
-from warrener.core.task_states import State
+from warrener.core.errors import IllegalTransitionError
+from warrener.core.task_states import TaskState
 
 
 class RunState(StrEnum):
@@ -25,7 +25,7 @@ class RunState(StrEnum):
     CANCELLED = "cancelled"
 
 
-class RunMove(StrEnum):
+class RunTransition(StrEnum):
     """The moves of runs."""
 
     EXPAND = "expand"  # all of its tasks are written
@@ -38,9 +38,9 @@ class RunMove(StrEnum):
     QUEUE = "queue"  # a person restarts the run, and it has to pass admission first
 
 
-S, M = RunState, RunMove
+S, M = RunState, RunTransition
 
-RUN_MOVES: dict[tuple[RunState, RunMove], RunState] = {
+RUN_TRANSITIONS: dict[tuple[RunState, RunTransition], RunState] = {
     (S.ACCEPTED, M.EXPAND): S.RUNNING,
     (S.ACCEPTED, M.SUCCEED): S.SUCCEEDED,  # a queued restart returns to its previous end
     (S.ACCEPTED, M.FAIL): S.FAILED,  # it cannot be planned
@@ -63,37 +63,37 @@ RUN_MOVES: dict[tuple[RunState, RunMove], RunState] = {
     (S.CANCELLED, M.QUEUE): S.ACCEPTED,
 }
 
-FINAL = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED})
+FINAL_RUN_STATES = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED})
 """Where a run ends. Only a person's wish leaves these."""
 
-COUNTS_AS_FAILED = frozenset({State.FAILED, State.EXPIRED})
+COUNTS_AS_FAILED = frozenset({TaskState.FAILED, TaskState.EXPIRED})
 """The causes of a failed run, unless they are excused. A task behind them, `upstream_failed`, is none of its own."""
-COUNTS_AS_CANCELLED = frozenset({State.CANCELLED})
-HALTED = "halted:"
+COUNTS_AS_CANCELLED = frozenset({TaskState.CANCELLED})
+HALTED_PREFIX = "halted:"
 """Stands before the rule `on_failure` of a run once it was applied; a retry gives the rule back."""
 
 
-def move_run(state: RunState, what: RunMove) -> RunState:
+def apply_run_transition(state: RunState, transition: RunTransition) -> RunState:
     """Return the state after a move; raises IllegalMove, without any change, if the table has no such row."""
     try:
-        return RUN_MOVES[state, what]
+        return RUN_TRANSITIONS[state, transition]
     except KeyError:
-        raise IllegalMove(f"a run that is {state} cannot {what}") from None
+        raise IllegalTransitionError(f"a run that is {state} cannot {transition}") from None
 
 
-def ending(*, failed: int, cancelled: int, outcome: str | None = None) -> RunMove:
+def choose_final_transition(*, failed: int, cancelled: int, outcome: str | None = None) -> RunTransition:
     """Return the end of a run by the number of its failed and cancelled tasks.
 
     A failure outweighs a cancelled task, because a person must look at it. `outcome`: what one task has decided.
     """
     if outcome is not None:
-        return RunMove.SUCCEED if outcome == RunState.SUCCEEDED else RunMove.FAIL
+        return RunTransition.SUCCEED if outcome == RunState.SUCCEEDED else RunTransition.FAIL
     if failed:
-        return RunMove.FAIL
-    return RunMove.CONFIRM_CANCEL if cancelled else RunMove.SUCCEED
+        return RunTransition.FAIL
+    return RunTransition.CONFIRM_CANCEL if cancelled else RunTransition.SUCCEED
 
 
-class SoFar(NamedTuple):
+class InterimRunResult(NamedTuple):
     """How a run went before its closing tasks, which read these fields as `run.state` and so on."""
 
     state: str
@@ -102,12 +102,14 @@ class SoFar(NamedTuple):
     aborted: bool
 
 
-def so_far(*, failed: int, cancelled: int, outcome: str | None) -> SoFar:
+def compute_interim_result(*, failed: int, cancelled: int, outcome: str | None) -> InterimRunResult:
     """Return how a run would end now. `outcome`: what `abort_on` has decided."""
-    state = move_run(RunState.RUNNING, ending(failed=failed, cancelled=cancelled, outcome=outcome))
-    return SoFar(state.value, failed, cancelled, aborted=outcome is not None)
+    state = apply_run_transition(
+        RunState.RUNNING, choose_final_transition(failed=failed, cancelled=cancelled, outcome=outcome)
+    )
+    return InterimRunResult(state.value, failed, cancelled, aborted=outcome is not None)
 
 
-def site_name(place: str | None) -> str:
+def parse_site_name(location: str | None) -> str:
     """Return the site of a run's place: `north` for `north~k7f2`, which names a folder of that site."""
-    return (place or "").partition("~")[0]
+    return (location or "").partition("~")[0]

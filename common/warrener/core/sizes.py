@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-_WRITTEN = re.compile(r"(\d{1,15}(?:\.\d{1,9})?)\s*([kmgtp]?)(i?)b?", re.IGNORECASE)
+_SIZE_PATTERN = re.compile(r"(\d{1,15}(?:\.\d{1,9})?)\s*([kmgtp]?)(i?)b?", re.IGNORECASE)
 _UNITS = " kmgtp"
 
 
-def size_text(size_bytes: int) -> str:
+def format_size(size_bytes: int) -> str:
     """Spell a size for people: `48.2 kB`."""
     size, units = float(size_bytes), iter(("kB", "MB", "GB", "TB"))
     if size < 1000:  # noqa: PLR2004
@@ -19,15 +19,15 @@ def size_text(size_bytes: int) -> str:
     return f"{size:.1f} {unit}"
 
 
-def binary_size_text(size_bytes: int) -> str:
+def format_binary_size(size_bytes: int) -> str:
     """Spell a size in the units of memory: `1.5 GiB`."""
     power = min(5, max(1, (size_bytes.bit_length() - 1) // 10))
     return f"{size_bytes / 1024**power:.4g} {' KMGTP'[power]}iB"
 
 
-def read_size(text: str) -> int:
+def parse_size(text: str) -> int:
     """Read a size as people write it, in bytes; raises ValueError, saying how to write one."""
-    found = _WRITTEN.fullmatch(text.strip())
+    found = _SIZE_PATTERN.fullmatch(text.strip())
     if found is None:
         raise ValueError(f"{text[:40]!r} is no size; write 500MB, 10GB, 2TB, or 10GiB")
     number, unit, binary = found.groups()

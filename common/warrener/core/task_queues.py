@@ -14,102 +14,102 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import NewType
 
-from warrener.core.ids import is_name
-from warrener.core.kinds import SITE_BOUND, Kind
+from warrener.core.ids import is_valid_name
+from warrener.core.kinds import SITE_BOUND_KINDS, TaskKind
 
-Lane = NewType("Lane", str)
+TaskQueue = NewType("TaskQueue", str)
 
-HERE = "here"
+LOCAL_TARGET = "here"
 """The name of the target of jobs that name none."""
 
-OF_ACCOUNT = "--"
+ACCOUNT_SEPARATOR = "--"
 """Stands between a target and an account there. No target has it in its name, so no job can name an account."""
 
-_APP, _WORKER = "call.", "worker."
-BOUND = frozenset(Lane(kind.value) for kind in SITE_BOUND)
+_APP_PREFIX, _WORKER_PREFIX = "call.", "worker."
+SITE_BOUND_QUEUES = frozenset(TaskQueue(kind.value) for kind in SITE_BOUND_KINDS)
 """The lanes whose tasks of one run must share a file system, unless they name a site."""
 
 
-def of_kind(kind: Kind, apps: Iterable[str] = ()) -> tuple[Lane, ...]:
+def get_kind_queues(kind: TaskKind, apps: Iterable[str] = ()) -> tuple[TaskQueue, ...]:
     """Return the lanes that a worker of a kind shares with others.
 
     One of calls has a lane for each app, and one of jobs may have one for each target that jobs name.
     """
-    named = tuple(dict.fromkeys(Lane(f"{kind}.{app}") for app in apps))
-    return named if named or kind is Kind.CALL else (Lane(kind.value),)
+    named = tuple(dict.fromkeys(TaskQueue(f"{kind}.{app}") for app in apps))
+    return named if named or kind is TaskKind.CALL else (TaskQueue(kind.value),)
 
 
-def of_app(app: str) -> Lane:
+def get_app_queue(app: str) -> TaskQueue:
     """Return the lane of an app's functions."""
-    return Lane(f"{_APP}{app}")
+    return TaskQueue(f"{_APP_PREFIX}{app}")
 
 
-def of_job(target: str | None) -> Lane:
+def get_job_queue(target: str | None) -> TaskQueue:
     """Return the lane of jobs for a target; None, or `here`: any worker of jobs."""
-    return Lane(Kind.JOB.value if target in (None, HERE) else f"{Kind.JOB}.{target}")
+    return TaskQueue(TaskKind.JOB.value if target in (None, LOCAL_TARGET) else f"{TaskKind.JOB}.{target}")
 
 
-def with_account(target: str, account: str) -> str:
+def qualify_with_account(target: str, account: str) -> str:
     """Return the name under which the jobs of an account at a target are served; without one, that of the target."""
-    return f"{target}{OF_ACCOUNT}{account}" if account else target
+    return f"{target}{ACCOUNT_SEPARATOR}{account}" if account else target
 
 
 def is_target_name(text: str) -> bool:
     """Tell whether a text may name a target."""
-    return is_name(text) and OF_ACCOUNT not in text
+    return is_valid_name(text) and ACCOUNT_SEPARATOR not in text
 
 
-def target_of(lane: str) -> str | None:
+def get_queue_target(task_queue: str) -> str | None:
     """Return the target whose jobs have this lane; None for every other lane."""
-    kind, _, target = lane.partition(".")
-    return (target.partition(OF_ACCOUNT)[0] or HERE) if kind == Kind.JOB.value else None
+    kind, _, target = task_queue.partition(".")
+    return (target.partition(ACCOUNT_SEPARATOR)[0] or LOCAL_TARGET) if kind == TaskKind.JOB.value else None
 
 
-def targets_of(lanes: Iterable[str]) -> list[str]:
+def get_queue_targets(task_queues: Iterable[str]) -> list[str]:
     """Return the targets whose jobs have these lanes."""
-    return [target for lane in lanes if (target := target_of(lane)) is not None]
+    return [target for task_queue in task_queues if (target := get_queue_target(task_queue)) is not None]
 
 
-def of_worker(name: str) -> Lane:
+def get_worker_queue(name: str) -> TaskQueue:
     """Return the lane of one worker alone."""
-    return Lane(f"{_WORKER}{name}")
+    return TaskQueue(f"{_WORKER_PREFIX}{name}")
 
 
 @lru_cache(maxsize=4096)  # asked twice for every call
-def app_of(lane: str) -> str | None:
+def get_queue_app(task_queue: str) -> str | None:
     """Return the app whose lane this is; None for every other lane."""
-    return lane.removeprefix(_APP) if lane.startswith(_APP) else None
+    return task_queue.removeprefix(_APP_PREFIX) if task_queue.startswith(_APP_PREFIX) else None
 
 
-def is_of_worker(lane: str) -> bool:
+def is_worker_queue(task_queue: str) -> bool:
     """Tell whether a lane belongs to one worker alone."""
-    return lane.startswith(_WORKER)
+    return task_queue.startswith(_WORKER_PREFIX)
 
 
-def line_of(lane: Lane, limits: str, site: str = "", profile: str = "") -> Lane:
+def build_ready_queue_name(task_queue: TaskQueue, limits: str, site: str = "", scheduling_key: str = "") -> TaskQueue:
     """Return the line of a lane in which tasks with these limits, this site and this profile stand while ready."""
-    lane = Lane(f"{lane}/{site}") if site else lane
-    lane = Lane(f"{lane}?{profile}") if profile else lane
-    return Lane(f"{limits}@{lane}") if limits else lane
+    task_queue = TaskQueue(f"{task_queue}/{site}") if site else task_queue
+    task_queue = TaskQueue(f"{task_queue}?{scheduling_key}") if scheduling_key else task_queue
+    return TaskQueue(f"{limits}@{task_queue}") if limits else task_queue
 
 
 @lru_cache(maxsize=4096)
-def lane_in(line: Lane) -> Lane:
+def parse_task_queue(ready_queue: TaskQueue) -> TaskQueue:
     """Return the lane of a line."""
-    return Lane(line.rpartition("@")[2].partition("?")[0].partition("/")[0])
+    return TaskQueue(ready_queue.rpartition("@")[2].partition("?")[0].partition("/")[0])
 
 
 @lru_cache(maxsize=4096)
-def site_in(line: str) -> str:
+def parse_queue_site(ready_queue: str) -> str:
     """Return the site that all tasks in a line name; empty for none."""
-    return line.rpartition("@")[2].partition("?")[0].partition("/")[2]
+    return ready_queue.rpartition("@")[2].partition("?")[0].partition("/")[2]
 
 
-def limits_in(line: str) -> str:
+def parse_queue_limits(ready_queue: str) -> str:
     """Return the limits of all tasks in a line; empty for none."""
-    return line.rpartition("@")[0]
+    return ready_queue.rpartition("@")[0]
 
 
-def profile_in(line: str) -> str:
+def parse_queue_scheduling_key(ready_queue: str) -> str:
     """Return the profile of all tasks in a line; empty for plain ones."""
-    return line.partition("?")[2]
+    return ready_queue.partition("?")[2]

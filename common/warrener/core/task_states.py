@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from warrener.core.errors import IllegalMove
+from warrener.core.errors import IllegalTransitionError
 
 
-class State(StrEnum):
+class TaskState(StrEnum):
     """The state of a task."""
 
     WAITING = "waiting"  # for its needs, or for its retry time
     READY = "ready"  # for its turn and a free slot
-    ORDERED = "ordered"  # an order is out; no worker holds the attempt yet
+    DISPATCHED = "ordered"  # an order is out; no worker holds the attempt yet
     RUNNING = "running"  # one worker holds the attempt under a lease
     UNREACHABLE = "unreachable"  # the holder is thought dead; its lease has not run out
     CANCELLING = "cancelling"  # wanted gone; the holder has not confirmed
@@ -29,22 +29,22 @@ class State(StrEnum):
     UPSTREAM_FAILED = "upstream_failed"  # one of its needs did not succeed
 
 
-class Move(StrEnum):
+class Transition(StrEnum):
     """The moves of tasks."""
 
     NEEDS_MET = "needs_met"  # its needs have ended as it wants, and its time has come
-    ORDER = "order"  # the scheduler sends an order; a new attempt begins
+    DISPATCH = "order"  # the scheduler sends an order; a new attempt begins
     GRANT = "grant"  # the owner gives the attempt to one worker
-    LOSE = "lose"  # the holder has fallen silent, or gossip says that it failed
-    FIND = "find"  # the holder came back in time
-    PLACE_ANEW = "place_anew"  # no worker claimed it in time, or its lease ran out
+    LOSE_CONTACT = "lose"  # the holder has fallen silent, or gossip says that it failed
+    REGAIN_CONTACT = "find"  # the holder came back in time
+    REQUEUE = "place_anew"  # no worker claimed it in time, or its lease ran out
     RETRY = "retry"  # the attempt failed, and the task has tries left
     REPEAT = "repeat"  # another attempt follows after a wait, and costs no retry
     SUCCEED = "succeed"
     HOLD = "hold"  # its run is paused, or it begins anew
     DEFER = "defer"  # others begin to work for it
     UNDEFER = "undefer"  # what it was deferred for has come
-    DECIDE = "decide"  # a task that needs no worker is done
+    RESOLVE = "decide"  # a task that needs no worker is done
     FAIL = "fail"
     CANCEL = "cancel"  # a person wants it gone
     CONFIRM_CANCEL = "confirm_cancel"  # the holder stopped it, or cannot hold it any longer
@@ -64,50 +64,50 @@ class SkipReason(StrEnum):
     WHEN = "when"  # its condition does not hold
     CASE = "case"  # its switch has chosen another case
     NEED = "need"  # a task that it needs came to another end
-    ASKED = "asked"  # a person skipped it
+    REQUESTED = "asked"  # a person skipped it
 
 
-S, M = State, Move
+S, M = TaskState, Transition
 
-MOVES: dict[tuple[State, Move], State] = {
+TRANSITIONS: dict[tuple[TaskState, Transition], TaskState] = {
     (S.WAITING, M.NEEDS_MET): S.READY,
     (S.WAITING, M.CANCEL): S.CANCELLED,
     (S.WAITING, M.EXPIRE): S.EXPIRED,
-    (S.WAITING, M.DECIDE): S.SUCCEEDED,
+    (S.WAITING, M.RESOLVE): S.SUCCEEDED,
     (S.WAITING, M.DEFER): S.DEFERRED,
     (S.WAITING, M.SKIP): S.SKIPPED,
     (S.WAITING, M.UPSTREAM_FAIL): S.UPSTREAM_FAILED,
     (S.WAITING, M.FAIL): S.FAILED,  # its template met outputs it cannot use
-    (S.READY, M.ORDER): S.ORDERED,
+    (S.READY, M.DISPATCH): S.DISPATCHED,
     (S.READY, M.CANCEL): S.CANCELLED,  # no worker holds it: there is no confirmation to wait for
     (S.READY, M.EXPIRE): S.EXPIRED,
     (S.READY, M.HOLD): S.WAITING,
     (S.READY, M.FAIL): S.FAILED,  # its templates cannot be filled in for the next attempt
-    (S.ORDERED, M.GRANT): S.RUNNING,
-    (S.ORDERED, M.PLACE_ANEW): S.READY,
-    (S.ORDERED, M.RETRY): S.WAITING,
-    (S.ORDERED, M.REPEAT): S.WAITING,
-    (S.ORDERED, M.SUCCEED): S.SUCCEEDED,  # a direct call
-    (S.ORDERED, M.FAIL): S.FAILED,
-    (S.ORDERED, M.EXPIRE): S.EXPIRED,  # no worker claimed it within its grace
-    (S.ORDERED, M.CANCEL): S.CANCELLING,
-    (S.RUNNING, M.LOSE): S.UNREACHABLE,
-    (S.RUNNING, M.PLACE_ANEW): S.READY,
+    (S.DISPATCHED, M.GRANT): S.RUNNING,
+    (S.DISPATCHED, M.REQUEUE): S.READY,
+    (S.DISPATCHED, M.RETRY): S.WAITING,
+    (S.DISPATCHED, M.REPEAT): S.WAITING,
+    (S.DISPATCHED, M.SUCCEED): S.SUCCEEDED,  # a direct call
+    (S.DISPATCHED, M.FAIL): S.FAILED,
+    (S.DISPATCHED, M.EXPIRE): S.EXPIRED,  # no worker claimed it within its grace
+    (S.DISPATCHED, M.CANCEL): S.CANCELLING,
+    (S.RUNNING, M.LOSE_CONTACT): S.UNREACHABLE,
+    (S.RUNNING, M.REQUEUE): S.READY,
     (S.RUNNING, M.RETRY): S.WAITING,
     (S.RUNNING, M.REPEAT): S.WAITING,
     (S.RUNNING, M.DEFER): S.DEFERRED,  # its program has left its end to an answer
     (S.RUNNING, M.SUCCEED): S.SUCCEEDED,
     (S.RUNNING, M.FAIL): S.FAILED,
     (S.RUNNING, M.CANCEL): S.CANCELLING,
-    (S.UNREACHABLE, M.FIND): S.RUNNING,
-    (S.UNREACHABLE, M.PLACE_ANEW): S.READY,
+    (S.UNREACHABLE, M.REGAIN_CONTACT): S.RUNNING,
+    (S.UNREACHABLE, M.REQUEUE): S.READY,
     (S.UNREACHABLE, M.RETRY): S.WAITING,
     (S.UNREACHABLE, M.REPEAT): S.WAITING,
     (S.UNREACHABLE, M.DEFER): S.DEFERRED,
     (S.UNREACHABLE, M.SUCCEED): S.SUCCEEDED,
     (S.UNREACHABLE, M.FAIL): S.FAILED,
     (S.UNREACHABLE, M.CANCEL): S.CANCELLING,
-    (S.DEFERRED, M.DECIDE): S.SUCCEEDED,
+    (S.DEFERRED, M.RESOLVE): S.SUCCEEDED,
     (S.DEFERRED, M.REPEAT): S.WAITING,
     (S.DEFERRED, M.UNDEFER): S.WAITING,
     (S.DEFERRED, M.FAIL): S.FAILED,
@@ -124,25 +124,25 @@ MOVES: dict[tuple[State, Move], State] = {
     (S.SKIPPED, M.REOPEN): S.WAITING,
 }
 
-FINAL = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED, S.EXPIRED, S.SKIPPED, S.UPSTREAM_FAILED})
+FINAL_TASK_STATES = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED, S.EXPIRED, S.SKIPPED, S.UPSTREAM_FAILED})
 """Where a task ends. Only `reopen` leaves these, on a retry, rerun or skip; a message never does."""
 
-IN_FLIGHT = frozenset({S.ORDERED, S.RUNNING, S.UNREACHABLE, S.CANCELLING})
+IN_FLIGHT_STATES = frozenset({S.DISPATCHED, S.RUNNING, S.UNREACHABLE, S.CANCELLING})
 """The states in which an attempt is out: as an order on its way, or with its worker."""
 
-HELD = frozenset({S.RUNNING, S.UNREACHABLE})
+LEASED_STATES = frozenset({S.RUNNING, S.UNREACHABLE})
 """The states in which a worker holds the attempt under a lease (a cancelling one may be held too: look at its
 holder)."""
 
 
-def move(state: State, what: Move) -> State:
+def apply_transition(state: TaskState, transition: Transition) -> TaskState:
     """Return the state after a move; raises IllegalMove, without any change, if the table has no such row."""
     try:
-        return MOVES[state, what]
+        return TRANSITIONS[state, transition]
     except KeyError:
-        raise IllegalMove(f"a task that is {state} cannot {what}") from None
+        raise IllegalTransitionError(f"a task that is {state} cannot {transition}") from None
 
 
-def may(state: State, what: Move) -> bool:
+def can_transition(state: TaskState, transition: Transition) -> bool:
     """Tell whether the table has this move."""
-    return (state, what) in MOVES
+    return (state, transition) in TRANSITIONS

@@ -13,99 +13,109 @@ from typing import Any
 from pydantic import BaseModel, ValidationError
 
 Json = Any
-Path = tuple[str | int, ...]
+JsonPath = tuple[str | int, ...]
 """The place of a value in JSON: the keys and positions that lead to it."""
 
 MAX_DEPTH = 64
-_SHORT = 40
-_FEW_FIELDS = 12
-_ITEMS_AT = 3
+_MAX_LIST_HINT_LENGTH = 40
+_MAX_LISTED_FIELDS = 12
+_STAGE_ITEMS_INDEX = 3
 """The deepest nesting of a definition or a parameter."""
-_MAX_LISTED = 50
-ENOUGH = 200
+_MAX_LISTED_PROBLEMS = 50
+MAX_PROBLEMS = 200
 """After this many problems the others are not examined closely, because good explanations take time."""
-CANDIDATES = 300
-_MAX_HINTS = 20
+MAX_SUGGESTION_CANDIDATES = 300
+_MAX_SUGGESTIONS = 20
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
     """One fault, with its place."""
 
-    path: Path
-    says: str
-    word: str = ""
+    path: JsonPath
+    message: str
+    unknown_name: str = ""
     """The possible misspelling. `sentences` looks for the nearest of the `known` words; to do so here would cost too
     much."""
-    known: Iterable[object] = field(default=(), repr=False, compare=False)
+    known_names: Iterable[object] = field(default=(), repr=False, compare=False)
 
 
-def join(path: Iterable[object]) -> str:
+def format_path(path: Iterable[object]) -> str:
     """Write a place as people do: `tasks.plot.job.argv[2]`."""
     text = ""
-    for step in path:
-        text += f"[{step}]" if isinstance(step, int) else f".{printable(step)}" if text else printable(step)
+    for segment in path:
+        text += (
+            f"[{segment}]" if isinstance(segment, int) else f".{format_name(segment)}" if text else format_name(segment)
+        )
     return text
 
 
-def as_written(path: Path) -> Path:
+def to_source_path(path: JsonPath) -> JsonPath:
     """Turn a place in a section into its place in the workflow: `stage` is the list of its items."""
-    is_item = len(path) > _ITEMS_AT and path[0] == "tasks" and path[2 : _ITEMS_AT + 1] == ("stage", "items")
-    return path[:_ITEMS_AT] + path[_ITEMS_AT + 1 :] if is_item else path
+    is_item = (
+        len(path) > _STAGE_ITEMS_INDEX and path[0] == "tasks" and path[2 : _STAGE_ITEMS_INDEX + 1] == ("stage", "items")
+    )
+    return path[:_STAGE_ITEMS_INDEX] + path[_STAGE_ITEMS_INDEX + 1 :] if is_item else path
 
 
-def dotted(path: Path) -> str:
+def format_location(path: JsonPath) -> str:
     """Write the place of a problem, for definitions without lines."""
-    return join(path) or "the workflow"
+    return format_path(path) or "the workflow"
 
 
-def sentences(problems: Iterable[Problem], place: typing.Callable[[Path], str] = dotted) -> list[str]:
+def format_problems(
+    problems: Iterable[Problem], locate: typing.Callable[[JsonPath], str] = format_location
+) -> list[str]:
     """Write a bounded number of problems as sentences, without repetitions."""
-    unique = {f"{place(as_written(problem.path))}: {problem.says}": problem for problem in problems}
-    told = [
-        f"{says}{meant(problem.word, problem.known) if problem.word and n < _MAX_HINTS else ''}"
-        for n, (says, problem) in enumerate(islice(unique.items(), _MAX_LISTED))
+    unique = {f"{locate(to_source_path(problem.path))}: {problem.message}": problem for problem in problems}
+    messages = [
+        f"{message}{suggest_name(problem.unknown_name, problem.known_names) if problem.unknown_name and n < _MAX_SUGGESTIONS else ''}"
+        for n, (message, problem) in enumerate(islice(unique.items(), _MAX_LISTED_PROBLEMS))
     ]
-    return told if len(unique) <= _MAX_LISTED else [*told, f"… and {len(unique) - _MAX_LISTED} more problems"]
+    return (
+        messages
+        if len(unique) <= _MAX_LISTED_PROBLEMS
+        else [*messages, f"… and {len(unique) - _MAX_LISTED_PROBLEMS} more problems"]
+    )
 
 
-def in_order(problems: Iterable[Problem], definition: Json) -> list[Problem]:
+def sort_problems(problems: Iterable[Problem], definition: Json) -> list[Problem]:
     """Sort problems by their places in the input."""
-    orders: dict[int, dict[object, int]] = {}
+    key_positions: dict[int, dict[object, int]] = {}
 
-    def place(problem: Problem) -> list[int]:
-        here, steps = definition, []
-        for step in as_written(problem.path):
-            if isinstance(here, dict):
-                if id(here) not in orders:
-                    orders[id(here)] = {name: n for n, name in enumerate(here)}
-                steps.append(orders[id(here)].get(step, -1))
-                here = here.get(step)
-            elif isinstance(here, list) and isinstance(step, int) and 0 <= step < len(here):
-                steps.append(step)
-                here = here[step]
+    def get_position(problem: Problem) -> list[int]:
+        node, position = definition, []
+        for step in to_source_path(problem.path):
+            if isinstance(node, dict):
+                if id(node) not in key_positions:
+                    key_positions[id(node)] = {name: n for n, name in enumerate(node)}
+                position.append(key_positions[id(node)].get(step, -1))
+                node = node.get(step)
+            elif isinstance(node, list) and isinstance(step, int) and 0 <= step < len(node):
+                position.append(step)
+                node = node[step]
             else:
                 break
-        return steps
+        return position
 
-    return sorted(problems, key=place)
+    return sorted(problems, key=get_position)
 
 
-def meant(word: object, known: Iterable[object]) -> str:
+def suggest_name(unknown: object, known_names: Iterable[object]) -> str:
     """Return `; did you mean 'x'?` if one of the known words is near, otherwise an empty text."""
-    some = [str(name) for _, name in zip(range(CANDIDATES), known, strict=False)]
-    near = difflib.get_close_matches(str(word)[:40], some, n=1, cutoff=0.6)
-    return f"; did you mean '{printable(near[0])}'?" if near else ""
+    candidates = [str(name) for _, name in zip(range(MAX_SUGGESTION_CANDIDATES), known_names, strict=False)]
+    matches = difflib.get_close_matches(str(unknown)[:40], candidates, n=1, cutoff=0.6)
+    return f"; did you mean '{format_name(matches[0])}'?" if matches else ""
 
 
-def printable(word: object) -> str:
+def format_name(name: object) -> str:
     """Return a name for use in a sentence: bounded, and without signs that steer a terminal."""
-    text = str(word)
-    shown = "".join(letter if letter.isprintable() else "�" for letter in text[:60])
-    return shown if len(text) <= len(shown) else f"{shown}…"
+    text = str(name)
+    cleaned = "".join(char if char.isprintable() else "�" for char in text[:60])
+    return cleaned if len(text) <= len(cleaned) else f"{cleaned}…"
 
 
-def show(value: Json) -> str:
+def describe_value(value: Json) -> str:
     """Show a value within a sentence: its type, and its beginning."""
     if value is None:
         return "nothing (null)"
@@ -118,33 +128,37 @@ def show(value: Json) -> str:
     return "a list" if isinstance(value, (list, tuple)) else "a mapping" if isinstance(value, Mapping) else "no JSON"
 
 
-def not_json(value: Any, path: Path = ()) -> Iterator[Problem]:
+def find_non_json(value: Any, path: JsonPath = ()) -> Iterator[Problem]:
     """Yield values that cannot travel or be stored: no JSON, too deep, or text that no database takes."""
-    left: list[tuple[Any, Path]] = [(value, path)]
-    while left:
-        item, at = left.pop()
-        if len(at) > MAX_DEPTH:
-            yield Problem(at[:6], f"nested deeper than {MAX_DEPTH}")
+    pending: list[tuple[Any, JsonPath]] = [(value, path)]
+    while pending:
+        item, item_path = pending.pop()
+        if len(item_path) > MAX_DEPTH:
+            yield Problem(item_path[:6], f"nested deeper than {MAX_DEPTH}")
         elif isinstance(item, str):
-            yield from _unstorable(item, at)
+            yield from _find_unstorable_text(item, item_path)
         elif isinstance(item, dict):
             for key in item:
                 if isinstance(key, str):
-                    yield from _unstorable(key, at)
+                    yield from _find_unstorable_text(key, item_path)
                 else:
-                    yield Problem(at, f"{show(key)} is used as a name; names are text, put it in quotes")
-            left.extend((inner, (*at, str(key))) for key, inner in item.items())
+                    yield Problem(
+                        item_path, f"{describe_value(key)} is used as a name; names are text, put it in quotes"
+                    )
+            pending.extend((inner, (*item_path, str(key))) for key, inner in item.items())
         elif isinstance(item, (list, tuple)):
-            left.extend((inner, (*at, n)) for n, inner in enumerate(item))
+            pending.extend((inner, (*item_path, n)) for n, inner in enumerate(item))
         elif isinstance(item, float) and not math.isfinite(item):
-            yield Problem(at, "a number must be finite")
+            yield Problem(item_path, "a number must be finite")
         elif isinstance(item, int) and abs(item) >= 2**63 and not isinstance(item, bool):
-            yield Problem(at, "a whole number lies between -2^63 and 2^63; write a larger one as text")
+            yield Problem(item_path, "a whole number lies between -2^63 and 2^63; write a larger one as text")
         elif item is not None and not isinstance(item, (bool, int, float)):
-            yield Problem(at, f"a Python {type(item).__name__} is no JSON value; use text, numbers, lists and mappings")
+            yield Problem(
+                item_path, f"a Python {type(item).__name__} is no JSON value; use text, numbers, lists and mappings"
+            )
 
 
-def _unstorable(text: str, path: Path) -> Iterator[Problem]:
+def _find_unstorable_text(text: str, path: JsonPath) -> Iterator[Problem]:
     if "\0" in text:
         yield Problem(path, "text cannot contain the character NUL")
     try:
@@ -155,7 +169,7 @@ def _unstorable(text: str, path: Path) -> Iterator[Problem]:
 
 # ── pydantic's findings in plain words ──────────────────────────────────────────────────────────────────────
 
-_WANTED = {
+_EXPECTED_TYPES = {
     "string_type": "text",
     "int_type": "a whole number",
     "int_parsing": "a whole number",
@@ -175,7 +189,7 @@ _WANTED = {
     "path_type": "a path",
 }
 
-_OF_OTHERS = {
+_FOREIGN_FIELD_HINTS = {
     **dict.fromkeys(
         ("depends_on", "depends", "dependencies", "after", "upstream", "wait_for"), "write needs: [TASK, …]"
     ),
@@ -223,75 +237,85 @@ _OF_OTHERS = {
 """Words of other systems, and our words for them."""
 
 
-def findings(error: ValidationError, model: type[BaseModel], path: Path) -> Iterator[tuple[Problem, Json]]:
+def convert_validation_error(
+    error: ValidationError, model: type[BaseModel], path: JsonPath
+) -> Iterator[tuple[Problem, Json]]:
     """Yield pydantic's findings in plain words, each with the faulty value."""
-    for found in error.errors(include_url=False)[:ENOUGH]:
-        where = tuple(step for step in found["loc"] if step != "[key]")
-        if found["type"] == "too_short" and found["input"]:
+    for detail in error.errors(include_url=False)[:MAX_PROBLEMS]:
+        location = tuple(step for step in detail["loc"] if step != "[key]")
+        if detail["type"] == "too_short" and detail["input"]:
             continue  # the items have problems of their own
-        if found["type"] == "extra_forbidden":
-            theirs = None if "resources" in where[:-1] else _OF_OTHERS.get(str(where[-1]))
-            known = _fields(model, where[:-1])
-            hint = f"; {theirs}" if theirs else meant(where[-1], known) or _listed(known)
-            says = f"unknown field '{printable(where[-1])}'{hint}"
-            yield Problem((*path, *where), says), None
-        elif found["type"] == "missing":
-            yield Problem((*path, *where[:-1]), _lacking(str(where[-1]))), None
+        if detail["type"] == "extra_forbidden":
+            foreign_hint = None if "resources" in location[:-1] else _FOREIGN_FIELD_HINTS.get(str(location[-1]))
+            known = _list_model_fields(model, location[:-1])
+            hint = (
+                f"; {foreign_hint}"
+                if foreign_hint
+                else suggest_name(location[-1], known) or _format_known_fields(known)
+            )
+            message = f"unknown field '{format_name(location[-1])}'{hint}"
+            yield Problem((*path, *location), message), None
+        elif detail["type"] == "missing":
+            yield Problem((*path, *location[:-1]), _format_missing_field(str(location[-1]))), None
         else:
-            yield Problem((*path, *where), in_words(found)), found["input"]
+            yield Problem((*path, *location), format_error_detail(detail)), detail["input"]
 
 
-def _lacking(name: str) -> str:
+def _format_missing_field(name: str) -> str:
     if name == "argv":
         return "says no command: write argv: [PROGRAM, ARGUMENT, …] or shell: SCRIPT"
     return f"the field '{name}' is missing"
 
 
-def in_words(found: Mapping[str, Any]) -> str:  # noqa: C901, PLR0911 - one sentence for each sort of fault
+def format_error_detail(detail: Mapping[str, Any]) -> str:  # noqa: C901, PLR0911 - one sentence for each sort of fault
     """Return a finding of pydantic in our own words."""
-    kind, value, context = found["type"], found["input"], found.get("ctx", {})
-    if kind in _WANTED:
+    kind, value, context = detail["type"], detail["input"], detail.get("ctx", {})
+    if kind in _EXPECTED_TYPES:
         quotes = " (put it in quotes)" if kind == "string_type" and isinstance(value, (int, float)) else ""
-        listed = (
-            f"; write [{printable(', '.join(value.split()))}]"
-            if kind == "tuple_type" and isinstance(value, str) and len(value) < _SHORT
+        list_hint = (
+            f"; write [{format_name(', '.join(value.split()))}]"
+            if kind == "tuple_type" and isinstance(value, str) and len(value) < _MAX_LIST_HINT_LENGTH
             else ""
         )
-        return f"expected {_WANTED[kind]}, got {show(value)}{quotes}{listed}"
+        return f"expected {_EXPECTED_TYPES[kind]}, got {describe_value(value)}{quotes}{list_hint}"
     if kind in ("literal_error", "enum"):
-        return f"expected {context['expected']}, got {show(value)}{meant(value, _choices(context['expected']))}"
+        return (
+            f"expected {context['expected']}, "
+            f"got {describe_value(value)}{suggest_name(value, _parse_choices(context['expected']))}"
+        )
     if kind in ("value_error", "assertion_error"):
         return str(context["error"])
-    if kind in _BOUNDS:
-        return f"must be {_BOUNDS[kind]} {context[_BOUND_OF[kind]]}, not {printable(value)}"
+    if kind in _BOUND_DESCRIPTIONS:
+        return f"must be {_BOUND_DESCRIPTIONS[kind]} {context[_BOUND_CONTEXT_KEYS[kind]]}, not {format_name(value)}"
     if kind == "string_pattern_mismatch":
         return (
-            f"{show(value)} cannot be taken: {_PATTERNS.get(context['pattern'], 'some sign in it has no place here')}"
+            f"{describe_value(value)} cannot be taken: "
+            f"{_PATTERN_DESCRIPTIONS.get(context['pattern'], 'some sign in it has no place here')}"
         )
     if kind in ("too_short", "string_too_short"):
-        least = context.get("min_length", 1)
-        return "must not be empty" if least == 1 else f"must have at least {least} {_items(kind)}"
+        min_length = context.get("min_length", 1)
+        return "must not be empty" if min_length == 1 else f"must have at least {min_length} {_get_length_unit(kind)}"
     if kind in ("too_long", "string_too_long"):
-        return f"may have {context['max_length']:,} {_items(kind)} at most"
+        return f"may have {context['max_length']:,} {_get_length_unit(kind)} at most"
     if kind.startswith(("datetime", "timezone")):
-        return f"expected a moment with its time zone, such as 2026-11-21T00:00:00Z, got {show(value)}"
+        return f"expected a moment with its time zone, such as 2026-11-21T00:00:00Z, got {describe_value(value)}"
     if kind == "instant":
-        return str(found["msg"])
+        return str(detail["msg"])
     if kind == "json_invalid":
         return f"cannot be read as JSON: {context['error']}"
     if kind == "extra_forbidden":
         return "there is no such field"
     if kind == "missing":
         return "is missing"
-    return f"{show(value)} cannot be taken here"
+    return f"{describe_value(value)} cannot be taken here"
 
 
-_BOUNDS = {
+_BOUND_DESCRIPTIONS = {
     "greater_than_equal": "at least", "greater_than": "more than",
     "less_than_equal": "at most", "less_than": "less than",
 }  # fmt: skip
-_BOUND_OF = {"greater_than_equal": "ge", "greater_than": "gt", "less_than_equal": "le", "less_than": "lt"}
-_PATTERNS = {
+_BOUND_CONTEXT_KEYS = {"greater_than_equal": "ge", "greater_than": "gt", "less_than_equal": "le", "less_than": "lt"}
+_PATTERN_DESCRIPTIONS = {
     r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$": "a name has 1 to 64 of a-z, 0-9 and -, and begins and ends without -",
     r"^[^\x00-\x1f\x7f]+$": "it must be one line, without control characters",
     r"^[^\x00-\x08\x0b-\x1f\x7f]*$": "it must be plain text, without control characters",
@@ -302,35 +326,35 @@ _PATTERNS = {
 """The sentence of each pattern of a field, for people."""
 
 
-def _items(kind: str) -> str:
+def _get_length_unit(kind: str) -> str:
     return "characters" if kind.startswith("string") else "items"
 
 
-def _choices(expected: str) -> list[str]:
-    return [word.strip(" '") for word in expected.replace(" or ", ",").split(",")]
+def _parse_choices(expected: str) -> list[str]:
+    return [choice.strip(" '") for choice in expected.replace(" or ", ",").split(",")]
 
 
-def _listed(fields: Sequence[str]) -> str:
+def _format_known_fields(fields: Sequence[str]) -> str:
     """List the fields that there are, if they are few."""
-    return f"; there are {', '.join(fields)}" if 1 < len(fields) <= _FEW_FIELDS else ""
+    return f"; there are {', '.join(fields)}" if 1 < len(fields) <= _MAX_LISTED_FIELDS else ""
 
 
-def _fields(model: type[BaseModel], where: tuple[str | int, ...]) -> list[str]:
+def _list_model_fields(model: type[BaseModel], location: tuple[str | int, ...]) -> list[str]:
     """List the fields of the model at a place within a model."""
-    here: Any = model
-    for step in where:
+    annotation: Any = model
+    for step in location:
         if isinstance(step, int):
             continue
-        if typing.get_origin(here) is dict:  # the step is a name that people choose
-            here = typing.get_args(here)[1]
+        if typing.get_origin(annotation) is dict:  # the step is a name that people choose
+            annotation = typing.get_args(annotation)[1]
             continue
-        fields = found.model_fields if (found := _model_in(here)) else {}
-        here = next((field.annotation for name, field in fields.items() if step in (name, field.alias)), None)
-    last = _model_in(here)
+        fields = found.model_fields if (found := _find_model(annotation)) else {}
+        annotation = next((field.annotation for name, field in fields.items() if step in (name, field.alias)), None)
+    last = _find_model(annotation)
     return [field.alias or name for name, field in last.model_fields.items()] if last else []
 
 
-def _model_in(annotation: Any) -> type[BaseModel] | None:
+def _find_model(annotation: Any) -> type[BaseModel] | None:
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         return annotation
-    return next((model for part in typing.get_args(annotation) if (model := _model_in(part))), None)
+    return next((model for part in typing.get_args(annotation) if (model := _find_model(part))), None)

@@ -22,29 +22,37 @@ from datetime import datetime
 from typing import Protocol, TypeVar
 
 from warrener.broker.base import Message
-from warrener.core.closeable import Closing
-from warrener.core.ids import BootId, RunId
-from warrener.db.rows.alerts import Alerts, Delays, Letters, Mailboxes
-from warrener.db.rows.commands import Intents, Intervention, Wish
-from warrener.db.rows.configuration import AdminFile, Configuration
-from warrener.db.rows.diagnostics import Evidence, LogPiece, Mail, ParkedMessage, Stray
-from warrener.db.rows.events import DispatchRows, Memo, Wakeup
-from warrener.db.rows.host_restrictions import Death, Restraints
-from warrener.db.rows.limits import Charge, Hold, KeptLimit, Limits
-from warrener.db.rows.maps import ItemsRow, MapRow, Maps
-from warrener.db.rows.retention import Past
-from warrener.db.rows.runs import DefinitionRow, Mark, Packs, RunRow, Runs
-from warrener.db.rows.schedules import BackfillRow, FireRow, Fires, ScheduleRow, Schedules
-from warrener.db.rows.shards import Schedulers, Shards
-from warrener.db.rows.tasks import AttemptRow, Need, RunTimes, TaskChange, TaskRow, Tasks, UsageRow
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.ids import InstanceId, RunId
+from warrener.db.rows.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueQueries
+from warrener.db.rows.commands import AuditEntry, CommandQueries, NewRunCommand
+from warrener.db.rows.configuration import ConfigFileQueries, SettingQueries
+from warrener.db.rows.diagnostics import DeadLetterRow, DiagnosticQueries, LogChunkRow, MessageQueries, StaleReportRow
+from warrener.db.rows.events import EventQueries, InboxItemRow, WakeupRow
+from warrener.db.rows.host_restrictions import HostRestrictionQueries, WorkerCrashRow
+from warrener.db.rows.limits import LimitHoldRow, LimitQueries, RetainedLimitRow, ShareUsageRow
+from warrener.db.rows.maps import MapItemsRow, MapQueries, MapRow
+from warrener.db.rows.retention import RetentionQueries
+from warrener.db.rows.runs import AnnotationRow, CodePackageQueries, DefinitionRow, RunQueries, RunRow
+from warrener.db.rows.schedules import BackfillRow, OccurrenceQueries, OccurrenceRow, ScheduleQueries, ScheduleRow
+from warrener.db.rows.shards import SchedulerQueries, ShardQueries
+from warrener.db.rows.tasks import (
+    AttemptRow,
+    DependencyEdge,
+    RunTimeQueries,
+    TaskChange,
+    TaskQueries,
+    TaskRow,
+    UsageRow,
+)
 from warrener.scheduling.alerts import Alert
-from warrener.scheduling.fleet.quarantine import Penalty
+from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 T = TypeVar("T")
 
 
 @dataclass(slots=True)
-class Changes:
+class ChangeSet:
     """The changes that one unit of a scheduler's work leaves in the store; written as a whole, or not at all.
 
     `epochs`: of every shard that is written to, besides the insertion of runs; they must hold at the commit. A tick
@@ -55,78 +63,80 @@ class Changes:
     definitions: Sequence[DefinitionRow] = ()
     new_runs: Sequence[RunRow] = ()
     new_tasks: Sequence[TaskRow] = ()
-    needs: list[Need] = field(default_factory=list)
-    edges: list[Need] = field(default_factory=list)  # of revised runs: new needs, or with another condition
-    cut: list[tuple[RunId, int, int]] = field(default_factory=list)  # needs of revised runs that are gone
-    new_items: list[ItemsRow] = field(default_factory=list)  # also in place of others
-    old_items: list[tuple[RunId, int, int]] = field(default_factory=list)  # parts that a new list does not have
+    needs: list[DependencyEdge] = field(default_factory=list)
+    revised_needs: list[DependencyEdge] = field(
+        default_factory=list
+    )  # of revised runs: new needs, or with another condition
+    removed_needs: list[tuple[RunId, int, int]] = field(default_factory=list)  # needs of revised runs that are gone
+    new_items: list[MapItemsRow] = field(default_factory=list)  # also in place of others
+    removed_items: list[tuple[RunId, int, int]] = field(default_factory=list)  # parts that a new list does not have
     new_maps: Sequence[MapRow] = ()  # new, or begun anew
     maps: Sequence[MapRow] = ()  # their counts, and whether they go on
     runs: Sequence[RunRow] = ()  # their state, counts, site and end
     tasks: Sequence[TaskChange] = ()
     attempts: list[AttemptRow] = field(default_factory=list)
     usage: Sequence[UsageRow] = ()  # the latest row of an attempt stays
-    marks: list[Mark] = field(default_factory=list)  # of new runs
-    posted: Sequence[tuple[int, Message]] = ()  # into the outbox, by shard
-    sent: Sequence[str] = ()  # ids of confirmed messages, out of the outbox
-    handled: list[tuple[str, datetime]] = field(default_factory=list)  # ids of messages, for the inbox
-    wanted: list[Wish] = field(default_factory=list)  # intents for other owners
-    done: list[int] = field(default_factory=list)  # intents that were carried out
-    deferred: Sequence[tuple[int, bool]] = ()  # ids of intents, each with whether it is deferred from now on
-    interventions: list[Intervention] = field(default_factory=list)  # what came of them
-    logs: Sequence[LogPiece] = ()
-    strays: list[Stray] = field(default_factory=list)
-    parked: list[ParkedMessage] = field(default_factory=list)
+    annotations: list[AnnotationRow] = field(default_factory=list)  # of new runs
+    outbox_messages: Sequence[tuple[int, Message]] = ()  # into the outbox, by shard
+    sent_message_ids: Sequence[str] = ()  # ids of confirmed messages, out of the outbox
+    handled_messages: list[tuple[str, datetime]] = field(default_factory=list)  # ids of messages, for the inbox
+    forwarded_commands: list[NewRunCommand] = field(default_factory=list)  # intents for other owners
+    done_commands: list[int] = field(default_factory=list)  # intents that were carried out
+    deferred_commands: Sequence[tuple[int, bool]] = ()  # ids of intents, each with whether it is deferred from now on
+    audit_entries: list[AuditEntry] = field(default_factory=list)  # what came of them
+    logs: Sequence[LogChunkRow] = ()
+    stale_reports: list[StaleReportRow] = field(default_factory=list)
+    dead_letters: list[DeadLetterRow] = field(default_factory=list)
     alerts: list[tuple[Alert, datetime]] = field(default_factory=list)  # raised or over, and when that was seen
-    deaths: list[Death] = field(default_factory=list)
-    returned: list[BootId] = field(default_factory=list)
+    worker_crashes: list[WorkerCrashRow] = field(default_factory=list)
+    revived_workers: list[InstanceId] = field(default_factory=list)
     """Lives that were thought dead and have spoken again: their deaths are forgotten."""
-    pardoned: list[RunId] = field(default_factory=list)
+    cleared_crash_counts: list[RunId] = field(default_factory=list)
     """Runs that a person retries: the suspicions against their tasks are forgotten."""
-    penalties: Sequence[Penalty] = ()  # new penalties, or others for hosts that have one
-    cleared: Sequence[str] = ()  # hosts that lose their penalty
-    kept: list[KeptLimit] = field(default_factory=list)
-    given_back: list[tuple[RunId, int, str]] = field(default_factory=list)  # kept limits; none that is kept anew
-    lapsed: Sequence[Hold] = ()  # holds whose time is over, unless they are renewed meanwhile
-    charges: Sequence[Charge] = ()
+    quarantines: Sequence[HostQuarantine] = ()  # new penalties, or others for hosts that have one
+    cleared_quarantines: Sequence[str] = ()  # hosts that lose their penalty
+    retained_limits: list[RetainedLimitRow] = field(default_factory=list)
+    released_limits: list[tuple[RunId, int, str]] = field(default_factory=list)  # kept limits; none that is kept anew
+    expired_holds: Sequence[LimitHoldRow] = ()  # holds whose time is over, unless they are renewed meanwhile
+    share_usage: Sequence[ShareUsageRow] = ()
     schedules: list[ScheduleRow] = field(default_factory=list)  # their progress
     backfills: list[BackfillRow] = field(default_factory=list)  # their progress
-    fires: list[FireRow] = field(default_factory=list)  # new, or in place of those that waited
-    stirred: Sequence[tuple[int, str]] = ()  # schedules that their owners should look at, by shard
-    heeded: list[int] = field(default_factory=list)  # stirs that are done with
-    memos: list[Memo] = field(default_factory=list)
-    wakeups: list[Wakeup] = field(default_factory=list)
-    woken: list[int] = field(default_factory=list)  # wakeups that are done with
+    occurrences: list[OccurrenceRow] = field(default_factory=list)  # new, or in place of those that waited
+    schedule_refreshes: Sequence[tuple[int, str]] = ()  # schedules that their owners should look at, by shard
+    done_refreshes: list[int] = field(default_factory=list)  # stirs that are done with
+    inbox_items: list[InboxItemRow] = field(default_factory=list)
+    wakeups: list[WakeupRow] = field(default_factory=list)
+    done_wakeups: list[int] = field(default_factory=list)  # wakeups that are done with
 
 
 class Transaction(Protocol):
     """A transaction, as a function sees it."""
 
-    shards: Shards
-    schedulers: Schedulers
-    runs: Runs
-    packs: Packs
-    tasks: Tasks
-    maps: Maps
-    mail: Mail
-    intents: Intents
-    evidence: Evidence
-    past: Past
-    run_times: RunTimes
-    configuration: Configuration
-    targets: AdminFile
-    scheduling: AdminFile
-    alerts: Alerts
-    letters: Letters
-    mailboxes: Mailboxes
-    delays: Delays
-    restraints: Restraints
-    limits: Limits
-    schedules: Schedules
-    fires: Fires
-    dispatch: DispatchRows
+    shards: ShardQueries
+    schedulers: SchedulerQueries
+    runs: RunQueries
+    packages: CodePackageQueries
+    tasks: TaskQueries
+    maps: MapQueries
+    messages: MessageQueries
+    commands: CommandQueries
+    diagnostics: DiagnosticQueries
+    retention: RetentionQueries
+    run_times: RunTimeQueries
+    configuration: SettingQueries
+    targets: ConfigFileQueries
+    scheduling: ConfigFileQueries
+    alerts: AlertQueries
+    notifications: NotificationQueries
+    email_addresses: EmailAddressQueries
+    overdue: OverdueQueries
+    host_restrictions: HostRestrictionQueries
+    limits: LimitQueries
+    schedules: ScheduleQueries
+    occurrences: OccurrenceQueries
+    events: EventQueries
 
-    def write(self, changes: Changes) -> None:
+    def write(self, changes: ChangeSet) -> None:
         """Write changes within the transaction.
 
         Raises StoreRefused when the key or id of a new run is taken, and Fenced when an epoch does not hold, or the
@@ -137,7 +147,7 @@ class Transaction(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Incarnation:
+class RestorePoint:
     """A backup that was brought back.
 
     The store knows nothing of the time between the backup and its return.
@@ -151,17 +161,17 @@ class Incarnation:
 
 
 @dataclass(frozen=True, slots=True)
-class Deployment:
+class Installation:
     """The facts of a deployment: its fixed number of shards, and the backups that were brought back."""
 
     shards: int = field(default=64)
-    incarnations: tuple[Incarnation, ...] = ()
+    incarnations: tuple[RestorePoint, ...] = ()
 
 
-class Store(Closing, Protocol):
+class Store(AsyncCloseable, Protocol):
     """A database."""
 
-    async def migrate(self, *, shards: int) -> Deployment:
+    async def migrate(self, *, shards: int) -> Installation:
         """Make or upgrade the tables; return the facts of the deployment (`shards` counts only the first time)."""
         ...
 
@@ -173,7 +183,7 @@ class Store(Closing, Protocol):
         """Run a function in one transaction that may write."""
         ...
 
-    async def apply(self, work: Callable[[Transaction], tuple[T, Changes]]) -> T:
+    async def apply(self, work: Callable[[Transaction], tuple[T, ChangeSet]]) -> T:
         """Let a function read, then write the changes that it returns; its result is returned after the commit.
 
         Reads may come from different moments. Rely on a value only if no other program writes it, or if an epoch, a

@@ -14,50 +14,50 @@ from sqlalchemy import ColumnElement, Connection, FromClause, Text, bindparam, c
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.types import TypeEngine
 
-from warrener.core.json_utils import compact
+from warrener.core.json_utils import dump_json
 
 
-class Rows:
+class RowsParameter:
     """A table of values with named, typed columns."""
 
     def __init__(self, dialect: str, columns: Mapping[str, TypeEngine[Any]]) -> None:
         self._dialect = dialect
         self._names = tuple(columns)
-        self.table: FromClause = _unnested(columns) if dialect == "postgresql" else _from_json(columns)
+        self.table: FromClause = _build_unnest_table(columns) if dialect == "postgresql" else _build_json_table(columns)
 
     def bind(self, rows: Iterable[Sequence[Any]]) -> dict[str, Any]:
         """Return the parameters for these rows, values in the order of the columns."""
         if self._dialect != "postgresql":
-            return {"rows": compact([list(row) for row in rows])}
+            return {"rows": dump_json([list(row) for row in rows])}
         by_column = list(zip(*rows, strict=True)) or [()] * len(self._names)
         return {f"rows_{name}": list(values) for name, values in zip(self._names, by_column, strict=True)}
 
 
 @lru_cache
-def texts(dialect: str) -> Rows:
+def build_text_parameter(dialect: str) -> RowsParameter:
     """Return rows of one column, `text`."""
-    return Rows(dialect, {"text": Text()})
+    return RowsParameter(dialect, {"text": Text()})
 
 
-def one_of(
+def build_in_texts_condition(
     connection: Connection, column_: ColumnElement[Any], values: Iterable[str]
 ) -> tuple[ColumnElement[bool], dict[str, Any]]:
     """Return the condition that a column has one of these texts, however many they are, and its parameters."""
-    given = texts(connection.dialect.name)
-    return column_.in_(select(given.table.c.text)), given.bind((one,) for one in values)
+    bound = build_text_parameter(connection.dialect.name)
+    return column_.in_(select(bound.table.c.text)), bound.bind((one,) for one in values)
 
 
-def _unnested(columns: Mapping[str, TypeEngine[Any]]) -> FromClause:
+def _build_unnest_table(columns: Mapping[str, TypeEngine[Any]]) -> FromClause:
     arrays = [bindparam(f"rows_{name}", type_=ARRAY(type_)) for name, type_ in columns.items()]
     table = func.unnest(*arrays).table_valued(*(column(name, type_) for name, type_ in columns.items()), name="v")
     return table.render_derived()
 
 
-def _from_json(columns: Mapping[str, TypeEngine[Any]]) -> FromClause:
+def _build_json_table(columns: Mapping[str, TypeEngine[Any]]) -> FromClause:
     each = func.json_each(bindparam("rows")).table_valued("value", name="j")
     return select(
         *(
-            func.json_extract(each.c.value, f"$[{place}]", type_=type_).label(name)
-            for place, (name, type_) in enumerate(columns.items())
+            func.json_extract(each.c.value, f"$[{index}]", type_=type_).label(name)
+            for index, (name, type_) in enumerate(columns.items())
         )
     ).subquery("v")

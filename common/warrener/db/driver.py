@@ -12,31 +12,31 @@ from typing import Literal, Protocol, Self, TypeVar
 
 from sqlalchemy import Connection
 
-from warrener.core.errors import Undone
-from warrener.db.base import Changes
+from warrener.core.errors import DependentWriteError
+from warrener.db.base import ChangeSet
 
 
-class Applied:
+class PendingWrite:
     """One application of changes. The context lasts while it is under way; an exception within makes it fail."""
 
     def __init__(self) -> None:
         self._ended = asyncio.Event()
-        self._begun = False
+        self._started = False
         self._failed = False
 
     @property
-    def over(self) -> bool:
+    def is_done(self) -> bool:
         """Whether no other has to wait for it: it has ended, or it begins the chain."""
-        return self._ended.is_set() or not self._begun
+        return self._ended.is_set() or not self._started
 
     async def wait(self) -> None:
         """Wait for its end; raises Undone if it failed."""
         await self._ended.wait()
         if self._failed:
-            raise Undone("an earlier change, on which this one was built, could not be written")
+            raise DependentWriteError("an earlier change, on which this one was built, could not be written")
 
     def __enter__(self) -> Self:
-        self._begun = True
+        self._started = True
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: object, traceback: TracebackType | None) -> None:
@@ -45,21 +45,21 @@ class Applied:
 
 
 T = TypeVar("T")
-Mode = Literal["transact", "read"]
+TransactionMode = Literal["transact", "read"]
 """A transaction that may write, or one that only reads."""
-Reading = Callable[[Connection], tuple[T, Changes]]
+ChangeProducer = Callable[[Connection], tuple[T, ChangeSet]]
 
 
-class Database(Protocol):
+class DatabaseDriver(Protocol):
     """Runs functions on a connection."""
 
-    where: str
+    description: str
 
-    async def run(self, work: Callable[[Connection], T], mode: Mode) -> T:
+    async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
         """Run a function in one transaction."""
         ...
 
-    async def apply(self, read: Reading[T], before: Applied | None) -> T:
+    async def apply(self, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
         """Do as `Store.apply` says, behind the one before."""
         ...
 

@@ -35,30 +35,30 @@ from sqlalchemy import (
     text,
 )
 
-from warrener.core.errors import StoreRefused
-from warrener.core.field_types import EARLIEST, LATEST
+from warrener.core.errors import StoreRejectedError
+from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.ids import DEFAULT_PROJECT, RunId
 from warrener.db.rows import events
 from warrener.scheduling.circuits import Circuit
-from warrener.scheduling.ordering import NEVER, Turn
+from warrener.scheduling.ordering import NEVER, TaskSortKey
 
 log = structlog.get_logger(__name__)
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
-_EARLIEST, _LATEST = ((moment - _EPOCH) // _MICROSECOND for moment in (EARLIEST, LATEST))
+_EARLIEST, _LATEST = ((moment - _EPOCH) // _MICROSECOND for moment in (MIN_DATETIME, MAX_DATETIME))
 
 
 @lru_cache(maxsize=8192)  # the rows of a tick share their moments
 def to_microseconds(moment: datetime) -> int:
     """Return a moment in the database's form; raises StoreRefused for one that could not be read back."""
-    if not EARLIEST <= moment <= LATEST and moment != NEVER:
-        raise StoreRefused(f"the moment {moment.isoformat()} is too near to an end of the calendar to be kept")
+    if not MIN_DATETIME <= moment <= MAX_DATETIME and moment != NEVER:
+        raise StoreRejectedError(f"the moment {moment.isoformat()} is too near to an end of the calendar to be kept")
     return (moment - _EPOCH) // _MICROSECOND
 
 
-class Moment(TypeDecorator[datetime]):
+class Timestamp(TypeDecorator[datetime]):
     """An aware datetime, kept as microseconds since 1970.
 
     Reading never fails: a number outside the calendar becomes the nearest moment.
@@ -66,7 +66,7 @@ class Moment(TypeDecorator[datetime]):
 
     impl = BigInteger
     cache_ok = True
-    latest = LATEST
+    latest = MAX_DATETIME
 
     def process_bind_param(self, value: datetime | None, dialect: Dialect) -> int | None:
         del dialect
@@ -83,15 +83,15 @@ class Moment(TypeDecorator[datetime]):
         try:
             if _EARLIEST <= value <= _LATEST:
                 return _EPOCH + timedelta(microseconds=value)
-            nearest = self.latest if value > 0 else EARLIEST
+            nearest = self.latest if value > 0 else MIN_DATETIME
         except TypeError:  # SQLite keeps a text in any column
-            nearest = EARLIEST
+            nearest = MIN_DATETIME
         if nearest != NEVER:
             log.warning("a row has an impossible moment; reading the nearest one", kept=str(value)[:40], read=nearest)
         return nearest
 
 
-class Deadline(Moment):
+class DeadlineTimestamp(Timestamp):
     """A moment that may be `NEVER`."""
 
     cache_ok = True
@@ -108,7 +108,7 @@ HAS_DEADLINE = text("deadline_at < 253370764800000000 AND finished_at IS NULL") 
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 # An ended run that is paused is being reopened in parts, and holds its slots meanwhile.
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
-IS_FIRED = text("origin IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
+HOLDS_ORIGIN_SLOT = text("origin IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 INHERITS_ORIGIN = text("origin_workflow IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 IS_QUEUED = text("blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin IS NOT NULL)")
 IS_PENDING = text("deferred IS NOT TRUE")
@@ -116,26 +116,26 @@ IS_GRANT = text("what = 'admit'")
 IS_WAITING = text("state = 'waiting'")
 IS_OPEN = text("is_open")
 
-AGEING = "(ready_at - CAST(priority + level AS BIGINT) * 600000000)"
+AGEING_EXPRESSION = "(ready_at - CAST(priority + level AS BIGINT) * 600000000)"
 """The order of the index `tasks_ageing`: the moment, less a constant, when a ready task deserves its next level.
 
 600,000,000 is `ordering.STEP` in microseconds.
 """
 
 
-def _project() -> Column[str]:
+def _build_project_column() -> Column[str]:
     """Make the column with the project of a row."""
     return Column("project", Text, nullable=False, server_default=text(f"'{DEFAULT_PROJECT}'"))
 
 
-def _partial(name: str, where: TextClause, *columns: str | TextClause) -> Index:
+def _build_partial_index(name: str, where: TextClause, *columns: str | TextClause) -> Index:
     """Make an index of the rows that meet a condition."""
     return Index(name, *columns, sqlite_where=where, postgresql_where=where)
 
 
 Serial = BigInteger().with_variant(Integer, "sqlite")
 
-deployment = Table(
+installation = Table(
     "deployment",
     metadata,
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
@@ -143,12 +143,12 @@ deployment = Table(
     Column("changes", BigInteger),  # the last change number in SQLite; PostgreSQL has a sequence of this name
 )
 
-incarnations = Table(
+restore_points = Table(
     "incarnations",
     metadata,
     Column("number", Integer, primary_key=True, autoincrement=False),
     Column("last_run", Text, nullable=False),  # the greatest id of a run that the backup had
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
 )
 
 shards = Table(
@@ -158,7 +158,7 @@ shards = Table(
     Column("owner", Text),  # the scheduler's name; none before the first
     Column("epoch", BigInteger, nullable=False),
     Column("beat", BigInteger, nullable=False),  # moves while the owner lives
-    Column("at", Moment),  # the owner's time of day at its last beat
+    Column("at", Timestamp),  # the owner's time of day at its last beat
 )
 
 schedulers = Table(
@@ -176,21 +176,21 @@ workflows = Table(
     Column("name", Text, nullable=False),
     Column("version", Text, nullable=False),
     Column("definition", Text, nullable=False),
-    Column("created_at", Moment, nullable=False),
+    Column("created_at", Timestamp, nullable=False),
     Column("pack", Text),  # the digest of its code
-    _partial("workflows_pack", text("pack IS NOT NULL"), "pack"),
+    _build_partial_index("workflows_pack", text("pack IS NOT NULL"), "pack"),
 )
 
-packs = Table(
+packages = Table(
     "packs",
     metadata,
     Column("digest", Text, primary_key=True),
     Column("key", Text, nullable=False),
     Column("pieces", Text, nullable=False),  # their digests in order, with blanks between; empty until it is whole
-    Column("offered_at", Moment, nullable=False),
+    Column("offered_at", Timestamp, nullable=False),
 )
 
-pack_pieces = Table(
+package_chunks = Table(
     "pack_pieces",
     metadata,
     Column("pack", Text, primary_key=True),
@@ -209,18 +209,18 @@ runs = Table(
     Column("digest", Text, nullable=False),
     Column("params", Text, nullable=False),
     Column("priority", SmallInteger),
-    Column("logical_time", Moment),
+    Column("logical_time", Timestamp),
     Column("state", Text, nullable=False),
     Column("tasks", Integer, nullable=False),
     Column("unfinished", Integer, nullable=False),
     Column("failed", Integer, nullable=False),
     Column("cancelled", Integer, nullable=False),
     Column("site", Text),
-    Column("accepted_at", Moment, nullable=False),
-    Column("finished_at", Moment),
-    Column("brought_back_at", Moment),  # from the archive: it is kept as if it had ended then
-    _project(),
-    Column("paused_at", Moment),
+    Column("accepted_at", Timestamp, nullable=False),
+    Column("finished_at", Timestamp),
+    Column("brought_back_at", Timestamp),  # from the archive: it is kept as if it had ended then
+    _build_project_column(),
+    Column("paused_at", Timestamp),
     Column("closing", Integer),  # how many tasks begin once all others have ended
     Column("on_failure", Text),  # stop, fail_fast; none: the other tasks go on
     Column("outcome", Text),  # succeeded or failed, if one task decides that
@@ -234,9 +234,9 @@ runs = Table(
     Column("notify", Text),  # the occasions on which its owner is told, with blanks between
     Column("blocked", Boolean),  # whether it waits for its time or for admission; null: undecided
     Column("origin", Text),  # an empty text for a schedule, the id of a backfill, or the name of a trigger
-    Column("counts_from", Moment),  # the beginning of its deadlines; none: when its tasks were made
-    Column("not_before", Moment),
-    Column("expires_at", Moment),
+    Column("counts_from", Timestamp),  # the beginning of its deadlines; none: when its tasks were made
+    Column("not_before", Timestamp),
+    Column("expires_at", Timestamp),
     Column("cancelled_by_operator", Boolean),  # if true, the next cancel by an operator also stops finally and cleanup
     Column("stale_outputs", Text),  # ranges of tasks whose output files a rerun has made stale, as JSON
     Column("origin_max", Integer),  # how many runs of its backfill or trigger may be active
@@ -244,23 +244,23 @@ runs = Table(
     Column("waits_for", Text),  # quota or origin: its next admission check
     Column("queue_priority", SmallInteger),
     Column("previous_state", Text),  # while it waits to restart
-    Column("previous_finished_at", Moment),
+    Column("previous_finished_at", Timestamp),
     Column("rerun_pending", Boolean),  # while tasks are being stopped for a rerun
     Column("retry_class", Text),  # the class that sets default retries, if not task_class; empty: that of each task
-    _partial("runs_inheriting", INHERITS_ORIGIN, "id"),
-    _partial("runs_queued", IS_QUEUED, "id"),
-    _partial("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
-    _partial("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
+    _build_partial_index("runs_inheriting", INHERITS_ORIGIN, "id"),
+    _build_partial_index("runs_queued", IS_QUEUED, "id"),
+    _build_partial_index("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
+    _build_partial_index("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
     Index("runs_times", "workflow", "logical_time", "accepted_at"),
-    _partial("runs_fired", IS_FIRED, "project", "workflow"),
-    _partial("runs_concurrent", IS_CONCURRENT, "concurrency", "blocked", "accepted_at", "id"),
-    _partial("runs_children", text("parent IS NOT NULL"), "parent", "parent_n"),
-    _partial("runs_paused", text("paused_at IS NOT NULL"), "shard"),
+    _build_partial_index("runs_fired", HOLDS_ORIGIN_SLOT, "project", "workflow"),
+    _build_partial_index("runs_concurrent", IS_CONCURRENT, "concurrency", "blocked", "accepted_at", "id"),
+    _build_partial_index("runs_children", text("parent IS NOT NULL"), "parent", "parent_n"),
+    _build_partial_index("runs_paused", text("paused_at IS NOT NULL"), "shard"),
     UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
-    _partial("runs_accepted", IS_ACCEPTED, "id"),
-    _partial("runs_over", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
-    _partial("runs_open", text("finished_at IS NULL"), "accepted_at", "id"),
-    _partial("runs_sited", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
+    _build_partial_index("runs_accepted", IS_ACCEPTED, "id"),
+    _build_partial_index("runs_over", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
+    _build_partial_index("runs_open", text("finished_at IS NULL"), "accepted_at", "id"),
+    _build_partial_index("runs_sited", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
 )
 
 tasks = Table(
@@ -278,28 +278,28 @@ tasks = Table(
     Column("policy", Text, nullable=False),
     Column("priority", SmallInteger, nullable=False),
     Column("weight", Integer, nullable=False),
-    Column("deadline_at", Deadline, nullable=False),
+    Column("deadline_at", DeadlineTimestamp, nullable=False),
     Column("fanout", Integer, nullable=False),  # how many tasks need this one
     Column("state", Text, nullable=False),
     Column("unmet", Integer, nullable=False),  # how many tasks this one still waits for
     Column("level", SmallInteger, nullable=False),  # 9 - priority, less what ageing gave; 0 goes first
     Column("minus_path_s", Double, nullable=False),  # expected seconds to the end of the run; the longest path first
-    Column("ready_at", Moment),
-    Column("queued_at", Moment),  # orders ready tasks; see `warrener.scheduling.ordering.Arrivals`
-    Column("due_at", Moment),  # when the owner must look again: retry, grace, order, lease; not for age
+    Column("ready_at", Timestamp),
+    Column("queued_at", Timestamp),  # orders ready tasks; see `warrener.scheduling.ordering.QueueTimeAssigner`
+    Column("due_at", Timestamp),  # when the owner must look again: retry, grace, order, lease; not for age
     Column("attempt", Integer, nullable=False),
     Column("tries", Integer, nullable=False),  # failed tries that count against `retry`
     Column("requeues", Integer, nullable=False),  # attempts in a row that were lost or never started
     Column("worker", Text),
     Column("boot", Text),
-    Column("ordered_at", Moment),
-    Column("started_at", Moment),
-    Column("finished_at", Moment),
+    Column("ordered_at", Timestamp),
+    Column("started_at", Timestamp),
+    Column("finished_at", Timestamp),
     Column("cause", Text),
     Column("message", Text),
     Column("exit_code", Integer),
     Column("output", Text),
-    _project(),  # that of its run
+    _build_project_column(),  # that of its run
     Column("joined", SmallInteger),  # the verdicts on its edges that its join remembers
     Column("excused", Boolean),  # whether the run may succeed although this task failed
     Column("first_attempt", Integer),  # earlier attempts did other work, which is never resumed; none: 1
@@ -307,23 +307,25 @@ tasks = Table(
     Column("changed", BigInteger),  # the change number of its last write; the database gives it
     Column("owner", Text, nullable=False),  # that of its run
     PrimaryKeyConstraint("run", "n"),
-    _partial("tasks_ready", IS_READY, "shard", "lane", *Turn._fields),
-    _partial("tasks_ageing", text("state = 'ready' AND level > 0 AND priority + level > 7"), text(AGEING)),
-    _partial("tasks_due", text("due_at IS NOT NULL"), "due_at"),
-    _partial("tasks_late", HAS_DEADLINE, "deadline_at"),
-    _partial("tasks_in_flight", IS_IN_FLIGHT, "shard"),
+    _build_partial_index("tasks_ready", IS_READY, "shard", "lane", *TaskSortKey._fields),
+    _build_partial_index(
+        "tasks_ageing", text("state = 'ready' AND level > 0 AND priority + level > 7"), text(AGEING_EXPRESSION)
+    ),
+    _build_partial_index("tasks_due", text("due_at IS NOT NULL"), "due_at"),
+    _build_partial_index("tasks_late", HAS_DEADLINE, "deadline_at"),
+    _build_partial_index("tasks_in_flight", IS_IN_FLIGHT, "shard"),
 )
 
 IS_TAG = text("n > 0")
 
-marks = Table(
+run_annotations = Table(
     "marks",
     metadata,
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),  # 0: the note of the run; from 1 on: its tags
     Column("text", Text, nullable=False),
     PrimaryKeyConstraint("run", "n"),
-    _partial("marks_tag", IS_TAG, "text", "run"),
+    _build_partial_index("marks_tag", IS_TAG, "text", "run"),
 )
 
 needs = Table(
@@ -349,7 +351,7 @@ maps = Table(
     Column("failed", Integer, nullable=False),
     Column("is_open", Boolean, nullable=False),
     PrimaryKeyConstraint("run", "n"),
-    _partial("maps_open", IS_OPEN, "shard"),
+    _build_partial_index("maps_open", IS_OPEN, "shard"),
 )
 
 items = Table(
@@ -370,9 +372,9 @@ attempts = Table(
     Column("attempt", Integer, nullable=False),
     Column("ended", Text, nullable=False),  # the move that ended it
     Column("worker", Text),
-    Column("ordered_at", Moment),
-    Column("started_at", Moment),
-    Column("ended_at", Moment, nullable=False),
+    Column("ordered_at", Timestamp),
+    Column("started_at", Timestamp),
+    Column("ended_at", Timestamp, nullable=False),
     Column("cause", Text),
     Column("message", Text),
     Column("exit_code", Integer),
@@ -396,12 +398,12 @@ configuration = Table(
     Column("name", Text, primary_key=True),
     Column("value", Text),  # NULL: not configured any more
     Column("version", Integer, nullable=False),  # of the whole table, when this row changed
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     UniqueConstraint("version", name="configuration_version"),
 )
 
 
-def _versions(name: str) -> Table:
+def _build_config_file_table(name: str) -> Table:
     """Make the table of a file that admins apply."""
     return Table(
         name,
@@ -409,11 +411,11 @@ def _versions(name: str) -> Table:
         Column("version", Integer, primary_key=True, autoincrement=False),
         Column("text", Text, nullable=False),  # JSON: the whole file
         Column("by", Text, nullable=False),
-        Column("at", Moment, nullable=False),
+        Column("at", Timestamp, nullable=False),
     )
 
 
-targets, scheduling = _versions("targets"), _versions("scheduling")
+targets, scheduling = _build_config_file_table("targets"), _build_config_file_table("scheduling")
 
 run_times = Table(
     "run_times",
@@ -421,7 +423,7 @@ run_times = Table(
     Column("workflow", Text, nullable=False),  # the name: versions share what they have learned
     Column("task", Text, nullable=False),
     Column("mean_s", Double, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("workflow", "task"),
     Index("run_times_at", "at"),
 )
@@ -431,11 +433,11 @@ drains = Table(
     metadata,
     Column("what", Text, nullable=False),  # worker, host, target, site; or of a pause: class, owner, …
     Column("name", Text, nullable=False),
-    Column("begins_at", Moment),
-    Column("ends_at", Moment),
+    Column("begins_at", Timestamp),
+    Column("ends_at", Timestamp),
     Column("by", Text, nullable=False),
     Column("reason", Text, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("what", "name"),
 )
 
@@ -449,7 +451,7 @@ limits = Table(
     Column("burst", Integer),
     Column("by", Text, nullable=False),
     Column("reason", Text, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
 )
 
 buckets = Table(
@@ -457,11 +459,11 @@ buckets = Table(
     metadata,
     Column("name", Text, primary_key=True),  # of a limit with a rate; a bucket without a row is full
     Column("tokens", Double, nullable=False),
-    Column("at", Moment, nullable=False),
-    Column("full_at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
+    Column("full_at", Timestamp, nullable=False),
 )
 
-kept_limits = Table(
+retained_limits = Table(
     "kept_limits",
     metadata,
     Column("run", Text, nullable=False),
@@ -469,7 +471,7 @@ kept_limits = Table(
     Column("name", Text, nullable=False),
     Column("weight", Integer, nullable=False),
     Column("shard", SmallInteger, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("run", "n", "name"),
 )
 
@@ -481,22 +483,22 @@ holds = Table(
     Column("weight", Integer, nullable=False),
     Column("by", Text, nullable=False),
     Column("reason", Text, nullable=False),
-    Column("at", Moment, nullable=False),
-    Column("until", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
+    Column("until", Timestamp, nullable=False),
 )
 
-charges = Table(
+share_usage = Table(
     "charges",
     metadata,
     Column("lane", Text, nullable=False),
     Column("key", Text, nullable=False),  # an owner or a project
     Column("scheduler", Text, nullable=False),  # each adds to rows of its own, so no tick waits for another's
     Column("slot_s", Double, nullable=False),  # as decayed until `at`
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("lane", "key", "scheduler"),
 )
 
-portions = Table(
+limit_allocations = Table(
     "portions",
     metadata,
     Column("name", Text, nullable=False),  # of the limit
@@ -509,19 +511,19 @@ portions = Table(
     PrimaryKeyConstraint("name", "scheduler"),
 )
 
-penalties = Table(
+quarantines = Table(
     "penalties",
     metadata,
     Column("host", Text, nullable=False),
     Column("strikes", Integer, nullable=False),
     Column("quarantines", Integer, nullable=False),
-    Column("until", Moment),
+    Column("until", Timestamp),
     Column("reason", Text, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("host"),
 )
 
-deaths = Table(
+worker_crashes = Table(
     "deaths",
     metadata,
     Column("run", Text, nullable=False),
@@ -530,7 +532,7 @@ deaths = Table(
     Column("shard", SmallInteger, nullable=False),
     Column("worker", Text, nullable=False),
     Column("boot", Text, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("run", "n", "attempt"),
     Index("deaths_boot", "boot"),
     Index("deaths_shard", "shard"),
@@ -555,34 +557,34 @@ inbox = Table(
     "inbox",
     metadata,
     Column("message_id", Text, primary_key=True),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     Index("inbox_at", "at"),
 )
 
-intents = Table(
+run_commands = Table(
     "intents",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("shard", SmallInteger, nullable=False),
     Column("run", Text, nullable=False),
     Column("what", Text, nullable=False),  # cancel, retry, rerun, skip, pause, resume
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     Column("reason", Text),
     Column("detail", Text),  # the tasks that are meant, and how, as JSON
     Column("who", Text),
     Column("deferred", Boolean),  # until its run is admitted
-    _partial("intents_shard", IS_PENDING, "shard", "id"),
-    _partial("intents_grants", IS_GRANT, "id"),
+    _build_partial_index("intents_shard", IS_PENDING, "shard", "id"),
+    _build_partial_index("intents_grants", IS_GRANT, "id"),
     Index("intents_run", "run", "id"),
 )
 
-interventions = Table(
+audit_entries = Table(
     "interventions",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("run", Text, nullable=False),
     Column("what", Text, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     Column("who", Text),
     Column("reason", Text),
     Column("detail", Text),
@@ -603,7 +605,7 @@ logs = Table(
     PrimaryKeyConstraint("run", "n", "attempt", "stream", "start"),
 )
 
-strays = Table(
+stale_reports = Table(
     "strays",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
@@ -613,11 +615,11 @@ strays = Table(
     Column("worker", Text, nullable=False),
     Column("reason", Text, nullable=False),
     Column("report", Text, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     Index("strays_run", "run", "n"),
 )
 
-parked = Table(
+dead_letters = Table(
     "parked",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
@@ -628,8 +630,8 @@ parked = Table(
     Column("kind", Text, nullable=False),
     Column("body", LargeBinary, nullable=False),
     Column("headers", Text, nullable=False),
-    Column("at", Moment, nullable=False),
-    _project(),
+    Column("at", Timestamp, nullable=False),
+    _build_project_column(),
     UniqueConstraint("message_id", name="parked_message"),
 )
 
@@ -649,22 +651,22 @@ alerts = Table(
     Column("look", Text, nullable=False),
     Column("excerpt", Text, nullable=False),
     Column("over", Boolean, nullable=False),  # this row is the recovery of an earlier one
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     # From here on it is the desk's, which every gossip program runs.
-    Column("sorted_at", Moment),  # when it was given to letters, or found to be told already
+    Column("sorted_at", Timestamp),  # when it was given to letters, or found to be told already
     Column("repeats", Integer, nullable=False, server_default=text("0")),  # raised so often again while open
-    Column("over_at", Moment),
+    Column("over_at", Timestamp),
     Column("over_text", Text),
-    Column("acked_at", Moment),
+    Column("acked_at", Timestamp),
     Column("acked_by", Text),
     Column("note", Text),
-    _project(),
+    _build_project_column(),
     UniqueConstraint("message_id", name="alerts_message"),
-    _partial("alerts_unsorted", text("sorted_at IS NULL"), "id"),
+    _build_partial_index("alerts_unsorted", text("sorted_at IS NULL"), "id"),
     Index("alerts_episode", "episode", "id"),
 )
 
-letters = Table(
+notifications = Table(
     "letters",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
@@ -672,28 +674,30 @@ letters = Table(
     Column("destination", Text, nullable=False),  # mail:ADDRESS, webhook:NAME
     Column("fold", Text, nullable=False),  # alerts of one fold and destination share letters
     Column("content", Text, nullable=False),  # which alerts, and how many of what
-    Column("opened_at", Moment, nullable=False),
-    Column("due_at", Moment, nullable=False),  # from here, for `span_s`, later alerts are gathered for the next letter
+    Column("opened_at", Timestamp, nullable=False),
+    Column(
+        "due_at", Timestamp, nullable=False
+    ),  # from here, for `span_s`, later alerts are gathered for the next letter
     Column("span_s", Double, nullable=False),
-    Column("try_at", Moment, nullable=False),  # when to hand it over, or to try again
+    Column("try_at", Timestamp, nullable=False),  # when to hand it over, or to try again
     Column("tries", Integer, nullable=False),
     Column("sealed", Boolean, nullable=False),  # it may be out already: nothing is added any more
     Column("taken_by", Text),  # the desk that hands it over now
-    Column("ended_at", Moment),
+    Column("ended_at", Timestamp),
     Column("outcome", Text),  # how it went, or why it waits
     UniqueConstraint("token", name="letters_token"),
-    _partial("letters_waiting", text("ended_at IS NULL"), "try_at"),
+    _build_partial_index("letters_waiting", text("ended_at IS NULL"), "try_at"),
     Index("letters_fold", "destination", "fold", "id"),
 )
 
-mailboxes = Table(
+email_addresses = Table(
     "mailboxes",
     metadata,
     Column("owner", Text, primary_key=True),
     Column("address", Text),
     Column("wanted", Text),
     Column("code_digest", Text),
-    Column("set_at", Moment, nullable=False),
+    Column("set_at", Timestamp, nullable=False),
 )
 
 deployed = Table(
@@ -703,10 +707,10 @@ deployed = Table(
     Column("version", Integer, nullable=False),
     Column("digest", Text),  # none: the workflow was removed
     Column("rule", Text),  # JSON: its schedule and calendars
-    Column("since", Moment, nullable=False),
+    Column("since", Timestamp, nullable=False),
     Column("owner", Text, nullable=False),
     Column("by", Text, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("schedule", "version"),
     Index("deployed_digest", "digest"),
 )
@@ -717,19 +721,19 @@ schedules = Table(
     Column("name", Text, primary_key=True),
     Column("shard", SmallInteger, nullable=False),
     Column("version", Integer, nullable=False),
-    Column("paused_at", Moment),
+    Column("paused_at", Timestamp),
     Column("paused_for", Text, nullable=False),
     # From here on it is the scheduler's.
-    Column("cursor", Moment, nullable=False),
-    Column("next_at", Moment),
-    Column("due_at", Moment),
+    Column("cursor", Timestamp, nullable=False),
+    Column("next_at", Timestamp),
+    Column("due_at", Timestamp),
     Column("waiting", Integer, nullable=False),
-    Column("filled_to", Moment),
+    Column("filled_to", Timestamp),
     Column("is_troubled", Boolean, nullable=False),
-    _partial("schedules_due", text("due_at IS NOT NULL"), "due_at"),
+    _build_partial_index("schedules_due", text("due_at IS NOT NULL"), "due_at"),
 )
 
-stirs = Table(
+schedule_refreshes = Table(
     "stirs",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
@@ -737,37 +741,37 @@ stirs = Table(
     Column("schedule", Text, nullable=False),
 )
 
-fires = Table(
+occurrences = Table(
     "fires",
     metadata,
     Column("schedule", Text, nullable=False),
-    Column("logical_time", Moment, nullable=False),
+    Column("logical_time", Timestamp, nullable=False),
     Column("origin", Text, nullable=False),
     Column("offset_s", Integer, nullable=False),
     Column("tz", Text, nullable=False),
     Column("version", Integer, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     Column("state", Text, nullable=False),
     Column("reason", Text),
     Column("detail", Text),
     Column("run", Text),
     Column("run_state", Text),
-    Column("run_finished_at", Moment),
+    Column("run_finished_at", Timestamp),
     PrimaryKeyConstraint("schedule", "logical_time", "origin"),
     Index("fires_at", "at"),
-    _partial("fires_waiting", IS_WAITING, "schedule", "logical_time"),
+    _build_partial_index("fires_waiting", IS_WAITING, "schedule", "logical_time"),
 )
 
-folded_fires = Table(
+compacted_occurrences = Table(
     "folded_fires",
     metadata,
     Column("schedule", Text, nullable=False),
-    Column("day", Moment, nullable=False),  # its beginning in UTC
+    Column("day", Timestamp, nullable=False),  # its beginning in UTC
     Column("started", Integer, nullable=False),
     Column("skipped", Integer, nullable=False),
     Column("seconds", LargeBinary, nullable=False),  # by zlib: a bit for each second that was a run's logical time
     Column("skipped_seconds", LargeBinary, nullable=False),  # the same for times that were due, and got no run
-    Column("first_clock_at", Moment),  # the earliest logical time that the schedule itself fired, not a backfill
+    Column("first_clock_at", Timestamp),  # the earliest logical time that the schedule itself fired, not a backfill
     PrimaryKeyConstraint("schedule", "day"),
 )
 
@@ -776,9 +780,9 @@ run_outcomes = Table(  # how outermost runs ended that have left the store, for 
     metadata,
     Column("run", Text, primary_key=True),
     Column("workflow", Text, nullable=False),  # PROJECT/NAME
-    Column("time", Moment, nullable=False),  # its logical time, or else its acceptance
+    Column("time", Timestamp, nullable=False),  # its logical time, or else its acceptance
     Column("state", Text),  # null: the outcomes of this workflow up to this time were dropped
-    Column("finished_at", Moment, nullable=False),
+    Column("finished_at", Timestamp, nullable=False),
     Index("run_outcomes_times", "workflow", "time", "run"),
 )
 
@@ -788,8 +792,8 @@ backfills = Table(
     Column("id", Text, primary_key=True),
     Column("schedule", Text, nullable=False),
     Column("version", Integer, nullable=False),
-    Column("begins_at", Moment, nullable=False),
-    Column("ends_at", Moment, nullable=False),
+    Column("begins_at", Timestamp, nullable=False),
+    Column("ends_at", Timestamp, nullable=False),
     Column("parallel", Integer, nullable=False),
     Column("newest_first", Boolean, nullable=False),
     Column("again", Boolean, nullable=False),
@@ -797,39 +801,55 @@ backfills = Table(
     Column("task_class", Text),  # null: batch, but without its retries
     Column("total", Integer, nullable=False),
     Column("by", Text, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     Column("wish", Text, nullable=False),
     # From here on it is the scheduler's.
-    Column("cursor", Moment, nullable=False),
+    Column("cursor", Timestamp, nullable=False),
     Column("started", Integer, nullable=False),
     Column("existing", Integer, nullable=False),
     Column("refused", Integer, nullable=False),
-    Column("finished_at", Moment),
+    Column("finished_at", Timestamp),
     Index("backfills_schedule", "schedule", "finished_at"),
 )
 
 # ── the dispatcher: `warrener.db.rows.events` explains the columns ───────────────────────────────────────────────────
 
-_TYPES: dict[Any, Any] = {str: Text, RunId: Text, int: BigInteger, float: Double, bool: Boolean, datetime: Moment}
+_COLUMN_TYPES: dict[Any, Any] = {
+    str: Text,
+    RunId: Text,
+    int: BigInteger,
+    float: Double,
+    bool: Boolean,
+    datetime: Timestamp,
+}
 
 
-def _column(name: str, hint: Any) -> Column[Any]:
+def _build_column(name: str, hint: Any) -> Column[Any]:
     if name == "id":
         return Column(name, Serial, nullable=False, autoincrement=True)
     kind, *optional = get_args(hint) or [hint]
     return Column(
-        name, Deadline if name == "deadline_at" else _TYPES[kind], nullable=bool(optional), autoincrement=False
+        name,
+        DeadlineTimestamp if name == "deadline_at" else _COLUMN_TYPES[kind],
+        nullable=bool(optional),
+        autoincrement=False,
     )
 
 
-def _of_rows(name: str, row: type, keys: int, *indexes: str) -> Table:
+def _build_table_from_row(name: str, row: type, keys: int, *indexes: str) -> Table:
     """Make the table of a class of rows. An index names its columns, and leaves out rows without the last one."""
-    columns = {field: _column(field, hint) for field, hint in get_type_hints(row).items()}
-    made = []
+    columns = {field: _build_column(field, hint) for field, hint in get_type_hints(row).items()}
+    built_indexes = []
     for names in map(str.split, indexes):
-        title, is_there = "_".join([name, *names]), text(f'"{names[-1]}" IS NOT NULL')
-        made.append(_partial(title, is_there, *names) if columns[names[-1]].nullable else Index(title, *names))
-    return Table(name, metadata, *columns.values(), PrimaryKeyConstraint(*[*columns][:keys]), *made, info={"row": row})
+        index_name, is_not_null = "_".join([name, *names]), text(f'"{names[-1]}" IS NOT NULL')
+        built_indexes.append(
+            _build_partial_index(index_name, is_not_null, *names)
+            if columns[names[-1]].nullable
+            else Index(index_name, *names)
+        )
+    return Table(
+        name, metadata, *columns.values(), PrimaryKeyConstraint(*[*columns][:keys]), *built_indexes, info={"row": row}
+    )
 
 
 journal = Table(
@@ -838,20 +858,22 @@ journal = Table(
     Column("id", SmallInteger, primary_key=True, autoincrement=False),  # its one row is the lock
     Column("offset", BigInteger, nullable=False),
 )
-memos = _of_rows("memos", events.Memo, 1)
-wakeups = _of_rows("wakeups", events.Wakeup, 1)
-entries = _of_rows("entries", events.EntryRow, 1, "topic offset", "key topic offset", "due_at")
-datasets = _of_rows("datasets", events.DatasetRow, 1, "due_at")
-versions = _of_rows("versions", events.VersionRow, 1, "topic partition offset", "topic offset", "root", "key")
-reads = _of_rows("reads", events.ReadRow, 2, "offset")
-links = _of_rows("links", events.LinkRow, 3, "topic role")
-consumers = _of_rows("consumers", events.ConsumerRow, 1, "due_at")
-uptakes = _of_rows("uptakes", events.UptakeRow, 2, "consumer outcome offset", "key", "offset")
-gatherings = _of_rows("gatherings", events.GatheringRow, 2, "consumer due_at")
-waits = _of_rows("waits", events.WaitRow, 1, "run", "due_at")
-interests = _of_rows("interests", events.InterestRow, 3, "wait")
-loans = _of_rows("loans", events.LoanRow, 1)
-results = _of_rows("results", events.ResultRow, 1, "root", "due_at")
-tallies = _of_rows("tallies", events.TallyRow, 1)
-circuits = _of_rows("circuits", Circuit, 1)
-subscriptions = _of_rows("subscriptions", events.SubscriptionRow, 1)
+inbox_items = _build_table_from_row("memos", events.InboxItemRow, 1)
+wakeups = _build_table_from_row("wakeups", events.WakeupRow, 1)
+entries = _build_table_from_row("entries", events.JournalEntryRow, 1, "topic offset", "key topic offset", "due_at")
+datasets = _build_table_from_row("datasets", events.DatasetRow, 1, "due_at")
+versions = _build_table_from_row(
+    "versions", events.DatasetVersionRow, 1, "topic partition offset", "topic offset", "root", "key"
+)
+reads = _build_table_from_row("reads", events.DatasetReadRow, 2, "offset")
+links = _build_table_from_row("links", events.TopicLinkRow, 3, "topic role")
+consumers = _build_table_from_row("consumers", events.ConsumerRow, 1, "due_at")
+deliveries = _build_table_from_row("uptakes", events.DeliveryRow, 2, "consumer outcome offset", "key", "offset")
+pending_batches = _build_table_from_row("gatherings", events.PendingBatchRow, 2, "consumer due_at")
+waits = _build_table_from_row("waits", events.WaitRow, 1, "run", "due_at")
+interests = _build_table_from_row("interests", events.WaitInterestRow, 3, "wait")
+inherited_urgencies = _build_table_from_row("loans", events.InheritedUrgencyRow, 1)
+results = _build_table_from_row("results", events.CacheEntryRow, 1, "root", "due_at")
+cache_stats = _build_table_from_row("tallies", events.CacheStatsRow, 1)
+circuits = _build_table_from_row("circuits", Circuit, 1)
+subscriptions = _build_table_from_row("subscriptions", events.SubscriptionRow, 1)

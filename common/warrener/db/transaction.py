@@ -6,34 +6,39 @@ from typing import cast
 
 from sqlalchemy import Connection
 
-from warrener.db.base import Changes, Transaction
-from warrener.db.change_writer import count_change, write_to_postgresql, write_to_sqlite
-from warrener.db.queries.alerts import SqlAlerts, SqlDelays, SqlLetters, SqlMailboxes
-from warrener.db.queries.commands import SqlIntents
-from warrener.db.queries.configuration import SqlAdminFile, SqlConfiguration
-from warrener.db.queries.diagnostics import SqlEvidence, SqlMail
-from warrener.db.queries.events import SqlDispatchRows
-from warrener.db.queries.host_restrictions import SqlRestraints
-from warrener.db.queries.limits import SqlLimits
-from warrener.db.queries.maps import SqlMaps
-from warrener.db.queries.retention import SqlPast
-from warrener.db.queries.runs import SqlPacks, SqlRuns
-from warrener.db.queries.schedules import SqlFires, SqlSchedules
-from warrener.db.queries.shards import SqlSchedulers, SqlShards
-from warrener.db.queries.tasks import SqlRunTimes, SqlTasks
-from warrener.db.rows.alerts import Alerts, Delays, Letters, Mailboxes
-from warrener.db.rows.commands import Intents
-from warrener.db.rows.configuration import AdminFile, Configuration
-from warrener.db.rows.diagnostics import Evidence, Mail
-from warrener.db.rows.events import DispatchRows
-from warrener.db.rows.host_restrictions import Restraints
-from warrener.db.rows.limits import Limits
-from warrener.db.rows.maps import Maps
-from warrener.db.rows.retention import Past
-from warrener.db.rows.runs import Packs, Runs
-from warrener.db.rows.schedules import Fires, Schedules
-from warrener.db.rows.shards import Schedulers, Shards
-from warrener.db.rows.tasks import RunTimes, Tasks
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.change_writer import increment_change_number, write_to_postgresql, write_to_sqlite
+from warrener.db.queries.alerts import (
+    SqlAlertQueries,
+    SqlEmailAddressQueries,
+    SqlNotificationQueries,
+    SqlOverdueQueries,
+)
+from warrener.db.queries.commands import SqlCommandQueries
+from warrener.db.queries.configuration import SqlConfigFileQueries, SqlSettingQueries
+from warrener.db.queries.diagnostics import SqlDiagnosticQueries, SqlMessageQueries
+from warrener.db.queries.events import SqlEventQueries
+from warrener.db.queries.host_restrictions import SqlHostRestrictionQueries
+from warrener.db.queries.limits import SqlLimitQueries
+from warrener.db.queries.maps import SqlMapQueries
+from warrener.db.queries.retention import SqlRetentionQueries
+from warrener.db.queries.runs import SqlCodePackageQueries, SqlRunQueries
+from warrener.db.queries.schedules import SqlOccurrenceQueries, SqlScheduleQueries
+from warrener.db.queries.shards import SqlSchedulerQueries, SqlShardQueries
+from warrener.db.queries.tasks import SqlRunTimeQueries, SqlTaskQueries
+from warrener.db.rows.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueQueries
+from warrener.db.rows.commands import CommandQueries
+from warrener.db.rows.configuration import ConfigFileQueries, SettingQueries
+from warrener.db.rows.diagnostics import DiagnosticQueries, MessageQueries
+from warrener.db.rows.events import EventQueries
+from warrener.db.rows.host_restrictions import HostRestrictionQueries
+from warrener.db.rows.limits import LimitQueries
+from warrener.db.rows.maps import MapQueries
+from warrener.db.rows.retention import RetentionQueries
+from warrener.db.rows.runs import CodePackageQueries, RunQueries
+from warrener.db.rows.schedules import OccurrenceQueries, ScheduleQueries
+from warrener.db.rows.shards import SchedulerQueries, ShardQueries
+from warrener.db.rows.tasks import RunTimeQueries, TaskQueries
 from warrener.db.tables import scheduling, targets
 
 
@@ -42,40 +47,42 @@ class SqlTransaction:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self.shards: Shards = SqlShards(connection)
-        self.schedulers: Schedulers = SqlSchedulers(connection)
-        self.runs: Runs = SqlRuns(connection)
-        self.packs: Packs = SqlPacks(connection)
-        self.tasks: Tasks = SqlTasks(connection)
-        self.maps: Maps = SqlMaps(connection)
-        self.mail: Mail = SqlMail(connection)
-        self.intents: Intents = SqlIntents(connection)
-        self.evidence: Evidence = SqlEvidence(connection)
-        self.past: Past = SqlPast(connection)
-        self.run_times: RunTimes = SqlRunTimes(connection)
-        self.configuration: Configuration = SqlConfiguration(connection)
-        self.targets: AdminFile = SqlAdminFile(connection, targets)
-        self.scheduling: AdminFile = SqlAdminFile(connection, scheduling)
-        self.alerts: Alerts = SqlAlerts(connection)
-        self.letters: Letters = SqlLetters(connection)
-        self.mailboxes: Mailboxes = SqlMailboxes(connection)
-        self.delays: Delays = SqlDelays(connection)
-        self.restraints: Restraints = SqlRestraints(connection)
-        self.limits: Limits = SqlLimits(connection)
-        self.schedules: Schedules = SqlSchedules(connection)
-        self.fires: Fires = SqlFires(connection)
-        self.dispatch = cast("DispatchRows", SqlDispatchRows(connection))
+        self.shards: ShardQueries = SqlShardQueries(connection)
+        self.schedulers: SchedulerQueries = SqlSchedulerQueries(connection)
+        self.runs: RunQueries = SqlRunQueries(connection)
+        self.packages: CodePackageQueries = SqlCodePackageQueries(connection)
+        self.tasks: TaskQueries = SqlTaskQueries(connection)
+        self.maps: MapQueries = SqlMapQueries(connection)
+        self.messages: MessageQueries = SqlMessageQueries(connection)
+        self.commands: CommandQueries = SqlCommandQueries(connection)
+        self.diagnostics: DiagnosticQueries = SqlDiagnosticQueries(connection)
+        self.retention: RetentionQueries = SqlRetentionQueries(connection)
+        self.run_times: RunTimeQueries = SqlRunTimeQueries(connection)
+        self.configuration: SettingQueries = SqlSettingQueries(connection)
+        self.targets: ConfigFileQueries = SqlConfigFileQueries(connection, targets)
+        self.scheduling: ConfigFileQueries = SqlConfigFileQueries(connection, scheduling)
+        self.alerts: AlertQueries = SqlAlertQueries(connection)
+        self.notifications: NotificationQueries = SqlNotificationQueries(connection)
+        self.email_addresses: EmailAddressQueries = SqlEmailAddressQueries(connection)
+        self.overdue: OverdueQueries = SqlOverdueQueries(connection)
+        self.host_restrictions: HostRestrictionQueries = SqlHostRestrictionQueries(connection)
+        self.limits: LimitQueries = SqlLimitQueries(connection)
+        self.schedules: ScheduleQueries = SqlScheduleQueries(connection)
+        self.occurrences: OccurrenceQueries = SqlOccurrenceQueries(connection)
+        self.events = cast("EventQueries", SqlEventQueries(connection))
 
-    def write(self, changes: Changes) -> None:
+    def write(self, changes: ChangeSet) -> None:
         if self._connection.dialect.name == "postgresql":
             write_to_postgresql(self._connection, changes)
         else:
-            epochs_hold = bool(changes.tasks or changes.new_tasks) and count_change(self._connection, changes.epochs)
+            epochs_hold = bool(changes.tasks or changes.new_tasks) and increment_change_number(
+                self._connection, changes.epochs
+            )
             if changes.epochs and not epochs_hold:
                 self.shards.fence(changes.epochs)
             write_to_sqlite(self._connection, changes)
 
 
-def transaction_on(connection: Connection) -> Transaction:
+def create_transaction(connection: Connection) -> Transaction:
     """Return the questions and writes of one transaction over its connection."""
     return SqlTransaction(connection)

@@ -16,14 +16,14 @@ from pathlib import Path
 from typing import Literal, Protocol
 
 from warrener.core.ids import RunId
-from warrener.workflow.spec.kinds import EnvSection
+from warrener.workflow.spec.kinds import EnvSpec
 
-Log = Callable[[Literal["stdout", "stderr"], str], None]
+BuildLogCallback = Callable[[Literal["stdout", "stderr"], str], None]
 """Takes the output of a builder, line by line; cheap, never blocks."""
 
 
 @dataclass(frozen=True, slots=True)
-class Built:
+class BuiltEnvironment:
     """An environment that is ready."""
 
     path: Path
@@ -31,15 +31,15 @@ class Built:
     python: Path
     site_packages: Path
     reused: bool
-    seconds: float
+    duration_s: float
 
 
-class Environment(Protocol):
+class EnvironmentBuilder(Protocol):
     """One kind of environment, such as `venv`."""
 
     manager: str
 
-    async def build(self, section: EnvSection, *, log: Log, run: RunId | None = None) -> Built:
+    async def build(self, spec: EnvSpec, *, log: BuildLogCallback, run: RunId | None = None) -> BuiltEnvironment:
         """Build the environment of a recipe below the site's folder, or find it built.
 
         It stays at least until `run`, which uses it, is over.

@@ -10,9 +10,9 @@ import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 
-_QUESTION = """
+_PROBE_SCRIPT = """
 import importlib.util, json, os, platform, sys, sysconfig
 print(json.dumps({
     "executable": os.path.realpath(sys.executable),
@@ -23,11 +23,11 @@ print(json.dumps({
     "ensurepip": importlib.util.find_spec("ensurepip") is not None,
 }))
 """
-_ANSWER_TIMEOUT_S = 20.0
+_PROBE_TIMEOUT_S = 20.0
 
 
 @dataclass(frozen=True, slots=True)
-class Interpreter:
+class PythonInterpreter:
     """A Python of this host. `platform` has all that an environment depends on besides the recipe."""
 
     executable: str
@@ -41,39 +41,43 @@ class Interpreter:
         return ".".join(self.version.split(".")[:2])
 
 
-async def find_python(version: str | None, environ: Mapping[str, str], own: str | None = None) -> Interpreter:
+async def find_python(
+    version: str | None, environ: Mapping[str, str], worker_python: str | None = None
+) -> PythonInterpreter:
     """Find the Python of a version ("3.11", "3.11.2") on PATH, or the worker's own; never download one.
 
     Raises TaskFailed(ENV) when there is none. `own` is the interpreter of the worker.
     """
     # Inside a venv, sys.executable is that of the venv; an environment must outlive it.
-    own = own or str(getattr(sys, "_base_executable", sys.executable))
+    worker_python = worker_python or str(getattr(sys, "_base_executable", sys.executable))
     if version is None:
-        found = await _ask(own)
+        found = await _probe_interpreter(worker_python)
         if found is None:
-            raise TaskFailed(Cause.ENV, f"the worker's own Python, {own}, does not run: restart the worker")
+            raise TaskFailedError(
+                FailureCause.ENV, f"the worker's own Python, {worker_python}, does not run: restart the worker"
+            )
         return found
-    for candidate in (*_on_path(version, environ), own):
-        found = await _ask(candidate)
+    for candidate in (*_iter_path_candidates(version, environ), worker_python):
+        found = await _probe_interpreter(candidate)
         if found is not None and f"{found.version}.".startswith(f"{version}."):
             return found
-    raise TaskFailed(
-        Cause.ENV,
+    raise TaskFailedError(
+        FailureCause.ENV,
         f"there is no Python {version} on this host: install python{version} on the worker's PATH,"
         " or choose another `python`; warrener downloads no interpreters",
     )
 
 
-def _on_path(version: str, environ: Mapping[str, str]) -> Iterator[str]:
+def _iter_path_candidates(version: str, environ: Mapping[str, str]) -> Iterator[str]:
     numbers = version.split(".")
     for length in range(len(numbers), 0, -1):
         name = "python" + ".".join(numbers[:length])
-        for folder in environ.get("PATH", os.defpath).split(os.pathsep):
-            if found := shutil.which(name, path=folder or "."):
+        for directory in environ.get("PATH", os.defpath).split(os.pathsep):
+            if found := shutil.which(name, path=directory or "."):
                 yield found
 
 
-async def _ask(executable: str) -> Interpreter | None:
+async def _probe_interpreter(executable: str) -> PythonInterpreter | None:
     """Ask a Python about itself; None without an answer (the shims of version switchers may give none)."""
     try:
         process = await asyncio.create_subprocess_exec(
@@ -81,7 +85,7 @@ async def _ask(executable: str) -> Interpreter | None:
             "-I",
             "-S",
             "-c",
-            _QUESTION,
+            _PROBE_SCRIPT,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.DEVNULL,
@@ -89,8 +93,8 @@ async def _ask(executable: str) -> Interpreter | None:
     except OSError:
         return None
     try:
-        async with asyncio.timeout(_ANSWER_TIMEOUT_S):
-            answer, _ = await process.communicate()
+        async with asyncio.timeout(_PROBE_TIMEOUT_S):
+            output, _ = await process.communicate()
     except TimeoutError:
         return None
     finally:
@@ -99,6 +103,6 @@ async def _ask(executable: str) -> Interpreter | None:
             await process.wait()
     if process.returncode != 0:
         return None
-    about = json.loads(answer)
-    has_ensurepip = about.pop("ensurepip")
-    return Interpreter(about["executable"], about["version"], json.dumps(about, sort_keys=True), has_ensurepip)
+    info = json.loads(output)
+    has_ensurepip = info.pop("ensurepip")
+    return PythonInterpreter(info["executable"], info["version"], json.dumps(info, sort_keys=True), has_ensurepip)

@@ -29,53 +29,53 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 
 from warrener.core.ids import RunId
-from warrener.fs.safe_io import append_regular, entered, owned, read_regular, replace_regular
+from warrener.fs.safe_io import close_on_fork, open_directory, open_for_append, read_regular_file, write_atomically
 
-_MARK = ".complete"
-_SPOILT = f"{_MARK}.spoilt"
-_FILES = ".files"
-_CACHES = "__pycache__"  # Python rewrites these files as it likes
-_MARK_BYTES = 1 << 10
-_FILES_BYTES = 1 << 26  # some 700,000 files
-_SHARED = 0o666
-_ASK_AGAIN_S = 0.1
-_LOOK_EVERY_S = 60.0
+_COMPLETE_MARKER = ".complete"
+_DAMAGED_MARKER = f"{_COMPLETE_MARKER}.spoilt"
+_FILE_LIST = ".files"
+_BYTECODE_DIR = "__pycache__"  # Python rewrites these files as it likes
+_MAX_MARKER_BYTES = 1 << 10
+_MAX_FILE_LIST_BYTES = 1 << 26  # some 700,000 files
+_SHARED_MODE = 0o666
+_LOCK_POLL_INTERVAL_S = 0.1
+_FULL_CHECK_INTERVAL_S = 60.0
 """How long the times of an environment's folders prove that it is whole, after a complete check."""
 
 
-def is_complete(folder: Path, digest: str) -> bool:
+def is_complete(directory: Path, digest: str) -> bool:
     """Tell whether the folder is the environment of this digest, with a Python that runs."""
     try:
-        marked = read_regular(folder / _MARK, _MARK_BYTES).decode("ascii").strip() == digest
+        marked = read_regular_file(directory / _COMPLETE_MARKER, _MAX_MARKER_BYTES).decode("ascii").strip() == digest
     except (OSError, UnicodeDecodeError):
         return False
     # The link of a venv breaks when the host's Python is removed.
-    return marked and os.access(folder / "bin" / "python", os.X_OK)
+    return marked and os.access(directory / "bin" / "python", os.X_OK)
 
 
-def is_published(folder: Path) -> bool:
+def is_published(directory: Path) -> bool:
     """Tell whether the folder has been an environment, of any digest."""
-    return os.path.lexists(folder / _MARK) or is_spoilt(folder)
+    return os.path.lexists(directory / _COMPLETE_MARKER) or is_damaged(directory)
 
 
-def spoil(folder: Path) -> None:
+def mark_damaged(directory: Path) -> None:
     """Note that an environment is damaged, so that no new run uses it; runs that use it are left alone."""
     with suppress(FileNotFoundError):
-        (folder / _MARK).rename(folder / _SPOILT)
+        (directory / _COMPLETE_MARKER).rename(directory / _DAMAGED_MARKER)
 
 
-def is_spoilt(folder: Path) -> bool:
+def is_damaged(directory: Path) -> bool:
     """Tell whether an environment is known to be damaged."""
-    return os.path.lexists(folder / _SPOILT)
+    return os.path.lexists(directory / _DAMAGED_MARKER)
 
 
-class Inspector:
+class IntegrityChecker:
     """Checks whether complete environments still have their files."""
 
     def __init__(self) -> None:
-        self._whole: dict[Path, tuple[float, dict[str, int]]] = {}
+        self._verified: dict[Path, tuple[float, dict[str, int]]] = {}
 
-    def damage(self, folder: Path) -> str:
+    def find_damage(self, directory: Path) -> str:
         """Name a missing or changed file; empty if there is none.
 
         Blocks.
@@ -83,104 +83,108 @@ class Inspector:
         A look at every file of a large environment takes a tenth of a second. For a minute after it the times of the
         folders are enough: they change with each removed file.
         """
-        at_s, folders = self._whole.get(folder, (-_LOOK_EVERY_S, {}))
-        if time.monotonic() - at_s < _LOOK_EVERY_S and all(_time_of(path) == ns for path, ns in folders.items()):
+        at_s, directories = self._verified.get(directory, (-_FULL_CHECK_INTERVAL_S, {}))
+        if time.monotonic() - at_s < _FULL_CHECK_INTERVAL_S and all(
+            _get_mtime_ns(path) == ns for path, ns in directories.items()
+        ):
             return ""
-        folders = {place: _time_of(place) for place, _, _ in _walk(folder)}
-        wrong = _damage(folder)
-        if wrong:
-            self._whole.pop(folder, None)
+        directories = {current_dir: _get_mtime_ns(current_dir) for current_dir, _, _ in _walk(directory)}
+        damage = _compare_with_file_list(directory)
+        if damage:
+            self._verified.pop(directory, None)
         else:
-            self._whole[folder] = (time.monotonic(), folders)
-        return wrong
+            self._verified[directory] = (time.monotonic(), directories)
+        return damage
 
 
-def _time_of(path: str) -> int:
+def _get_mtime_ns(path: str) -> int:
     try:
         return os.stat(path).st_mtime_ns  # noqa: PTH116 - hundreds of folders at each use
     except OSError:
         return 0
 
 
-def _damage(folder: Path) -> str:
+def _compare_with_file_list(directory: Path) -> str:
     """Compare with the list. Added files are no damage; without a readable list, no damage is known."""
     try:
-        listed = read_regular(folder / _FILES, _FILES_BYTES).split(b"\0")[:-1]
+        listed = read_regular_file(directory / _FILE_LIST, _MAX_FILE_LIST_BYTES).split(b"\0")[:-1]
     except OSError:
         return ""
-    there = set(_listed(folder))
-    lost = next((entry for entry in listed if entry not in there), None)
+    existing = set(_iter_file_entries(directory))
+    lost = next((entry for entry in listed if entry not in existing), None)
     if lost is None:
         return ""
     path = os.fsdecode(lost.split(b" ", 1)[1])
-    return f"{path} {'has changed' if os.path.lexists(folder / path) else 'is missing'}"
+    return f"{path} {'has changed' if os.path.lexists(directory / path) else 'is missing'}"
 
 
-def _listed(folder: Path) -> Iterator[bytes]:
+def _iter_file_entries(directory: Path) -> Iterator[bytes]:
     """Spell every file as its size in bytes and its path."""
-    for place, _, names in _walk(folder):
+    for current_dir, _, names in _walk(directory):
         for name in names:
-            if not (place == str(folder) and name.startswith((_MARK, _FILES))):
-                path = os.path.join(place, name)  # noqa: PTH118 - tens of thousands of files
+            if not (current_dir == str(directory) and name.startswith((_COMPLETE_MARKER, _FILE_LIST))):
+                path = os.path.join(current_dir, name)  # noqa: PTH118 - tens of thousands of files
                 try:
                     size_bytes = os.lstat(path).st_size
                 except FileNotFoundError:  # a file of a job, which is gone again
                     continue
-                yield b"%d %s" % (size_bytes, os.fsencode(os.path.relpath(path, folder)))
+                yield b"%d %s" % (size_bytes, os.fsencode(os.path.relpath(path, directory)))
 
 
-def _walk(folder: Path) -> Iterator[tuple[str, list[str], list[str]]]:
-    for place, folders, names in os.walk(folder):
-        if _CACHES in folders:
-            folders.remove(_CACHES)
-        yield place, folders, names
+def _walk(directory: Path) -> Iterator[tuple[str, list[str], list[str]]]:
+    for current_dir, directories, names in os.walk(directory):
+        if _BYTECODE_DIR in directories:
+            directories.remove(_BYTECODE_DIR)
+        yield current_dir, directories, names
 
 
-def publish(folder: Path, digest: str) -> None:
+def publish(directory: Path, digest: str) -> None:
     """Mark a folder as complete, durably. Blocks until everything in it is on disk."""
-    with entered(folder) as inside:
-        replace_regular(inside, _FILES, b"".join(entry + b"\0" for entry in _listed(folder)), mode=_SHARED)
-        if ctypes.CDLL(None, use_errno=True).syncfs(inside) != 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(folder))
-        replace_regular(inside, _MARK, f"{digest}\n".encode("ascii"), mode=_SHARED, sync=True)
-        os.fsync(inside)
+    with open_directory(directory) as dir_fd:
+        write_atomically(
+            dir_fd, _FILE_LIST, b"".join(entry + b"\0" for entry in _iter_file_entries(directory)), mode=_SHARED_MODE
+        )
+        if ctypes.CDLL(None, use_errno=True).syncfs(dir_fd) != 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(directory))
+        write_atomically(dir_fd, _COMPLETE_MARKER, f"{digest}\n".encode("ascii"), mode=_SHARED_MODE, sync=True)
+        os.fsync(dir_fd)
 
 
-def withdraw(folder: Path) -> Callable[[], None]:
+def unpublish(directory: Path) -> Callable[[], None]:
     """Take the mark away, so that no new run uses the environment; return a function that puts it back."""
-    mark, aside = folder / _MARK, folder / f"{_MARK}.withdrawn"
+    marker, withdrawn_marker = directory / _COMPLETE_MARKER, directory / f"{_COMPLETE_MARKER}.withdrawn"
     with suppress(FileNotFoundError, NotADirectoryError):
-        mark.rename(aside)
+        marker.rename(withdrawn_marker)
 
-    def give_back() -> None:
+    def restore() -> None:
         with suppress(FileNotFoundError, NotADirectoryError):
-            aside.rename(mark)
+            withdrawn_marker.rename(marker)
 
-    return give_back
+    return restore
 
 
-def clear(folder: Path) -> None:
+def remove_environment(directory: Path) -> None:
     """Remove a folder, its mark first; no error if it is not there."""
     with suppress(FileNotFoundError, NotADirectoryError):
-        (folder / _MARK).unlink()
-    if folder.is_dir() and not folder.is_symlink():
-        shutil.rmtree(folder)
+        (directory / _COMPLETE_MARKER).unlink()
+    if directory.is_dir() and not directory.is_symlink():
+        shutil.rmtree(directory)
     else:
-        folder.unlink(missing_ok=True)
+        directory.unlink(missing_ok=True)
 
 
 @asynccontextmanager
-async def only_builder(folder: Path, *, on_wait: Callable[[], None]) -> AsyncIterator[int]:
+async def hold_build_lock(directory: Path, *, on_wait: Callable[[], None]) -> AsyncIterator[int]:
     """Hold the folder's lock, and hand out its descriptor; `on_wait` is called once if another builder has it.
 
     Asks again and again instead of blocking, so that it can be cancelled.
     """
-    with owned(_opened(folder)) as lock:
+    with close_on_fork(_open_lock_file(directory)) as lock:
         try:
-            if not _locked(lock):
+            if not _try_lock(lock):
                 on_wait()
-                while not _locked(lock):  # noqa: ASYNC110 - the other holder is another process
-                    await asyncio.sleep(_ASK_AGAIN_S)
+                while not _try_lock(lock):  # noqa: ASYNC110 - the other holder is another process
+                    await asyncio.sleep(_LOCK_POLL_INTERVAL_S)
             yield lock
         finally:
             # Closing alone would not do: a daemon that a builder left behind may have inherited the descriptor.
@@ -188,17 +192,17 @@ async def only_builder(folder: Path, *, on_wait: Callable[[], None]) -> AsyncIte
 
 
 @contextmanager
-def locked_now(folder: Path) -> Iterator[bool]:
+def try_build_lock(directory: Path) -> Iterator[bool]:
     """Hold the folder's lock if it is free; return whether it is held."""
-    with owned(_opened(folder)) as lock:
-        yield _locked(lock)
+    with close_on_fork(_open_lock_file(directory)) as lock:
+        yield _try_lock(lock)
 
 
-def _opened(folder: Path) -> int:
-    return os.open(folder.with_name(f".{folder.name}.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _SHARED)
+def _open_lock_file(directory: Path) -> int:
+    return os.open(directory.with_name(f".{directory.name}.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _SHARED_MODE)
 
 
-def _locked(lock: int) -> bool:
+def _try_lock(lock: int) -> bool:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -206,50 +210,50 @@ def _locked(lock: int) -> bool:
     return True
 
 
-UNMARKED = RunId("0" * 16)
+UNKNOWN_RUN = RunId("0" * 16)
 """Stands for the unknown runs of an environment whose marks are missing."""
 
 
-def uses_folder(folder: Path) -> Path:
+def get_uses_dir(directory: Path) -> Path:
     """Return the folder of an environment's uses; uses are known since it was made."""
-    return folder.with_name(f".{folder.name}.uses")
+    return directory.with_name(f".{directory.name}.uses")
 
 
-def mark_use(folder: Path, run: RunId) -> None:
+def record_use(directory: Path, run: RunId) -> None:
     """Note that a run uses an environment from now on; raises OSError."""
-    uses = uses_folder(folder)
+    uses = get_uses_dir(directory)
     uses.mkdir(parents=True, exist_ok=True)
-    with entered(uses) as inside:
-        mark = append_regular(run, folder=inside)
+    with open_directory(uses) as dir_fd:
+        marker = open_for_append(run, dir_fd=dir_fd)
         try:
-            os.utime(mark)
+            os.utime(marker)
         finally:
-            os.close(mark)
+            os.close(marker)
 
 
-def uses_of(folder: Path) -> Mapping[str, float]:
+def list_uses(directory: Path) -> Mapping[str, float]:
     """Return the runs of an environment, each with the time of its last use."""
     found: dict[str, float] = {}
-    with suppress(OSError), entered(uses_folder(folder)) as inside, os.scandir(inside) as marks:
-        for mark in marks:
+    with suppress(OSError), open_directory(get_uses_dir(directory)) as dir_fd, os.scandir(dir_fd) as markers:
+        for marker in markers:
             with suppress(OSError):
-                found[mark.name] = mark.stat(follow_symlinks=False).st_mtime
+                found[marker.name] = marker.stat(follow_symlinks=False).st_mtime
     return found
 
 
 @contextmanager
-def unused(folder: Path, known: Mapping[str, float]) -> Iterator[bool]:
+def lock_if_unused(directory: Path, known: Mapping[str, float]) -> Iterator[bool]:
     """Tell whether an environment may go: it is not being built, and has no use besides the known ones.
 
     If so, it is incomplete, and is not built anew until the context is left.
     """
-    with locked_now(folder) as alone:
-        yield alone and _given_up(folder, known)
+    with try_build_lock(directory) as locked:
+        yield locked and _unpublish_if_unused(directory, known)
 
 
-def _given_up(folder: Path, known: Mapping[str, float]) -> bool:
-    give_back = withdraw(folder)
-    if uses_of(folder) == known:
+def _unpublish_if_unused(directory: Path, known: Mapping[str, float]) -> bool:
+    restore = unpublish(directory)
+    if list_uses(directory) == known:
         return True
-    give_back()
+    restore()
     return False

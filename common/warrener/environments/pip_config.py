@@ -26,35 +26,35 @@ _EMPTY_INDEX = "file:///proc/nonexistent"  # Nobody can create this path, so it 
 """uv has no variable for pip's `no-index`."""
 
 
-def pip_in_words_of_uv(environ: Mapping[str, str]) -> dict[str, str]:
+def translate_pip_config_to_uv(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the variables of uv for pip's files and variables; variables of uv in `environ` win."""
-    said, options = {}, _pip_options(environ)
+    variables, options = {}, _read_pip_options(environ)
     if options.get("no-index", "").lower() in ("1", "on", "t", "true", "y", "yes"):
         options |= {"index-url": _EMPTY_INDEX, "extra-index-url": ""}
     for option, value in options.items():
         if option in _PIP_TO_UV and value.strip():
             variable, separator, older = _PIP_TO_UV[option]
             if older not in environ:
-                said[variable] = separator.join(value.split())
-    if "UV_INDEX" in said:
+                variables[variable] = separator.join(value.split())
+    if "UV_INDEX" in variables:
         # To pip all indexes are equal. A user who configured them for pip gets the same packages from uv. A user who
         # configures uv itself keeps its safer rule: the first index that knows a name is the only one asked.
-        said["UV_INDEX_STRATEGY"] = "unsafe-best-match"
-    return said
+        variables["UV_INDEX_STRATEGY"] = "unsafe-best-match"
+    return variables
 
 
-def _pip_options(environ: Mapping[str, str]) -> dict[str, str]:
+def _read_pip_options(environ: Mapping[str, str]) -> dict[str, str]:
     """Read pip's options as pip does: global, user and named files, then variables; later ones win."""
     options: dict[str, str] = {}
-    for file in _pip_files(environ):
-        options |= _options_in(file)
+    for file in _list_pip_config_files(environ):
+        options |= _read_config_file(file)
     for name, value in environ.items():
         if name.startswith("PIP_"):
             options[name[4:].lower().replace("_", "-")] = value
     return options
 
 
-def _pip_files(environ: Mapping[str, str]) -> list[Path]:
+def _list_pip_config_files(environ: Mapping[str, str]) -> list[Path]:
     named = environ.get("PIP_CONFIG_FILE")
     if named == os.devnull:
         return []
@@ -69,7 +69,7 @@ def _pip_files(environ: Mapping[str, str]) -> list[Path]:
     return [*files, Path(named)] if named else files
 
 
-def _options_in(file: Path) -> dict[str, str]:
+def _read_config_file(file: Path) -> dict[str, str]:
     parser = configparser.RawConfigParser()
     try:
         parser.read(file, encoding="utf-8")
@@ -84,4 +84,4 @@ def _options_in(file: Path) -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    os.execvpe(sys.argv[1], sys.argv[1:], pip_in_words_of_uv(os.environ) | dict(os.environ))  # noqa: S606 - as is
+    os.execvpe(sys.argv[1], sys.argv[1:], translate_pip_config_to_uv(os.environ) | dict(os.environ))  # noqa: S606 - as is

@@ -19,31 +19,33 @@ from itertools import count
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
-from warrener.environments.base import Built, Log
-from warrener.environments.interpreter import Interpreter, find_python
+from warrener.environments.base import BuildLogCallback, BuiltEnvironment
+from warrener.environments.interpreter import PythonInterpreter, find_python
 from warrener.environments.lifecycle import (
-    Inspector,
-    clear,
+    IntegrityChecker,
+    hold_build_lock,
     is_complete,
-    is_spoilt,
-    mark_use,
-    only_builder,
+    is_damaged,
+    list_uses,
+    mark_damaged,
     publish,
-    spoil,
-    uses_of,
+    record_use,
+    remove_environment,
 )
-from warrener.environments.pip_config import pip_in_words_of_uv
-from warrener.fs.safe_io import entered, replace_regular
-from warrener.fs.threads import in_thread
-from warrener.workflow.spec.kinds import EnvSection
+from warrener.environments.pip_config import translate_pip_config_to_uv
+from warrener.fs.safe_io import open_directory, write_atomically
+from warrener.fs.threads import run_in_thread
+from warrener.workflow.spec.kinds import EnvSpec
 
 _LINE_BYTES = 8192
-_DRAIN_S = 5.0
+_DRAIN_TIMEOUT_S = 5.0
 
 
-async def run_step(argv: Sequence[str], *, environ: Mapping[str, str], folder: Path, hold: int, log: Log) -> int:
+async def run_build_command(
+    argv: Sequence[str], *, environ: Mapping[str, str], directory: Path, lock_fd: int, log: BuildLogCallback
+) -> int:
     """Run a command to its end and return its exit code; in any case its whole group is killed.
 
     `hold` is a descriptor that the command inherits: its lock lasts as long as any process of the command, also when
@@ -55,8 +57,8 @@ async def run_step(argv: Sequence[str], *, environ: Mapping[str, str], folder: P
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         env=dict(environ),
-        cwd=folder,
-        pass_fds=(hold,),
+        cwd=directory,
+        pass_fds=(lock_fd,),
         start_new_session=True,
     )
     assert process.stdout is not None
@@ -64,29 +66,31 @@ async def run_step(argv: Sequence[str], *, environ: Mapping[str, str], folder: P
     try:
         async with asyncio.TaskGroup() as group:
             readers = [
-                group.create_task(_hear(process.stdout, "stdout", log)),
-                group.create_task(_hear(process.stderr, "stderr", log)),
+                group.create_task(_forward_output(process.stdout, "stdout", log)),
+                group.create_task(_forward_output(process.stderr, "stderr", log)),
             ]
             code = await process.wait()
-            _kill(process.pid)  # leftovers of the builder would keep the pipes open
-            _, deaf = await asyncio.wait(readers, timeout=_DRAIN_S)
-            for reader in deaf:
+            _kill_group(process.pid)  # leftovers of the builder would keep the pipes open
+            _, unfinished = await asyncio.wait(readers, timeout=_DRAIN_TIMEOUT_S)
+            for reader in unfinished:
                 reader.cancel()
         return code
     finally:
-        _kill(process.pid)
+        _kill_group(process.pid)
         await asyncio.shield(process.wait())
 
 
-def _kill(group: int) -> None:
+def _kill_group(group: int) -> None:
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(group, signal.SIGKILL)
 
 
-async def _hear(stream: asyncio.StreamReader, name: Literal["stdout", "stderr"], log: Log) -> None:
+async def _forward_output(
+    stream: asyncio.StreamReader, name: Literal["stdout", "stderr"], log: BuildLogCallback
+) -> None:
     rest = b""
-    while piece := await stream.read(_LINE_BYTES):
-        *lines, rest = (rest + piece).split(b"\n")
+    while chunk := await stream.read(_LINE_BYTES):
+        *lines, rest = (rest + chunk).split(b"\n")
         if len(rest) > _LINE_BYTES:
             lines, rest = [*lines, rest], b""
         for line in lines:
@@ -95,11 +99,11 @@ async def _hear(stream: asyncio.StreamReader, name: Literal["stdout", "stderr"],
         log(name, rest.decode("utf-8", "replace") + "\n")
 
 
-_NOT_FOR_BUILDERS = ("WARRENER_", "PYTHON", "VIRTUAL_ENV", "CONDA", "__PYVENV")
+_EXCLUDED_ENV_PREFIXES = ("WARRENER_", "PYTHON", "VIRTUAL_ENV", "CONDA", "__PYVENV")
 """Prefixes of variables that builders do not get. A source distribution runs foreign code: it must not see the broker's
 password."""
 
-_PLACES_OF_OTHERS = frozenset(
+_EXCLUDED_ENV_VARS = frozenset(
     {
         "PIP_PREFIX",
         "PIP_REQUIRE_VIRTUALENV",
@@ -113,7 +117,7 @@ _PLACES_OF_OTHERS = frozenset(
 )
 
 
-def for_builders(environ: Mapping[str, str]) -> dict[str, str]:
+def build_installer_env(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the environment variables for building: clean, with pip's configuration said in uv's words too.
 
     Variables of uv itself win over those of pip.
@@ -121,7 +125,7 @@ def for_builders(environ: Mapping[str, str]) -> dict[str, str]:
     clean = {
         name: value
         for name, value in environ.items()
-        if not name.startswith(_NOT_FOR_BUILDERS) and name not in _PLACES_OF_OTHERS
+        if not name.startswith(_EXCLUDED_ENV_PREFIXES) and name not in _EXCLUDED_ENV_VARS
     }
     defaults = {
         "UV_SYSTEM_CERTS": "1",  # networks with an authority of their own; pip does it by itself
@@ -136,23 +140,23 @@ def for_builders(environ: Mapping[str, str]) -> dict[str, str]:
         "PYTHONUNBUFFERED": "1",
         "PYTHONNOUSERSITE": "1",
     }
-    return defaults | pip_in_words_of_uv(clean) | clean | forced
+    return defaults | translate_pip_config_to_uv(clean) | clean | forced
 
 
-Builder = Literal["auto", "uv", "pip"]
+InstallerChoice = Literal["auto", "uv", "pip"]
 
 _REQUIREMENTS = "requirements.txt"
 _TAIL_LINES = 20
 _TAIL_CHARACTERS = 3000
 
 
-class _Wanted(NamedTuple):
-    section: EnvSection
-    python: Interpreter
+class _BuildRequest(NamedTuple):
+    spec: EnvSpec
+    python: PythonInterpreter
     digest: str
 
 
-class VenvEnvironment:
+class VenvBuilder:
     """Builds below `<site>/envs`; the recipe is the section of an env task.
 
     `environ` is the environment of the worker. `python` is the interpreter for recipes that name none; default: that of
@@ -162,114 +166,122 @@ class VenvEnvironment:
     manager = "venv"
 
     def __init__(
-        self, envs: Path, *, environ: Mapping[str, str], builder: Builder = "auto", python: str | None = None
+        self, envs: Path, *, environ: Mapping[str, str], builder: InstallerChoice = "auto", python: str | None = None
     ) -> None:
         self._envs = envs
-        self._environ = for_builders(environ)
+        self._environ = build_installer_env(environ)
         self._builder = builder
         self._python = python
-        self._inspector = Inspector()
+        self._integrity_checker = IntegrityChecker()
 
-    async def build(self, section: EnvSection, *, log: Log, run: RunId | None = None) -> Built:
-        began_s = asyncio.get_running_loop().time()
-        python = await find_python(section.python, self._environ, self._python)
-        digest = digest_of(section, python)
-        for folder in _places(self._envs, digest):
+    async def build(self, spec: EnvSpec, *, log: BuildLogCallback, run: RunId | None = None) -> BuiltEnvironment:
+        started_s = asyncio.get_running_loop().time()
+        python = await find_python(spec.python, self._environ, self._python)
+        digest = compute_digest(spec, python)
+        for directory in _iter_candidate_dirs(self._envs, digest):
             try:
-                reused = await self._provided(_Wanted(section, python, digest), folder, log, run)
+                reused = await self._reuse_or_build(_BuildRequest(spec, python, digest), directory, log, run)
             except OSError as error:
-                raise TaskFailed(Cause.ENV, f"cannot build the environment {folder}: {error}") from error
+                raise TaskFailedError(FailureCause.ENV, f"cannot build the environment {directory}: {error}") from error
             if reused is not None:
                 break
-        return Built(
-            path=folder,
+        return BuiltEnvironment(
+            path=directory,
             digest=digest,
-            python=folder / "bin" / "python",
-            site_packages=folder / "lib" / f"python{python.minor}" / "site-packages",
+            python=directory / "bin" / "python",
+            site_packages=directory / "lib" / f"python{python.minor}" / "site-packages",
             reused=bool(reused),
-            seconds=asyncio.get_running_loop().time() - began_s,
+            duration_s=asyncio.get_running_loop().time() - started_s,
         )
 
-    async def _provided(self, wanted: _Wanted, folder: Path, log: Log, run: RunId | None) -> bool | None:
+    async def _reuse_or_build(
+        self, request: _BuildRequest, directory: Path, log: BuildLogCallback, run: RunId | None
+    ) -> bool | None:
         """Reuse or build one; return which. None: a damaged one stays there for its runs."""
-        if await in_thread(is_spoilt, folder):
+        if await run_in_thread(is_damaged, directory):
             return None
-        before = await in_thread(uses_of, folder)
+        before = await run_in_thread(list_uses, directory)
         if run is not None:
-            await in_thread(mark_use, folder, run)
-        if await self._is_whole(folder, wanted.digest):
+            await run_in_thread(record_use, directory, run)
+        if await self._is_intact(directory, request.digest):
             return True
-        reused = await self._built_once(wanted, folder, log, new=set() if run in before else {run})
+        reused = await self._build_with_lock(request, directory, log, new=set() if run in before else {run})
         if run is not None:  # once more: the first mark may have been removed with an earlier environment
-            await in_thread(mark_use, folder, run)
+            await run_in_thread(record_use, directory, run)
         return reused
 
-    async def _is_whole(self, folder: Path, digest: str, log: Log | None = None) -> bool:
+    async def _is_intact(self, directory: Path, digest: str, log: BuildLogCallback | None = None) -> bool:
         """Tell whether the folder is the environment of this digest with all its files; `log` gets the damage."""
-        if not is_complete(folder, digest):
+        if not is_complete(directory, digest):
             return False
-        wrong = await in_thread(self._inspector.damage, folder)
-        if wrong and log is not None:
-            log("stdout", f"the environment {folder.name} is damaged ({wrong}): building it anew\n")
-        return not wrong
+        damage = await run_in_thread(self._integrity_checker.find_damage, directory)
+        if damage and log is not None:
+            log("stdout", f"the environment {directory.name} is damaged ({damage}): building it anew\n")
+        return not damage
 
-    async def _built_once(self, wanted: _Wanted, folder: Path, log: Log, new: set[RunId | None]) -> bool | None:
+    async def _build_with_lock(
+        self, request: _BuildRequest, directory: Path, log: BuildLogCallback, new: set[RunId | None]
+    ) -> bool | None:
         """Build, unless another builder did so while we waited for the lock; return whether another did.
 
         None: the environment is damaged, and other runs than the `new` one use it.
         """
         self._envs.mkdir(parents=True, exist_ok=True)
 
-        def say_why() -> None:
-            log("stdout", f"another task is building the environment {folder.name}: waiting for it\n")
+        def log_waiting() -> None:
+            log("stdout", f"another task is building the environment {directory.name}: waiting for it\n")
 
-        async with only_builder(folder, on_wait=say_why) as lock:
-            if await self._is_whole(folder, wanted.digest, log):
+        async with hold_build_lock(directory, on_wait=log_waiting) as lock:
+            if await self._is_intact(directory, request.digest, log):
                 return True
-            if is_complete(folder, wanted.digest) and uses_of(folder).keys() - new:
-                spoil(folder)
+            if is_complete(directory, request.digest) and list_uses(directory).keys() - new:
+                mark_damaged(directory)
                 return None
-            await in_thread(clear, folder)
+            await run_in_thread(remove_environment, directory)
             try:
-                await self._build(wanted.section, wanted.python, folder, lock, log)
-                await in_thread(publish, folder, wanted.digest)
+                await self._build(request.spec, request.python, directory, lock, log)
+                await run_in_thread(publish, directory, request.digest)
             except BaseException:
-                await in_thread(clear, folder)
+                await run_in_thread(remove_environment, directory)
                 raise
             return False
 
-    async def _build(self, section: EnvSection, python: Interpreter, folder: Path, lock: int, log: Log) -> None:
-        uv = self._uv()
+    async def _build(
+        self, spec: EnvSpec, python: PythonInterpreter, directory: Path, lock: int, log: BuildLogCallback
+    ) -> None:
+        uv = self._find_uv()
         if uv is None and not python.has_ensurepip:
-            raise TaskFailed(
-                Cause.ENV,
+            raise TaskFailedError(
+                FailureCause.ENV,
                 f"{python.executable} cannot make environments: install python3-venv (on Debian and Ubuntu:"
                 f" apt install python{python.minor}-venv), or the package uv beside warrener",
             )
-        log("stdout", f"building {folder.name} for Python {python.version} with {'uv' if uv else 'pip'}\n")
-        create, install = _uv_steps(uv, python, folder) if uv else _pip_steps(python, folder)
-        await self._step(create, folder.parent, lock, log)
-        wanted, options = _wanted(section)
-        if not wanted:
+        log("stdout", f"building {directory.name} for Python {python.version} with {'uv' if uv else 'pip'}\n")
+        create, install = _build_uv_commands(uv, python, directory) if uv else _build_pip_commands(python, directory)
+        await self._run_step(create, directory.parent, lock, log)
+        requirements, options = _format_requirements(spec)
+        if not requirements:
             return
-        await in_thread(_write_requirements, folder, wanted)
-        await self._step([*install, *options, "--requirement", str(folder / _REQUIREMENTS)], folder, lock, log)
+        await run_in_thread(_write_requirements, directory, requirements)
+        await self._run_step(
+            [*install, *options, "--requirement", str(directory / _REQUIREMENTS)], directory, lock, log
+        )
 
-    async def _step(self, argv: Sequence[str], folder: Path, lock: int, log: Log) -> None:
+    async def _run_step(self, argv: Sequence[str], directory: Path, lock: int, log: BuildLogCallback) -> None:
         tail: deque[str] = deque(maxlen=_TAIL_LINES)
 
-        def hear(stream: Literal["stdout", "stderr"], line: str) -> None:
+        def capture_line(stream: Literal["stdout", "stderr"], line: str) -> None:
             tail.append(line)
             log(stream, line)
 
-        code = await run_step(argv, environ=self._environ, folder=folder, hold=lock, log=hear)
+        code = await run_build_command(argv, environ=self._environ, directory=directory, lock_fd=lock, log=capture_line)
         if code != 0:
             ended = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
-            said = "".join(tail)[-_TAIL_CHARACTERS:].rstrip() or "it printed nothing"
+            output_tail = "".join(tail)[-_TAIL_CHARACTERS:].rstrip() or "it printed nothing"
             step = " ".join([Path(argv[0]).name, *argv[1:4]])
-            raise TaskFailed(Cause.ENV, f"cannot build the environment: `{step} …` {ended}:\n{said}")
+            raise TaskFailedError(FailureCause.ENV, f"cannot build the environment: `{step} …` {ended}:\n{output_tail}")
 
-    def _uv(self) -> str | None:
+    def _find_uv(self) -> str | None:
         if self._builder == "pip":
             return None
         try:
@@ -278,52 +290,52 @@ class VenvEnvironment:
             return str(find_uv_bin())
         except (ImportError, FileNotFoundError) as error:
             if self._builder == "uv":
-                raise TaskFailed(
-                    Cause.ENV, "the worker is told to build with uv, which is missing: install the package uv"
+                raise TaskFailedError(
+                    FailureCause.ENV, "the worker is told to build with uv, which is missing: install the package uv"
                 ) from error
             return None
 
 
-def _places(envs: Path, digest: str) -> Iterator[Path]:
+def _iter_candidate_dirs(envs: Path, digest: str) -> Iterator[Path]:
     """Return the places of an environment: further ones are for when a damaged one is still in use."""
     yield envs / digest[:32]
     for number in count(1):
         yield envs / hashlib.sha256(f"{digest} {number}".encode()).hexdigest()[:32]
 
 
-def digest_of(section: EnvSection, python: Interpreter) -> str:
+def compute_digest(spec: EnvSpec, python: PythonInterpreter) -> str:
     """Name an environment by all that decides its content: packages, Python, platform.
 
     The name depends on the chosen interpreter, and not on `python` of the recipe or the order of requirements. A
     requirement without a version keeps the version of its first build here.
     """
     recipe = {
-        "manager": section.manager,
-        "lock": section.lock,
-        "requirements": None if section.lock else sorted(set(section.requirements)),
+        "manager": spec.manager,
+        "lock": spec.lock,
+        "requirements": None if spec.lock else sorted(set(spec.requirements)),
         "platform": python.platform,
     }
     return hashlib.sha256(json.dumps(recipe, sort_keys=True).encode()).hexdigest()
 
 
-def _write_requirements(folder: Path, text: str) -> None:
-    with entered(folder) as inside:
-        replace_regular(inside, _REQUIREMENTS, text.encode())
+def _write_requirements(directory: Path, text: str) -> None:
+    with open_directory(directory) as dir_fd:
+        write_atomically(dir_fd, _REQUIREMENTS, text.encode())
 
 
-def _wanted(section: EnvSection) -> tuple[str, list[str]]:
+def _format_requirements(spec: EnvSpec) -> tuple[str, list[str]]:
     """Return the text of the requirements file, and the options it needs."""
-    if section.lock:
-        return section.lock, ["--require-hashes"] if "--hash=" in section.lock else []
-    return "".join(f"{line}\n" for line in section.requirements), []
+    if spec.lock:
+        return spec.lock, ["--require-hashes"] if "--hash=" in spec.lock else []
+    return "".join(f"{line}\n" for line in spec.requirements), []
 
 
-def _uv_steps(uv: str, python: Interpreter, folder: Path) -> tuple[list[str], list[str]]:
-    create = [uv, "venv", "--quiet", "--no-project", "--python", python.executable, str(folder)]
+def _build_uv_commands(uv: str, python: PythonInterpreter, directory: Path) -> tuple[list[str], list[str]]:
+    create = [uv, "venv", "--quiet", "--no-project", "--python", python.executable, str(directory)]
     # Byte code is written now: jobs may not write here, and several start at once.
-    return create, [uv, "pip", "install", "--python", str(folder / "bin" / "python"), "--compile-bytecode"]
+    return create, [uv, "pip", "install", "--python", str(directory / "bin" / "python"), "--compile-bytecode"]
 
 
-def _pip_steps(python: Interpreter, folder: Path) -> tuple[list[str], list[str]]:
-    create = [python.executable, "-m", "venv", str(folder)]
-    return create, [str(folder / "bin" / "python"), "-m", "pip", "install"]
+def _build_pip_commands(python: PythonInterpreter, directory: Path) -> tuple[list[str], list[str]]:
+    create = [python.executable, "-m", "venv", str(directory)]
+    return create, [str(directory / "bin" / "python"), "-m", "pip", "install"]

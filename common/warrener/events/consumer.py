@@ -11,43 +11,49 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from heapq import heappop, heappush
 
-from warrener.core.errors import InvalidWorkflow, TaskFailed
-from warrener.core.field_types import EARLIEST, LATEST
+from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.ids import RunId
-from warrener.core.json_utils import compact
+from warrener.core.json_utils import dump_json
 from warrener.core.timezones import SECOND
-from warrener.db.rows.events import ConsumerRow, EntryRow, GatheringRow, Uptake, UptakeRow
-from warrener.events.consumer_actions import BEHIND, ConsumerEffects, ReadEntry, RunMaking, read_entry
-from warrener.events.journal import Journal
-from warrener.events.topics import name_in
-from warrener.scheduling.alerts import Alert, AlertKind, one_line
-from warrener.scheduling.partitions import grade
-from warrener.workflow.spec.triggers import quorum_of
+from warrener.db.rows.events import ConsumerRow, DeliveryOutcome, DeliveryRow, JournalEntryRow, PendingBatchRow
+from warrener.events.consumer_actions import (
+    BLOCKED_BY_LAST_RUN,
+    ConsumerActions,
+    ParsedEntry,
+    RunFactoryState,
+    parse_entry,
+)
+from warrener.events.journal import EventJournal
+from warrener.events.topics import get_display_name
+from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
+from warrener.scheduling.partitions import rank_version_state
+from warrener.workflow.spec.triggers import get_quorum
 
-_AT_ONCE = 500
+_DUE_BATCH_LIMIT = 500
 
 
-def offsets_of(row: GatheringRow | None) -> list[int]:
+def get_batch_offsets(row: PendingBatchRow | None) -> list[int]:
     """Return the offsets of the entries in a gathering."""
     return [] if row is None else json.loads(row.offsets)
 
 
-class Gatherings:
+class PendingBatches:
     """Those that are due first are read at the beginning, and others by their keys."""
 
-    def __init__(self, journal: Journal, consumer: str) -> None:
-        self._rows, self._consumer = journal.rows.gatherings, consumer
-        due = self._rows.due(journal.now, _AT_ONCE, consumer=consumer)
-        self.known_until = due[-1].due_at if len(due) == _AT_ONCE else None
+    def __init__(self, journal: EventJournal, consumer: str) -> None:
+        self._rows, self._consumer = journal.rows.pending_batches, consumer
+        due = self._rows.list_due(journal.now, _DUE_BATCH_LIMIT, consumer=consumer)
+        self.loaded_until = due[-1].due_at if len(due) == _DUE_BATCH_LIMIT else None
         """Set if further ones may be due from this moment on."""
-        self._stored: dict[str, GatheringRow | None] = {row.key: row for row in due}
-        self._known = dict(self._stored)
-        self._due = sorted((row.due_at or LATEST, row.key) for row in due)
+        self._stored: dict[str, PendingBatchRow | None] = {row.key: row for row in due}
+        self._current = dict(self._stored)
+        self._due = sorted((row.due_at or MAX_DATETIME, row.key) for row in due)
 
-    def get(self, key: str) -> GatheringRow | None:
-        if key not in self._known:
-            self._known[key] = self._stored[key] = self._rows.one((self._consumer, key))
-        return self._known[key]
+    def get(self, key: str) -> PendingBatchRow | None:
+        if key not in self._current:
+            self._current[key] = self._stored[key] = self._rows.get_one((self._consumer, key))
+        return self._current[key]
 
     def hold(
         self,
@@ -59,322 +65,380 @@ class Gatherings:
         *,
         superseded: Sequence[Sequence[int]] = (),
     ) -> None:
-        self._known[key] = GatheringRow(self._consumer, key, compact(offsets), size, at, due_at, compact(superseded))
+        self._current[key] = PendingBatchRow(
+            self._consumer, key, dump_json(offsets), size, at, due_at, dump_json(superseded)
+        )
         if due_at is not None:
             heappush(self._due, (due_at, key))
 
     def seal(self, offsets: Sequence[int], at: datetime) -> None:
         """Hold entries that go next, and that nothing joins."""
-        self.hold(f"sealed:{offsets[0]:020}", offsets, at, EARLIEST)
+        self.hold(f"sealed:{offsets[0]:020}", offsets, at, MIN_DATETIME)
 
     def remove(self, key: str) -> None:
-        self._known[key] = None
+        self._current[key] = None
 
-    def first(self, by: datetime) -> GatheringRow | None:
+    def get_first_due(self, until: datetime) -> PendingBatchRow | None:
         """Return the one that is due first, up to a moment."""
-        while self._due and self._due[0][0] <= by:
+        while self._due and self._due[0][0] <= until:
             due_at, key = self._due[0]
-            if (row := self._known[key]) is not None and row.due_at == due_at:
+            if (row := self._current[key]) is not None and row.due_at == due_at:
                 return row
             heappop(self._due)
         return None
 
     def save(self) -> datetime | None:
         """Write those that have changed; return when the next one is due."""
-        changed = {key: row for key, row in self._known.items() if row != self._stored.get(key)}
-        self._rows.drop((self._consumer, key) for key, row in changed.items() if row is None)
+        changed = {key: row for key, row in self._current.items() if row != self._stored.get(key)}
+        self._rows.delete((self._consumer, key) for key, row in changed.items() if row is None)
         self._rows.put(*filter(None, changed.values()))
-        return next((row.due_at for row in self._rows.due(LATEST, 1, consumer=self._consumer)), None)
+        return next((row.due_at for row in self._rows.list_due(MAX_DATETIME, 1, consumer=self._consumer)), None)
 
 
-AT_ONCE = 500
-_QUORUM, _LATEST = "quorum:", "latest"
+ENTRY_BATCH_SIZE = 500
+_QUORUM_KEY_PREFIX, _LATEST_KEY = "quorum:", "latest"
 _MAX_FALLBACKS = 100
 """How many superseded announcements are remembered, in case the newer ones are retracted."""
-_LONGEST_BATCH = 256 * 1024
-_COST_A_BYTE = 400
+_MAX_BATCH_BYTES = 256 * 1024
+_COST_PER_BYTE = 400
 """A batch is read again within one turn, so an entry with costly expressions counts as a long one."""
-_LONGEST_DETAIL = 500
-_AN_ENTRY, _A_CHARACTER = 50_000, 50
-_SOON = timedelta(seconds=0.1)
+_MAX_DETAIL_LENGTH = 500
+_ENTRY_COST, _CHARACTER_COST = 50_000, 50
+_SHORT_RETRY_DELAY = timedelta(seconds=0.1)
 
 
-class Consumption:
+class EventConsumer:
     """One turn of a consumer."""
 
-    def __init__(self, journal: Journal, row: ConsumerRow, making: RunMaking) -> None:
+    def __init__(self, journal: EventJournal, row: ConsumerRow, run_factory: RunFactoryState) -> None:
         self._journal, self._row, self._rule, self._offset = journal, row, json.loads(row.rule), row.offset
-        self._effects = ConsumerEffects(journal, row, self._rule, making)
-        self._held = Gatherings(journal, row.name)
-        self._recent = defaultdict[str, deque[float]](
-            deque, {name: deque(some) for name, some in json.loads(row.recent).items()}
+        self._actions = ConsumerActions(journal, row, self._rule, run_factory)
+        self._pending_batches = PendingBatches(journal, row.name)
+        self._rate_windows = defaultdict[str, deque[float]](
+            deque, {name: deque(timestamps) for name, timestamps in json.loads(row.recent).items()}
         )
-        self._read: dict[int, ReadEntry | None] = {}
-        self._uptakes: dict[int, UptakeRow] = {}
-        self._firsts: dict[str | None, UptakeRow] = {}
+        self._parsed: dict[int, ParsedEntry | None] = {}
+        self._deliveries: dict[int, DeliveryRow] = {}
+        self._originals: dict[str | None, DeliveryRow] = {}
         """The last event of each key that was no double."""
         self._revived = 0
         """How many entries that an earlier turn counted as superseded get another outcome in this one."""
-        self._blocked, self._again_at = "", journal.now
+        self._blocked, self._retry_at = "", journal.now
 
-    def go_on(self) -> None:
+    def process(self) -> None:
         """Decide on the next entries, and on the gatherings that are due between them."""
-        journal, (entries, are_all) = self._journal, self._next_entries()
-        is_done = self._work_off(deque(entries), are_all=are_all)
-        due_at = self._held.save()
-        self._effects.save()
-        journal.rows.uptakes.put(*self._uptakes.values())
+        journal, (entries, is_last_page) = self._journal, self._read_next_entries()
+        is_done = self._drain(deque(entries), is_last_page=is_last_page)
+        due_at = self._pending_batches.save()
+        self._actions.save()
+        journal.rows.deliveries.put(*self._deliveries.values())
         counts = Counter(json.loads(self._row.counts))
-        counts.update(one.outcome for one in self._uptakes.values() if one.outcome not in (Uptake.HELD, Uptake.DEAD))
+        counts.update(
+            delivery.outcome
+            for delivery in self._deliveries.values()
+            if delivery.outcome not in (DeliveryOutcome.HELD, DeliveryOutcome.DEAD)
+        )
         if self._revived:
-            counts[Uptake.SUPERSEDED] -= self._revived
+            counts[DeliveryOutcome.SUPERSEDED] -= self._revived
         journal.rows.consumers.put(
             self._row._replace(
-                offset=self._offset, due_at=due_at if is_done else self._again_at, blocked=self._blocked,
-                last_run=next((run.id for run in reversed(self._effects.runs)), self._row.last_run),
-                counts=compact(counts), recent=compact({name: [*some] for name, some in self._recent.items()}),
+                offset=self._offset,
+                due_at=due_at if is_done else self._retry_at,
+                blocked=self._blocked,
+                last_run=next((run.id for run in reversed(self._actions.runs)), self._row.last_run),
+                counts=dump_json(counts),
+                recent=dump_json({name: [*timestamps] for name, timestamps in self._rate_windows.items()}),
             )
-        )  # fmt: skip
-        if dead := next((one for one in self._uptakes.values() if one.outcome == Uptake.DEAD), None):
-            journal.alert(dead_letters(self._row, f"could not take the event {dead.offset}: {dead.detail}"))
+        )
+        if dead := next(
+            (delivery for delivery in self._deliveries.values() if delivery.outcome == DeliveryOutcome.DEAD), None
+        ):
+            journal.add_alert(
+                build_dead_letter_alert(self._row, f"could not take the event {dead.offset}: {dead.detail}")
+            )
 
-    def _work_off(self, entries: deque[EntryRow], *, are_all: bool) -> bool:
+    def _drain(self, entries: deque[JournalEntryRow], *, is_last_page: bool) -> bool:
         """Go through entries and gatherings in the order of their times; return whether nothing is left."""
-        journal, held = self._journal, self._held
-        moment = EARLIEST
+        journal, batches = self._journal, self._pending_batches
+        timestamp = MIN_DATETIME
         while True:
-            moment = min(entries[0].at, journal.now) if entries else journal.now if are_all else moment
-            is_beyond = held.known_until is not None and moment >= held.known_until
-            if (due := held.first(min(moment, held.known_until or moment))) is not None:
-                if not self._release(due):
+            timestamp = min(entries[0].at, journal.now) if entries else journal.now if is_last_page else timestamp
+            is_beyond = batches.loaded_until is not None and timestamp >= batches.loaded_until
+            if (due := batches.get_first_due(min(timestamp, batches.loaded_until or timestamp))) is not None:
+                if not self._flush_batch(due):
                     return False
-            elif is_beyond or not (entries or are_all):
+            elif is_beyond or not (entries or is_last_page):
                 return False
             elif entries:
-                self._take(entries.popleft())
+                self._handle_entry(entries.popleft())
             else:
-                return (latest := held.get(_LATEST)) is None or (self._release(latest) and not held.get(_LATEST))
-            if journal.is_long:
+                return (latest := batches.get(_LATEST_KEY)) is None or (
+                    self._flush_batch(latest) and not batches.get(_LATEST_KEY)
+                )
+            if journal.is_over_budget:
                 return False
 
-    def _next_entries(self) -> tuple[Sequence[EntryRow], bool]:
+    def _read_next_entries(self) -> tuple[Sequence[JournalEntryRow], bool]:
         """Read replayed entries, or else those behind the offset; and tell whether these are all."""
-        rows, name, most = self._journal.rows, self._row.name, 1 if self._row.blocked not in ("", BEHIND) else AT_ONCE
-        if again := rows.uptakes.find(most // 10 + 1, consumer=name, outcome=Uptake.REPLAYED):
-            entries, ends = rows.entries.among("offset", (one.offset for one in again)), [0]
-            rows.uptakes.drop(
-                (name, offset) for offset in {one.offset for one in again} - {one.offset for one in entries}
+        rows, name, limit = (
+            self._journal.rows,
+            self._row.name,
+            1 if self._row.blocked not in ("", BLOCKED_BY_LAST_RUN) else ENTRY_BATCH_SIZE,
+        )
+        if replayed := rows.deliveries.find(limit // 10 + 1, consumer=name, outcome=DeliveryOutcome.REPLAYED):
+            entries, page_ends = rows.entries.list_where_in("offset", (item.offset for item in replayed)), [0]
+            rows.deliveries.delete(
+                (name, offset) for offset in {item.offset for item in replayed} - {item.offset for item in entries}
             )
         else:
-            links = rows.links.among("name", [name], role="consumes")
-            pages = [rows.page(one.topic, max(self._offset, one.since), most // len(links) + 1) for one in links]
-            ends = [page[-1].offset for page, is_whole in pages if not is_whole]
-            entries = sorted(one for page, _ in pages for one in page if one.offset <= min(ends, default=one.offset))
-        read = self._read_all(entries, may_stop=True)
+            links = rows.links.list_where_in("name", [name], role="consumes")
+            pages = [
+                rows.list_entries(item.topic, max(self._offset, item.since), limit // len(links) + 1) for item in links
+            ]
+            page_ends = [page[-1].offset for page, is_complete in pages if not is_complete]
+            entries = sorted(
+                item for page, _ in pages for item in page if item.offset <= min(page_ends, default=item.offset)
+            )
+        parsed_count = self._parse_entries(entries, may_stop=True)
         if "expire" in self._rule:
-            keys = {self._stored_key(one.key): one.key for one in self._read.values() if one is not None and one.key}
-            self._firsts = {keys[one.key]: one for one in rows.uptakes.among("key", keys)}
-        return entries[:read], not ends and read == len(entries)
+            keys = {
+                self._get_storage_key(item.key): item.key
+                for item in self._parsed.values()
+                if item is not None and item.key
+            }
+            self._originals = {keys[item.key]: item for item in rows.deliveries.list_where_in("key", keys)}
+        return entries[:parsed_count], not page_ends and parsed_count == len(entries)
 
-    def _read_all(self, entries: Iterable[EntryRow], *, may_stop: bool = False) -> int:
+    def _parse_entries(self, entries: Iterable[JournalEntryRow], *, may_stop: bool = False) -> int:
         """Read entries, and return how many. Reading has a bound of its own, so that what is read is also taken."""
-        journal, before, found = self._journal, self._journal.work, dict[int, ReadEntry | None]()
+        journal, initial_cost, found = self._journal, self._journal.cost, dict[int, ParsedEntry | None]()
         for entry in entries:
-            with journal.effort() as work:
-                found[entry.offset] = read_entry(self._rule, entry, work)
-            journal.work += _AN_ENTRY + _A_CHARACTER * (len(entry.body) + len(self._row.rule))
-            if may_stop and journal.is_long:
+            with journal.open_budget() as eval_budget:
+                found[entry.offset] = parse_entry(self._rule, entry, eval_budget)
+            journal.cost += _ENTRY_COST + _CHARACTER_COST * (len(entry.body) + len(self._row.rule))
+            if may_stop and journal.is_over_budget:
                 break
         if may_stop:
-            journal.restart(before)
-        announced = [one for one in found.values() if one is not None and one.version is not None]
-        versions = journal.rows.versions.get(one.version for one in announced)
-        for one in announced:
-            if not grade(state := versions[one.version].state):
-                found[one.entry.offset] = one._replace(outcome=Uptake.WITHDRAWN, detail=f"its version is {state}")
-        self._read |= found
+            journal.reset_budget(initial_cost)
+        announced = [parsed for parsed in found.values() if parsed is not None and parsed.version is not None]
+        versions = journal.rows.versions.get(parsed.version for parsed in announced)
+        for parsed in announced:
+            if not rank_version_state(state := versions[parsed.version].state):
+                found[parsed.entry.offset] = parsed._replace(
+                    outcome=DeliveryOutcome.WITHDRAWN, detail=f"its version is {state}"
+                )
+        self._parsed |= found
         return len(found)
 
-    def _sound(self, offsets: Sequence[int]) -> list[ReadEntry]:
+    def _load_valid_entries(self, offsets: Sequence[int]) -> list[ParsedEntry]:
         """Return held entries; decide on those that cannot go on, as their version or the rule has changed."""
-        entries = self._journal.rows.entries.get(one for one in offsets if one not in self._read)
-        self._read_all(entries.values())
+        entries = self._journal.rows.entries.get(item for item in offsets if item not in self._parsed)
+        self._parse_entries(entries.values())
         found = []
         for offset in offsets:
-            one = self._read.get(offset)
-            if one is not None and one.outcome is None:
-                found.append(one)
-            elif one is not None:
-                self._decide([one], one.outcome or Uptake.FILTERED, one.detail)
+            item = self._parsed.get(offset)
+            if item is not None and item.outcome is None:
+                found.append(item)
+            elif item is not None:
+                self._record_outcome([item], item.outcome or DeliveryOutcome.FILTERED, item.detail)
             else:
-                self._uptakes[offset] = UptakeRow(self._row.name, offset, Uptake.FILTERED, self._journal.now)
+                self._deliveries[offset] = DeliveryRow(
+                    self._row.name, offset, DeliveryOutcome.FILTERED, self._journal.now
+                )
         return found
 
-    def _take(self, entry: EntryRow) -> None:
+    def _handle_entry(self, entry: JournalEntryRow) -> None:
         is_replayed, self._offset = entry.offset <= self._offset, max(self._offset, entry.offset)
-        for one in self._sound([entry.offset]) if is_replayed or self._read[entry.offset] else ():
-            first = self._firsts.get(one.key)
+        for parsed in self._load_valid_entries([entry.offset]) if is_replayed or self._parsed[entry.offset] else ():
+            first = self._originals.get(parsed.key)
             if first is not None and entry.at - first.at < self._rule["expire"] * SECOND:
-                self._decide([one], Uptake.DOUBLE, f"of the event {first.offset}")
-            elif not is_replayed and self._free_at("drop_above", entry.at) > entry.at:
-                self._decide([one], Uptake.DROPPED, "more came than drop_above allows")
+                self._record_outcome([parsed], DeliveryOutcome.DUPLICATE, f"of the event {first.offset}")
+            elif not is_replayed and self._get_next_allowed_at("drop_above", entry.at) > entry.at:
+                self._record_outcome([parsed], DeliveryOutcome.DROPPED, "more came than drop_above allows")
             else:
                 if not is_replayed:
-                    self._count("drop_above", entry.at)
-                self._decide([one], Uptake.HELD)
-                self._join(one) if len(self._rule.get("datasets", ())) > 1 else self._gather([one], entry.at)
+                    self._record_rate("drop_above", entry.at)
+                self._record_outcome([parsed], DeliveryOutcome.HELD)
+                self._add_to_quorum(parsed) if len(self._rule.get("datasets", ())) > 1 else self._add_to_batch(
+                    [parsed], entry.at
+                )
 
-    def _join(self, one: ReadEntry) -> None:
+    def _add_to_quorum(self, parsed: ParsedEntry) -> None:
         """Hold an announcement until its key has enough of the trigger's data sets."""
-        rule, key, at = self._rule, f"{_QUORUM}{one.key}", one.entry.at
-        row = self._held.get(key)
-        members = self._sound(offsets_of(row))
-        replaced = [its for its in members if its.patterns == one.patterns]
-        if not self._supersedes([one], replaced):
+        rule, key, at = self._rule, f"{_QUORUM_KEY_PREFIX}{parsed.key}", parsed.entry.at
+        row = self._pending_batches.get(key)
+        members = self._load_valid_entries(get_batch_offsets(row))
+        replaced = [member for member in members if member.patterns == parsed.patterns]
+        if not self._supersede_older([parsed], replaced):
             return
-        members = [*(its for its in members if its not in replaced), one]
-        if _datasets_of(members) >= (len(rule["datasets"]) if "wait" in rule else quorum_of(rule)):
-            self._held.remove(key)
-            self._gather(members, at)
+        members = [*(member for member in members if member not in replaced), parsed]
+        if _count_datasets(members) >= (len(rule["datasets"]) if "wait" in rule else get_quorum(rule)):
+            self._pending_batches.remove(key)
+            self._add_to_batch(members, at)
         else:
             at = at if row is None else row.at
-            self._held.hold(key, _offsets(members), at, at + rule["wait"] * SECOND if "wait" in rule else None)
+            self._pending_batches.hold(
+                key, _list_offsets(members), at, at + rule["wait"] * SECOND if "wait" in rule else None
+            )
 
-    def _gather(self, some: Sequence[ReadEntry], at: datetime) -> None:
+    def _add_to_batch(self, group: Sequence[ParsedEntry], at: datetime) -> None:
         """Let entries that belong together go next, or hold them for later ones."""
-        held, batch, debounce = self._held, self._rule.get("batch"), self._rule.get("debounce")
-        if not (batch or debounce or self._rule.get("consume") == _LATEST):
-            held.seal(_offsets(some), at)
+        batches, batch, debounce = self._pending_batches, self._rule.get("batch"), self._rule.get("debounce")
+        if not (batch or debounce or self._rule.get("consume") == _LATEST_KEY):
+            batches.seal(_list_offsets(group), at)
             return
-        key = f"group:{some[-1].group}" if batch or debounce else _LATEST
-        row = held.get(key)
+        key = f"group:{group[-1].group}" if batch or debounce else _LATEST_KEY
+        row = batches.get(key)
         first_at = at if row is None else row.at
         if not batch:
-            before = self._sound(offsets_of(row))
-            if not self._supersedes(some, before):
+            previous = self._load_valid_entries(get_batch_offsets(row))
+            if not self._supersede_older(group, previous):
                 return
             superseded = json.loads(row.superseded) if row is not None else []
-            if before and "datasets" in self._rule:
-                superseded = [*superseded, _offsets(before)][-_MAX_FALLBACKS:]
-            ends = (at + debounce["wait"] * SECOND, first_at + debounce["max_wait"] * SECOND) if debounce else ()
-            held.hold(key, _offsets(some), first_at, min(ends, default=None), superseded=superseded)
+            if previous and "datasets" in self._rule:
+                superseded = [*superseded, _list_offsets(previous)][-_MAX_FALLBACKS:]
+            deadlines = (at + debounce["wait"] * SECOND, first_at + debounce["max_wait"] * SECOND) if debounce else ()
+            batches.hold(key, _list_offsets(group), first_at, min(deadlines, default=None), superseded=superseded)
             return
         offsets, size = (
-            offsets_of(row) + _offsets(some),
-            (row.size if row else 0) + sum(max(len(one.entry.body), one.cost // _COST_A_BYTE) for one in some),
+            get_batch_offsets(row) + _list_offsets(group),
+            (row.size if row else 0)
+            + sum(max(len(parsed.entry.body), parsed.cost // _COST_PER_BYTE) for parsed in group),
         )
-        if len(offsets) >= batch["max"] or size >= _LONGEST_BATCH:
-            held.remove(key)
-            held.seal(offsets, at)
+        if len(offsets) >= batch["max"] or size >= _MAX_BATCH_BYTES:
+            batches.remove(key)
+            batches.seal(offsets, at)
         else:
-            held.hold(key, offsets, first_at, first_at + batch["wait"] * SECOND, size)
+            batches.hold(key, offsets, first_at, first_at + batch["wait"] * SECOND, size)
 
-    def _release(self, row: GatheringRow) -> bool:
+    def _flush_batch(self, row: PendingBatchRow) -> bool:
         """Let a gathering go on; return False if the consumer is blocked."""
-        is_quorum = row.key.startswith(_QUORUM)
+        is_quorum = row.key.startswith(_QUORUM_KEY_PREFIX)
         if not is_quorum and self._is_blocked():
             return False
-        self._held.remove(row.key)
-        taken = self._sound(offsets_of(row))
-        if is_quorum and _datasets_of(taken) < quorum_of(self._rule):
-            self._decide(taken, Uptake.INCOMPLETE, f"only {_datasets_of(taken)} of its data sets came within the wait")
+        self._pending_batches.remove(row.key)
+        entries = self._load_valid_entries(get_batch_offsets(row))
+        if is_quorum and _count_datasets(entries) < get_quorum(self._rule):
+            self._record_outcome(
+                entries,
+                DeliveryOutcome.INCOMPLETE,
+                f"only {_count_datasets(entries)} of its data sets came within the wait",
+            )
         elif is_quorum:
-            self._gather(taken, row.due_at or row.at)
-        elif taken := self._complete(taken) or self._fall_back(row):
+            self._add_to_batch(entries, row.due_at or row.at)
+        elif entries := self._filter_complete(entries) or self._fall_back(row):
             try:
-                self._decide(taken, Uptake.TAKEN, run=self._effects.apply(taken))
-                self._count("throttle", self._journal.now)
-            except (TaskFailed, InvalidWorkflow) as error:
-                self._decide(taken, Uptake.DEAD, str(error))
+                self._record_outcome(entries, DeliveryOutcome.TAKEN, run=self._actions.apply(entries))
+                self._record_rate("throttle", self._journal.now)
+            except (TaskFailedError, InvalidWorkflowError) as error:
+                self._record_outcome(entries, DeliveryOutcome.DEAD, str(error))
         return True
 
-    def _fall_back(self, row: GatheringRow) -> list[ReadEntry]:
+    def _fall_back(self, row: PendingBatchRow) -> list[ParsedEntry]:
         """Return the newest superseded announcements that are still usable, in place of retracted or blocked ones."""
         for offsets in reversed(json.loads(row.superseded)):
-            self._revived += sum(offset not in self._uptakes for offset in offsets)
-            usable = self._sound(offsets)
-            self._decide(usable, Uptake.HELD)
-            if taken := self._complete(usable):
+            self._revived += sum(offset not in self._deliveries for offset in offsets)
+            usable = self._load_valid_entries(offsets)
+            self._record_outcome(usable, DeliveryOutcome.HELD)
+            if taken := self._filter_complete(usable):
                 return taken
         return []
 
-    def _complete(self, some: list[ReadEntry]) -> list[ReadEntry]:
+    def _filter_complete(self, group: list[ParsedEntry]) -> list[ParsedEntry]:
         """Return the entries whose keys still have enough data sets; after a retraction, the others wait again."""
         if len(self._rule.get("datasets", ())) <= 1:
-            return some
+            return group
         by_key = defaultdict(list)
-        for one in some:
-            by_key[one.key].append(one)
-        short = {key for key, members in by_key.items() if _datasets_of(members) < quorum_of(self._rule)}
-        for one in some:
-            if one.key in short:
-                self._join(one)
-        return [one for one in some if one.key not in short]
+        for parsed in group:
+            by_key[parsed.key].append(parsed)
+        incomplete_keys = {key for key, members in by_key.items() if _count_datasets(members) < get_quorum(self._rule)}
+        for parsed in group:
+            if parsed.key in incomplete_keys:
+                self._add_to_quorum(parsed)
+        return [parsed for parsed in group if parsed.key not in incomplete_keys]
 
     def _is_blocked(self) -> bool:
         now = self._journal.now
-        if (free_at := self._free_at("throttle", now)) > now:
-            self._blocked, self._again_at = "its throttle holds the next one back", free_at
-        elif obstacle := self._effects.obstacle():
-            self._blocked, self._again_at = obstacle, now + (_SOON if obstacle == BEHIND else SECOND)
+        if (free_at := self._get_next_allowed_at("throttle", now)) > now:
+            self._blocked, self._retry_at = "its throttle holds the next one back", free_at
+        elif obstacle := self._actions.get_block_reason():
+            self._blocked, self._retry_at = (
+                obstacle,
+                now + (_SHORT_RETRY_DELAY if obstacle == BLOCKED_BY_LAST_RUN else SECOND),
+            )
         return bool(self._blocked)
 
-    def _free_at(self, name: str, at: datetime) -> datetime:
+    def _get_next_allowed_at(self, name: str, at: datetime) -> datetime:
         """Return when a rate allows one more, at this moment or later."""
         rate = self._rule.get(name)
-        if rate is None or len(recent := self._recent[name]) < rate["max"]:
+        if rate is None or len(recent := self._rate_windows[name]) < rate["max"]:
             return at
         left_s = recent[-rate["max"]] + rate["per"] - at.timestamp()
         return at + left_s * SECOND if 0 < left_s <= rate["per"] + 1 else at  # else the clock was set back
 
-    def _count(self, name: str, at: datetime) -> None:
+    def _record_rate(self, name: str, at: datetime) -> None:
         if name in self._rule:
-            self._recent[name].append(at.timestamp())
-            if len(self._recent[name]) > self._rule[name]["max"]:
-                self._recent[name].popleft()
+            self._rate_windows[name].append(at.timestamp())
+            if len(self._rate_windows[name]) > self._rule[name]["max"]:
+                self._rate_windows[name].popleft()
 
-    def _stored_key(self, key: str | None) -> str | None:
+    def _get_storage_key(self, key: str | None) -> str | None:
         """Return a key as one for all consumers, so that only one index can find it."""
         return key and f"{self._row.name} {key}"
 
-    def _supersedes(self, some: Sequence[ReadEntry], held: Sequence[ReadEntry]) -> bool:
+    def _supersede_older(self, group: Sequence[ParsedEntry], held: Sequence[ParsedEntry]) -> bool:
         """Let the newer entries supersede the older; return whether `some` are newer, as replayed ones may not be."""
-        ours, theirs = max(_offsets(some)), max(_offsets(held), default=0)
-        self._decide(held if ours > theirs else some, Uptake.SUPERSEDED, f"by {max(ours, theirs)}")
-        return ours > theirs
+        new_offset, held_offset = max(_list_offsets(group)), max(_list_offsets(held), default=0)
+        self._record_outcome(
+            held if new_offset > held_offset else group,
+            DeliveryOutcome.SUPERSEDED,
+            f"by {max(new_offset, held_offset)}",
+        )
+        return new_offset > held_offset
 
-    def _decide(self, some: Iterable[ReadEntry], outcome: Uptake, detail: str = "", run: RunId | None = None) -> None:
-        counts = "expire" in self._rule and outcome in (Uptake.HELD, Uptake.TAKEN, Uptake.SUPERSEDED)
-        for one in some:
-            offset, key = one.entry.offset, one.key if counts else None
-            row = UptakeRow(
+    def _record_outcome(
+        self, group: Iterable[ParsedEntry], outcome: DeliveryOutcome, detail: str = "", run: RunId | None = None
+    ) -> None:
+        is_deduplicated = "expire" in self._rule and outcome in (
+            DeliveryOutcome.HELD,
+            DeliveryOutcome.TAKEN,
+            DeliveryOutcome.SUPERSEDED,
+        )
+        for parsed in group:
+            offset, key = parsed.entry.offset, parsed.key if is_deduplicated else None
+            row = DeliveryRow(
                 self._row.name,
                 offset,
                 outcome,
-                one.entry.at,
-                self._stored_key(key),
-                one_line(detail, _LONGEST_DETAIL),
+                parsed.entry.at,
+                self._get_storage_key(key),
+                to_single_line(detail, _MAX_DETAIL_LENGTH),
                 run,
             )
-            self._uptakes[offset] = row
-            if key is not None and outcome is Uptake.HELD:
-                self._firsts[key] = row
-            elif key is None and one.key in self._firsts and self._firsts[one.key].offset == offset:
-                del self._firsts[one.key]  # a dead letter has had no effect, so its next copy is no double
+            self._deliveries[offset] = row
+            if key is not None and outcome is DeliveryOutcome.HELD:
+                self._originals[key] = row
+            elif key is None and parsed.key in self._originals and self._originals[parsed.key].offset == offset:
+                del self._originals[parsed.key]  # a dead letter has had no effect, so its next copy is no double
 
 
-def dead_letters(row: ConsumerRow, says: str, *, over: bool = False) -> Alert:
+def build_dead_letter_alert(row: ConsumerRow, message: str, *, resolved: bool = False) -> Alert:
     """Return the one alert for all dead letters of a consumer, or its end."""
-    name = name_in(row.name)
+    name = get_display_name(row.name)
     return Alert(
-        AlertKind.DEAD_LETTER, row.name, f"The {row.sort} {name} {says}", over=over, owner=row.owner,
-        project=row.project, look=f"warrener {row.sort}s history {name} --outcome dead --project {row.project}",
-    )  # fmt: skip
+        AlertKind.DEAD_LETTER,
+        row.name,
+        f"The {row.sort} {name} {message}",
+        resolved=resolved,
+        owner=row.owner,
+        project=row.project,
+        suggested_command=f"warrener {row.sort}s history {name} --outcome dead --project {row.project}",
+    )
 
 
-def _offsets(some: Iterable[ReadEntry]) -> list[int]:
-    return [one.entry.offset for one in some]
+def _list_offsets(group: Iterable[ParsedEntry]) -> list[int]:
+    return [parsed.entry.offset for parsed in group]
 
 
-def _datasets_of(members: Iterable[ReadEntry]) -> int:
-    return len({n for one in members for n in one.patterns})
+def _count_datasets(members: Iterable[ParsedEntry]) -> int:
+    return len({n for parsed in members for n in parsed.patterns})

@@ -9,204 +9,238 @@ import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 
-from warrener.core.field_types import LATEST
-from warrener.core.json_utils import Json, compact
+from warrener.core.field_types import MAX_DATETIME
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
-from warrener.core.timezones import YEARS, stamp, zone_of
-from warrener.core.validation import dotted, meant
+from warrener.core.timezones import SUPPORTED_YEARS, format_timestamp, get_timezone
+from warrener.core.validation import format_location, suggest_name
 from warrener.db.base import Transaction
-from warrener.db.rows.events import ANY, ConsumerRow, DatasetRow, DispatchRows, LinkRow, Uptake
+from warrener.db.rows.events import ANY_KEY, ConsumerRow, DatasetRow, DeliveryOutcome, EventQueries, TopicLinkRow
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import DeployedRow, schedule_name
-from warrener.events.consumer import dead_letters
-from warrener.events.datasets import refreshed
-from warrener.events.journal import Journal
-from warrener.events.topics import name_in, place_of, source_topic, topic
-from warrener.scheduling.retries import read_duration
-from warrener.scheduling.timetables.schedule import JUST
-from warrener.scheduling.timetables.windows import read_window
-from warrener.workflow.planning.graph import shown_circle
-from warrener.workflow.spec.data import SELF
-from warrener.workflow.spec.schedule import schedule_of
-from warrener.workflow.spec.triggers import Mention, mentions, read_trigger
+from warrener.db.rows.schedules import DeploymentRow, build_schedule_name
+from warrener.events.consumer import build_dead_letter_alert
+from warrener.events.datasets import update_freshness
+from warrener.events.journal import EventJournal
+from warrener.events.topics import format_source_topic, format_topic, get_display_name, split_data_path
+from warrener.scheduling.retries import parse_duration
+from warrener.scheduling.timetables.schedule import EPSILON
+from warrener.scheduling.timetables.windows import parse_window
+from warrener.workflow.planning.graph import format_cycle
+from warrener.workflow.spec.data import SELF_WORKFLOW
+from warrener.workflow.spec.schedule import load_schedule
+from warrener.workflow.spec.triggers import DataReference, find_data_references, parse_trigger
 
-Links = Collection[tuple[str, str]]
+TopicLinks = Collection[tuple[str, str]]
 """Roles, each with a topic."""
-_MOST_VISITED = _AT_ONCE = 2_000
-_COMPARED, _NEAR = 10, 100
+_MAX_VISITED_NODES = _REPLAY_BATCH_SIZE = 2_000
+_MAX_COMPARED_DATASETS, _MAX_SUGGESTION_CANDIDATES = 10, 100
 
 
-def links_of(project: str, definition: Mapping[str, Json]) -> Links:
+def get_workflow_links(project: str, definition: Mapping[str, Json]) -> TopicLinks:
     """Return the links of a checked definition."""
-    found = {("consumes", place_of(project, one)[0]) for one in read_trigger(definition, []).get("datasets", ())}
-    found |= {("fresh", topic("data", project, name)) for name in definition.get("datasets") or ()}
+    found = {
+        ("consumes", split_data_path(project, item)[0]) for item in parse_trigger(definition, []).get("datasets", ())
+    }
+    found |= {("fresh", format_topic("data", project, name)) for name in definition.get("datasets") or ()}
     for role in ("produces", "awaits"):
-        for one in mentions(definition, role):
-            if one.dataset:
-                found.add((role, topic("data", project, one.dataset)))
-            elif one.fields.get("workflow") not in (None, SELF, definition["workflow"]):
-                found.update(filter(None, [window_link(project, one.fields)]))
+        for item in find_data_references(definition, role):
+            if item.dataset:
+                found.add((role, format_topic("data", project, item.dataset)))
+            elif item.fields.get("workflow") not in (None, SELF_WORKFLOW, definition["workflow"]):
+                found.update(filter(None, [get_window_link(project, item.fields)]))
     return sorted(found)
 
 
-def window_link(project: str, asked: Mapping[str, Json]) -> tuple[str, str] | None:
+def get_window_link(project: str, condition: Mapping[str, Json]) -> tuple[str, str] | None:
     """Return the link of a window that needs the present; one over the past cannot close a circle."""
-    window = read_window(asked["runs"])
-    needs_present = window.last >= 0 and not window.counts_runs and "at_least" not in asked
-    return ("awaits", topic("trigger", project, asked["workflow"])) if needs_present else None
+    window = parse_window(condition["runs"])
+    needs_present = window.last >= 0 and not window.counts_runs and "at_least" not in condition
+    return ("awaits", format_topic("trigger", project, condition["workflow"])) if needs_present else None
 
 
-def way_back(start: str, following: Callable[[str], Iterable[str]]) -> Sequence[str]:
+def find_shortest_cycle(start: str, get_successors: Callable[[str], Iterable[str]]) -> Sequence[str]:
     """Return the shortest way from a node back to itself; none without one, or if the graph is very large."""
-    ways, seen = [[start]], set[str]()
-    for way in ways:
-        for node in sorted({*following(way[-1])} - seen) if len(seen) < _MOST_VISITED else ():
+    paths, seen = [[start]], set[str]()
+    for path in paths:
+        for node in sorted({*get_successors(path[-1])} - seen) if len(seen) < _MAX_VISITED_NODES else ():
             if node == start:
-                return [*way, node]
+                return [*path, node]
             seen.add(node)
-            ways.append([*way, node])
+            paths.append([*path, node])
     return ()
 
 
-def loops(rows: DispatchRows, project: str, workflow: str, links: Links) -> Iterator[str]:
+def find_loops(rows: EventQueries, project: str, workflow: str, links: TopicLinks) -> Iterator[str]:
     """Yield the loops that a workflow with these links would close among the deployed ones."""
-    own = topic("trigger", project, workflow)
+    own_node = format_topic("trigger", project, workflow)
 
-    def topics(node: str, role: str) -> list[str]:
-        if node == own:
-            return [name for its, name in links if its == role]
-        return [one.topic for one in rows.links.among("name", [node], role=role)]
+    def list_topics(node: str, role: str) -> list[str]:
+        if node == own_node:
+            return [name for link_role, name in links if link_role == role]
+        return [link.topic for link in rows.links.list_where_in("name", [node], role=role)]
 
-    def started(node: str) -> list[str]:
-        others = [one.name for one in rows.links.among("topic", [node], role="consumes") if one.name != own]
-        return [*topics(node, "produces"), *others, *[own] * (("consumes", node) in links)]
+    def list_triggered(node: str) -> list[str]:
+        others = [
+            link.name for link in rows.links.list_where_in("topic", [node], role="consumes") if link.name != own_node
+        ]
+        return [*list_topics(node, "produces"), *others, *[own_node] * (("consumes", node) in links)]
 
-    if way := way_back(own, started):
-        yield f"on: runs would start one another in a loop: {shown_circle([*map(name_in, way)])}; take one link out"
-    if way := way_back(own, lambda node: topics(node, "awaits")):
-        chain = shown_circle([*map(name_in, way)])
+    if path := find_shortest_cycle(own_node, list_triggered):
+        yield (
+            f"on: runs would start one another in a loop: {format_cycle([*map(get_display_name, path)])}; "
+            "take one link out"
+        )
+    if path := find_shortest_cycle(own_node, lambda node: list_topics(node, "awaits")):
+        chain = format_cycle([*map(get_display_name, path)])
         yield f"awaits: workflows would wait for one another in a circle: {chain}; let one window end earlier"
 
 
-def misspelt(rows: DispatchRows, project: str, links: Links) -> Iterator[str]:
+def find_misspelled_datasets(rows: EventQueries, project: str, links: TopicLinks) -> Iterator[str]:
     """Yield a warning for each data set that nothing has made or produces, and that resembles another one."""
-    wanted = [name for role, name in links if role in ("consumes", "awaits") and name.startswith("data:")][:_COMPARED]
-    for name in wanted:
+    referenced = [name for role, name in links if role in ("consumes", "awaits") and name.startswith("data:")][
+        :_MAX_COMPARED_DATASETS
+    ]
+    for name in referenced:
         if (
             ("produces", name) not in links
-            and not rows.datasets.one(name)
+            and not rows.datasets.get_one(name)
             and not rows.links.count(1, topic=name, role="produces")
         ):
-            others = [one.topic for one in rows.datasets.find(_NEAR, project=project)]
+            others = [row.topic for row in rows.datasets.find(_MAX_SUGGESTION_CANDIDATES, project=project)]
             others += [
-                one.topic
-                for one in rows.links.find(_NEAR, role="produces")
-                if one.topic.startswith(topic("data", project, ""))
+                row.topic
+                for row in rows.links.find(_MAX_SUGGESTION_CANDIDATES, role="produces")
+                if row.topic.startswith(format_topic("data", project, ""))
             ]
-            if near := meant(name_in(name), map(name_in, others)):
-                yield f"nothing has announced {name_in(name)} so far{near}"
+            if suggestion := suggest_name(get_display_name(name), map(get_display_name, others)):
+                yield f"nothing has announced {get_display_name(name)} so far{suggestion}"
 
 
-def link_workflow(journal: Journal, deployed: DeployedRow, definition: Mapping[str, Json] | None) -> None:
+def link_workflow(journal: EventJournal, deployed: DeploymentRow, definition: Mapping[str, Json] | None) -> None:
     """Let the trigger and the links of a new version hold; without a definition, remove them."""
-    project, name = deployed.project, topic("trigger", deployed.project, deployed.workflow)
-    rule = {} if definition is None else read_trigger(definition, [])
-    old = _relink(journal, name, () if definition is None else links_of(project, definition))
+    project, name = deployed.project, format_topic("trigger", deployed.project, deployed.workflow)
+    rule = {} if definition is None else parse_trigger(definition, [])
+    old = _replace_links(journal, name, () if definition is None else get_workflow_links(project, definition))
     rule = rule and {
         **rule,
-        "map": {"run": deployed.workflow, **{at: rule[at] for at in ("params", "logical_time") if at in rule}},
+        "map": {
+            "run": deployed.workflow,
+            **{field_name: rule[field_name] for field_name in ("params", "logical_time") if field_name in rule},
+        },
     }
-    _let_consume(journal, ConsumerRow(name, "trigger", project, deployed.owner, compact(rule), journal.offset))
-    fresh: dict[str, timedelta | None] = {one.topic: None for one in old if one.role == "fresh"}
-    for link in journal.rows.links.among("topic", fresh, role="fresh"):
+    _upsert_consumer(journal, ConsumerRow(name, "trigger", project, deployed.owner, dump_json(rule), journal.offset))
+    fresh: dict[str, timedelta | None] = {old_link.topic: None for old_link in old if old_link.role == "fresh"}
+    for link in journal.rows.links.list_where_in("topic", fresh, role="fresh"):
         fresh.pop(link.topic, None)
     for dataset, fields in ((definition or {}).get("datasets") or {}).items():
-        fresh[topic("data", project, dataset)] = read_duration(fields["fresh"])
-    for its, length in fresh.items():
-        row = journal.rows.datasets.one(its) or DatasetRow(its, project)
+        fresh[format_topic("data", project, dataset)] = parse_duration(fields["fresh"])
+    for dataset_topic, duration in fresh.items():
+        row = journal.rows.datasets.get_one(dataset_topic) or DatasetRow(dataset_topic, project)
         journal.rows.datasets.put(
-            refreshed(journal, row, row._replace(fresh_s=length.total_seconds() if length else None))
+            update_freshness(journal, row, row._replace(fresh_s=duration.total_seconds() if duration else None))
         )
-    journal.news.add((topic("runs", project, deployed.workflow), ANY))
+    journal.changed_keys.add((format_topic("runs", project, deployed.workflow), ANY_KEY))
 
 
-def link_source(journal: Journal, source: str, rule: Mapping[str, Json], by: str) -> None:
+def link_source(journal: EventJournal, source: str, rule: Mapping[str, Json], actor: str) -> None:
     """Let the rule of a source hold; an empty one removes the source."""
-    name, project = source_topic(source), rule.get("project", "")
+    name, project = format_source_topic(source), rule.get("project", "")
     links = [("consumes", name)] if rule else []
     if product := rule.get("map", {}).get("announce"):
-        links.append(("produces", place_of(project, product["dataset"])[0]))
-    _relink(journal, name, links)
-    _let_consume(journal, ConsumerRow(name, "source", project, by, compact(rule), journal.offset))
+        links.append(("produces", split_data_path(project, product["dataset"])[0]))
+    _replace_links(journal, name, links)
+    _upsert_consumer(journal, ConsumerRow(name, "source", project, actor, dump_json(rule), journal.offset))
 
 
-def _relink(journal: Journal, name: str, links: Links) -> Sequence[LinkRow]:
+def _replace_links(journal: EventJournal, name: str, links: TopicLinks) -> Sequence[TopicLinkRow]:
     """Replace links, and return the old ones. A new topic is consumed from now on."""
-    old = journal.rows.links.among("name", [name])
-    journal.rows.links.drop(one[:3] for one in old if (one.role, one.topic) not in links)
-    journal.rows.links.put(*(LinkRow(name, *link, journal.offset) for link in links), keep=True)
+    old = journal.rows.links.list_where_in("name", [name])
+    journal.rows.links.delete(row[:3] for row in old if (row.role, row.topic) not in links)
+    journal.rows.links.put(*(TopicLinkRow(name, *link, journal.offset) for link in links), keep_existing=True)
     return old
 
 
-def _let_consume(journal: Journal, new: ConsumerRow) -> None:
+def _upsert_consumer(journal: EventJournal, new: ConsumerRow) -> None:
     """Keep a consumer, with the offset and the pause that it has."""
-    old = journal.rows.consumers.one(new.name)
+    old = journal.rows.consumers.get_one(new.name)
     if new.rule != "{}":
-        if old is not None and _gathering(old) != _gathering(new):
-            _take_again(journal.rows, new.name)
+        if old is not None and _get_batching_fields(old) != _get_batching_fields(new):
+            _replay_held_entries(journal.rows, new.name)
         row = (old or new)._replace(project=new.project, owner=new.owner, rule=new.rule)
         journal.rows.consumers.put(row._replace(due_at=None if row.paused_at else journal.now))
     elif old is not None:
-        journal.rows.consumers.drop([new.name])
-        journal.rows.gatherings.drop_all(consumer=new.name)
-        journal.rows.uptakes.drop_all(consumer=new.name, outcome=Uptake.HELD)
-        if journal.rows.uptakes.count(1, after=0, consumer=new.name, outcome=Uptake.DEAD):
-            journal.alert(dead_letters(old, "was removed.", over=True))
+        journal.rows.consumers.delete([new.name])
+        journal.rows.pending_batches.delete_where(consumer=new.name)
+        journal.rows.deliveries.delete_where(consumer=new.name, outcome=DeliveryOutcome.HELD)
+        if journal.rows.deliveries.count(1, after=0, consumer=new.name, outcome=DeliveryOutcome.DEAD):
+            journal.add_alert(build_dead_letter_alert(old, "was removed.", resolved=True))
 
 
-def _gathering(row: ConsumerRow) -> list[Json]:
+def _get_batching_fields(row: ConsumerRow) -> list[Json]:
     """Return the fields of a rule that say which entries go together, and when."""
     return [*map(json.loads(row.rule).get, ("datasets", "when", "key", "wait", "consume", "batch", "debounce"))]
 
 
-def _take_again(rows: DispatchRows, consumer: str) -> None:
+def _replay_held_entries(rows: EventQueries, consumer: str) -> None:
     """Have the held entries of a consumer replayed. They lose their keys, or each would be its own double."""
-    rows.gatherings.drop_all(consumer=consumer)
-    while held := rows.uptakes.find(_AT_ONCE, after=0, consumer=consumer, outcome=Uptake.HELD):
-        rows.uptakes.put(*(one._replace(outcome=Uptake.REPLAYED, key=None) for one in held))
+    rows.pending_batches.delete_where(consumer=consumer)
+    while held := rows.deliveries.find(_REPLAY_BATCH_SIZE, after=0, consumer=consumer, outcome=DeliveryOutcome.HELD):
+        rows.deliveries.put(*(delivery._replace(outcome=DeliveryOutcome.REPLAYED, key=None) for delivery in held))
 
 
-_MOST = 20
+_MAX_VALIDATED_WINDOWS = 20
 
 
-def windows_of(definition: Mapping[str, Json]) -> list[Mention]:
+def list_run_windows(definition: Mapping[str, Json]) -> list[DataReference]:
     """Return the first different windows of a definition over other workflows, each with its zone."""
-    schedule, own = definition.get("schedule"), (None, SELF, definition["workflow"])
+    schedule, self_names = definition.get("schedule"), (None, SELF_WORKFLOW, definition["workflow"])
     zone = schedule.get("zone", "UTC") if isinstance(schedule, dict) else "UTC"
-    found = {repr(one.fields): one for one in mentions(definition, "awaits") if one.fields.get("workflow") not in own}
-    return [Mention(one.path, {**one.fields, "zone": one.fields.get("zone") or zone}) for one in found.values()][:_MOST]
+    found = {
+        repr(window_ref.fields): window_ref
+        for window_ref in find_data_references(definition, "awaits")
+        if window_ref.fields.get("workflow") not in self_names
+    }
+    return [
+        DataReference(window_ref.path, {**window_ref.fields, "zone": window_ref.fields.get("zone") or zone})
+        for window_ref in found.values()
+    ][:_MAX_VALIDATED_WINDOWS]
 
 
-def unmeetable(tx: Transaction, run: RunRow, windows: Sequence[Mention]) -> Iterator[str]:
+def validate_run_windows(tx: Transaction, run: RunRow, windows: Sequence[DataReference]) -> Iterator[str]:
     """Yield the problems of windows that close a circle, name nothing, or have no fire."""
-    links = {link for one in windows if (link := window_link(run.project, one.fields))}
-    yield from loops(tx.dispatch, run.project, run.workflow, links)
-    for one in windows:
-        if says := _fault(
-            tx, schedule_name(run.project, one.fields["workflow"]), one.fields, run.logical_time or run.accepted_at
+    links = {link for window_ref in windows if (link := get_window_link(run.project, window_ref.fields))}
+    yield from find_loops(tx.events, run.project, run.workflow, links)
+    for window_ref in windows:
+        if message := _get_window_error(
+            tx,
+            build_schedule_name(run.project, window_ref.fields["workflow"]),
+            window_ref.fields,
+            run.logical_time or run.accepted_at,
         ):
-            yield f"{dotted(one.path)}: {says}"
+            yield f"{format_location(window_ref.path)}: {message}"
 
 
-def _fault(tx: Transaction, name: str, asked: Mapping[str, Json], time: datetime) -> str | None:
-    row, window = tx.schedules.load([name]).get(name), read_window(asked["runs"])
-    if row is None and asked.get("before_first") != "wait" and not tx.dispatch.last_runs(name, LATEST, {*RunState}, 1):
-        return f"no workflow {asked['workflow']} is deployed, or has run; deploy it first, or write before_first: wait"
-    if row is None or row.deployed.rule is None or window.counts_runs or time.year not in YEARS:
+def _get_window_error(tx: Transaction, name: str, condition: Mapping[str, Json], time: datetime) -> str | None:
+    row, window = tx.schedules.load([name]).get(name), parse_window(condition["runs"])
+    if (
+        row is None
+        and condition.get("before_first") != "wait"
+        and not tx.events.list_latest_runs(name, MAX_DATETIME, {*RunState}, 1)
+    ):
+        return (
+            f"no workflow {condition['workflow']} is deployed, or has run; deploy it first, or write before_first: wait"
+        )
+    if row is None or row.deployed.rule is None or window.counts_runs or time.year not in SUPPORTED_YEARS:
         return None
-    timetable, (begins, ends) = schedule_of(row.deployed.rule).timetable, window.interval(time, zone_of(asked["zone"]))
-    if timetable.within(begins, min(ends, timetable.ends_at)).seek(begins - JUST) or tx.fires.between(
-        name, begins, ends, 1
+    timetable, (start, end) = (
+        load_schedule(row.deployed.rule).timetable,
+        window.get_interval(time, get_timezone(condition["zone"])),
+    )
+    if timetable.with_bounds(start, min(end, timetable.ends_at)).seek(start - EPSILON) or tx.occurrences.list_between(
+        name, start, end, 1
     ):
         return None
-    return f"{asked['runs']} can never be met: {asked['workflow']} has no fire from {stamp(begins)} to {stamp(ends)}"
+    return (
+        f"{condition['runs']} can never be met: "
+        f"{condition['workflow']} has no fire from {format_timestamp(start)} to {format_timestamp(end)}"
+    )

@@ -17,119 +17,121 @@ from typing import NamedTuple
 
 from warrener.core.cpu_limit import CpuClock, CpuLimit, stopped_cpu_clock
 from warrener.core.timezones import DAY
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.events import EntryRow, TallyRow, Uptake
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.events import CacheStatsRow, DeliveryOutcome, JournalEntryRow
 from warrener.scheduling.alerts import Alert
-from warrener.workflow.spec.data import KEPT_FOR
-from warrener.workflow.templates.filters import Effort
+from warrener.workflow.spec.data import EVENT_RETENTION
+from warrener.workflow.templates.filters import EvaluationBudget
 
-AN_EXPRESSION = 2_000_000
+EXPRESSION_BUDGET = 2_000_000
 """The budget of the expressions over one event, in characters that are looked through."""
-_MOST_WORK = 200_000_000
-SHARE_S = 0.1
+_MAX_TRANSACTION_COST = 200_000_000
+TIME_SLICE_S = 0.1
 """The measured CPU time after which a turn ends: the backstop for what the estimates miss."""
 
 
-class Journal:
+class EventJournal:
     """The journal under its lock. Entries and `changes` are written at the end of the turn."""
 
     def __init__(self, tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
-        self.tx, self.rows, self.now = tx, tx.dispatch, now
+        self.tx, self.rows, self.now = tx, tx.events, now
         self.offset = self.rows.lock()
-        self.changes = Changes()
-        self.news: set[tuple[str, str]] = set()
+        self.changes = ChangeSet()
+        self.changed_keys: set[tuple[str, str]] = set()
         """The topics and keys whose waits have to be looked at."""
-        self.shards: set[int] = set()
+        self.shards_to_wake: set[int] = set()
         """The shards whose owners have something to do after the commit."""
-        self.tallies: dict[str, Counter[str]] = defaultdict(Counter)
-        self.work = 0
+        self.cache_stats: dict[str, Counter[str]] = defaultdict(Counter)
+        self.cost = 0
         self.cpu_clock, self._started_s = cpu_clock, cpu_clock()
-        self._entries: list[EntryRow] = []
+        self._entries: list[JournalEntryRow] = []
 
     @property
-    def is_long(self) -> bool:
+    def is_over_budget(self) -> bool:
         """Whether the rest has to wait for another turn, by the estimated cost or by the measured CPU time."""
-        return self.work >= _MOST_WORK or self.cpu_clock() - self._started_s >= SHARE_S
+        return self.cost >= _MAX_TRANSACTION_COST or self.cpu_clock() - self._started_s >= TIME_SLICE_S
 
-    def restart(self, work: int) -> None:
+    def reset_budget(self, cost: int) -> None:
         """Start a new share of CPU time, and set the estimated cost back to `work`."""
-        self.work, self._started_s = work, self.cpu_clock()
+        self.cost, self._started_s = cost, self.cpu_clock()
 
     @contextmanager
-    def effort(self) -> Iterator[Effort]:
+    def open_budget(self) -> Iterator[EvaluationBudget]:
         """Lend the budget for some expressions; their cost counts in this turn."""
-        work = Effort(AN_EXPRESSION)
+        eval_budget = EvaluationBudget(EXPRESSION_BUDGET)
         try:
             with CpuLimit(self.cpu_clock):
-                yield work
+                yield eval_budget
         finally:
-            self.work += work.done
+            self.cost += eval_budget.cost
 
-    def append(self, topic: str, key: str, body: str, *, lines: int = 1, kept_for: timedelta = KEPT_FOR) -> int:
+    def append(self, topic: str, key: str, body: str, *, lines: int = 1, retention: timedelta = EVENT_RETENTION) -> int:
         """Add an entry; return its offset."""
         self.offset += lines
-        self._entries.append(EntryRow(self.offset, topic, key, body, self.now, self.now + kept_for))
+        self._entries.append(JournalEntryRow(self.offset, topic, key, body, self.now, self.now + retention))
         return self.offset
 
-    def alert(self, alert: Alert) -> None:
+    def add_alert(self, alert: Alert) -> None:
         self.changes.alerts.append((alert, self.now))
 
-    def close(self) -> None:
+    def flush(self) -> None:
         rows = self.rows
         if self._entries:
-            rows.entries.put(*self._entries, keep=True)
-            rows.advance(self.offset)
-            links = rows.links.among("topic", (one.topic for one in self._entries), role="consumes")
-            free = [one for one in rows.consumers.get(link.name for link in links).values() if not one.paused_at]
-            asleep = (one for one in free if not one.blocked and (one.due_at is None or one.due_at > self.now))
-            rows.consumers.put(*(one._replace(due_at=self.now) for one in asleep))
-        rows.wake(self.news, self.now)
-        for project, counts in self.tallies.items():
-            row = rows.tallies.one(project) or TallyRow(project)
-            rows.tallies.put(row._replace(**{name: getattr(row, name) + more for name, more in counts.items()}))
+            rows.entries.put(*self._entries, keep_existing=True)
+            rows.set_offset(self.offset)
+            links = rows.links.list_where_in("topic", (item.topic for item in self._entries), role="consumes")
+            unpaused = [item for item in rows.consumers.get(link.name for link in links).values() if not item.paused_at]
+            idle = (item for item in unpaused if not item.blocked and (item.due_at is None or item.due_at > self.now))
+            rows.consumers.put(*(item._replace(due_at=self.now) for item in idle))
+        rows.wake_waits(self.changed_keys, self.now)
+        for project, counts in self.cache_stats.items():
+            row = rows.cache_stats.get_one(project) or CacheStatsRow(project)
+            rows.cache_stats.put(row._replace(**{name: getattr(row, name) + delta for name, delta in counts.items()}))
         self.tx.write(self.changes)
 
 
 @contextmanager
-def turn_at(tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> Iterator[Journal]:
+def open_journal(tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> Iterator[EventJournal]:
     """Lend the journal; the lock is held until the transaction ends."""
-    journal = Journal(tx, now, cpu_clock)
+    journal = EventJournal(tx, now, cpu_clock)
     yield journal
-    journal.close()
+    journal.flush()
 
 
-_UNDECIDED = (Uptake.HELD, Uptake.DEAD, Uptake.REPLAYED)
+_PENDING_OUTCOMES = (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome.REPLAYED)
 
 
-def drop_old_results(journal: Journal, limit: int) -> None:
+def delete_expired_results(journal: EventJournal, limit: int) -> None:
     """Drop results whose time is over."""
-    journal.rows.results.drop(one.key for one in journal.rows.results.due(journal.now, limit))
+    journal.rows.results.delete(result.key for result in journal.rows.results.list_due(journal.now, limit))
 
 
-def drop_old_entries(journal: Journal, limit: int) -> None:
+def delete_expired_entries(journal: EventJournal, limit: int) -> None:
     """Drop entries whose time is over, with the decisions on them; look at those that have to stay in a week."""
-    rows, old = journal.rows, journal.rows.entries.due(journal.now, limit)
-    links = rows.links.among("topic", (one.topic for one in old), role="consumes")
-    consumers, uptakes = (
-        rows.consumers.get(one.name for one in links),
-        rows.uptakes.among("offset", (one.offset for one in old)),
+    rows, expired = journal.rows, journal.rows.entries.list_due(journal.now, limit)
+    links = rows.links.list_where_in("topic", (row.topic for row in expired), role="consumes")
+    consumers, deliveries = (
+        rows.consumers.get(row.name for row in links),
+        rows.deliveries.list_where_in("offset", (row.offset for row in expired)),
     )
-    read: dict[str, int] = {}
+    consumed_offsets: dict[str, int] = {}
     for link in links:
-        read[link.topic] = min(read.get(link.topic, journal.offset), max(consumers[link.name].offset, link.since))
-    stay = {one.offset for one in uptakes if one.outcome in _UNDECIDED and one.consumer in consumers}
-    stay |= {one.offset for one in old if one.offset > read.get(one.topic, one.offset)}
-    rows.entries.put(*(one._replace(due_at=journal.now + 7 * DAY) for one in old if one.offset in stay))
-    rows.entries.drop(one.offset for one in old if one.offset not in stay)
-    rows.uptakes.drop(one[:2] for one in uptakes if one.offset not in stay)
-    last = {one.topic: one.offset for one in sorted(old)}
-    watching = rows.subscriptions.get(last).values()
-    rows.subscriptions.put(*(one._replace(dropped=max(one.dropped, last[one.name])) for one in watching))
+        consumed_offsets[link.topic] = min(
+            consumed_offsets.get(link.topic, journal.offset), max(consumers[link.name].offset, link.since)
+        )
+    retained = {row.offset for row in deliveries if row.outcome in _PENDING_OUTCOMES and row.consumer in consumers}
+    retained |= {row.offset for row in expired if row.offset > consumed_offsets.get(row.topic, row.offset)}
+    rows.entries.put(*(row._replace(due_at=journal.now + 7 * DAY) for row in expired if row.offset in retained))
+    rows.entries.delete(row.offset for row in expired if row.offset not in retained)
+    rows.deliveries.delete(row[:2] for row in deliveries if row.offset not in retained)
+    last = {row.topic: row.offset for row in sorted(expired)}
+    subscriptions = rows.subscriptions.get(last).values()
+    rows.subscriptions.put(*(row._replace(dropped=max(row.dropped, last[row.name])) for row in subscriptions))
 
 
-MOST_SUBSCRIPTIONS = 100
-WATCHED_FOR = timedelta(hours=25)
-LINES_AN_ENTRY = 200
+MAX_SUBSCRIPTIONS = 100
+SUBSCRIPTION_RETENTION = timedelta(hours=25)
+LINES_PER_ENTRY = 200
 
 
 class EventFilter(NamedTuple):
@@ -141,19 +143,19 @@ class EventFilter(NamedTuple):
     states: frozenset[str]
     datasets: frozenset[str]
 
-    def takes(self, **fields: str) -> bool:
+    def matches(self, **fields: str) -> bool:
         return all(not getattr(self, name) or value in getattr(self, name) for name, value in fields.items())
 
 
-@lru_cache(maxsize=2 * MOST_SUBSCRIPTIONS)
-def filter_of(rule: str) -> EventFilter:
+@lru_cache(maxsize=2 * MAX_SUBSCRIPTIONS)
+def parse_event_filter(rule: str) -> EventFilter:
     """Read the filter of a subscription."""
     fields = json.loads(rule)
     return EventFilter(*(frozenset(fields.get(name, ())) for name in EventFilter._fields))
 
 
-def keep_events(journal: Journal, subscription: str, lines: Sequence[str]) -> None:
+def append_subscription_events(journal: EventJournal, subscription: str, lines: Sequence[str]) -> None:
     """Keep events, each a line of JSON."""
-    for first in range(0, len(lines), LINES_AN_ENTRY):
-        some = lines[first : first + LINES_AN_ENTRY]
-        journal.append(subscription, "", "\n".join(some), lines=len(some), kept_for=WATCHED_FOR)
+    for first in range(0, len(lines), LINES_PER_ENTRY):
+        chunk = lines[first : first + LINES_PER_ENTRY]
+        journal.append(subscription, "", "\n".join(chunk), lines=len(chunk), retention=SUBSCRIPTION_RETENTION)

@@ -15,141 +15,158 @@ from random import Random
 import structlog
 
 from warrener.core.cpu_limit import LONG_S, CpuClock, stopped_cpu_clock
-from warrener.core.errors import Unavailable, in_short
-from warrener.core.json_utils import compact
+from warrener.core.errors import UnavailableError, describe_error
+from warrener.core.json_utils import dump_json
 from warrener.db.base import Store, Transaction
-from warrener.db.rows.events import About, InterestRow, Memo, WaitRow, WakeReason
-from warrener.events.circuits import close_circuit, count_fault, grant_probe
-from warrener.events.conditions.base import Lookout, WaitFinding, WantedLook
-from warrener.events.conditions.events import PROMISED
-from warrener.events.conditions.sensors import LOOK, ending
-from warrener.events.consumer import Consumption
-from warrener.events.consumer_actions import RunMaking
-from warrener.events.datasets import Announcement, announce, tell_stale
-from warrener.events.journal import SHARE_S, Journal, drop_old_entries, drop_old_results, keep_events, turn_at
-from warrener.events.result_cache import end_lead, release_lead
-from warrener.events.topics import ANSWER, CACHE, WAIT_SORTS
-from warrener.events.wait_changes import ChangedWaits
-from warrener.events.waits import end_wait, look_at_waits
-from warrener.messages.sensors import Sighting
+from warrener.db.rows.events import InboxItemRow, InboxItemType, WaitInterestRow, WaitRow, WakeReason
+from warrener.events.circuits import close_circuit, grant_probe, record_failure
+from warrener.events.conditions.base import ConditionResult, SensorCache, SensorRequest
+from warrener.events.conditions.events import EXPECTED_TOPIC_PREFIX
+from warrener.events.conditions.sensors import SENSOR_TOPIC, build_cancel_progress
+from warrener.events.consumer import EventConsumer
+from warrener.events.consumer_actions import RunFactoryState
+from warrener.events.datasets import Announcement, alert_stale_datasets, announce
+from warrener.events.journal import (
+    TIME_SLICE_S,
+    EventJournal,
+    append_subscription_events,
+    delete_expired_entries,
+    delete_expired_results,
+    open_journal,
+)
+from warrener.events.result_cache import finish_leader, release_leader
+from warrener.events.topics import CACHE_WAIT, DEFERRED_WAIT, WAIT_TYPES
+from warrener.events.wait_changes import WaitChangeSet
+from warrener.events.waits import check_waits, end_wait
+from warrener.messages.sensors import SensorResult
 from warrener.scheduling.alerts import Alert, AlertKind
 
-_OF_TASKS = (About.STOP, About.LEFT, About.MADE, About.RELEASED)
+_TASK_ITEM_TYPES = (InboxItemType.STOP, InboxItemType.TASK_ENDED, InboxItemType.RESULT_COMPUTED, InboxItemType.RELEASED)
 
 
-class MemoReading:
+class InboxHandler:
     """One turn at the memos."""
 
-    def __init__(self, journal: Journal, memos: Sequence[Memo]) -> None:
-        self._journal, self._memos = journal, memos
-        tasks = {memo.subject for memo in memos if memo.about in _OF_TASKS}
-        names = [f"{task}/{sort}" for task in tasks for sort in WAIT_SORTS]
-        names += [memo.subject for memo in memos if memo.about == About.WAIT]
-        self._waits = ChangedWaits(journal, journal.rows.waits.get(names).values())
-        self._promises: dict[str, list[InterestRow]] = {}
-        self._products: dict[str, list[Announcement]] = defaultdict(list)
+    def __init__(self, journal: EventJournal, items: Sequence[InboxItemRow]) -> None:
+        self._journal, self._items = journal, items
+        tasks = {item.subject for item in items if item.about in _TASK_ITEM_TYPES}
+        names = [f"{task}/{wait_type}" for task in tasks for wait_type in WAIT_TYPES]
+        names += [item.subject for item in items if item.about == InboxItemType.WAIT]
+        self._waits = WaitChangeSet(journal, journal.rows.waits.get(names).values())
+        self._expected_partitions: dict[str, list[WaitInterestRow]] = {}
+        self._announcements: dict[str, list[Announcement]] = defaultdict(list)
 
-    def heed(self) -> bool:
+    def handle_all(self) -> bool:
         """Handle and remove as many memos as fit into the turn; return whether those were all."""
         journal, rows = self._journal, self._journal.rows
-        handled: list[Memo] = []
-        for memo in self._memos:
-            self._heed(memo)
-            handled.append(memo)
-            if journal.is_long:
+        handled: list[InboxItemRow] = []
+        for item in self._items:
+            self._handle_item(item)
+            handled.append(item)
+            if journal.is_over_budget:
                 break
-        self._announce()
+        self._flush_announcements()
         old, new = (
-            {*rows.interests.among("wait", self._promises)},
-            {one for some in self._promises.values() for one in some},
+            {*rows.interests.list_where_in("wait", self._expected_partitions)},
+            {interest for interests in self._expected_partitions.values() for interest in interests},
         )
-        rows.interests.drop(old - new)
-        rows.interests.put(*sorted(new - old), keep=True)
-        journal.news.update((one.topic.removeprefix(PROMISED), one.key) for one in old ^ new)
+        rows.interests.delete(old - new)
+        rows.interests.put(*sorted(new - old), keep_existing=True)
+        journal.changed_keys.update(
+            (interest.topic.removeprefix(EXPECTED_TOPIC_PREFIX), interest.key) for interest in old ^ new
+        )
         self._waits.save()
-        rows.memos.drop(memo.id for memo in handled)
-        return len(handled) == len(self._memos)
+        rows.inbox_items.delete(item.id for item in handled)
+        return len(handled) == len(self._items)
 
-    def _heed(self, memo: Memo) -> None:
-        journal, subject = self._journal, memo.subject
-        match About(memo.about):
-            case About.WAIT:
-                self._begin(memo)
-            case About.STOP:
-                self._stop(self._waits.now.get(f"{subject}/{ANSWER}"))
-            case About.LEFT | About.MADE:
-                self._leave(subject, **(json.loads(memo.body) if memo.about == About.MADE else {}))
-            case About.RELEASED if wait := self._waits.now.get(f"{subject}/{CACHE}"):
-                self._waits.now[wait.name] = release_lead(journal, wait)
-            case About.PROMISE:
-                self._promises[subject] = [
-                    InterestRow(PROMISED + name, key, subject) for name, key in json.loads(memo.body)
+    def _handle_item(self, item: InboxItemRow) -> None:
+        journal, subject = self._journal, item.subject
+        match InboxItemType(item.about):
+            case InboxItemType.WAIT:
+                self._start_wait(item)
+            case InboxItemType.STOP:
+                self._cancel_external_job(self._waits.current.get(f"{subject}/{DEFERRED_WAIT}"))
+            case InboxItemType.TASK_ENDED | InboxItemType.RESULT_COMPUTED:
+                self._end_task_waits(
+                    subject, **(json.loads(item.body) if item.about == InboxItemType.RESULT_COMPUTED else {})
+                )
+            case InboxItemType.RELEASED if wait := self._waits.current.get(f"{subject}/{CACHE_WAIT}"):
+                self._waits.current[wait.name] = release_leader(journal, wait)
+            case InboxItemType.PROMISE:
+                self._expected_partitions[subject] = [
+                    WaitInterestRow(EXPECTED_TOPIC_PREFIX + name, key, subject) for name, key in json.loads(item.body)
                 ]
-            case About.PRODUCED:
-                self._products[subject] += [Announcement(**fields) for fields in json.loads(memo.body)]
-            case About.RUNS:
-                journal.news.update(map(tuple, json.loads(memo.body)))
-            case About.EVENTS:
-                self._announce()  # watchers hear of data before the end of the task that made it
-                keep_events(journal, subject, memo.body.split("\n"))
-            case About.DOWN:
-                count_fault(journal, subject, memo.body)
-            case About.UP:
+            case InboxItemType.PRODUCED:
+                self._announcements[subject] += [Announcement(**fields) for fields in json.loads(item.body)]
+            case InboxItemType.RUNS:
+                journal.changed_keys.update(map(tuple, json.loads(item.body)))
+            case InboxItemType.EVENTS:
+                self._flush_announcements()  # watchers hear of data before the end of the task that made it
+                append_subscription_events(journal, subject, item.body.split("\n"))
+            case InboxItemType.DOWN:
+                record_failure(journal, subject, item.body)
+            case InboxItemType.UP:
                 close_circuit(journal, subject)
-            case About.PROBE:
-                grant_probe(journal, journal.rows.circuits.one(subject), int(memo.body))
+            case InboxItemType.PROBE:
+                grant_probe(journal, journal.rows.circuits.get_one(subject), int(item.body))
 
-    def _announce(self) -> None:
-        while self._products:
-            announce(self._journal, *self._products.popitem())
+    def _flush_announcements(self) -> None:
+        while self._announcements:
+            announce(self._journal, *self._announcements.popitem())
 
-    def _begin(self, memo: Memo) -> None:
+    def _start_wait(self, item: InboxItemRow) -> None:
         """Begin a wait. One that a rerun repeats keeps the members of its windows."""
-        fields = json.loads(memo.body)
+        fields = json.loads(item.body)
         fields |= {
-            "at": datetime.fromisoformat(fields["at"]) if "at" in fields else memo.at,
-            "conditions": compact(fields["conditions"]),
+            "at": datetime.fromisoformat(fields["at"]) if "at" in fields else item.at,
+            "conditions": dump_json(fields["conditions"]),
             "deadline_at": datetime.fromisoformat(fields["deadline_at"]),
         }
         wait, old = (
-            WaitRow(memo.subject, due_at=self._journal.now, **fields),
-            self._waits.now.get(memo.subject),
+            WaitRow(item.subject, due_at=self._journal.now, **fields),
+            self._waits.current.get(item.subject),
         )
         if old is not None and old.conditions == wait.conditions:
             wait = wait._replace(
-                progress=compact([{"members": one.get("members")} for one in json.loads(old.progress)])
+                progress=dump_json([{"members": progress.get("members")} for progress in json.loads(old.progress)])
             )
-        self._waits.now[wait.name] = wait
+        self._waits.current[wait.name] = wait
 
-    def _stop(self, wait: WaitRow | None) -> bool:
+    def _cancel_external_job(self, wait: WaitRow | None) -> bool:
         """Have the job of a framework killed; return whether there is one."""
         if wait is None or not wait.is_open or "id" not in json.loads(wait.conditions)[0]:
             return False
         now = self._journal.now
-        self._waits.now[wait.name] = wait._replace(progress=compact([ending("was cancelled", now)]), due_at=now)
+        self._waits.current[wait.name] = wait._replace(
+            progress=dump_json([build_cancel_progress("was cancelled", now)]), due_at=now
+        )
         return True
 
-    def _leave(self, task: str, output: str | None = None, attempt: int = 0) -> None:
-        self._promises[task] = []
-        for sort in WAIT_SORTS:
-            wait = self._waits.now.get(f"{task}/{sort}")
-            if wait is not None and wait.is_open and not self._stop(wait):
+    def _end_task_waits(self, task: str, output: str | None = None, attempt: int = 0) -> None:
+        self._expected_partitions[task] = []
+        for wait_type in WAIT_TYPES:
+            wait = self._waits.current.get(f"{task}/{wait_type}")
+            if wait is not None and wait.is_open and not self._cancel_external_job(wait):
                 self._waits.close(wait._replace(says=f"it stopped waiting for {wait.says or 'its first look'}"))
-            elif wait is not None and sort == CACHE:
-                end_lead(self._journal, wait, output, attempt)
+            elif wait is not None and wait_type == CACHE_WAIT:
+                finish_leader(self._journal, wait, output, attempt)
 
 
 log = structlog.get_logger(__name__)
 
-_AT_ONCE = {"memos": 500, "waits": 300, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
-_ASIDE = _SEEN_FOR = timedelta(minutes=1)
-_BUSY_FOR, _MAX_EXCLUDED = timedelta(seconds=5), 200
+_BATCH_SIZES = {"memos": 500, "waits": 300, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
+_QUARANTINE_DURATION = _SENSOR_RESULT_TTL = timedelta(minutes=1)
+_BUSY_RUN_PENALTY, _MAX_EXCLUDED = timedelta(seconds=5), 200
 _RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
-_GATHER = timedelta(seconds=0.5)
-_UPKEEP = {"datasets": tell_stale, "results": drop_old_results, "entries": drop_old_entries}
+_INBOX_BATCH_DELAY = timedelta(seconds=0.5)
+_MAINTENANCE_STEPS = {
+    "datasets": alert_stale_datasets,
+    "results": delete_expired_results,
+    "entries": delete_expired_entries,
+}
 
 
-class Dispatcher:
+class EventProcessor:
     """Takes turns at the journal. Several may run at a time; one is enough."""
 
     def __init__(
@@ -157,12 +174,12 @@ class Dispatcher:
         cpu_clock: CpuClock = stopped_cpu_clock,
     ) -> None:  # fmt: skip
         self._cpu_clock = cpu_clock
-        self._store, self._now, self._making = store, now, RunMaking(shards, rng)
-        self.lookout = Lookout()
-        self.shards: set[int] = set()
+        self._store, self._now, self._run_factory = store, now, RunFactoryState(shards, rng)
+        self.sensors = SensorCache()
+        self.shards_to_wake: set[int] = set()
         """The shards whose owners should be woken."""
-        self._limits, self._is_behind = dict(_AT_ONCE), False
-        self._aside: dict[str, datetime] = {}
+        self._batch_sizes, self._is_behind = dict(_BATCH_SIZES), False
+        self._quarantined_until: dict[str, datetime] = {}
         self._busy_waits: dict[tuple[str, str], datetime] = {}
         """The owners and runs whose waits have recently filled a turn, with the time until which others go first."""
         self._consumer_usage: dict[str, tuple[float, datetime]] = {}
@@ -175,106 +192,118 @@ class Dispatcher:
 
     async def step(self) -> datetime | None:
         """Take one turn at each table with work; return when the next step is due. Raises StoreUnavailable."""
-        agenda, now = await self._store.read(lambda tx: tx.dispatch.agenda()), self._now()
+        due_times, now = await self._store.read(lambda tx: tx.events.get_next_due_times()), self._now()
         # A time that is further ahead means that the clock was set back.
-        self._aside = {table: until for table, until in self._aside.items() if until <= now + _ASIDE}
-        agenda = {table: max(due_at, self._aside.get(table, due_at)) for table, due_at in agenda.items()}
-        for table in (table for table, due_at in agenda.items() if due_at <= now):
+        self._quarantined_until = {
+            table: until for table, until in self._quarantined_until.items() if until <= now + _QUARANTINE_DURATION
+        }
+        due_times = {
+            table: max(due_at, self._quarantined_until.get(table, due_at)) for table, due_at in due_times.items()
+        }
+        for table in (table for table, due_at in due_times.items() if due_at <= now):
             try:
-                await self._turn(partial(self._work, table))
-                self._limits[table] = min(2 * self._limits[table], _AT_ONCE[table])
-            except Unavailable:
-                self._limits[table] = self._limits[table] // 4 or 1  # the turn may have been too long
+                await self._run_transaction(partial(self._process_table, table))
+                self._batch_sizes[table] = min(2 * self._batch_sizes[table], _BATCH_SIZES[table])
+            except UnavailableError:
+                self._batch_sizes[table] = self._batch_sizes[table] // 4 or 1  # the turn may have been too long
                 raise
             except Exception as error:  # noqa: BLE001 - a damaged row must not stop the others
-                await self._narrow(table, error)
-        if "memos" in agenda and agenda["memos"] <= now:
-            agenda = await self._store.read(lambda tx: tx.dispatch.agenda())
+                await self._isolate_failure(table, error)
+        if "memos" in due_times and due_times["memos"] <= now:
+            due_times = await self._store.read(lambda tx: tx.events.get_next_due_times())
             if not self._is_behind:  # nearly every tick writes a memo, and an urgent one calls
-                agenda["memos"] = now + _GATHER
-        return min(agenda.values(), default=None)
+                due_times["memos"] = now + _INBOX_BATCH_DELAY
+        return min(due_times.values(), default=None)
 
-    async def hear(self, seen: Mapping[str, tuple[WantedLook, Sighting]]) -> None:
+    async def handle_sensor_results(self, results: Mapping[str, tuple[SensorRequest, SensorResult]]) -> None:
         """Take in the sightings of workers, by the names of their looks."""
 
-        def keep(journal: Journal) -> None:
-            recent = {name: one for name, one in self.lookout.seen.items() if abs(journal.now - one[0]) < _SEEN_FOR}
-            self.lookout.seen = recent | {name: (journal.now, one) for name, (_, one) in seen.items()}
-            journal.news.update((LOOK, name) for name in seen)
-            for wanted, one in seen.values():
-                if wanted.circuit and one.state == "down":
-                    count_fault(journal, wanted.circuit, one.says)
-            for circuit in {wanted.circuit for wanted, one in seen.values() if one.state not in ("down", "refused")}:
+        def record(journal: EventJournal) -> None:
+            recent = {
+                name: result
+                for name, result in self.sensors.results.items()
+                if abs(journal.now - result[0]) < _SENSOR_RESULT_TTL
+            }
+            self.sensors.results = recent | {name: (journal.now, result) for name, (_, result) in results.items()}
+            journal.changed_keys.update((SENSOR_TOPIC, name) for name in results)
+            for request, result in results.values():
+                if request.circuit and result.state == "down":
+                    record_failure(journal, request.circuit, result.says)
+            for circuit in {
+                request.circuit for request, result in results.values() if result.state not in ("down", "refused")
+            }:
                 if circuit:
                     close_circuit(journal, circuit)
 
-        await self._turn(keep)
+        await self._run_transaction(record)
 
-    async def _turn(self, work: Callable[[Journal], None]) -> None:
-        def within(tx: Transaction) -> set[int]:
-            with turn_at(tx, self._now(), self._cpu_clock) as journal:
-                work(journal)
-            return journal.shards
+    async def _run_transaction(self, func: Callable[[EventJournal], None]) -> None:
+        def transaction(tx: Transaction) -> set[int]:
+            with open_journal(tx, self._now(), self._cpu_clock) as journal:
+                func(journal)
+            return journal.shards_to_wake
 
-        self.shards.update(await self._store.transact(within))
+        self.shards_to_wake.update(await self._store.transact(transaction))
 
-    def _work(self, table: str, journal: Journal) -> None:
-        rows, limit = journal.rows, self._limits[table]
+    def _process_table(self, table: str, journal: EventJournal) -> None:
+        rows, limit = journal.rows, self._batch_sizes[table]
         match table:
             case "memos":
-                memos, are_all = rows.first_memos(limit)
+                items, is_last_page = rows.list_inbox_items(limit)
                 self._is_behind = True
-                self._is_behind = not (MemoReading(journal, memos).heed() and are_all)
+                self._is_behind = not (InboxHandler(journal, items).handle_all() and is_last_page)
             case "waits":
-                self._look_at_waits(journal, limit)
+                self._check_due_waits(journal, limit)
             case "consumers":
                 self._run_consumer(journal)
             case _:
-                _UPKEEP[table](journal, limit)
+                _MAINTENANCE_STEPS[table](journal, limit)
 
-    def _run_consumer(self, journal: Journal) -> None:
+    def _run_consumer(self, journal: EventJournal) -> None:
         """Give one consumer a turn. The consumers of quiet owners can overtake those of busy owners."""
         now, consumers = journal.now, journal.rows.consumers
         usage = self._consumer_usage = {owner: one for owner, one in self._consumer_usage.items() if now < one[1]}
-        busy = [owner for owner, (used_s, _) in usage.items() if used_s >= SHARE_S]
+        busy = [owner for owner, (used_s, _) in usage.items() if used_s >= TIME_SLICE_S]
         self._last_consumer, paused = None, self._paused(now)
         quiet = (
-            consumers.due(now, 1, ("owner", [*busy[-_MAX_EXCLUDED:], *paused])) if busy and self._may_overtake else []
+            consumers.list_due(now, 1, ("owner", [*busy[-_MAX_EXCLUDED:], *paused]))
+            if busy and self._may_overtake
+            else []
         )
         self._may_overtake = not quiet
-        due = quiet or consumers.due(now, 1, ("owner", paused) if paused else None)
+        due = quiet or consumers.list_due(now, 1, ("owner", paused) if paused else None)
         if paused and not due:
-            self._aside["consumers"] = now + _RETRY_PAUSED_AFTER
+            self._quarantined_until["consumers"] = now + _RETRY_PAUSED_AFTER
         for row in due:
             self._last_consumer, started_s = row.name, self._cpu_clock()
-            Consumption(journal, row, self._making).go_on()
+            EventConsumer(journal, row, self._run_factory).process()
             used_s = self._cpu_clock() - started_s
-            before_s, until = usage.get(row.owner, (0.0, now + _BUSY_FOR))
+            before_s, until = usage.get(row.owner, (0.0, now + _BUSY_RUN_PENALTY))
             usage[row.owner] = before_s + used_s, until
             self._pause_if_long(row.owner, now, used_s)
 
-    def _look_at_waits(self, journal: Journal, limit: int) -> None:
+    def _check_due_waits(self, journal: EventJournal, limit: int) -> None:
         """Check the waits that are due. Those of owners and runs that have recently filled a turn come last."""
         busy = self._busy_waits = {key: until for key, until in self._busy_waits.items() if journal.now < until}
         may_reorder = limit > 1  # with a limit of 1, `_narrow` is looking for the first row
         paused = self._paused(journal.now) if may_reorder else []
-        due = journal.rows.waits.due(journal.now, limit, ("owner", paused) if paused else None)
+        due = journal.rows.waits.list_due(journal.now, limit, ("owner", paused) if paused else None)
         if busy and may_reorder:
             for column in ("owner", "root"):
                 excluded = [value for its, value in busy if its == column][-_MAX_EXCLUDED:]
-                due += journal.rows.waits.due(journal.now, limit, (column, excluded))
+                due += journal.rows.waits.list_due(journal.now, limit, (column, excluded))
             due = [*{wait.name: wait for wait in due if wait.owner not in paused}.values()]
         if paused and not due:
-            self._aside["waits"] = journal.now + _RETRY_PAUSED_AFTER
+            self._quarantined_until["waits"] = journal.now + _RETRY_PAUSED_AFTER
         started_s = self._cpu_clock()
-        for column, value in look_at_waits(journal, due, self.lookout, last=busy):
-            busy[column, value] = journal.now + _BUSY_FOR
+        for column, value in check_waits(journal, due, self.sensors, deprioritized=busy):
+            busy[column, value] = journal.now + _BUSY_RUN_PENALTY
             if column == "owner":
                 self._pause_if_long(value, journal.now, self._cpu_clock() - started_s)
 
     def _paused(self, now: datetime) -> list[str]:
         self._paused_owners = {
-            owner: until for owner, until in self._paused_owners.items() if now < until <= now + _ASIDE
+            owner: until for owner, until in self._paused_owners.items() if now < until <= now + _QUARANTINE_DURATION
         }
         return [*self._paused_owners]
 
@@ -283,30 +312,30 @@ class Dispatcher:
         if used_s >= LONG_S:
             self._paused_owners[owner] = started_at + timedelta(seconds=2 * used_s)
 
-    async def _narrow(self, table: str, error: Exception) -> None:
+    async def _isolate_failure(self, table: str, error: Exception) -> None:
         """Take fewer rows after a turn that has raised, until one is to blame."""
-        if self._limits[table] > 1:
-            self._limits[table] = self._limits[table] // 4 or 1
+        if self._batch_sizes[table] > 1:
+            self._batch_sizes[table] = self._batch_sizes[table] // 4 or 1
             return
         log.error("the dispatcher cannot work with a row", table=table, exc_info=error)
-        self._aside[table] = self._now() + _ASIDE  # it holds if not even this can be done
-        await self._turn(partial(_set_aside, table, in_short(error), self._last_consumer))
-        if table not in _UPKEEP:
-            del self._aside[table]
+        self._quarantined_until[table] = self._now() + _QUARANTINE_DURATION  # it holds if not even this can be done
+        await self._run_transaction(partial(_quarantine_first_row, table, describe_error(error), self._last_consumer))
+        if table not in _MAINTENANCE_STEPS:
+            del self._quarantined_until[table]
 
 
-def _set_aside(table: str, fault: str, last_consumer: str | None, journal: Journal) -> None:
+def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None, journal: EventJournal) -> None:
     """Get the first row of a table, or the consumer that had the last turn, out of the way, and tell the admins."""
-    rows, says, name, kept = journal.rows, f"the dispatcher cannot work with it: {fault}", table, ""
-    for memo in rows.first_memos(1)[0] if table == "memos" else ():
-        rows.memos.drop([memo.id])
-        name, kept = f"the memo {memo.about} {memo.subject}", memo.body
-    for wait in rows.waits.due(journal.now, 1) if table == "waits" else ():
-        rows.interests.drop_all(wait=wait.name)
-        waits, name = ChangedWaits(journal, ()), f"the wait {wait.name}"
-        end_wait(journal, waits, wait._replace(progress="[]"), WaitFinding(WakeReason.REFUSED, says))
+    rows, message, name, excerpt = journal.rows, f"the dispatcher cannot work with it: {error_text}", table, ""
+    for item in rows.list_inbox_items(1)[0] if table == "memos" else ():
+        rows.inbox_items.delete([item.id])
+        name, excerpt = f"the memo {item.about} {item.subject}", item.body
+    for wait in rows.waits.list_due(journal.now, 1) if table == "waits" else ():
+        rows.interests.delete_where(wait=wait.name)
+        waits, name = WaitChangeSet(journal, ()), f"the wait {wait.name}"
+        end_wait(journal, waits, wait._replace(progress="[]"), ConditionResult(WakeReason.REFUSED, message))
         waits.save()
     for consumer in rows.consumers.get([last_consumer]).values() if table == "consumers" and last_consumer else ():
-        rows.consumers.put(consumer._replace(due_at=journal.now + _ASIDE, blocked=says))
+        rows.consumers.put(consumer._replace(due_at=journal.now + _QUARANTINE_DURATION, blocked=message))
         name = consumer.name
-    journal.alert(Alert(AlertKind.ROW_ASIDE, name, f"{name}: {says}", excerpt=kept))
+    journal.add_alert(Alert(AlertKind.ROW_QUARANTINED, name, f"{name}: {message}", excerpt=excerpt))

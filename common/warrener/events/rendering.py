@@ -8,132 +8,180 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.json_utils import Json, compact
-from warrener.core.timezones import YEARS, zone_of
-from warrener.core.validation import show
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.timezones import SUPPORTED_YEARS, get_timezone
+from warrener.core.validation import describe_value
 from warrener.db.rows.runs import RunRow
-from warrener.scheduling.partitions import check_path
-from warrener.scheduling.timetables.windows import MOST_MEMBERS, read_window
-from warrener.workflow.spec.data import SELF, TEMPLATES, sort_of
-from warrener.workflow.templates.compiler import OPEN, Template, compile_expression, compile_template, truth
-from warrener.workflow.templates.filters import Budget, Effort, as_text
-from warrener.workflow.templates.time_filters import zoned
+from warrener.scheduling.partitions import validate_partition_path
+from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, parse_window
+from warrener.workflow.spec.data import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
+from warrener.workflow.templates.compiler import (
+    TEMPLATE_OPEN,
+    Template,
+    compile_expression,
+    compile_template,
+    evaluate_condition,
+)
+from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, to_text
+from warrener.workflow.templates.time_filters import to_zoned_time
 
-Context = Mapping[str, Json]
-_LONGEST = {"key": 200, "digest": 200}
-_LONGEST_TEXT, _LONGEST_CONDITIONS = 2_000, 256 * 1024
-_LONGEST_LINE = 120
-_A_PATH, _MOST_WORK = 5_000, 200_000_000
-_TERMS = ("resources", "options", "checkpoint", "once")
+TemplateContext = Mapping[str, Json]
+_MAX_FIELD_LENGTHS = {"key": 200, "digest": 200}
+_MAX_TEXT_LENGTH, _MAX_CONDITIONS_LENGTH = 2_000, 256 * 1024
+_MAX_SUMMARY_LENGTH = 120
+_PATH_COST, _MAX_COST = 5_000, 200_000_000
+_CACHE_KEY_IGNORED_FIELDS = ("resources", "options", "checkpoint", "once")
 """The fields of a section that do not change its result."""
 
 
 @contextmanager
-def placed(place: str) -> Iterator[None]:
+def wrap_template_errors(location: str) -> Iterator[None]:
     """Turn the problem of a template, or of its value, into TaskFailed(TEMPLATE) with its place."""
     try:
         yield
     except ValueError as problem:
-        raise TaskFailed(Cause.TEMPLATE, f"{place}: {problem}") from problem
+        raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {problem}") from problem
 
 
-def text_of(template: Template, context: Context, budget: Budget, field: str) -> str:
+def render_line(template: Template, context: TemplateContext, budget: RenderBudget, field: str) -> str:
     """Compute a template that gives a short line of text; raises ValueError."""
-    value, most = template.render(context, budget), _LONGEST.get(field, _LONGEST_TEXT)
-    if value is None or len(text := as_text(value, budget)) > most or not text.isprintable():
-        raise ValueError(f"expected a line of at most {most:,} characters, got {show(value)}")
-    return check_path(text) if field == "dataset" else text
+    value, max_length = template.render(context, budget), _MAX_FIELD_LENGTHS.get(field, _MAX_TEXT_LENGTH)
+    if value is None or len(text := to_text(value, budget)) > max_length or not text.isprintable():
+        raise ValueError(f"expected a line of at most {max_length:,} characters, got {describe_value(value)}")
+    return validate_partition_path(text) if field == "dataset" else text
 
 
-def conditions_of(awaits: Json, context: Context, run: RunRow, work: Effort) -> list[Json]:
+def render_conditions(awaits: Json, context: TemplateContext, run: RunRow, eval_budget: EvaluationBudget) -> list[Json]:
     """Return conditions as the dispatcher takes them; raises TaskFailed(TEMPLATE)."""
-    found, budget = [], Budget(work=work)
-    for n, one in enumerate(awaits):
-        with placed(f"awaits[{n}].{sort_of(one)}"):
-            found.append({"sort": sort_of(one), **one, **_filled(one, context, run, budget)})
-    if len(compact(found)) > _LONGEST_CONDITIONS:
-        raise TaskFailed(Cause.TEMPLATE, f"awaits: with their values they exceed {_LONGEST_CONDITIONS:,} characters")
+    found, budget = [], RenderBudget(eval_budget=eval_budget)
+    for n, condition in enumerate(awaits):
+        with wrap_template_errors(f"awaits[{n}].{get_condition_type(condition)}"):
+            found.append(
+                {
+                    "sort": get_condition_type(condition),
+                    **condition,
+                    **_render_condition(condition, context, run, budget),
+                }
+            )
+    if len(dump_json(found)) > _MAX_CONDITIONS_LENGTH:
+        raise TaskFailedError(
+            FailureCause.TEMPLATE, f"awaits: with their values they exceed {_MAX_CONDITIONS_LENGTH:,} characters"
+        )
     return found
 
 
-def _filled(one: Json, context: Context, run: RunRow, budget: Budget) -> dict[str, Json]:
-    if "workflow" in one:
-        workflow, window = run.workflow if one["workflow"] == SELF else one["workflow"], read_window(one["runs"])
-        ends = (_time(run),) * 2 if window.counts_runs else window.interval(_time(run), zone_of(one.get("zone", "UTC")))
+def _render_condition(condition: Json, context: TemplateContext, run: RunRow, budget: RenderBudget) -> dict[str, Json]:
+    if "workflow" in condition:
+        workflow, window = (
+            run.workflow if condition["workflow"] == SELF_WORKFLOW else condition["workflow"],
+            parse_window(condition["runs"]),
+        )
+        interval = (
+            (_get_logical_time(run),) * 2
+            if window.counts_runs
+            else window.get_interval(_get_logical_time(run), get_timezone(condition.get("zone", "UTC")))
+        )
         if workflow == run.workflow:  # a run waits only for those before it
-            ends = ends[0], min(ends[1], _time(run))
+            interval = interval[0], min(interval[1], _get_logical_time(run))
         return {
             "workflow": workflow,
             "is_own": workflow == run.workflow,
-            "interval": [end.isoformat() for end in ends],
-            "before_first": one.get("before_first", "ignore" if workflow == run.workflow else "fail"),
+            "interval": [entry.isoformat() for entry in interval],
+            "before_first": condition.get("before_first", "ignore" if workflow == run.workflow else "fail"),
         }
-    if "dataset" in one:
-        template, steps = compile_template(one["dataset"]), _steps(one, run, context, budget)
-        budget.work.take(_A_PATH * len(steps))
-        paths = [*dict.fromkeys(_path(template, {**context, **step}, budget) for step in steps)]
-        if one.get("at_least", 0) > len(paths):
-            raise ValueError(f"it can never be met: at_least is {one['at_least']}, and there are {len(paths)}")
+    if "dataset" in condition:
+        template, steps = (
+            compile_template(condition["dataset"]),
+            _list_partition_contexts(condition, run, context, budget),
+        )
+        budget.eval_budget.consume(_PATH_COST * len(steps))
+        paths = [*dict.fromkeys(_render_data_path(template, {**context, **step}, budget) for step in steps)]
+        if condition.get("at_least", 0) > len(paths):
+            raise ValueError(f"it can never be met: at_least is {condition['at_least']}, and there are {len(paths)}")
         return {"dataset": paths}
     filled: dict[str, Json] = {
-        at: text_of(compile_template(one[at]), context, budget, at) for at in TEMPLATES if at in one
+        field_name: render_line(compile_template(condition[field_name]), context, budget, field_name)
+        for field_name in CONDITION_TEMPLATE_FIELDS
+        if field_name in condition
     }
-    if "match" in one:
-        asks = compile_expression(one["match"]).asks
+    if "match" in condition:
+        references = compile_expression(condition["match"]).references
         filled["known"] = {
-            **{name: value for name, value in context.items() if name in asks.names or name == "run"},
-            "params": {name: value for name, value in context["params"].items() if asks.params & {name, "*"}},
-            "tasks": {name: end for name, end in context["tasks"].items() if name in asks.tasks},
+            **{name: value for name, value in context.items() if name in references.names or name == "run"},
+            "params": {name: value for name, value in context["params"].items() if references.params & {name, "*"}},
+            "tasks": {name: entry for name, entry in context["tasks"].items() if name in references.tasks},
         }
     return filled
 
 
-def _path(template: Template, context: Context, budget: Budget) -> str:
-    if budget.work.done > _MOST_WORK:
+def _render_data_path(template: Template, context: TemplateContext, budget: RenderBudget) -> str:
+    if budget.eval_budget.cost > _MAX_COST:
         raise ValueError("its paths take too long to compute; write a shorter template, or a shorter window")
-    return text_of(template, context, budget, "dataset")
+    return render_line(template, context, budget, "dataset")
 
 
-def _time(run: RunRow) -> datetime:
-    if (time := run.logical_time or run.accepted_at).year not in YEARS:
-        raise ValueError(f"windows know the years {YEARS[0]} to {YEARS[-1]}, and the logical time is of {time.year}")
+def _get_logical_time(run: RunRow) -> datetime:
+    if (time := run.logical_time or run.accepted_at).year not in SUPPORTED_YEARS:
+        raise ValueError(
+            f"windows know the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}, "
+            f"and the logical time is of {time.year}"
+        )
     return time
 
 
-def _steps(one: Json, run: RunRow, context: Context, budget: Budget) -> list[Context]:
+def _list_partition_contexts(
+    condition: Json, run: RunRow, context: TemplateContext, budget: RenderBudget
+) -> list[TemplateContext]:
     """Return the name that the template of a data set has for each partition of its window."""
-    zone = zone_of(one.get("zone", "UTC"))
-    if "days" in one:
-        return [{"day": day.isoformat()} for day in read_window(one["days"]).days(_time(run), zone)[:: one["step"]]]
-    if "times" not in one:
+    zone = get_timezone(condition.get("zone", "UTC"))
+    if "days" in condition:
+        return [
+            {"day": day.isoformat()}
+            for day in parse_window(condition["days"]).list_days(_get_logical_time(run), zone)[:: condition["step"]]
+        ]
+    if "times" not in condition:
         return [{}]
-    if OPEN in one["times"]:
-        listed = compile_template(one["times"]).render(context, budget)
-        if not isinstance(listed, (list, tuple)) or len(listed) > MOST_MEMBERS:
-            raise ValueError(f"times: expected a list of at most {MOST_MEMBERS:,} times, got {show(listed)}")
-        return [{"time": time} for time in listed[:: one["step"]]]
-    window = read_window(one["times"])
-    begins, ends = window.interval(_time(run), zone)
-    times = (begins + (ends - begins) // window.size * n for n in range(0, window.size, one["step"]))
-    return [{"time": zoned(time, zone)} for time in times]
+    if TEMPLATE_OPEN in condition["times"]:
+        listed = compile_template(condition["times"]).render(context, budget)
+        if not isinstance(listed, (list, tuple)) or len(listed) > MAX_WINDOW_MEMBERS:
+            raise ValueError(
+                f"times: expected a list of at most {MAX_WINDOW_MEMBERS:,} times, got {describe_value(listed)}"
+            )
+        return [{"time": time} for time in listed[:: condition["step"]]]
+    window = parse_window(condition["times"])
+    start, end = window.get_interval(_get_logical_time(run), zone)
+    times = (start + (end - start) // window.size * n for n in range(0, window.size, condition["step"]))
+    return [{"time": to_zoned_time(time, zone)} for time in times]
 
 
-def product_of(one: Json, context: Context, budget: Budget, place: str) -> dict[str, Json]:
+def render_announcement(
+    output_spec: Json, context: TemplateContext, budget: RenderBudget, location: str
+) -> dict[str, Json]:
     """Return the fields of an announcement; raises TaskFailed(TEMPLATE)."""
     found: dict[str, Json] = {"checks": {}}
     for field in ("dataset", "digest", "uri"):
-        with placed(f"{place}.{field}"):
-            found[field] = text_of(compile_template(one[field]), context, budget, field) if field in one else ""
-    for field, otherwise in (("warn", "warned"), ("checks", "failed")):
-        for name, text in one[field].items():
-            with placed(f"{place}.{field}.{name}"):
-                found["checks"][name] = "passed" if truth(text, context, budget) else otherwise
+        with wrap_template_errors(f"{location}.{field}"):
+            found[field] = (
+                render_line(compile_template(output_spec[field]), context, budget, field)
+                if field in output_spec
+                else ""
+            )
+    for field, failure_result in (("warn", "warned"), ("checks", "failed")):
+        for name, text in output_spec[field].items():
+            with wrap_template_errors(f"{location}.{field}.{name}"):
+                found["checks"][name] = "passed" if evaluate_condition(text, context, budget) else failure_result
     return found
 
 
-def cache_key(
-    packed: Json, body: Context, context: Context, run: RunRow, *, callers: Sequence[Json], budget: Budget
+def compute_cache_key(
+    unresolved_spec: Json,
+    body: TemplateContext,
+    context: TemplateContext,
+    run: RunRow,
+    *,
+    callers: Sequence[Json],
+    budget: RenderBudget,
 ) -> str:
     """Compute the cache key of a task.
 
@@ -148,43 +196,43 @@ def cache_key(
     Raises:
         TaskFailed: The template of the key has no usable value.
     """
-    cache, item = packed["data"]["cache"], packed.get("item", {})
+    cache, item = unresolved_spec["data"]["cache"], unresolved_spec.get("item", {})
     if cache["key"] == "auto":
-        section = {name: value for name, value in body.items() if name not in _TERMS}
-        if "environment" in section:
-            section["environment"] = section["environment"]["digest"]
-        work: Json = [section, packed["passed"].get("inputs"), context.get("awaited")]
+        spec = {name: value for name, value in body.items() if name not in _CACHE_KEY_IGNORED_FIELDS}
+        if "environment" in spec:
+            spec["environment"] = spec["environment"]["digest"]
+        task_identity: Json = [spec, unresolved_spec["passed"].get("inputs"), context.get("awaited")]
     else:
-        with placed("cache.key"):
+        with wrap_template_errors("cache.key"):
             template = compile_template(cache["key"])
-            if not (key := text_of(template, context, budget, "text")):
+            if not (key := render_line(template, context, budget, "text")):
                 raise ValueError("it is empty, and work that has nothing alike would share it")
         # Whatever the scope, the items of a map share a result only if the key says which of them are alike.
-        work = [key, body.get("outputs"), {} if template.asks.names & item.keys() else item]
+        task_identity = [key, body.get("outputs"), {} if template.references.names & item.keys() else item]
     scopes: dict[str, Json] = {
         "project": [],
         "owner": [run.owner],
         "workflow": [run.owner, run.workflow],
-        "task": [run.owner, run.workflow, callers, packed["task"], item],
+        "task": [run.owner, run.workflow, callers, unresolved_spec["task"], item],
     }
-    named = [run.project, cache["scope"], scopes[cache["scope"]], cache["version"], work]
-    return hashlib.sha256(json.dumps(named, sort_keys=True).encode()).hexdigest()
+    key_parts = [run.project, cache["scope"], scopes[cache["scope"]], cache["version"], task_identity]
+    return hashlib.sha256(json.dumps(key_parts, sort_keys=True).encode()).hexdigest()
 
 
-def waits_for(conditions: Json) -> str:
+def describe_conditions(conditions: Json) -> str:
     """Name filled conditions in a short line."""
-    line = f"it waits for {', '.join(map(_named, conditions))}"
-    return line if len(line) <= _LONGEST_LINE else f"{line[: _LONGEST_LINE - 1]}…"
+    line = f"it waits for {', '.join(map(_describe_condition, conditions))}"
+    return line if len(line) <= _MAX_SUMMARY_LENGTH else f"{line[: _MAX_SUMMARY_LENGTH - 1]}…"
 
 
-def _named(one: Json) -> str:
-    match sort := one["sort"]:
+def _describe_condition(condition: Json) -> str:
+    match condition_type := condition["sort"]:
         case "workflow":
-            return f"{one['workflow']} in {one['runs']}"
+            return f"{condition['workflow']} in {condition['runs']}"
         case "dataset" | "event":
-            return f"{'the event ' * (sort == 'event')}{''.join(one[sort][:1])}{' and more' * (len(one[sort]) > 1)}"
+            return f"{'the event ' * (condition_type == 'event')}{''.join(condition[condition_type][:1])}{' and more' * (len(condition[condition_type]) > 1)}"
         case "cache":
             return "the cache"
         case "answer":
-            return f"the job {one['id']}" if "id" in one else "its answer"
-    return str(one[sort]).partition("?")[0]
+            return f"the job {condition['id']}" if "id" in condition else "its answer"
+    return str(condition[condition_type]).partition("?")[0]

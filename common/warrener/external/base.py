@@ -15,41 +15,51 @@ from typing import Annotated, ClassVar
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
 from warrener.config.settings import Settings
-from warrener.core.field_types import Sentence, Storable
-from warrener.core.json_utils import Json, in_letters
+from warrener.core.field_types import MessageText, SanitizeForStorage
+from warrener.core.json_utils import Json, dump_json_unicode
 from warrener.core.kinds import MAX_OUTPUT_BYTES
-from warrener.core.validation import join, not_json, show
-from warrener.messages.sensors import Sighting
-from warrener.scheduling.partitions import check_path
+from warrener.core.validation import describe_value, find_non_json, format_path
+from warrener.messages.sensors import SensorResult
+from warrener.scheduling.partitions import validate_partition_path
 
-__all__ = ["Adapter", "Converter", "DataAnnounced", "JobEnded", "JobRequest", "LaunchedJob", "Sighting"]
+__all__ = [
+    "DataAnnounced",
+    "ExternalAdapter",
+    "ExternalJobRequest",
+    "FormatConverter",
+    "JobEnded",
+    "LaunchedJob",
+    "SensorResult",
+]
 
 
-def _line(text: str) -> str:
+def _validate_line(text: str) -> str:
     if not text.isprintable():
-        raise ValueError(f"expected one line of text, got {show(text)}")
+        raise ValueError(f"expected one line of text, got {describe_value(text)}")
     return text
 
 
-def check_output(value: Json) -> Json:
+def validate_output(value: Json) -> Json:
     """Return a value that can be the output of a task; raises ValueError."""
     size_bytes = 0
     with suppress(RecursionError, TypeError, ValueError):  # refused below; the size is the cheaper check
-        size_bytes = len(in_letters(value).encode(errors="replace"))
+        size_bytes = len(dump_json_unicode(value).encode(errors="replace"))
     if size_bytes > MAX_OUTPUT_BYTES:
         advice = "send the address of larger data"
         raise ValueError(f"it has {size_bytes:,} bytes, and {MAX_OUTPUT_BYTES:,} are kept; {advice}")
-    for problem in not_json(value):
-        raise ValueError(f"at {join(problem.path)[:200]}, {problem.says}" if problem.path else problem.says)
+    for problem in find_non_json(value):
+        raise ValueError(
+            f"at {format_path(problem.path)[:200]}, {problem.message}" if problem.path else problem.message
+        )
     return value
 
 
-_Id = Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_line)]
-_Kept = Annotated[Json, AfterValidator(check_output)]
+_JobId = Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_validate_line)]
+_StoredJson = Annotated[Json, AfterValidator(validate_output)]
 
 
 @dataclass(frozen=True, slots=True)
-class JobRequest:
+class ExternalJobRequest:
     """One try of a task. `key` is the same whenever its launch is repeated, and is no secret.
 
     `token` ends the task, and so does a POST to `callback`, which is empty if no gateway has an HTTP address.
@@ -62,34 +72,34 @@ class JobRequest:
     callback: str = field(repr=False)
 
 
-class _Said(BaseModel):
+class _AdapterModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", coerce_numbers_to_str=True)
 
 
-class LaunchedJob(_Said):
+class LaunchedJob(_AdapterModel):
     """A job by the framework's own id. `note` is stored for `look` and `end`, so it holds no secret."""
 
-    id: _Id
-    note: _Kept = None
+    id: _JobId
+    note: _StoredJson = None
 
 
-class JobEnded(_Said):
+class JobEnded(_AdapterModel):
     """The notification that a job has succeeded, or has failed with an `error`."""
 
-    id: _Id
-    output: _Kept = None
-    error: Annotated[Sentence, Storable] | None = None
+    id: _JobId
+    output: _StoredJson = None
+    error: Annotated[MessageText, SanitizeForStorage] | None = None
 
 
-class DataAnnounced(_Said):
+class DataAnnounced(_AdapterModel):
     """The notification of a new version of the partition `dataset`."""
 
-    dataset: Annotated[str, Field(max_length=2_000), AfterValidator(check_path)]
-    digest: Annotated[str, Field(max_length=200), AfterValidator(_line)] = ""
-    uri: Annotated[str, Field(max_length=2_000), AfterValidator(_line)] = ""
+    dataset: Annotated[str, Field(max_length=2_000), AfterValidator(validate_partition_path)]
+    digest: Annotated[str, Field(max_length=200), AfterValidator(_validate_line)] = ""
+    uri: Annotated[str, Field(max_length=2_000), AfterValidator(_validate_line)] = ""
 
 
-class Adapter(ABC):
+class ExternalAdapter(ABC):
     """The way to one framework. Any worker may be asked for any job, so an adapter remembers none.
 
     Its coroutines share the loop of their worker, and raise TargetDown while the framework cannot be used.
@@ -105,15 +115,15 @@ class Adapter(ABC):
         self.options, self.settings = options, settings
 
     @abstractmethod
-    async def launch(self, request: JobRequest) -> LaunchedJob | None:
+    async def launch(self, request: ExternalJobRequest) -> LaunchedJob | None:
         """Start a job, or return the one that has this key. None: it has no id, and only its callback ends it."""
 
     @abstractmethod
-    async def look(self, job: LaunchedJob) -> Sighting:
+    async def poll(self, job: LaunchedJob) -> SensorResult:
         """Tell whether a job is `running`, has `succeeded` or `failed`, or is `absent`."""
 
     @abstractmethod
-    async def end(self, job: LaunchedJob) -> None:
+    async def cancel(self, job: LaunchedJob) -> None:
         """Ask the framework to kill a job, which may be gone. This is repeated until `look` sees it end."""
 
     @classmethod
@@ -122,11 +132,11 @@ class Adapter(ABC):
         return event.get("state") in ("succeeded", "failed") or "announce" in event
 
     @classmethod
-    def notifications(cls, event: Json) -> Iterable[JobEnded | DataAnnounced]:
+    def parse_notifications(cls, event: Json) -> Iterable[JobEnded | DataAnnounced]:
         """Tell the meaning of an event that has passed `filter`; no I/O either."""
         announced = event.get("announce", [])
-        for one in announced if isinstance(announced, list) else [announced]:
-            yield DataAnnounced.model_validate({"dataset": one} if isinstance(one, str) else one)
+        for entry in announced if isinstance(announced, list) else [announced]:
+            yield DataAnnounced.model_validate({"dataset": entry} if isinstance(entry, str) else entry)
         if event.get("state") == "succeeded":
             yield JobEnded(id=event.get("id"), output=event.get("output"))
         elif event.get("state") == "failed":
@@ -134,7 +144,7 @@ class Adapter(ABC):
 
 
 @dataclass(frozen=True, slots=True)
-class Converter:
+class FormatConverter:
     """Turns one format into another.
 
     `task` gets the expression for the output to convert, such as `tasks['a'].output`. It returns a task as workflows

@@ -20,93 +20,109 @@ from typing import TypeVar
 
 from pydantic import ValidationError
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.validation import dotted, in_words
-from warrener.external.base import Adapter, Converter
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.validation import format_error_detail, format_location
+from warrener.external.base import ExternalAdapter, FormatConverter
 
-ADAPTERS, CONVERTERS = "warrener.frameworks", "warrener.converters"
-_READY_MADE = (
-    EntryPoint("command", "warrener.external.adapters:CommandAdapter", ADAPTERS),
-    EntryPoint("http", "warrener.external.adapters:HttpAdapter", ADAPTERS),
+ADAPTER_GROUP, CONVERTER_GROUP = "warrener.frameworks", "warrener.converters"
+_BUILT_IN_ADAPTERS = (
+    EntryPoint("command", "warrener.external.adapters:CommandAdapter", ADAPTER_GROUP),
+    EntryPoint("http", "warrener.external.adapters:HttpAdapter", ADAPTER_GROUP),
 )
 
 
 @cache
-def installed(group: str) -> Mapping[str, EntryPoint]:
+def get_entry_points(group: str) -> Mapping[str, EntryPoint]:
     """Return the entry points of a group by name."""
-    return {one.name: one for one in (*entry_points(group=group), *_READY_MADE) if one.group == group}
+    return {
+        entry_point.name: entry_point
+        for entry_point in (*entry_points(group=group), *_BUILT_IN_ADAPTERS)
+        if entry_point.group == group
+    }
 
 
-def find_adapter(framework: str) -> type[Adapter] | None:
+def find_adapter(system: str) -> type[ExternalAdapter] | None:
     """Return the adapter with which a name begins: `http` for `http-archive`. Raises TaskFailed if it is broken."""
-    name = max((one for one in installed(ADAPTERS) if f"{framework}-".startswith(f"{one}-")), key=len, default=None)
+    name = max(
+        (prefix for prefix in get_entry_points(ADAPTER_GROUP) if f"{system}-".startswith(f"{prefix}-")),
+        key=len,
+        default=None,
+    )
     if name is None:
         return None
-    with blaming(f"the adapter {name} cannot be loaded"):
-        found = installed(ADAPTERS)[name].load()
-        if not (isinstance(found, type) and issubclass(found, Adapter)):
-            raise TypeError("it is no subclass of warrener.external.base.Adapter")
+    with wrap_plugin_errors(f"the adapter {name} cannot be loaded"):
+        found = get_entry_points(ADAPTER_GROUP)[name].load()
+        if not (isinstance(found, type) and issubclass(found, ExternalAdapter)):
+            raise TypeError("it is no subclass of warrener.external.base.ExternalAdapter")
     return found
 
 
-def adapter_of(framework: str) -> type[Adapter]:
+def get_adapter(system: str) -> type[ExternalAdapter]:
     """Return the adapter of a framework; raises TaskFailed without one."""
-    if (found := find_adapter(framework)) is None:
-        advice = f"install its package and restart, or begin the name with one of {', '.join(installed(ADAPTERS))}"
-        raise TaskFailed(Cause.REFUSED, f"no adapter of {framework} is installed; {advice}, as in http-{framework}")
+    if (found := find_adapter(system)) is None:
+        advice = (
+            "install its package and restart, "
+            f"or begin the name with one of {', '.join(get_entry_points(ADAPTER_GROUP))}"
+        )
+        raise TaskFailedError(
+            FailureCause.REFUSED, f"no adapter of {system} is installed; {advice}, as in http-{system}"
+        )
     return found
 
 
-def converters() -> Iterator[tuple[str, Converter]]:
+def iter_converters() -> Iterator[tuple[str, FormatConverter]]:
     """Yield the converters in the order of their names; raises TaskFailed at a broken one."""
-    for name in sorted(installed(CONVERTERS)):
-        with blaming(f"the converter {name} cannot be loaded"):
-            if not isinstance(found := installed(CONVERTERS)[name].load(), Converter):
-                raise TypeError("it is no warrener.external.base.Converter")
+    for name in sorted(get_entry_points(CONVERTER_GROUP)):
+        with wrap_plugin_errors(f"the converter {name} cannot be loaded"):
+            if not isinstance(found := get_entry_points(CONVERTER_GROUP)[name].load(), FormatConverter):
+                raise TypeError("it is no warrener.external.base.FormatConverter")
         yield name, found
 
 
 @contextmanager
-def blaming(place: str) -> Iterator[None]:
+def wrap_plugin_errors(location: str) -> Iterator[None]:
     """Turn any failure of a plug-in into TaskFailed, with its place."""
     try:
         yield
-    except TaskFailed:
+    except TaskFailedError:
         raise
     except ValidationError as error:
-        problems = (f"{dotted(one['loc'])}: " * bool(one["loc"]) + in_words(one) for one in error.errors()[:5])
-        raise TaskFailed(Cause.ERROR, f"{place}: {'; '.join(problems)}") from error
+        problems = (
+            f"{format_location(detail['loc'])}: " * bool(detail["loc"]) + format_error_detail(detail)
+            for detail in error.errors()[:5]
+        )
+        raise TaskFailedError(FailureCause.ERROR, f"{location}: {'; '.join(problems)}") from error
     except (Exception, SystemExit) as error:
-        sort = "" if type(error) is ValueError else f"{type(error).__name__}: "
-        raise TaskFailed(Cause.ERROR, f"{place}: {sort}{error}") from error
+        prefix = "" if type(error) is ValueError else f"{type(error).__name__}: "
+        raise TaskFailedError(FailureCause.ERROR, f"{location}: {prefix}{error}") from error
 
 
 T = TypeVar("T")
-WITHIN_S, REST_S = 1.0, 60.0
-_COST_A_SECOND = 2_000_000_000
+ADAPTER_TIMEOUT_S, ADAPTER_COOLDOWN_S = 1.0, 60.0
+_COST_PER_SECOND = 2_000_000_000
 """In the units of a turn's work: a turn is long after a tenth of a second in adapters."""
-_resting: dict[str, tuple[Thread, float]] = {}
+_cooldowns: dict[str, tuple[Thread, float]] = {}
 """The late call of each framework, and the end of its rest. Like their threads, they belong to the process."""
 
 
-def in_time(framework: str, call: Callable[[], T], charge: Callable[[int], None]) -> T:
+def call_with_timeout(system: str, call: Callable[[], T], charge: Callable[[int], None]) -> T:
     """Return the result of an adapter's call, and charge its cost. Raises its error, or ValueError if it is late."""
-    late, until_s = _resting.get(framework, (None, 0.0))
-    if late is not None and (late.is_alive() or monotonic() < until_s):
+    late_thread, until_s = _cooldowns.get(system, (None, 0.0))
+    if late_thread is not None and (late_thread.is_alive() or monotonic() < until_s):
         raise ValueError("the adapter was too slow with an event, and rests; replay this event later")
-    result, begun_s = Future[T](), monotonic()
-    thread = Thread(target=_fulfil, args=(result, call), name=f"adapter {framework}", daemon=True)
+    result, started_s = Future[T](), monotonic()
+    thread = Thread(target=_resolve_future, args=(result, call), name=f"adapter {system}", daemon=True)
     thread.start()
-    thread.join(WITHIN_S)
-    took_s = monotonic() - begun_s
-    charge(int(took_s * _COST_A_SECOND))
-    if took_s >= WITHIN_S or not result.done():
-        _resting[framework] = thread, monotonic() + REST_S
-        raise ValueError(f"the adapter took longer than {WITHIN_S:g} s; it has to be quick, and do no I/O")
+    thread.join(ADAPTER_TIMEOUT_S)
+    elapsed_s = monotonic() - started_s
+    charge(int(elapsed_s * _COST_PER_SECOND))
+    if elapsed_s >= ADAPTER_TIMEOUT_S or not result.done():
+        _cooldowns[system] = thread, monotonic() + ADAPTER_COOLDOWN_S
+        raise ValueError(f"the adapter took longer than {ADAPTER_TIMEOUT_S:g} s; it has to be quick, and do no I/O")
     return result.result()
 
 
-def _fulfil(result: Future[T], call: Callable[[], T]) -> None:
+def _resolve_future(result: Future[T], call: Callable[[], T]) -> None:
     try:
         result.set_result(call())
     except BaseException as error:  # noqa: BLE001 - raised again in the caller's thread

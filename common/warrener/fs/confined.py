@@ -12,94 +12,96 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from warrener.core.validation import printable
-from warrener.fs.safe_io import entered, read_regular
+from warrener.core.validation import format_name
+from warrener.fs.safe_io import open_directory, read_regular_file
 
-MAX_BYTES = 64 * 1024 * 1024
+MAX_FILE_BYTES = 64 * 1024 * 1024
 """The longest file."""
 MAX_FILES = 250_000
 """How many files are read, each as often as it is read: one for each task, and those that join them."""
-MAX_TOTAL_BYTES = 4 * MAX_BYTES
+MAX_TOTAL_BYTES = 4 * MAX_FILE_BYTES
 
-_LONGEST_PATH = 300
-_CONTROL = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
+_MAX_DISPLAYED_PATH_LENGTH = 300
+_CONTROL_CHAR_PATTERN = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Line:
+class SourceLocation:
     """The place of a statement: a file, as the importer was told its name, and the number of its first line."""
 
     file: str
     number: int
 
     def __str__(self) -> str:
-        file = "".join(letter if letter.isprintable() else "�" for letter in self.file[-_LONGEST_PATH:])
+        file = "".join(char if char.isprintable() else "�" for char in self.file[-_MAX_DISPLAYED_PATH_LENGTH:])
         return f"{file}:{self.number}"
 
 
-class Unreadable(Exception):
+class UnreadableFileError(Exception):
     """A file cannot be read; the text says why, and names it."""
 
 
-class Missing(Unreadable):
+class MissingFileError(UnreadableFileError):
     """There is no such file."""
 
 
-class Folder:
+class ConfinedDirectory:
     """Reads the text of files below a folder. `typed` is the folder as people see it in the places of problems."""
 
-    def __init__(self, path: Path, typed: str = "") -> None:
+    def __init__(self, path: Path, display_path: str = "") -> None:
         self.path = Path(os.path.realpath(path))
-        self._typed = typed
+        self._display_path = display_path
         self._files_left = MAX_FILES
         self._bytes_left = MAX_TOTAL_BYTES
 
     def read(self, name: str) -> str:
         """Return the text of a file, named relative to the folder or in full; raises Unreadable."""
-        shown = printable(name)
+        display_name = format_name(name)
         self._files_left -= 1
         if self._files_left < 0 or self._bytes_left <= 0:
-            most = f"{MAX_FILES:,} files and {MAX_TOTAL_BYTES // 1024**2:,} MiB"
-            raise Unreadable(f"'{shown}' is not read: a workflow may name at most {most}")
-        place = self._inside(name, shown)
+            limits = f"{MAX_FILES:,} files and {MAX_TOTAL_BYTES // 1024**2:,} MiB"
+            raise UnreadableFileError(f"'{display_name}' is not read: a workflow may name at most {limits}")
+        parts = self._resolve_parts(name, display_name)
         try:
-            data = self._bytes(place)
+            data = self._read_bytes(parts)
         except (FileNotFoundError, NotADirectoryError):
-            raise Missing(f"there is no file '{shown}'") from None
+            raise MissingFileError(f"there is no file '{display_name}'") from None
         except OSError as error:
-            raise Unreadable(f"'{shown}' cannot be read: {error.strerror}") from error
+            raise UnreadableFileError(f"'{display_name}' cannot be read: {error.strerror}") from error
         self._bytes_left -= len(data)
-        return _text(data, shown)
+        return _decode_text(data, display_name)
 
-    def place(self, name: str, number: int = 1) -> Line:
+    def get_location(self, name: str, number: int = 1) -> SourceLocation:
         """Return a line of a file for people."""
-        return Line(os.path.normpath(Path(self._typed) / name), number)
+        return SourceLocation(os.path.normpath(Path(self._display_path) / name), number)
 
-    def _inside(self, name: str, shown: str) -> tuple[str, ...]:
+    def _resolve_parts(self, name: str, display_name: str) -> tuple[str, ...]:
         """Return the way from the folder to a file, after all links; raises Unreadable if it leads elsewhere."""
         if "\0" in name or not name.strip("/"):
-            raise Unreadable(f"'{shown}' is no name of a file")
+            raise UnreadableFileError(f"'{display_name}' is no name of a file")
         real = Path(os.path.realpath(self.path / name))
         if not real.is_relative_to(self.path):
-            raise Unreadable(f"'{shown}' lies outside of the folder {self.path}, and only files in it are read")
+            raise UnreadableFileError(
+                f"'{display_name}' lies outside of the folder {self.path}, and only files in it are read"
+            )
         return real.relative_to(self.path).parts
 
-    def _bytes(self, place: tuple[str, ...]) -> bytes:
-        if not place:
+    def _read_bytes(self, parts: tuple[str, ...]) -> bytes:
+        if not parts:
             raise IsADirectoryError(21, "it is a folder")
         with contextlib.ExitStack() as stack:
-            here = stack.enter_context(entered(self.path))
-            for step in place[:-1]:
-                here = stack.enter_context(entered(step, below=here))
-            return read_regular(place[-1], min(MAX_BYTES, self._bytes_left), folder=here)
+            dir_fd = stack.enter_context(open_directory(self.path))
+            for part in parts[:-1]:
+                dir_fd = stack.enter_context(open_directory(part, parent_fd=dir_fd))
+            return read_regular_file(parts[-1], min(MAX_FILE_BYTES, self._bytes_left), dir_fd=dir_fd)
 
 
-def _text(data: bytes, shown: str) -> str:
+def _decode_text(data: bytes, display_name: str) -> str:
     try:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        raise Unreadable(f"'{shown}' is no text in UTF-8 (byte {error.start})") from error
-    if found := _CONTROL.search(text):
+        raise UnreadableFileError(f"'{display_name}' is no text in UTF-8 (byte {error.start})") from error
+    if found := _CONTROL_CHAR_PATTERN.search(text):
         line = text.count("\n", 0, found.start()) + 1
-        raise Unreadable(f"'{shown}' is no plain text: line {line} has a control character")
+        raise UnreadableFileError(f"'{display_name}' is no plain text: line {line} has a control character")
     return text.replace("\r\n", "\n")

@@ -18,91 +18,98 @@ from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.fs.safe_io import disk_time_s, entered, open_folder, open_regular
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_directory_fd, open_regular_file
 from warrener.targets.base import JobFile
 
-MOST_FILES = 10_000
+MAX_JOB_FILES = 10_000
 """How many files and folders one job can name, with all that is in them."""
-_MOST_NAMES = 100_000
+_MAX_GLOB_ENTRIES = 100_000
 """With how many names in a folder a `*` is compared."""
-_DEEPEST = 100
-_MOST_STEPS = 1_000
-_PIECE_BYTES = 64 * 1024 * 1024
-_READ_BYTES = 1024 * 1024
-_SHOWN = 200
-_SETTLED_S = 2.0
+_MAX_DEPTH = 100
+_MAX_PATH_PARTS = 1_000
+_COPY_CHUNK_BYTES = 64 * 1024 * 1024
+_READ_CHUNK_BYTES = 1024 * 1024
+_MAX_DISPLAYED_LENGTH = 200
+_MIN_STABLE_AGE_S = 2.0
 """A file that was changed within this time before it is read may change again without another time of its change."""
-_CANNOT_SHARE = frozenset({errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
-_MOST_KNOWN = 100_000
+_COPY_RANGE_UNSUPPORTED_ERRNOS = frozenset({errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
+_MAX_CACHED_DIGESTS = 100_000
 
-Stamp = tuple[int, int, int, int, int]
+StatSignature = tuple[int, int, int, int, int]
 """The facts of a file that its file system changes with each change of it."""
 
 
-def found(folder: Path, names: Iterable[str]) -> Mapping[str, JobFile]:
+def collect_files(directory: Path, names: Iterable[str]) -> Mapping[str, JobFile]:
     """Return what has these names below a folder, and all that is in it, without digests; each behind its folder.
 
     A missing name gives nothing. Raises TaskFailed for what cannot be the same at another place.
     """
     files: dict[str, JobFile] = {}
     for name in names:
-        new = (one for one in matching(folder, name) if one not in files)
-        for file in (file for one in new for file in _all_of(folder, one)):
+        new = (match for match in expand_glob(directory, name) if match not in files)
+        for file in (file for match in new for file in _walk_entries(directory, match)):
             files[file.name] = file
-            if len(files) > MOST_FILES:
-                raise _refused(f"{name} has more than {MOST_FILES:,} files", "pack them into one")
+            if len(files) > MAX_JOB_FILES:
+                raise _build_file_error(f"{name} has more than {MAX_JOB_FILES:,} files", "pack them into one")
     for file in files.values():
-        if file.kind == "link" and not _leads_into(file, files):
-            says = f"{file.name} is a link to {file.link}, which is not among the files that the job names"
-            raise _refused(says, "name that as well, or leave a copy of it")
+        if file.kind == "link" and not _is_internal_link(file, files):
+            message = f"{file.name} is a link to {file.link}, which is not among the files that the job names"
+            raise _build_file_error(message, "name that as well, or leave a copy of it")
     return dict(sorted(files.items()))
 
 
-def inputs(run: Path, names: Sequence[str]) -> Sequence[JobFile]:
+def collect_inputs(run_dir: Path, names: Sequence[str]) -> Sequence[JobFile]:
     """Return the inputs of a job as `found` does; raises TaskFailed if one is missing."""
     for name in names:
-        if not matching(run, name):
-            raise TaskFailed(Cause.ERROR, f"its input {name} is not in the run's folder")
-    return list(found(run, names).values())
+        if not expand_glob(run_dir, name):
+            raise TaskFailedError(FailureCause.ERROR, f"its input {name} is not in the run's folder")
+    return list(collect_files(run_dir, names).values())
 
 
-def asked_for(files: Sequence[JobFile], names: Sequence[str]) -> Sequence[JobFile]:
+def validate_remote_files(files: Sequence[JobFile], names: Sequence[str]) -> Sequence[JobFile]:
     """Return the files that belong to these names: another host could name any, and any number, at any depth."""
-    if len(files) > MOST_FILES:
-        raise OSError(f"its host offers more than {MOST_FILES:,} files")
-    return [file._replace(mode=file.mode & 0o777) for file in belonging(files, names)]
+    if len(files) > MAX_JOB_FILES:
+        raise OSError(f"its host offers more than {MAX_JOB_FILES:,} files")
+    return [file._replace(mode=file.mode & 0o777) for file in filter_by_names(files, names)]
 
 
-def matching(folder: Path, name: str) -> Sequence[str]:
+def expand_glob(directory: Path, name: str) -> Sequence[str]:
     """Return the names below a folder that a name stands for: `*` is any letters but `/`. None if it is missing."""
-    ways = [PurePosixPath()]
-    for step in PurePosixPath(name).parts:
-        ways = list(islice((way / one for way in ways for one in _in(folder, way, step)), MOST_FILES + 1))
-        if len(ways) > MOST_FILES:
-            raise _refused(f"{name} stands for more than {MOST_FILES:,} names", "put the files into folders")
-    return [str(way) for way in ways]
+    paths = [PurePosixPath()]
+    for part in PurePosixPath(name).parts:
+        paths = list(
+            islice(
+                (prefix / child for prefix in paths for child in _match_path_part(directory, prefix, part)),
+                MAX_JOB_FILES + 1,
+            )
+        )
+        if len(paths) > MAX_JOB_FILES:
+            raise _build_file_error(
+                f"{name} stands for more than {MAX_JOB_FILES:,} names", "put the files into folders"
+            )
+    return [str(prefix) for prefix in paths]
 
 
-def belonging(files: Iterable[JobFile], names: Iterable[str]) -> list[JobFile]:
+def filter_by_names(files: Iterable[JobFile], names: Iterable[str]) -> list[JobFile]:
     """Return the files that have one of these names, or are in a folder that has it.
 
     Raises OSError if one of them leads out of that folder.
     """
-    steps = [PurePosixPath(name).parts for name in names]
-    patterns = [one for one in steps if "*" in "".join(one)]
-    plain = set(steps).difference(patterns)
-    lengths = {len(one) for one in plain}
+    parts = [PurePosixPath(name).parts for name in names]
+    patterns = [pattern for pattern in parts if "*" in "".join(pattern)]
+    plain = set(parts).difference(patterns)
+    lengths = {len(pattern) for pattern in plain}
 
-    def belongs(own: Sequence[str]) -> bool:
-        return any(own[:length] in plain for length in lengths) or any(
-            len(one) <= len(own) and all(map(_fits, one, own)) for one in patterns
+    def is_selected(file_parts: Sequence[str]) -> bool:
+        return any(file_parts[:length] in plain for length in lengths) or any(
+            len(pattern) <= len(file_parts) and all(map(_matches_glob, pattern, file_parts)) for pattern in patterns
         )
 
-    return [file for file in files if belongs(PurePosixPath(file.name).parts) and steps_of(file.name)]
+    return [file for file in files if is_selected(PurePosixPath(file.name).parts) and split_relative_path(file.name)]
 
 
-def overlaps(paths: Iterable[str], names: Iterable[str]) -> bool:
+def has_overlap(paths: Iterable[str], names: Iterable[str]) -> bool:
     """Return whether any path equals, contains or lies inside something that one of the names matches.
 
     Args:
@@ -110,17 +117,17 @@ def overlaps(paths: Iterable[str], names: Iterable[str]) -> bool:
         names: Relative paths in which `*` stands for any characters except `/`.
     """
     wanted = {PurePosixPath(name).parts for name in names}
-    patterns = [one for one in wanted if "*" in "".join(one)]
-    prefixes = {one[:length] for one in wanted for length in range(1, len(one) + 1)}
+    patterns = [name_parts for name_parts in wanted if "*" in "".join(name_parts)]
+    prefixes = {name_parts[:length] for name_parts in wanted for length in range(1, len(name_parts) + 1)}
     return any(
         parts in prefixes
         or any(parts[:length] in wanted for length in range(1, len(parts)))
-        or any(all(map(_fits, pattern, parts)) for pattern in patterns)
+        or any(all(map(_matches_glob, pattern, parts)) for pattern in patterns)
         for parts in (PurePosixPath(path).parts for path in paths)
     )
 
 
-def fingerprint(folder: Path, name: str) -> str:
+def compute_fingerprint(directory: Path, name: str) -> str:
     """Return a text that survives moving a file or directory, but changes when anything in it is written or replaced.
 
     Args:
@@ -132,90 +139,102 @@ def fingerprint(folder: Path, name: str) -> str:
     """
     digest = hashlib.sha256()
     try:
-        for file in sorted(islice(_all_of(folder, name), MOST_FILES + 1)):
-            stats = os.lstat(folder / file.name)
+        for file in sorted(islice(_walk_entries(directory, name), MAX_JOB_FILES + 1)):
+            stats = os.lstat(directory / file.name)
             modified_ns = stats.st_mtime_ns if file.kind == "file" else 0  # moving a directory may change its time
             digest.update(ascii((file.name, stats.st_ino, file.size_bytes, modified_ns)).encode())
-    except (OSError, TaskFailed):
+    except (OSError, TaskFailedError):
         return ""
     return digest.hexdigest()
 
 
-def described(folder: Path, file: JobFile, known: MutableMapping[Stamp, str] | None = None) -> JobFile:
+def hash_file(
+    directory: Path, file: JobFile, digest_cache: MutableMapping[StatSignature, str] | None = None
+) -> JobFile:
     """Return a file as it is now, with its digest; raises OSError without it.
 
     `known` keeps digests, so that an input of a thousand jobs is read once.
     """
     if file.kind != "file":
         return file
-    with parent(folder, file.name) as above, open_regular(_last(file.name), folder=above) as opened:
-        about = os.fstat(opened.fileno())
-        stamp = (about.st_dev, about.st_ino, about.st_size, about.st_mtime_ns, about.st_ctime_ns)
-        digest = None if known is None else known.get(stamp)
+    with (
+        open_parent(directory, file.name) as parent_fd,
+        open_regular_file(_get_basename(file.name), dir_fd=parent_fd) as opened,
+    ):
+        stats = os.fstat(opened.fileno())
+        signature = (stats.st_dev, stats.st_ino, stats.st_size, stats.st_mtime_ns, stats.st_ctime_ns)
+        digest = None if digest_cache is None else digest_cache.get(signature)
         if digest is None:
-            is_settled = known is not None and disk_time_s(folder) - about.st_ctime > _SETTLED_S
-            digest = _digest(opened)
-            if known is not None and is_settled:
-                if len(known) > _MOST_KNOWN:
-                    known.clear()
-                known[stamp] = digest
-    return file._replace(size_bytes=about.st_size, mode=_mode(about), sha256=digest)
+            is_stable = (
+                digest_cache is not None and get_filesystem_time_s(directory) - stats.st_ctime > _MIN_STABLE_AGE_S
+            )
+            digest = _compute_digest(opened)
+            if digest_cache is not None and is_stable:
+                if len(digest_cache) > _MAX_CACHED_DIGESTS:
+                    digest_cache.clear()
+                digest_cache[signature] = digest
+    return file._replace(size_bytes=stats.st_size, mode=_normalize_mode(stats), sha256=digest)
 
 
-def copied(source: Path, files: Iterable[JobFile], into: Path) -> Iterator[None]:
+def copy_files(source: Path, files: Iterable[JobFile], destination: Path) -> Iterator[None]:
     """Copy files into another folder, piece by piece. Where the file system can do that, a copy takes no room.
 
     Raises TaskFailed for a file that changes meanwhile, and OSError.
     """
     for file in files:
         if file.kind == "file":
-            with parent(source, file.name) as above, open_regular(_last(file.name), folder=above) as opened:
-                yield from _copied(opened.fileno(), into, file.name)
+            with (
+                open_parent(source, file.name) as parent_fd,
+                open_regular_file(_get_basename(file.name), dir_fd=parent_fd) as opened,
+            ):
+                yield from _copy_file(opened.fileno(), destination, file.name)
         else:
-            make(into, file)
+            create_entry(destination, file)
             yield
 
 
-def brought(source: Path, name: str, folder: Path, file: JobFile) -> bool:
+def copy_if_identical(source: Path, name: str, directory: Path, file: JobFile) -> bool:
     """Let a file be in a folder if another one, with this name in its source, is the same; return whether it is.
 
     Raises OSError only if the disk is full.
     """
     try:
-        with parent(folder, file.name, create=True) as above, contextlib.suppress(FileNotFoundError):
-            os.unlink(_last(file.name), dir_fd=above)
-        with parent(source, name) as above, open_regular(_last(name), folder=above) as opened:
+        with open_parent(directory, file.name, create=True) as parent_fd, contextlib.suppress(FileNotFoundError):
+            os.unlink(_get_basename(file.name), dir_fd=parent_fd)
+        with open_parent(source, name) as parent_fd, open_regular_file(_get_basename(name), dir_fd=parent_fd) as opened:
             if os.fstat(opened.fileno()).st_size == file.size_bytes:
-                deque(_copied(opened.fileno(), folder, file.name), maxlen=0)
-        set_mode(folder, file)
-        return described(folder, file) == file
-    except (OSError, TaskFailed) as error:
-        if is_full(error):
+                deque(_copy_file(opened.fileno(), directory, file.name), maxlen=0)
+        set_mode(directory, file)
+        return hash_file(directory, file) == file
+    except (OSError, TaskFailedError) as error:
+        if is_disk_full(error):
             raise
     return False
 
 
-def is_full(error: Exception) -> bool:
+def is_disk_full(error: Exception) -> bool:
     """Tell whether an error, or its cause, says that a disk or a quota has no more room."""
-    return any(getattr(one, "errno", None) in (errno.ENOSPC, errno.EDQUOT) for one in (error, error.__cause__))
+    return any(
+        getattr(candidate, "errno", None) in (errno.ENOSPC, errno.EDQUOT) for candidate in (error, error.__cause__)
+    )
 
 
-def make(folder: Path, file: JobFile) -> None:
+def create_entry(directory: Path, file: JobFile) -> None:
     """Let a folder or a link be there."""
-    with parent(folder, file.name, create=True) as above, contextlib.suppress(FileExistsError):
+    with open_parent(directory, file.name, create=True) as parent_fd, contextlib.suppress(FileExistsError):
         if file.kind == "link":
-            os.symlink(file.link, _last(file.name), dir_fd=above)
+            os.symlink(file.link, _get_basename(file.name), dir_fd=parent_fd)
         else:
-            os.mkdir(_last(file.name), dir_fd=above)
-    set_mode(folder, file)
+            os.mkdir(_get_basename(file.name), dir_fd=parent_fd)
+    set_mode(directory, file)
 
 
-def set_mode(folder: Path, file: JobFile) -> None:
+def set_mode(directory: Path, file: JobFile) -> None:
     """Give a file or a folder its permissions; raises OSError if a link has its name, wherever that leads."""
     if file.kind == "link":
         return
-    with parent(folder, file.name) as above:
-        found = os.open(_last(file.name), os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=above)
+    with open_parent(directory, file.name) as parent_fd:
+        found = os.open(_get_basename(file.name), os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent_fd)
     try:
         if stat.S_ISLNK(os.fstat(found).st_mode):
             raise OSError(errno.ELOOP, "it is a link", file.name)
@@ -224,98 +243,103 @@ def set_mode(folder: Path, file: JobFile) -> None:
         os.close(found)
 
 
-def steps_of(name: str) -> Sequence[str]:
+def split_relative_path(name: str) -> Sequence[str]:
     """Return the parts of a path; raises OSError for one that leads out of its folder, or that no file has."""
     path = PurePosixPath(name)
     if path.is_absolute() or ".." in path.parts or not path.parts or "\0" in name:
-        raise OSError(f"{name[:_SHOWN]!r} is no path below the run's folder")
-    if len(path.parts) > _MOST_STEPS:
-        raise OSError(f"{name[:_SHOWN]!r} has more than {_MOST_STEPS} folders within one another")
+        raise OSError(f"{name[:_MAX_DISPLAYED_LENGTH]!r} is no path below the run's folder")
+    if len(path.parts) > _MAX_PATH_PARTS:
+        raise OSError(f"{name[:_MAX_DISPLAYED_LENGTH]!r} has more than {_MAX_PATH_PARTS} folders within one another")
     return path.parts
 
 
 @contextlib.contextmanager
-def parent(folder: Path, name: str, *, create: bool = False) -> Iterator[int]:
+def open_parent(directory: Path, name: str, *, create: bool = False) -> Iterator[int]:
     """Lend the descriptor of the folder that has this name; raises OSError at a link."""
-    steps = steps_of(name)
+    parts = split_relative_path(name)
     if create:
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
-        here = stack.enter_context(entered(folder))
-        for one in steps[:-1]:
+        dir_fd = stack.enter_context(open_directory(directory))
+        for part in parts[:-1]:
             if create:
                 with contextlib.suppress(FileExistsError):
-                    os.mkdir(one, dir_fd=here)
-            here = open_folder(one, below=here)
-            stack.callback(os.close, here)
-        yield here
+                    os.mkdir(part, dir_fd=dir_fd)
+            dir_fd = open_directory_fd(part, parent_fd=dir_fd)
+            stack.callback(os.close, dir_fd)
+        yield dir_fd
 
 
-def _digest(file: BinaryIO) -> str:
+def _compute_digest(file: BinaryIO) -> str:
     digest = hashlib.sha256()
-    while piece := file.read(_READ_BYTES):
-        digest.update(piece)
+    while chunk := file.read(_READ_CHUNK_BYTES):
+        digest.update(chunk)
     return digest.hexdigest()
 
 
-def _last(name: str) -> str:
+def _get_basename(name: str) -> str:
     return PurePosixPath(name).name
 
 
-def _in(folder: Path, way: PurePosixPath, step: str) -> Sequence[str]:
+def _match_path_part(directory: Path, prefix: PurePosixPath, part: str) -> Sequence[str]:
     """Return the names in a folder that one step of a path stands for."""
-    with contextlib.suppress(FileNotFoundError, NotADirectoryError), parent(folder, str(way / step)) as here:
-        if "*" in step:
-            with os.scandir(here) as entries:
-                there = [entry.name for entry in islice(entries, _MOST_NAMES + 1)]
-            if len(there) > _MOST_NAMES:
-                raise _refused(f"{way / step}: its folder has more than {_MOST_NAMES:,} names", "name a folder")
-            return [name for name in sorted(there) if _fits(step, name)]
-        os.stat(step, dir_fd=here, follow_symlinks=False)
-        return [step]
+    with (
+        contextlib.suppress(FileNotFoundError, NotADirectoryError),
+        open_parent(directory, str(prefix / part)) as dir_fd,
+    ):
+        if "*" in part:
+            with os.scandir(dir_fd) as entries:
+                names = [entry.name for entry in islice(entries, _MAX_GLOB_ENTRIES + 1)]
+            if len(names) > _MAX_GLOB_ENTRIES:
+                raise _build_file_error(
+                    f"{prefix / part}: its folder has more than {_MAX_GLOB_ENTRIES:,} names", "name a folder"
+                )
+            return [name for name in sorted(names) if _matches_glob(part, name)]
+        os.stat(part, dir_fd=dir_fd, follow_symlinks=False)
+        return [part]
     return []
 
 
-def _fits(step: str, name: str) -> bool:
+def _matches_glob(pattern: str, name: str) -> bool:
     """Tell whether a step of a path stands for a name; as in shells, `*` does not for a dot at its beginning."""
-    if "*" not in step:
-        return step == name
-    only_star = step.replace("[", "[[]").replace("?", "[?]")
-    return name.startswith(".") <= step.startswith(".") and fnmatch.fnmatchcase(name, only_star)
+    if "*" not in pattern:
+        return pattern == name
+    only_star = pattern.replace("[", "[[]").replace("?", "[?]")
+    return name.startswith(".") <= pattern.startswith(".") and fnmatch.fnmatchcase(name, only_star)
 
 
-def _all_of(folder: Path, name: str) -> Iterator[JobFile]:
+def _walk_entries(directory: Path, name: str) -> Iterator[JobFile]:
     """Yield a file, or a folder with all that is in it."""
-    with parent(folder, name) as above:
-        first = _found(above, name)
+    with open_parent(directory, name) as parent_fd:
+        first = _stat_entry(parent_fd, name)
     yield first
-    left = [first] if first.kind == "folder" else []
-    while left:
-        here = left.pop().name
-        if here.count("/") > _DEEPEST:
-            raise _refused(f"{name} has folders within folders, {_DEEPEST} deep", "pack them into a file")
-        with parent(folder, f"{here}/*") as inside, os.scandir(inside) as entries:
+    pending = [first] if first.kind == "folder" else []
+    while pending:
+        current = pending.pop().name
+        if current.count("/") > _MAX_DEPTH:
+            raise _build_file_error(f"{name} has folders within folders, {_MAX_DEPTH} deep", "pack them into a file")
+        with open_parent(directory, f"{current}/*") as dir_fd, os.scandir(dir_fd) as entries:
             for entry in entries:
-                file = _found(inside, f"{here}/{entry.name}")
-                left += [file] if file.kind == "folder" else []
+                file = _stat_entry(dir_fd, f"{current}/{entry.name}")
+                pending += [file] if file.kind == "folder" else []
                 yield file
 
 
-def _found(above: int, name: str) -> JobFile:
+def _stat_entry(parent_fd: int, name: str) -> JobFile:
     """Describe what has a name, given the descriptor of its folder."""
-    seen = os.stat(_last(name), dir_fd=above, follow_symlinks=False)
-    if not _is_text(name):
-        raise _refused(f"the name {name!r} is no text in UTF-8", "give the file another one")
-    if stat.S_ISDIR(seen.st_mode):
-        return JobFile(name, "folder", _mode(seen))
-    if stat.S_ISLNK(seen.st_mode):
-        return JobFile(name, "link", link=os.readlink(_last(name), dir_fd=above))
-    if not stat.S_ISREG(seen.st_mode):
-        raise _refused(f"{name} is a pipe, a socket or a device", "let the job remove it")
-    return JobFile(name, "file", _mode(seen), seen.st_size)
+    stats = os.stat(_get_basename(name), dir_fd=parent_fd, follow_symlinks=False)
+    if not _is_utf8(name):
+        raise _build_file_error(f"the name {name!r} is no text in UTF-8", "give the file another one")
+    if stat.S_ISDIR(stats.st_mode):
+        return JobFile(name, "folder", _normalize_mode(stats))
+    if stat.S_ISLNK(stats.st_mode):
+        return JobFile(name, "link", link=os.readlink(_get_basename(name), dir_fd=parent_fd))
+    if not stat.S_ISREG(stats.st_mode):
+        raise _build_file_error(f"{name} is a pipe, a socket or a device", "let the job remove it")
+    return JobFile(name, "file", _normalize_mode(stats), stats.st_size)
 
 
-def _is_text(name: str) -> bool:
+def _is_utf8(name: str) -> bool:
     try:
         name.encode()
     except UnicodeEncodeError:
@@ -323,38 +347,40 @@ def _is_text(name: str) -> bool:
     return True
 
 
-def _mode(seen: os.stat_result) -> int:
+def _normalize_mode(stats: os.stat_result) -> int:
     """Return the permissions that something has at each place: its owner can always read and replace it."""
-    return (seen.st_mode & 0o777) | (0o700 if stat.S_ISDIR(seen.st_mode) else 0o600)
+    return (stats.st_mode & 0o777) | (0o700 if stat.S_ISDIR(stats.st_mode) else 0o600)
 
 
-def _leads_into(link: JobFile, files: Mapping[str, JobFile]) -> bool:
+def _is_internal_link(link: JobFile, files: Mapping[str, JobFile]) -> bool:
     """Tell whether a link leads to one of the files by the straight way, so that it does so in every folder."""
-    above = str(PurePosixPath(link.name).parent)
-    end = os.path.normpath(f"{above}/{link.link}")
-    return end in files and os.path.relpath(end, above) == link.link.removeprefix("./").removesuffix("/")
+    link_dir = str(PurePosixPath(link.name).parent)
+    target = os.path.normpath(f"{link_dir}/{link.link}")
+    return target in files and os.path.relpath(target, link_dir) == link.link.removeprefix("./").removesuffix("/")
 
 
-def _copied(source: int, into: Path, name: str) -> Iterator[None]:
-    about = os.fstat(source)
-    with parent(into, name, create=True) as above:
-        target = os.open(_last(name), os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=above)
+def _copy_file(source: int, destination: Path, name: str) -> Iterator[None]:
+    stats = os.fstat(source)
+    with open_parent(destination, name, create=True) as parent_fd:
+        target = os.open(
+            _get_basename(name), os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=parent_fd
+        )
     try:
-        for start, end in _without_holes(source, about.st_size):
-            for at in range(start, end, _PIECE_BYTES):
-                _copy(source, target, at, min(end, at + _PIECE_BYTES))
+        for start, end in _iter_data_ranges(source, stats.st_size):
+            for offset in range(start, end, _COPY_CHUNK_BYTES):
+                _copy_range(source, target, offset, min(end, offset + _COPY_CHUNK_BYTES))
                 yield
-        os.ftruncate(target, about.st_size)
-        os.fchmod(target, _mode(about))
+        os.ftruncate(target, stats.st_size)
+        os.fchmod(target, _normalize_mode(stats))
     finally:
         os.close(target)
     now = os.fstat(source)
-    if (now.st_size, now.st_mtime_ns) != (about.st_size, about.st_mtime_ns):
-        raise _refused(f"{name} has changed while it was copied", "let the job need the task that writes it")
+    if (now.st_size, now.st_mtime_ns) != (stats.st_size, stats.st_mtime_ns):
+        raise _build_file_error(f"{name} has changed while it was copied", "let the job need the task that writes it")
     yield
 
 
-def _without_holes(file: int, size: int) -> Iterator[tuple[int, int]]:
+def _iter_data_ranges(file: int, size: int) -> Iterator[tuple[int, int]]:
     """Yield the beginning and the end of each part of a file that has data."""
     end = 0
     while end < size:
@@ -368,19 +394,19 @@ def _without_holes(file: int, size: int) -> Iterator[tuple[int, int]]:
         yield start, min(end, size)
 
 
-def _copy(source: int, target: int, at: int, end: int) -> None:
-    while at < end:
+def _copy_range(source: int, target: int, offset: int, end: int) -> None:
+    while offset < end:
         try:
-            done = os.copy_file_range(source, target, end - at, at, at)
+            copied_bytes = os.copy_file_range(source, target, end - offset, offset, offset)
         except OSError as error:
-            if error.errno not in _CANNOT_SHARE:
+            if error.errno not in _COPY_RANGE_UNSUPPORTED_ERRNOS:
                 raise
-            done = os.pwrite(target, os.pread(source, min(end - at, _READ_BYTES), at), at)
-        if not done:
+            copied_bytes = os.pwrite(target, os.pread(source, min(end - offset, _READ_CHUNK_BYTES), offset), offset)
+        if not copied_bytes:
             return  # it has become shorter, and is refused below
-        at += done
+        offset += copied_bytes
 
 
-def _refused(what: str, instead: str) -> TaskFailed:
+def _build_file_error(problem: str, advice: str) -> TaskFailedError:
     # The text is not shortened here: a name may contain a secret, and half of one would escape the redaction.
-    return TaskFailed(Cause.ERROR, f"{what}; {instead}")
+    return TaskFailedError(FailureCause.ERROR, f"{problem}; {advice}")

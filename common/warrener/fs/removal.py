@@ -3,7 +3,7 @@
 Everything is done from descriptors of folders, so no name can lead elsewhere. A link is removed, never followed, and a
 mount is left alone. However deep a folder is, two levels are open at a time: deeper folders are first moved up.
 
-A folder that goes is first renamed within the folder above it (`set_aside`), in one step. `empty_aside` then removes
+A folder that goes is first renamed within the folder above it (`set_aside`), in one step. `empty_trash` then removes
 what is in it, or goes on with that another time.
 """
 
@@ -18,151 +18,153 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from warrener.fs.safe_io import entered
+from warrener.fs.safe_io import open_directory
 
-ASIDE: Final = ".gone-"
+TRASH_PREFIX: Final = ".gone-"
 """The beginning of names that were set aside."""
-_DEEPEST: Final = 100
+_MAX_DEPTH: Final = 100
 """The greatest depth that is measured; jobs can nest folders deeper than descriptors last."""
-_HANDLE: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_OWN: Final = 0o700
+_PATH_HANDLE_FLAGS: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_OWNER_RWX: Final = 0o700
 
-Step = Callable[[], None]
+FileCallback = Callable[[], None]
 """Called before each file; it may wait, and an exception ends the work."""
 
 
 @dataclass(slots=True)
-class Measured:
+class DiskUsage:
     """The size of a folder on the disk, and the last change of anything in it."""
 
     size_bytes: int = 0
     files: int = 0
-    changed_s: float = 0.0
+    changed_at_s: float = 0.0
     """By the clock of the disk, which no program can set back."""
 
-    def add(self, seen: os.stat_result) -> None:
-        self.size_bytes += seen.st_blocks * 512 // max(1, seen.st_nlink)  # a file of several names stays for the others
+    def add(self, stats: os.stat_result) -> None:
+        self.size_bytes += (
+            stats.st_blocks * 512 // max(1, stats.st_nlink)
+        )  # a file of several names stays for the others
         self.files += 1
-        self.changed_s = max(self.changed_s, seen.st_ctime)
+        self.changed_at_s = max(self.changed_at_s, stats.st_ctime)
 
 
-def measure(folder: Path, name: str, into: Measured, step: Step) -> None:
+def measure_disk_usage(directory: Path, name: str, usage: DiskUsage, on_file: FileCallback) -> None:
     """Add the size of a file or folder; unreadable or missing ones count as zero."""
-    with suppress(OSError), entered(folder) as above:
-        seen = os.stat(name, dir_fd=above, follow_symlinks=False)
-        into.add(seen)
-        if stat.S_ISDIR(seen.st_mode):
-            with entered(name, below=above) as inside:
-                for one in _below(inside, seen.st_dev, _DEEPEST):
-                    into.add(one)
-                    step()
+    with suppress(OSError), open_directory(directory) as parent_fd:
+        stats = os.stat(name, dir_fd=parent_fd, follow_symlinks=False)
+        usage.add(stats)
+        if stat.S_ISDIR(stats.st_mode):
+            with open_directory(name, parent_fd=parent_fd) as child_fd:
+                for child_stats in _walk_stats(child_fd, stats.st_dev, _MAX_DEPTH):
+                    usage.add(child_stats)
+                    on_file()
 
 
-def _below(folder: int, device: int, levels: int) -> Iterator[os.stat_result]:
-    with suppress(OSError), os.scandir(folder) as entries:
+def _walk_stats(dir_fd: int, device: int, levels: int) -> Iterator[os.stat_result]:
+    with suppress(OSError), os.scandir(dir_fd) as entries:
         for entry in entries:
             with suppress(OSError):  # it vanished, or is unreadable
-                seen = entry.stat(follow_symlinks=False)
-                yield seen
-                if stat.S_ISDIR(seen.st_mode) and seen.st_dev == device and levels:
-                    with entered(entry.name, below=folder) as inside:
-                        yield from _below(inside, device, levels - 1)
+                stats = entry.stat(follow_symlinks=False)
+                yield stats
+                if stat.S_ISDIR(stats.st_mode) and stats.st_dev == device and levels:
+                    with open_directory(entry.name, parent_fd=dir_fd) as child_fd:
+                        yield from _walk_stats(child_fd, device, levels - 1)
 
 
-def set_aside(folder: Path, name: str) -> bool:
+def move_to_trash(directory: Path, name: str) -> bool:
     """Let a name vanish from a folder in one step; return whether it was there. Raises OSError if it cannot go."""
-    with suppress(FileNotFoundError), entered(folder) as above:
-        os.rename(name, f"{ASIDE}{secrets.token_hex(8)}", src_dir_fd=above, dst_dir_fd=above)
+    with suppress(FileNotFoundError), open_directory(directory) as parent_fd:
+        os.rename(name, f"{TRASH_PREFIX}{secrets.token_hex(8)}", src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
         return True
     return False
 
 
-def empty_aside(folder: Path, step: Step) -> int:
+def empty_trash(directory: Path, on_file: FileCallback) -> int:
     """Remove everything that was set aside in a folder; return how much of it cannot be removed."""
-    left = 0
-    with suppress(FileNotFoundError), entered(folder) as above:
-        for name in [name for name in os.listdir(above) if name.startswith(ASIDE)]:  # noqa: PTH208 - a descriptor
-            left += not _removed(above, name, step)
-    return left
+    failures = 0
+    with suppress(FileNotFoundError), open_directory(directory) as parent_fd:
+        for name in [name for name in os.listdir(parent_fd) if name.startswith(TRASH_PREFIX)]:  # noqa: PTH208 - a descriptor
+            failures += not _remove_tree(parent_fd, name, on_file)
+    return failures
 
 
-def _removed(above: int, name: str, step: Step) -> bool:
+def _remove_tree(parent_fd: int, name: str, on_file: FileCallback) -> bool:
     """Remove a file or a whole folder; return whether it is gone."""
-    if _unlinked(above, name):
+    if _try_unlink(parent_fd, name):
         return True
     with suppress(OSError):
-        with _opened(above, name) as top:
-            while _thinned(top, step):
+        with _open_for_removal(parent_fd, name) as top_fd:
+            while _remove_entries(top_fd, on_file):
                 pass
-        os.rmdir(name, dir_fd=above)
+        os.rmdir(name, dir_fd=parent_fd)
         return True
     return False
 
 
-def _thinned(top: int, step: Step) -> bool:
+def _remove_entries(top_fd: int, on_file: FileCallback) -> bool:
     """Remove as much of a folder as possible, in one pass; return whether anything changed."""
     changed = False
-    with os.scandir(top) as entries:
+    with os.scandir(top_fd) as entries:
         for entry in entries:
-            step()
-            changed |= _unlinked(top, entry.name) or _dissolved(top, entry.name, step)
+            on_file()
+            changed |= _try_unlink(top_fd, entry.name) or _flatten_directory(top_fd, entry.name, on_file)
     return changed
 
 
-def _dissolved(top: int, name: str, step: Step) -> bool:
+def _flatten_directory(top_fd: int, name: str, on_file: FileCallback) -> bool:
     """Remove a folder's files, move its folders up, and remove it; return whether anything changed."""
     changed = False
     with suppress(OSError):
-        with _opened(top, name) as folder:
-            while _moved_out(folder, top, step):
+        with _open_for_removal(top_fd, name) as dir_fd:
+            while _move_entries_out(dir_fd, top_fd, on_file):
                 changed = True
-        os.rmdir(name, dir_fd=top)
+        os.rmdir(name, dir_fd=top_fd)
         return True
     return changed
 
 
-def _moved_out(folder: int, top: int, step: Step) -> bool:
+def _move_entries_out(dir_fd: int, top_fd: int, on_file: FileCallback) -> bool:
     """Take everything out of a folder, in one pass; return whether anything was taken."""
     changed = False
-    with os.scandir(folder) as entries:
+    with os.scandir(dir_fd) as entries:
         for entry in entries:
-            step()
-            changed |= _unlinked(folder, entry.name) or _moved_up(folder, entry.name, top)
+            on_file()
+            changed |= _try_unlink(dir_fd, entry.name) or _move_to_top(dir_fd, entry.name, top_fd)
     return changed
 
 
-def _moved_up(folder: int, name: str, top: int) -> bool:
+def _move_to_top(dir_fd: int, name: str, top_fd: int) -> bool:
     with suppress(OSError):
-        with _opened(folder, name):  # a folder that its user may not write to cannot be moved
-            os.rename(name, secrets.token_hex(8), src_dir_fd=folder, dst_dir_fd=top)
+        with _open_for_removal(dir_fd, name):  # a folder that its user may not write to cannot be moved
+            os.rename(name, secrets.token_hex(8), src_dir_fd=dir_fd, dst_dir_fd=top_fd)
         return True
     return False
 
 
-def _unlinked(folder: int, name: str) -> bool:
+def _try_unlink(dir_fd: int, name: str) -> bool:
     with suppress(OSError):  # a folder, above all
-        os.unlink(name, dir_fd=folder)
+        os.unlink(name, dir_fd=dir_fd)
         return True
     return False
 
 
 @contextmanager
-def _opened(above: int, name: str) -> Iterator[int]:
+def _open_for_removal(parent_fd: int, name: str) -> Iterator[int]:
     """Lend the descriptor of a folder, with all rights for its user; raises OSError for a link and for a mount."""
-    handle = os.open(name, _HANDLE, dir_fd=above)
+    handle = os.open(name, _PATH_HANDLE_FLAGS, dir_fd=parent_fd)
     try:
-        if _mount(handle) != _mount(above):
+        if _get_mount_id(handle) != _get_mount_id(parent_fd):
             raise OSError(f"{name} is another file system's")
-        if os.fstat(handle).st_mode & _OWN != _OWN:
+        if os.fstat(handle).st_mode & _OWNER_RWX != _OWNER_RWX:
             with suppress(OSError):  # another user made it; perhaps its rights are enough
-                os.chmod(f"/proc/self/fd/{handle}", _OWN)  # noqa: PTH101 - by the descriptor, so through no link
-        with entered(".", below=handle) as folder:
-            yield folder
+                os.chmod(f"/proc/self/fd/{handle}", _OWNER_RWX)  # noqa: PTH101 - by the descriptor, so through no link
+        with open_directory(".", parent_fd=handle) as dir_fd:
+            yield dir_fd
     finally:
         os.close(handle)
 
 
-def _mount(descriptor: int) -> str:
+def _get_mount_id(descriptor: int) -> str:
     """Return the id of the mount that a folder is reached by: a part of the same disk may be mounted as well.
 
     Raises OSError on a system that does not tell.

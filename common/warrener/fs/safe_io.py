@@ -26,34 +26,34 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, BinaryIO
 
-_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-_APPEND = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-_WRITE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+_DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+_APPEND_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+_WRITE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-def open_folder(folder: Path | str, *, below: int | None = None) -> int:
+def open_directory_fd(directory: Path | str, *, parent_fd: int | None = None) -> int:
     """Return the descriptor of a folder; raises OSError for a link and for anything else."""
-    return os.open(folder, _FOLDER, dir_fd=below)
+    return os.open(directory, _DIRECTORY_FLAGS, dir_fd=parent_fd)
 
 
 @contextlib.contextmanager
-def entered(folder: Path | str, *, below: int | None = None) -> Iterator[int]:
+def open_directory(directory: Path | str, *, parent_fd: int | None = None) -> Iterator[int]:
     """Lend the descriptor of a folder; raises OSError as `open_folder` does."""
-    descriptor = open_folder(folder, below=below)
+    descriptor = open_directory_fd(directory, parent_fd=parent_fd)
     try:
         yield descriptor
     finally:
         os.close(descriptor)
 
 
-def sync_disk(folder: int) -> None:
+def sync_filesystem(dir_fd: int) -> None:
     """Let the disk of a folder write all that waits for that: once for many files. Raises OSError."""
-    if ctypes.CDLL(None, use_errno=True).syncfs(folder) != 0:
+    if ctypes.CDLL(None, use_errno=True).syncfs(dir_fd) != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def disk_time_s(folder: Path | int) -> float:
+def get_filesystem_time_s(directory: Path | int) -> float:
     """Return the present time by the clock that stamps the files in a folder, in seconds since 1970; raises OSError.
 
     The age of a file is counted from this: the clock of a file server need not be that of this host. It touches the
@@ -61,40 +61,40 @@ def disk_time_s(folder: Path | int) -> float:
     A path is followed through links: give the descriptor of a folder that a job could replace.
     """
     with contextlib.suppress(OSError):
-        os.utime(folder)
-    return os.stat(folder).st_ctime  # noqa: PTH116 - it may be a descriptor
+        os.utime(directory)
+    return os.stat(directory).st_ctime  # noqa: PTH116 - it may be a descriptor
 
 
-def open_regular(path: Path | str, *, folder: int | None = None) -> BinaryIO:
+def open_regular_file(path: Path | str, *, dir_fd: int | None = None) -> BinaryIO:
     """Open a regular file to read; raises OSError for a link and for anything else, without waiting for it."""
-    descriptor = os.open(path, _READ, dir_fd=folder)
+    descriptor = os.open(path, _READ_FLAGS, dir_fd=dir_fd)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
         raise OSError(errno.EINVAL, "it is not a file", str(path))
     return os.fdopen(descriptor, "rb")
 
 
-def read_regular(path: Path | str, most: int, *, folder: int | None = None) -> bytes:
+def read_regular_file(path: Path | str, max_bytes: int, *, dir_fd: int | None = None) -> bytes:
     """Return the content of a regular file; raises OSError, also if it has more than `most` bytes."""
-    with open_regular(path, folder=folder) as file:
-        data = file.read(most + 1)
-    if len(data) > most:
-        raise OSError(errno.EFBIG, f"it has more than {most:,} bytes", str(path))
+    with open_regular_file(path, dir_fd=dir_fd) as file:
+        data = file.read(max_bytes + 1)
+    if len(data) > max_bytes:
+        raise OSError(errno.EFBIG, f"it has more than {max_bytes:,} bytes", str(path))
     return data
 
 
-def append_regular(name: str, *, folder: int) -> int:
+def open_for_append(name: str, *, dir_fd: int) -> int:
     """Return the descriptor of a file to append to; raises OSError for a link and for anything else."""
-    descriptor = os.open(name, _APPEND, 0o600, dir_fd=folder)
+    descriptor = os.open(name, _APPEND_FLAGS, 0o600, dir_fd=dir_fd)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
         raise OSError(errno.EINVAL, "it is not a file", name)
     return descriptor
 
 
-def replace_regular(folder: int, name: str, data: bytes, *, mode: int = 0o600, sync: bool = False) -> None:
+def write_atomically(dir_fd: int, name: str, data: bytes, *, mode: int = 0o600, sync: bool = False) -> None:
     """Let a file appear with its whole content, in place of any other with its name; raises OSError."""
-    with replacing_regular(folder, name, mode=mode) as file:
+    with open_atomic_writer(dir_fd, name, mode=mode) as file:
         file.write(data)
         if sync:
             file.flush()
@@ -102,17 +102,17 @@ def replace_regular(folder: int, name: str, data: bytes, *, mode: int = 0o600, s
 
 
 @contextlib.contextmanager
-def replacing_regular(folder: int, name: str, *, mode: int = 0o600) -> Iterator[BinaryIO]:
+def open_atomic_writer(dir_fd: int, name: str, *, mode: int = 0o600) -> Iterator[BinaryIO]:
     """Lend a file that takes its name, as a whole, after the caller has written it without an error."""
-    new = f".{secrets.token_hex(8)}.warrener-new"  # short, however long the name is
-    descriptor = os.open(new, _WRITE, mode, dir_fd=folder)
+    temp_name = f".{secrets.token_hex(8)}.warrener-new"  # short, however long the name is
+    descriptor = os.open(temp_name, _WRITE_FLAGS, mode, dir_fd=dir_fd)
     try:
         with os.fdopen(descriptor, "wb") as file:
             yield file
-        os.rename(new, name, src_dir_fd=folder, dst_dir_fd=folder)
+        os.rename(temp_name, name, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
     except BaseException:
         with contextlib.suppress(OSError):
-            os.unlink(new, dir_fd=folder)
+            os.unlink(temp_name, dir_fd=dir_fd)
         raise
 
 
@@ -120,7 +120,7 @@ MAX_INPUT_BYTES = 64 * 1024 * 1024
 """The default limit, which is the size of the largest workflow."""
 
 
-def read_text(source: Path | IO[bytes], max_bytes: int = MAX_INPUT_BYTES) -> str:
+def read_text_limited(source: Path | IO[bytes], max_bytes: int = MAX_INPUT_BYTES) -> str:
     """Read UTF-8 text from a file, a pipe or a device, and never more than one byte beyond a limit.
 
     Returns:
@@ -148,7 +148,7 @@ def read_bytes(source: Path | IO[bytes], max_bytes: int = MAX_INPUT_BYTES) -> by
     return data
 
 
-def read_lines(stream: IO[bytes], max_line_bytes: int) -> Iterator[bytes]:
+def read_lines_limited(stream: IO[bytes], max_line_bytes: int) -> Iterator[bytes]:
     """Yield the lines of a stream, with their line endings.
 
     Raises:
@@ -162,24 +162,24 @@ def read_lines(stream: IO[bytes], max_line_bytes: int) -> Iterator[bytes]:
         yield line
 
 
-_own: set[int] = set()
+_close_on_fork_fds: set[int] = set()
 
 
 @contextmanager
-def owned(descriptor: int) -> Iterator[int]:
+def close_on_fork(descriptor: int) -> Iterator[int]:
     """Close a descriptor at the end, and in every process that is forked until then."""
-    _own.add(descriptor)
+    _close_on_fork_fds.add(descriptor)
     try:
         yield descriptor
     finally:
-        _own.discard(descriptor)
+        _close_on_fork_fds.discard(descriptor)
         os.close(descriptor)
 
 
-def _close_all() -> None:
-    while _own:
+def _close_inherited_fds() -> None:
+    while _close_on_fork_fds:
         with suppress(OSError):
-            os.close(_own.pop())
+            os.close(_close_on_fork_fds.pop())
 
 
-os.register_at_fork(after_in_child=_close_all)
+os.register_at_fork(after_in_child=_close_inherited_fds)

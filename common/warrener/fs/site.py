@@ -27,43 +27,43 @@ from pathlib import Path
 
 from warrener.core.ids import DEFAULT_PROJECT, RunId, WorkerName
 
-ID_FILE = "site-id"
-REPLACED = "replaced"
+SITE_ID_FILE = "site-id"
+REPLACED_DIR_NAME = "replaced"
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
+class SiteLayout:
     """The folders of one site, as seen from a host of it."""
 
     name: str
     root: Path
 
-    def run_folder(self, run: RunId, project: str = DEFAULT_PROJECT) -> Path:
-        return self.runs / run if project == DEFAULT_PROJECT else self.runs / project / run
+    def get_run_dir(self, run: RunId, project: str = DEFAULT_PROJECT) -> Path:
+        return self.runs_dir / run if project == DEFAULT_PROJECT else self.runs_dir / project / run
 
     @property
-    def runs(self) -> Path:
+    def runs_dir(self) -> Path:
         return self.root / "runs"
 
     @property
-    def outputs(self) -> Path:
+    def outputs_dir(self) -> Path:
         return self.root / "out"
 
     @property
-    def work(self) -> Path:
+    def work_dir(self) -> Path:
         return self.root / "work"
 
     @property
-    def replaced(self) -> Path:
-        return self.root / REPLACED
+    def replaced_dir(self) -> Path:
+        return self.root / REPLACED_DIR_NAME
 
     @property
-    def removed(self) -> Path:
+    def removed_runs_dir(self) -> Path:
         return self.root / "removed"
 
-    def remark(self, run: RunId) -> str:
+    def get_removal_hint(self, run: RunId) -> str:
         """Return a remark for people, if a task of this run fails here."""
-        if not os.path.lexists(self.removed / run):
+        if not os.path.lexists(self.removed_runs_dir / run):
             return ""
         return (
             "the files that this run had at the site were removed while it was over, and its environments may be gone"
@@ -71,36 +71,36 @@ class Site:
         )
 
     @property
-    def inputs(self) -> Path:
+    def input_cache_dir(self) -> Path:
         return self.root / "inputs"
 
     @property
-    def packs(self) -> Path:
+    def packages_dir(self) -> Path:
         return self.root / "packs"
 
     @property
-    def environments(self) -> Path:
+    def environments_dir(self) -> Path:
         return self.root / "envs"
 
     @property
-    def recipes(self) -> Path:
+    def recipes_dir(self) -> Path:
         return self.root / "recipes"
 
     @property
-    def printed(self) -> Path:
+    def logs_dir(self) -> Path:
         return self.root / "printed"
 
     @property
-    def attempts(self) -> Path:
+    def attempts_dir(self) -> Path:
         return self.root / "attempts"
 
     @property
-    def keepers(self) -> Path:
+    def failover_dir(self) -> Path:
         return self.root / "keepers"
 
     @property
-    def guests(self) -> Path:
+    def cross_site_dir(self) -> Path:
         return self.root / "guests"
 
-    def spool(self, worker: WorkerName) -> Path:
+    def get_spool_dir(self, worker: WorkerName) -> Path:
         return self.root / "spool" / worker

@@ -37,27 +37,27 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.fs.job_files import fingerprint, found, matching, overlaps, parent, set_mode
-from warrener.fs.removal import ASIDE, empty_aside, set_aside
-from warrener.fs.safe_io import entered, read_regular, replace_regular
-from warrener.fs.site import REPLACED
+from warrener.fs.job_files import collect_files, compute_fingerprint, expand_glob, has_overlap, open_parent, set_mode
+from warrener.fs.removal import TRASH_PREFIX, empty_trash, move_to_trash
+from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.fs.site import REPLACED_DIR_NAME
 
-_LOST = "lost-"
-_FOLDER = re.compile(rf"(?:{_LOST})?([0-9a-z]{{16}}-\d+)-(\d+)")
-_RECORD = ".outputs"
+_LOST_PREFIX = "lost-"
+_DIRECTORY_PATTERN = re.compile(rf"(?:{_LOST_PREFIX})?([0-9a-z]{{16}}-\d+)-(\d+)")
+_MANIFEST_SUFFIX = ".outputs"
 _LOOP = ".loop"
 _KEPT = "kept"
 """Marks an attempt whose replaced files have begun to move into the entries of its loop."""
-_MOST_BYTES = 64 * 1024 * 1024
+_MAX_MANIFEST_BYTES = 64 * 1024 * 1024
 
 
-class _Moving(NamedTuple):
+class _OutputManifest(NamedTuple):
     """The outputs that move, and the folders that are made for them, the outer ones first."""
 
     names: Sequence[str]
-    made: Sequence[str]
+    created_dirs: Sequence[str]
     fingerprints: Sequence[str]
     """One for each name. They show whether the run directory still has these outputs, unchanged."""
     changes_inputs: bool
@@ -66,19 +66,19 @@ class _Moving(NamedTuple):
     is_staged: bool = False
 
 
-class OwnFolder:
+class AttemptWorkDirectory:
     """The folder of one attempt in `work`. All methods wait for the disk; `run` is the folder of its run."""
 
-    def __init__(self, work: Path, ref: AttemptRef) -> None:
-        self._work, self._ref = work, ref
-        self.folder = work / ref.file_name
-        self._retained = work.with_name(REPLACED) / ref.run / str(ref.n)
+    def __init__(self, work_dir: Path, ref: AttemptRef) -> None:
+        self._work_dir, self._ref = work_dir, ref
+        self.directory = work_dir / ref.file_name
+        self._retained_dir = work_dir.with_name(REPLACED_DIR_NAME) / ref.run / str(ref.n)
 
     @property
-    def files(self) -> Path:
-        return self.folder / "files"
+    def files_dir(self) -> Path:
+        return self.directory / "files"
 
-    def begin(self, run: Path, iteration: int = 1) -> None:
+    def prepare(self, run_dir: Path, iteration: int = 1) -> None:
         """Create the directory, and roll back the outputs of the task's earlier attempts.
 
         Args:
@@ -88,41 +88,47 @@ class OwnFolder:
         Raises:
             TaskFailed: A later attempt has begun.
         """
-        self._work.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._work_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         task = f"{self._ref.run}-{self._ref.n}"
-        others = [match for match in map(_FOLDER.fullmatch, os.listdir(self._work)) if match and match[1] == task]  # noqa: PTH208
+        others = [
+            match
+            for match in map(_DIRECTORY_PATTERN.fullmatch, os.listdir(self._work_dir))
+            if match and match[1] == task
+        ]  # noqa: PTH208
         if any(int(other[2]) > self._ref.attempt for other in others):
-            raise superseded()
+            raise build_superseded_error()
         for other in sorted(others, key=lambda other: -int(other[2])):
-            self._roll_back(self._work / other[0], f"{task}-{other[2]}", run, iteration)
+            self._roll_back_attempt(self._work_dir / other[0], f"{task}-{other[2]}", run_dir, iteration)
         # This comes second, because the worker of an earlier attempt may have moved its directory there meanwhile.
-        if (retained := _moving(self._retained)) is not None:
+        if (retained := _read_manifest(self._retained_dir)) is not None:
             if retained.attempt >= self._ref.attempt:
-                raise superseded()
-            self._roll_back(self._retained, f"{task}-{retained.attempt}", run, iteration)
+                raise build_superseded_error()
+            self._roll_back_attempt(self._retained_dir, f"{task}-{retained.attempt}", run_dir, iteration)
         if iteration == 1:
-            _undo_loop(self._retained.with_suffix(_LOOP), run, self._work, last_attempt=self._ref.attempt - 1)
-        self.files.mkdir(mode=0o700, parents=True)
+            _undo_loop(
+                self._retained_dir.with_suffix(_LOOP), run_dir, self._work_dir, last_attempt=self._ref.attempt - 1
+            )
+        self.files_dir.mkdir(mode=0o700, parents=True)
 
-    def _roll_back(self, folder: Path, name: str, run: Path, iteration: int) -> None:
-        lost = self._work / f"{_LOST}{name}"
+    def _roll_back_attempt(self, directory: Path, name: str, run_dir: Path, iteration: int) -> None:
+        lost = self._work_dir / f"{_LOST_PREFIX}{name}"
         with suppress(FileNotFoundError):  # its worker has just removed it
-            folder.rename(lost)
-        if (moving := _moving(lost)) is not None:
-            stays = moving.iteration < iteration or (lost / _KEPT).exists()
-            if not stays or _is_partial(lost, moving):
-                _undo(lost, run, also_all=True)
-            elif moving.changes_inputs:
-                _keep_iteration(lost, moving, self._retained.with_suffix(_LOOP))
-        set_aside(self._work, lost.name)
+            directory.rename(lost)
+        if (manifest := _read_manifest(lost)) is not None:
+            stays = manifest.iteration < iteration or (lost / _KEPT).exists()
+            if not stays or _is_partial(lost, manifest):
+                _roll_back_outputs(lost, run_dir, include_complete=True)
+            elif manifest.changes_inputs:
+                _keep_iteration(lost, manifest, self._retained_dir.with_suffix(_LOOP))
+        move_to_trash(self._work_dir, lost.name)
 
     @property
-    def is_moving(self) -> bool:
+    def is_committing(self) -> bool:
         """Whether outputs have begun to move."""
-        return _moving(self.folder) is not None
+        return _read_manifest(self.directory) is not None
 
-    def move_outputs(
-        self, names: Sequence[str], run: Path, moved: Callable[[], None] = lambda: None, *,
+    def commit_outputs(
+        self, names: Sequence[str], run_dir: Path, on_moved: Callable[[], None] = lambda: None, *,
         inputs: Sequence[str] = (), iteration: int = 1,
     ) -> None:  # fmt: skip
         """Move the outputs into the run directory, or continue an interrupted move.
@@ -137,16 +143,16 @@ class OwnFolder:
         Raises:
             TaskFailed: An output is missing, or another attempt has begun.
         """
-        moving = _moving(self.folder) or self._begin_to_move(names, run, inputs, iteration)
-        for number, name in enumerate(moving.names):
+        manifest = _read_manifest(self.directory) or self._create_manifest(names, run_dir, inputs, iteration)
+        for number, name in enumerate(manifest.names):
             for _ in range(2):  # another task may remove the empty directory above it at that very moment
-                _move(self.folder, number, name, run)
-            moved()
-        if not self.folder.exists():
-            raise superseded()
-        self._replace_record(moving, run)
+                _move_output(self.directory, number, name, run_dir)
+            on_moved()
+        if not self.directory.exists():
+            raise build_superseded_error()
+        self._replace_manifest(manifest, run_dir)
 
-    def record_staged(self, names: Sequence[str], run: Path, iteration: int = 1) -> None:
+    def record_staged(self, names: Sequence[str], run_dir: Path, iteration: int = 1) -> None:
         """Record the files that a stage task has brought in, and remove those that only an earlier execution brought.
 
         Args:
@@ -154,85 +160,91 @@ class OwnFolder:
             run: The run directory.
             iteration: The iteration of `repeat` that this attempt belongs to.
         """
-        earlier = _moving(self._retained.parent, f"{self._ref.n}{_RECORD}")
+        earlier = _read_manifest(self._retained_dir.parent, f"{self._ref.n}{_MANIFEST_SUFFIX}")
         if earlier is None and not names:
             return
         if earlier is not None and earlier.attempt >= self._ref.attempt:
             return  # this attempt, or one that has replaced it, has already finished
-        self._work.mkdir(mode=0o700, parents=True, exist_ok=True)
-        directories = sorted({str(folder) for name in names for folder in Path(name).parents} - {"."})
-        fingerprints = [fingerprint(run, name) for name in names]
-        staged = _Moving(
+        self._work_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        directories = sorted({str(directory) for name in names for directory in Path(name).parents} - {"."})
+        fingerprints = [compute_fingerprint(run_dir, name) for name in names]
+        staged = _OutputManifest(
             names, directories, fingerprints, changes_inputs=False, attempt=self._ref.attempt, iteration=iteration,
             is_staged=True,
         )  # fmt: skip
-        self._replace_record(staged, run)
+        self._replace_manifest(staged, run_dir)
         if earlier is not None:
-            empty_aside(self._work, lambda: None)
+            empty_trash(self._work_dir, lambda: None)
 
-    def _replace_record(self, moving: _Moving, run: Path) -> None:
+    def _replace_manifest(self, manifest: _OutputManifest, run_dir: Path) -> None:
         """Record the new outputs, and remove the earlier ones, unless the task is a loop that builds on them."""
-        folder, name = self._retained.parent, f"{self._ref.n}{_RECORD}"
-        if (earlier := _moving(folder, name)) is not None and moving.iteration > 1:
-            both = dict(
-                zip((*earlier.names, *moving.names), (*earlier.fingerprints, *moving.fingerprints), strict=True)
+        directory, name = self._retained_dir.parent, f"{self._ref.n}{_MANIFEST_SUFFIX}"
+        if (earlier := _read_manifest(directory, name)) is not None and manifest.iteration > 1:
+            merged = dict(
+                zip((*earlier.names, *manifest.names), (*earlier.fingerprints, *manifest.fingerprints), strict=True)
             )
-            moving = moving._replace(names=[*both], fingerprints=[*both.values()])
+            manifest = manifest._replace(names=[*merged], fingerprints=[*merged.values()])
         elif earlier is not None:
-            keep = {*moving.names}
+            keep = {*manifest.names}
             if earlier.is_staged and not keep.issuperset(earlier.names):
-                keep |= _recorded_names(folder, but={self._ref.n})
-            _remove_outputs(earlier, run, self._work, keep)
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with entered(folder) as inside:
-            replace_regular(inside, name, json.dumps(moving).encode())
+                keep |= _recorded_names(directory, but={self._ref.n})
+            _remove_outputs(earlier, run_dir, self._work_dir, keep)
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with open_directory(directory) as dir_fd:
+            write_atomically(dir_fd, name, json.dumps(manifest).encode())
 
-    def undo(self, run: Path, *, also_all: bool = False) -> None:
+    def roll_back_outputs(self, run_dir: Path, *, include_complete: bool = False) -> None:
         """Take back outputs that have moved if others have not, or `also_all`; what was there before comes back."""
-        _undo(self.folder, run, also_all=also_all)
+        _roll_back_outputs(self.directory, run_dir, include_complete=include_complete)
 
     def remove(self) -> None:
         """Remove it, and what others have left, perhaps millions of files. The outputs stay in the run's folder."""
-        if not self.folder.exists():
+        if not self.directory.exists():
             return
-        moving = _moving(self.folder)
-        if moving is not None and moving.changes_inputs:
-            self._retain(moving)
+        manifest = _read_manifest(self.directory)
+        if manifest is not None and manifest.changes_inputs:
+            self._retain(manifest)
         else:
-            set_aside(self._work, self.folder.name)
-        empty_aside(self._work, lambda: None)
+            move_to_trash(self._work_dir, self.directory.name)
+        empty_trash(self._work_dir, lambda: None)
 
-    def _retain(self, moving: _Moving) -> None:
+    def _retain(self, manifest: _OutputManifest) -> None:
         """Keep what a rollback needs, without the job's scratch files and its copies of the inputs."""
-        if not _is_partial(self.folder, moving):
+        if not _is_partial(self.directory, manifest):
             with suppress(FileNotFoundError):
-                self.files.rename(self._work / f"{ASIDE}{secrets.token_hex(8)}")
-        self._retained.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                self.files_dir.rename(self._work_dir / f"{TRASH_PREFIX}{secrets.token_hex(8)}")
+        self._retained_dir.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with suppress(FileNotFoundError):  # a later attempt has just taken it
-            self.folder.rename(self._retained)
+            self.directory.rename(self._retained_dir)
 
-    def _begin_to_move(self, names: Sequence[str], run: Path, inputs: Sequence[str], iteration: int) -> _Moving:
-        if not self.folder.exists():
-            raise superseded()
+    def _create_manifest(
+        self, names: Sequence[str], run_dir: Path, inputs: Sequence[str], iteration: int
+    ) -> _OutputManifest:
+        if not self.directory.exists():
+            raise build_superseded_error()
         for name in names:
-            if not matching(self.files, name):
-                raise TaskFailed(Cause.ERROR, f"it has succeeded, but its output {name} is not there")
-        files = found(self.files, names)
+            if not expand_glob(self.files_dir, name):
+                raise TaskFailedError(FailureCause.ERROR, f"it has succeeded, but its output {name} is not there")
+        files = collect_files(self.files_dir, names)
         for file in files.values():
-            set_mode(self.files, file)
-        tops = [name for name in files if not any(str(above) in files for above in Path(name).parents)]
-        above = {str(folder) for name in tops for folder in Path(name).parents} - {"."}
-        moving = _Moving(
-            tops, sorted(name for name in above if not os.path.lexists(run / name)),
-            [fingerprint(self.files, name) for name in tops], overlaps(tops, inputs), self._ref.attempt, iteration,
-        )  # fmt: skip
-        (self.folder / "before").mkdir(exist_ok=True)
-        with entered(self.folder) as inside:
-            replace_regular(inside, "outputs", json.dumps(moving).encode(), sync=True)
-        return moving
+            set_mode(self.files_dir, file)
+        top_level = [name for name in files if not any(str(ancestors) in files for ancestors in Path(name).parents)]
+        ancestors = {str(directory) for name in top_level for directory in Path(name).parents} - {"."}
+        manifest = _OutputManifest(
+            top_level,
+            sorted(name for name in ancestors if not os.path.lexists(run_dir / name)),
+            [compute_fingerprint(self.files_dir, name) for name in top_level],
+            has_overlap(top_level, inputs),
+            self._ref.attempt,
+            iteration,
+        )
+        (self.directory / "before").mkdir(exist_ok=True)
+        with open_directory(self.directory) as dir_fd:
+            write_atomically(dir_fd, "outputs", json.dumps(manifest).encode(), sync=True)
+        return manifest
 
 
-def remove_stale_outputs(work: Path, run_id: RunId, run: Path, ranges: Sequence[tuple[int, int, int]]) -> None:
+def remove_stale_outputs(work_dir: Path, run_id: RunId, run_dir: Path, ranges: Sequence[tuple[int, int, int]]) -> None:
     """Remove the outputs that earlier executions of other tasks have left in a run directory.
 
     Files that were changed since are kept, and an input that such a task changed in place is restored. Several workers
@@ -244,118 +256,127 @@ def remove_stale_outputs(work: Path, run_id: RunId, run: Path, ranges: Sequence[
         run: The run directory.
         ranges: The first and last task number of each range, and the last attempt whose outputs are stale.
     """
-    folder = work.with_name(REPLACED) / run_id
-    numbers = [int(path.stem) for path in folder.glob(f"*{_RECORD}") if path.stem.isdecimal()]
-    stale: dict[int, _Moving] = {}
+    directory = work_dir.with_name(REPLACED_DIR_NAME) / run_id
+    numbers = [int(path.stem) for path in directory.glob(f"*{_MANIFEST_SUFFIX}") if path.stem.isdecimal()]
+    stale: dict[int, _OutputManifest] = {}
     for n in sorted(numbers, reverse=True):
         last_stale = max((attempt for first, last, attempt in ranges if first <= n <= last), default=0)
-        record = _moving(folder, f"{n}{_RECORD}") if last_stale else None
+        record = _read_manifest(directory, f"{n}{_MANIFEST_SUFFIX}") if last_stale else None
         if record is not None and record.attempt <= last_stale:
             stale[n] = record
-    shared = _recorded_names(folder, but=stale) if any(record.is_staged for record in stale.values()) else set()
+    shared = _recorded_names(directory, but=stale) if any(record.is_staged for record in stale.values()) else set()
     for n, record in stale.items():
-        _undo(folder / str(n), run, also_all=True)
-        _undo_loop(folder / f"{n}{_LOOP}", run, work, last_attempt=record.attempt)
-        _remove_outputs(record, run, work, keep=shared if record.is_staged else ())
-        (folder / f"{n}{_RECORD}").unlink(missing_ok=True)
-    empty_aside(work, lambda: None)
+        _roll_back_outputs(directory / str(n), run_dir, include_complete=True)
+        _undo_loop(directory / f"{n}{_LOOP}", run_dir, work_dir, last_attempt=record.attempt)
+        _remove_outputs(record, run_dir, work_dir, keep=shared if record.is_staged else ())
+        (directory / f"{n}{_MANIFEST_SUFFIX}").unlink(missing_ok=True)
+    empty_trash(work_dir, lambda: None)
 
 
-def _recorded_names(folder: Path, but: Container[int]) -> set[str]:
+def _recorded_names(directory: Path, but: Container[int]) -> set[str]:
     """Return the paths that the other tasks of a run have recorded.
 
     Staging leaves a file in place if it has the right content, so a fingerprint does not show that two tasks need it.
     """
-    others = (path for path in folder.glob(f"*{_RECORD}") if path.stem.isdecimal() and int(path.stem) not in but)
-    return {name for path in others if (record := _moving(folder, path.name)) for name in record.names}
+    others = (
+        path for path in directory.glob(f"*{_MANIFEST_SUFFIX}") if path.stem.isdecimal() and int(path.stem) not in but
+    )
+    return {name for path in others if (record := _read_manifest(directory, path.name)) for name in record.names}
 
 
-def _keep_iteration(folder: Path, moving: _Moving, loop: Path) -> None:
+def _keep_iteration(directory: Path, manifest: _OutputManifest, loop: Path) -> None:
     """Add the outputs of a finished iteration to the entries of its loop. This can be repeated after a crash."""
-    (folder / _KEPT).mkdir(exist_ok=True)
-    for number, name in enumerate(moving.names):
+    (directory / _KEPT).mkdir(exist_ok=True)
+    for number, name in enumerate(manifest.names):
         entry = loop / hashlib.sha256(os.fsencode(name)).hexdigest()
-        if (first := _moving(entry)) is None:
+        if (first := _read_manifest(entry)) is None:
             (entry / "before").mkdir(mode=0o700, parents=True, exist_ok=True)
             with suppress(FileNotFoundError):
-                (folder / "before" / str(number)).rename(entry / "before" / "0")
-            made = [above for above in map(str, reversed(Path(name).parents)) if above in moving.made]
-            first = moving._replace(names=[name], made=made)
-        latest = first._replace(fingerprints=[moving.fingerprints[number]], attempt=moving.attempt)
-        with entered(entry) as inside:
-            replace_regular(inside, "outputs", json.dumps(latest).encode())
+                (directory / "before" / str(number)).rename(entry / "before" / "0")
+            made = [
+                parent_fd for parent_fd in map(str, reversed(Path(name).parents)) if parent_fd in manifest.created_dirs
+            ]
+            first = manifest._replace(names=[name], created_dirs=made)
+        latest = first._replace(fingerprints=[manifest.fingerprints[number]], attempt=manifest.attempt)
+        with open_directory(entry) as dir_fd:
+            write_atomically(dir_fd, "outputs", json.dumps(latest).encode())
 
 
-def _undo_loop(loop: Path, run: Path, work: Path, *, last_attempt: int) -> None:
+def _undo_loop(loop: Path, run_dir: Path, work_dir: Path, *, last_attempt: int) -> None:
     """Restore the files that the finished iterations of a loop have replaced, unless a later attempt has added one."""
-    entries = {entry: moving for entry in loop.glob("*") if (moving := _moving(entry)) is not None}
-    if any(moving.attempt > last_attempt for moving in entries.values()):
+    entries = {entry: manifest for entry in loop.glob("*") if (manifest := _read_manifest(entry)) is not None}
+    if any(manifest.attempt > last_attempt for manifest in entries.values()):
         return
     for entry in sorted(entries, key=lambda entry: -entries[entry].iteration):
-        _undo(entry, run, also_all=True)
+        _roll_back_outputs(entry, run_dir, include_complete=True)
     with suppress(FileNotFoundError):
-        loop.rename(work / f"{ASIDE}{secrets.token_hex(8)}")
+        loop.rename(work_dir / f"{TRASH_PREFIX}{secrets.token_hex(8)}")
 
 
-def _remove_outputs(record: _Moving, run: Path, work: Path, keep: Container[str] = ()) -> None:
+def _remove_outputs(record: _OutputManifest, run_dir: Path, work_dir: Path, keep: Container[str] = ()) -> None:
     """Set aside the recorded outputs that are unchanged, and remove their directories if these are empty."""
     for name, expected in zip(record.names, record.fingerprints, strict=True):
-        if name not in keep and expected and fingerprint(run, name) == expected:
-            with suppress(FileNotFoundError), parent(run, name) as above:
-                os.rename(Path(name).name, work / f"{ASIDE}{secrets.token_hex(8)}", src_dir_fd=above)
-    _remove_made(record, run)
+        if name not in keep and expected and compute_fingerprint(run_dir, name) == expected:
+            with suppress(FileNotFoundError), open_parent(run_dir, name) as parent_fd:
+                os.rename(Path(name).name, work_dir / f"{TRASH_PREFIX}{secrets.token_hex(8)}", src_dir_fd=parent_fd)
+    _remove_created_dirs(record, run_dir)
 
 
-def _remove_made(moving: _Moving, run: Path) -> None:
-    for name in reversed(moving.made):
-        with suppress(OSError), parent(run, name) as above:
-            os.rmdir(Path(name).name, dir_fd=above)
+def _remove_created_dirs(manifest: _OutputManifest, run_dir: Path) -> None:
+    for name in reversed(manifest.created_dirs):
+        with suppress(OSError), open_parent(run_dir, name) as parent_fd:
+            os.rmdir(Path(name).name, dir_fd=parent_fd)
 
 
-def _moving(folder: Path, name: str = "outputs") -> _Moving | None:
+def _read_manifest(directory: Path, name: str = "outputs") -> _OutputManifest | None:
     """Return what moves; None if nothing does yet."""
     try:
-        with entered(folder) as inside:
-            return _Moving(*json.loads(read_regular(name, _MOST_BYTES, folder=inside)))
+        with open_directory(directory) as dir_fd:
+            return _OutputManifest(*json.loads(read_regular_file(name, _MAX_MANIFEST_BYTES, dir_fd=dir_fd)))
     except (OSError, ValueError, TypeError, RecursionError):
         return None
 
 
-def _move(folder: Path, number: int, name: str, run: Path) -> None:
+def _move_output(directory: Path, number: int, name: str, run_dir: Path) -> None:
     """Let an output take its name, unless it has done so."""
-    output, before = folder / "files" / name, folder / "before" / str(number)
+    output, backup = directory / "files" / name, directory / "before" / str(number)
     if not os.path.lexists(output):
         return
-    with parent(run, name, create=True) as above, suppress(FileNotFoundError):  # the folder has another name
-        if os.path.lexists(before):  # somebody has written there since
-            before = before.with_name(secrets.token_hex(8))
+    with (
+        open_parent(run_dir, name, create=True) as parent_fd,
+        suppress(FileNotFoundError),
+    ):  # the folder has another name
+        if os.path.lexists(backup):  # somebody has written there since
+            backup = backup.with_name(secrets.token_hex(8))
         with suppress(FileNotFoundError):
-            os.rename(output.name, before, src_dir_fd=above)
-        os.rename(output, output.name, dst_dir_fd=above)
+            os.rename(output.name, backup, src_dir_fd=parent_fd)
+        os.rename(output, output.name, dst_dir_fd=parent_fd)
 
 
-def _is_partial(folder: Path, moving: _Moving) -> bool:
-    return any(os.path.lexists(folder / "files" / name) for name in moving.names)
+def _is_partial(directory: Path, manifest: _OutputManifest) -> bool:
+    return any(os.path.lexists(directory / "files" / name) for name in manifest.names)
 
 
-def _undo(folder: Path, run: Path, *, also_all: bool = False) -> None:
-    moving = _moving(folder)
-    if moving is None or not (also_all or _is_partial(folder, moving)):
+def _roll_back_outputs(directory: Path, run_dir: Path, *, include_complete: bool = False) -> None:
+    manifest = _read_manifest(directory)
+    if manifest is None or not (include_complete or _is_partial(directory, manifest)):
         return
-    for number, name in enumerate(moving.names):
-        output, before = folder / "files" / name, folder / "before" / str(number)
-        with suppress(OSError), parent(run, name) as above:
-            if not os.path.lexists(output) and os.path.lexists(run / name):
-                if fingerprint(run, name) != moving.fingerprints[number]:
+    for number, name in enumerate(manifest.names):
+        output, backup = directory / "files" / name, directory / "before" / str(number)
+        with suppress(OSError), open_parent(run_dir, name) as parent_fd:
+            if not os.path.lexists(output) and os.path.lexists(run_dir / name):
+                if compute_fingerprint(run_dir, name) != manifest.fingerprints[number]:
                     continue  # another task has written it since
                 output.parent.mkdir(parents=True, exist_ok=True)
-                os.rename(output.name, output, src_dir_fd=above)
-            if os.path.lexists(before):
-                os.rename(before, output.name, dst_dir_fd=above)
-    _remove_made(moving, run)
-    (folder / "outputs").unlink(missing_ok=True)
+                os.rename(output.name, output, src_dir_fd=parent_fd)
+            if os.path.lexists(backup):
+                os.rename(backup, output.name, dst_dir_fd=parent_fd)
+    _remove_created_dirs(manifest, run_dir)
+    (directory / "outputs").unlink(missing_ok=True)
 
 
-def superseded() -> TaskFailed:
+def build_superseded_error() -> TaskFailedError:
     """Return the error of an attempt whose own folder was taken away."""
-    return TaskFailed(Cause.LOST, "another attempt of the task has begun, and this one changes nothing any more")
+    return TaskFailedError(
+        FailureCause.LOST, "another attempt of the task has begun, and this one changes nothing any more"
+    )

@@ -30,235 +30,245 @@ from io import FileIO
 from pathlib import Path
 from typing import IO, Any, BinaryIO, NamedTuple
 
-from warrener.core.errors import InvalidWorkflow, Refused, in_short
-from warrener.core.field_types import EARLIEST
-from warrener.core.ids import RunId, is_name, is_project_name, is_run_id
-from warrener.core.kinds import Kind
-from warrener.core.validation import not_json
-from warrener.db.rows.retention import PastRow
-from warrener.fs.safe_io import MAX_INPUT_BYTES, disk_time_s, read_lines
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
-from warrener.workflow.spec.policy import policy_of
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, describe_error
+from warrener.core.field_types import MIN_DATETIME
+from warrener.core.ids import RunId, is_project_name, is_run_id, is_valid_name
+from warrener.core.kinds import TaskKind
+from warrener.core.validation import find_non_json
+from warrener.db.rows.retention import ArchiveRow
+from warrener.fs.safe_io import MAX_INPUT_BYTES, get_filesystem_time_s, read_lines_limited
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.spec.policy import parse_policy
 
-_HEADER = b"\x1f\x8b\x08"
-_GZIP = 16 + zlib.MAX_WBITS
-_PIECE_BYTES = 1 << 14
-_MAX_CONTENT_BYTES = 1 << 30
+_GZIP_HEADER = b"\x1f\x8b\x08"
+_GZIP_WBITS = 16 + zlib.MAX_WBITS
+_GZIP_CHUNK_BYTES = 1 << 14
+_MAX_MEMBER_BYTES = 1 << 30
 """A member that expands to more counts as damaged: a small file could otherwise fill the memory."""
 
 
 class GzipMember(NamedTuple):
     """A whole member: its place in the file, and its content."""
 
-    begin: int
+    start: int
     end: int
     content: bytes
 
 
-def whole_members(file: BinaryIO, begin: int = 0) -> Iterator[GzipMember]:
+def iter_intact_members(file: BinaryIO, start: int = 0) -> Iterator[GzipMember]:
     """Yield the whole members from a position on; the bytes between two of them are damaged."""
-    while (header := _next_header(file, begin)) is not None:
-        member = _member_at(file, header)
-        begin = header + 1
+    while (header := _find_next_header(file, start)) is not None:
+        member = _read_member(file, header)
+        start = header + 1
         if member is not None:
             yield member
-            begin = member.end
+            start = member.end
 
 
-def whole_until(file: BinaryIO, begin: int = 0) -> int:
+def find_intact_end(file: BinaryIO, start: int = 0) -> int:
     """Return the end of the whole members that follow a position without a gap."""
-    for member in whole_members(file, begin):
-        if member.begin > begin:
+    for member in iter_intact_members(file, start):
+        if member.start > start:
             break
-        begin = member.end
-    return begin
+        start = member.end
+    return start
 
 
-def _next_header(file: BinaryIO, at: int) -> int | None:
-    file.seek(at)
-    kept = b""
-    while piece := file.read(_PIECE_BYTES):
-        kept += piece
-        found = kept.find(_HEADER)
+def _find_next_header(file: BinaryIO, offset: int) -> int | None:
+    file.seek(offset)
+    buffer = b""
+    while chunk := file.read(_GZIP_CHUNK_BYTES):
+        buffer += chunk
+        found = buffer.find(_GZIP_HEADER)
         if found >= 0:
-            return at + found
-        at += max(len(kept) - len(_HEADER) + 1, 0)
-        kept = kept[-len(_HEADER) + 1 :]
+            return offset + found
+        offset += max(len(buffer) - len(_GZIP_HEADER) + 1, 0)
+        buffer = buffer[-len(_GZIP_HEADER) + 1 :]
     return None
 
 
-def _member_at(file: BinaryIO, begin: int) -> GzipMember | None:
+def _read_member(file: BinaryIO, start: int) -> GzipMember | None:
     """Read the member that begins at a position; None if it is damaged, or ends too early."""
-    file.seek(begin)
-    member = zlib.decompressobj(_GZIP)
+    file.seek(start)
+    decompressor = zlib.decompressobj(_GZIP_WBITS)
     content: list[bytes] = []
-    end, size_bytes = begin, 0
-    while piece := file.read(_PIECE_BYTES):
-        end += len(piece)
+    end, size_bytes = start, 0
+    while chunk := file.read(_GZIP_CHUNK_BYTES):
+        end += len(chunk)
         try:
-            content.append(member.decompress(piece))
+            content.append(decompressor.decompress(chunk))
         except zlib.error:
             return None
-        if (size_bytes := size_bytes + len(content[-1])) > _MAX_CONTENT_BYTES:
+        if (size_bytes := size_bytes + len(content[-1])) > _MAX_MEMBER_BYTES:
             return None
-        if member.eof:
-            return GzipMember(begin, end - len(member.unused_data), b"".join(content))
+        if decompressor.eof:
+            return GzipMember(start, end - len(decompressor.unused_data), b"".join(content))
     return None
 
 
 _SUFFIX = ".jsonl.gz"
-_FULL_BYTES = 1 << 28
+_MAX_FILE_BYTES = 1 << 28
 """A file of this size gets no more rows; a new one follows."""
 MAX_EXPORT_BYTES = 1 << 30
 """The largest export that is imported at once: all of its rows are kept in memory."""
 _MAX_ROW_BYTES = 3 * MAX_INPUT_BYTES
 """The largest row has a definition, whose text is escaped again."""
-_FILES_KNOWN = 64
-_PIECE_BYTES_ARCHIVE = 1 << 20
+_MAX_TRACKED_FILES = 64
+_COPY_CHUNK_BYTES = 1 << 20
 
 
-class Archive:
+class ArchiveWriter:
     """The files of one writer below a folder."""
 
-    def __init__(self, folder: Path, writer: str) -> None:
-        self._folder, self._writer = folder, writer
-        self._whole: dict[Path, int] = {}  # up to where files are known to be whole, the latest ones
+    def __init__(self, directory: Path, writer: str) -> None:
+        self._directory, self._writer = directory, writer
+        self._intact_sizes: dict[Path, int] = {}  # up to where files are known to be whole, the latest ones
 
-    def append(self, rows: Sequence[PastRow]) -> None:
+    def append(self, rows: Sequence[ArchiveRow]) -> None:
         """Write rows to the files of the days on which their runs finished; return when they are on the disk.
 
         Raises OSError, and then leaves no part of the failed piece in its file.
         """
-        by_day: dict[str, list[PastRow]] = {}
+        by_day: dict[str, list[ArchiveRow]] = {}
         for row in rows:
             by_day.setdefault(row.finished_at.date().isoformat(), []).append(row)
-        for day, some in by_day.items():
-            lines = "".join(json.dumps({"table": row.table, **row.fields}, ensure_ascii=False) + "\n" for row in some)
+        for day, day_rows in by_day.items():
+            lines = "".join(
+                json.dumps({"table": row.table, **row.fields}, ensure_ascii=False) + "\n" for row in day_rows
+            )
             member = gzip.compress(lines.encode(errors="replace"))
-            self._folder.mkdir(parents=True, exist_ok=True)
-            next(path for path in self._files(day) if self._added(path, member))
+            self._directory.mkdir(parents=True, exist_ok=True)
+            next(path for path in self._iter_paths(day) if self._try_append(path, member))
 
-    def forget(self, now: datetime, kept: timedelta) -> list[Path]:
+    def delete_expired(self, now: datetime, retention: timedelta) -> list[Path]:
         """Remove this writer's files that are unchanged for longer than `kept`; return them. Raises OSError.
 
         The day of a file is that of its runs' ends. A run may come into it long after that: the file stays with it.
         """
-        day = (now - kept).date().isoformat()
-        old = [path for path in self._folder.glob(f"*.{self._writer}*{_SUFFIX}") if _place(path)[:2] < (day, "")]
-        own = [path for path in sorted(old) if _place(path)[1] == self._writer]
-        gone = [path for path in own if disk_time_s(self._folder) - path.stat().st_mtime > kept.total_seconds()]
-        for path in gone:
+        day = (now - retention).date().isoformat()
+        old = [
+            path
+            for path in self._directory.glob(f"*.{self._writer}*{_SUFFIX}")
+            if _parse_file_name(path)[:2] < (day, "")
+        ]
+        own = [path for path in sorted(old) if _parse_file_name(path)[1] == self._writer]
+        expired = [
+            path
+            for path in own
+            if get_filesystem_time_s(self._directory) - path.stat().st_mtime > retention.total_seconds()
+        ]
+        for path in expired:
             path.unlink()
-        return gone
+        return expired
 
-    def _files(self, day: str) -> Iterator[Path]:
+    def _iter_paths(self, day: str) -> Iterator[Path]:
         """Yield the latest file of a day, and then names of new ones."""
-        begun = [_place(path) for path in self._folder.glob(f"{day}.{self._writer}*{_SUFFIX}")]
-        last = max((number for _, writer, number in begun if writer == self._writer), default=1)
+        existing = [_parse_file_name(path) for path in self._directory.glob(f"{day}.{self._writer}*{_SUFFIX}")]
+        last = max((number for _, writer, number in existing if writer == self._writer), default=1)
         for number in itertools.count(last):
-            yield self._folder / f"{day}.{self._writer}{f'.{number}' if number > 1 else ''}{_SUFFIX}"
+            yield self._directory / f"{day}.{self._writer}{f'.{number}' if number > 1 else ''}{_SUFFIX}"
 
-    def _added(self, path: Path, member: bytes) -> bool:
+    def _try_append(self, path: Path, member: bytes) -> bool:
         """Add a member to a file, unless the file is full or does not end with a whole one."""
-        with path.open("ab", buffering=0) as file, _locked(file):
+        with path.open("ab", buffering=0) as file, _lock_exclusively(file):
             size = file.seek(0, os.SEEK_END)
-            if size >= _FULL_BYTES or not self._is_whole(path, size):
+            if size >= _MAX_FILE_BYTES or not self._is_intact(path, size):
                 return False
             try:
-                _write(file, member)
+                _write_all(file, member)
                 os.fsync(file.fileno())
             except OSError:
                 file.truncate(size)
                 raise
         if not size:
-            sync(self._folder)
-        self._whole.pop(path, None)
-        self._whole[path] = size + len(member)
-        if len(self._whole) > _FILES_KNOWN:
-            del self._whole[next(iter(self._whole))]
+            fsync_path(self._directory)
+        self._intact_sizes.pop(path, None)
+        self._intact_sizes[path] = size + len(member)
+        if len(self._intact_sizes) > _MAX_TRACKED_FILES:
+            del self._intact_sizes[next(iter(self._intact_sizes))]
         return True
 
-    def _is_whole(self, path: Path, size: int) -> bool:
-        known = self._whole.get(path, 0)
+    def _is_intact(self, path: Path, size: int) -> bool:
+        known = self._intact_sizes.get(path, 0)
         if known == size:
             return True
         with path.open("rb") as file:
-            return whole_until(file, known if known < size else 0) == size
+            return find_intact_end(file, known if known < size else 0) == size
 
 
 @dataclass(frozen=True, slots=True)
-class Damage:
+class ArchiveDamage:
     """A place in a file that cannot be read."""
 
     path: Path
-    what: str
+    description: str
 
     def __str__(self) -> str:
-        return f"{self.path}: {self.what}"
+        return f"{self.path}: {self.description}"
 
 
-class Archived:
+class ArchiveReader:
     """The readable runs of an archive; `damages` has the others, as far as it was read."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self.damages: list[Damage] = []
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self.damages: list[ArchiveDamage] = []
 
-    def rows(self, run: str) -> list[Mapping[str, Any]]:
+    def read_run(self, run: str) -> list[Mapping[str, Any]]:
         """Return the archived rows of a run, with its definition; none if no file has it."""
-        return gathered(self._rows(f'"{run}"', '{"table": "workflows"'), {run}).get(run, [])
+        return group_rows_by_run(self._iter_rows(f'"{run}"', '{"table": "workflows"'), {run}).get(run, [])
 
-    def rows_of(self, runs: Collection[str]) -> dict[str, list[Mapping[str, Any]]]:
+    def read_runs(self, runs: Collection[str]) -> dict[str, list[Mapping[str, Any]]]:
         """Return the archived rows of each of these runs, as `rows` does, in one reading."""
-        return gathered(self._rows('"'), runs)
+        return group_rows_by_run(self._iter_rows('"'), runs)
 
-    def runs(self) -> Iterator[tuple[RunId, Mapping[str, Any]]]:
+    def iter_runs(self) -> Iterator[tuple[RunId, Mapping[str, Any]]]:
         """Yield the archived runs, the oldest days first; a run may come twice."""
-        for row in self._rows('{"table": "runs"'):
+        for row in self._iter_rows('{"table": "runs"'):
             yield RunId(str(row.get("id"))), row
 
-    def _rows(self, *parts: str) -> Iterator[Mapping[str, Any]]:
+    def _iter_rows(self, *parts: str) -> Iterator[Mapping[str, Any]]:
         """Yield the rows whose lines have one of these parts."""
-        for path in sorted(self._folder.glob(f"*{_SUFFIX}"), key=_place):
-            for lines in self._members(path):
-                yield from self._rows_of(path, lines, parts)
+        for path in sorted(self._directory.glob(f"*{_SUFFIX}"), key=_parse_file_name):
+            for lines in self._iter_members(path):
+                yield from self._parse_rows(path, lines, parts)
 
-    def _rows_of(self, path: Path, lines: str, parts: tuple[str, ...]) -> Iterator[Mapping[str, Any]]:
-        strange = 0
+    def _parse_rows(self, path: Path, lines: str, parts: tuple[str, ...]) -> Iterator[Mapping[str, Any]]:
+        invalid_count = 0
         for line in lines.split("\n"):  # other ends of a line may stand in the texts of a row
             if line.startswith('{"table": "'):
                 if any(part in line for part in parts):
                     try:
                         yield json.loads(line)
                     except ValueError:
-                        strange += 1
+                        invalid_count += 1
             elif line:
-                strange += 1
-        if strange:
-            self.damages.append(Damage(path, f"{strange:,} lines are no rows of a store"))
+                invalid_count += 1
+        if invalid_count:
+            self.damages.append(ArchiveDamage(path, f"{invalid_count:,} lines are no rows of a store"))
 
-    def _members(self, path: Path) -> Iterator[str]:
+    def _iter_members(self, path: Path) -> Iterator[str]:
         end = 0
         try:
             with path.open("rb") as file:
-                for waits in (False, True):
-                    if waits:
-                        _let_writer_end(file.fileno())
-                    for member in whole_members(file, end):
-                        self._skip(path, end, member.begin)
+                for should_wait in (False, True):
+                    if should_wait:
+                        _wait_for_writer(file.fileno())
+                    for member in iter_intact_members(file, end):
+                        self._record_damage(path, end, member.start)
                         end = member.end
                         yield member.content.decode(errors="replace")
-                self._skip(path, end, file.seek(0, os.SEEK_END))
+                self._record_damage(path, end, file.seek(0, os.SEEK_END))
         except OSError as error:
-            self.damages.append(Damage(path, f"it cannot be read: {error.strerror}"))
+            self.damages.append(ArchiveDamage(path, f"it cannot be read: {error.strerror}"))
 
-    def _skip(self, path: Path, begin: int, end: int) -> None:
-        if begin < end:
-            self.damages.append(Damage(path, f"{end - begin:,} bytes from byte {begin:,} on are damaged"))
+    def _record_damage(self, path: Path, start: int, end: int) -> None:
+        if start < end:
+            self.damages.append(ArchiveDamage(path, f"{end - start:,} bytes from byte {start:,} on are damaged"))
 
 
-def gathered(
+def group_rows_by_run(
     rows: Iterable[Mapping[str, Any]], runs: Collection[str] | None = None
 ) -> dict[str, list[Mapping[str, Any]]]:
     """Sort archived rows by their run, each run with its definition; of two equal rows the later one counts.
@@ -275,10 +285,13 @@ def gathered(
         if runs is None or run in runs:
             key = ("id", "n", "upstream", "attempt", "stream", "start")
             found.setdefault(run, {})[(row["table"], *(row.get(name) for name in key))] = row
-    return {run: [*own.values(), *_definitions(own.values(), definitions)] for run, own in found.items()}
+    return {
+        run: [*run_rows.values(), *_select_definitions(run_rows.values(), definitions)]
+        for run, run_rows in found.items()
+    }
 
 
-def _definitions(
+def _select_definitions(
     rows: Iterable[Mapping[str, Any]], definitions: Mapping[object, Mapping[str, Any]]
 ) -> list[Mapping[str, Any]]:
     digests = {row.get("digest") for row in rows if row["table"] == "runs"}
@@ -293,23 +306,23 @@ def read_export(stream: IO[bytes], name: str) -> list[Mapping[str, Any]]:
         OSError: The stream cannot be read, or a line is too long.
     """
     rows, size_bytes = list[Mapping[str, Any]](), 0
-    for line in read_lines(stream, _MAX_ROW_BYTES):
+    for line in read_lines_limited(stream, _MAX_ROW_BYTES):
         if (size_bytes := size_bytes + len(line)) > MAX_EXPORT_BYTES:
-            says = "export fewer runs at a time, with --since and --until"
-            raise Refused(f"{name} is longer than the limit of {MAX_EXPORT_BYTES:,} bytes; {says}")
+            message = "export fewer runs at a time, with --since and --until"
+            raise InvalidRequestError(f"{name} is longer than the limit of {MAX_EXPORT_BYTES:,} bytes; {message}")
         if line.strip():
             try:
                 row = json.loads(line)
             except (ValueError, RecursionError) as error:
-                raise Refused(f"{name} cannot be read as lines of JSON: {error}") from error
+                raise InvalidRequestError(f"{name} cannot be read as lines of JSON: {error}") from error
             is_row = isinstance(row, dict) and isinstance(row.get("table"), str)
             if not is_row or any(isinstance(value, list | dict) for value in row.values()):
-                raise Refused(f"{name} has lines that `warrener archive export` did not write")
+                raise InvalidRequestError(f"{name} has lines that `warrener archive export` did not write")
             rows.append(row)
     return rows
 
 
-def verified(run: str, rows: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+def validate_archived_rows(run: str, rows: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
     """Check the rows of an archived run as input from a stranger.
 
     Definitions are shared by digest between all runs, so each one passes the checks of a submission, and its row is
@@ -324,32 +337,40 @@ def verified(run: str, rows: Sequence[Mapping[str, Any]]) -> list[Mapping[str, A
     found: list[Mapping[str, Any]] = []
     for row in rows:
         try:
-            found.append(_CHECKS.get(row["table"], dict)(row))
-        except (InvalidWorkflow, ValueError, TypeError, KeyError, RecursionError) as error:
-            raise Refused(f"run {run[:40]} has an invalid row in {row['table']}: {in_short(error)}") from error
+            found.append(_ROW_VALIDATORS.get(row["table"], dict)(row))
+        except (InvalidWorkflowError, ValueError, TypeError, KeyError, RecursionError) as error:
+            raise InvalidRequestError(
+                f"run {run[:40]} has an invalid row in {row['table']}: {describe_error(error)}"
+            ) from error
     return found
 
 
-def _verified_definition(row: Mapping[str, Any]) -> Mapping[str, Any]:
-    definition = Definition.parse(json.loads(row["definition"]), converts=False)
+def _validate_definition_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
+    definition = WorkflowDefinition.parse(json.loads(row["definition"]), add_converters=False)
     if definition.digest != row["digest"]:
         raise ValueError("the definition does not match its digest")
-    kept = definition_row(definition, EARLIEST)
-    return {**row, "name": kept.name, "version": kept.version, "definition": kept.definition, "pack": kept.pack}
+    rebuilt = build_definition_row(definition, MIN_DATETIME)
+    return {
+        **row,
+        "name": rebuilt.name,
+        "version": rebuilt.version,
+        "definition": rebuilt.definition,
+        "pack": rebuilt.pack,
+    }
 
 
-def _verified_run(row: Mapping[str, Any]) -> Mapping[str, Any]:
-    if not is_run_id(row["id"]) or not is_name(row["owner"]) or not is_project_name(row["project"]):
+def _validate_run_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
+    if not is_run_id(row["id"]) or not is_valid_name(row["owner"]) or not is_project_name(row["project"]):
         raise ValueError("its id, owner or project is not valid")
     params = json.loads(row["params"])
-    if not isinstance(params, dict) or any(not_json(params)):
+    if not isinstance(params, dict) or any(find_non_json(params)):
         raise ValueError("its parameters are not a JSON object")
     return row
 
 
-def _verified_task(row: Mapping[str, Any]) -> Mapping[str, Any]:
-    policy_of(row["policy"])
-    Kind(row["kind"])
+def _validate_task_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
+    parse_policy(row["policy"])
+    TaskKind(row["kind"])
     if not isinstance(json.loads(row["section"]), dict):  # a worker validates its fields, as it always does
         raise TypeError("its section is not a JSON object")
     if row.get("output") is not None:
@@ -357,10 +378,10 @@ def _verified_task(row: Mapping[str, Any]) -> Mapping[str, Any]:
     return row
 
 
-_CHECKS: Mapping[str, Callable[[Mapping[str, Any]], Mapping[str, Any]]] = {
-    "workflows": _verified_definition,
-    "runs": _verified_run,
-    "tasks": _verified_task,
+_ROW_VALIDATORS: Mapping[str, Callable[[Mapping[str, Any]], Mapping[str, Any]]] = {
+    "workflows": _validate_definition_row,
+    "runs": _validate_run_row,
+    "tasks": _validate_task_row,
 }
 
 
@@ -376,33 +397,33 @@ def copy_archive(source: Path, target: Path) -> None:
         if path.is_file() and not (copy.exists() and copy.stat().st_size >= path.stat().st_size):
             target.mkdir(parents=True, exist_ok=True)
             with path.open("rb") as file:
-                _let_writer_end(file.fileno())
+                _wait_for_writer(file.fileno())
                 size = path.stat().st_size
-                draft = copy.with_name(f".{copy.name}.unfinished")
-                with draft.open("wb") as other:
-                    while size and (piece := file.read(min(size, _PIECE_BYTES_ARCHIVE))):
-                        size -= other.write(piece)
-                    other.flush()
-                    os.fsync(other.fileno())
-                draft.replace(copy)
+                temp_path = copy.with_name(f".{copy.name}.unfinished")
+                with temp_path.open("wb") as temp_file:
+                    while size and (chunk := file.read(min(size, _COPY_CHUNK_BYTES))):
+                        size -= temp_file.write(chunk)
+                    temp_file.flush()
+                    os.fsync(temp_file.fileno())
+                temp_path.replace(copy)
 
 
-def _place(path: Path) -> tuple[str, str, int]:
+def _parse_file_name(path: Path) -> tuple[str, str, int]:
     """Return day, writer and number of a file: the order in which files are read."""
     day, _, rest = path.name.removesuffix(_SUFFIX).partition(".")
     writer, _, number = rest.partition(".")
     return day, writer, int(number) if number.isascii() and number.isdigit() else 1
 
 
-def _write(file: FileIO, content: bytes) -> None:
+def _write_all(file: FileIO, content: bytes) -> None:
     """Write everything, without a buffer: that would try again after a failure."""
-    left = memoryview(content)
-    while left:
-        left = left[file.write(left) or 0 :]
+    remaining = memoryview(content)
+    while remaining:
+        remaining = remaining[file.write(remaining) or 0 :]
 
 
 @contextmanager
-def _locked(file: FileIO) -> Iterator[None]:
+def _lock_exclusively(file: FileIO) -> Iterator[None]:
     """Lock a file for writing. The lock is released explicitly, because forks of a function have the descriptor too."""
     with suppress(OSError):  # some network file systems have no locks
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -413,14 +434,14 @@ def _locked(file: FileIO) -> Iterator[None]:
             fcntl.flock(file, fcntl.LOCK_UN)
 
 
-def _let_writer_end(handle: int) -> None:
+def _wait_for_writer(handle: int) -> None:
     """Wait while a member is being written."""
     with suppress(OSError):
         fcntl.flock(handle, fcntl.LOCK_SH)
         fcntl.flock(handle, fcntl.LOCK_UN)
 
 
-def sync(path: Path) -> None:
+def fsync_path(path: Path) -> None:
     """Wait until a file, or the names in a folder, are on disk."""
     handle = os.open(path, os.O_RDONLY)
     try:

@@ -22,22 +22,22 @@ from pathlib import Path
 from typing import Any
 
 from warrener.config.settings import Settings
-from warrener.core.errors import Refused
-from warrener.db.backup import bring_store_back, copy_store, refuse_used
-from warrener.fs.safe_io import read_bytes, read_text
-from warrener.maintenance.archive import copy_archive, sync
+from warrener.core.errors import InvalidRequestError
+from warrener.db.backup import back_up_store, require_store_unused, restore_store
+from warrener.fs.safe_io import read_bytes, read_text_limited
+from warrener.maintenance.archive import copy_archive, fsync_path
 from warrener.messages.signing import MAX_KEY_FILE_BYTES
 
-_MANIFEST = "manifest.json"
-_FORMAT = 1
-_KEYS = ("*.key", "*.pub")
+_MANIFEST_FILE = "manifest.json"
+_FORMAT_VERSION = 1
+_KEY_PATTERNS = ("*.key", "*.pub")
 
 
 @dataclass(frozen=True, slots=True)
 class Backup:
     """A backup that passed its check."""
 
-    folder: Path
+    directory: Path
     manifest: dict[str, Any]
 
     @property
@@ -45,97 +45,105 @@ class Backup:
         return sum(file["bytes"] for file in self.manifest["files"].values())
 
 
-async def back_up(settings: Settings, folder: Path) -> Backup:
+async def create_backup(settings: Settings, directory: Path) -> Backup:
     """Write a backup of a deployment that may be running.
 
     Raises Refused and StoreUnavailable, and leaves no part then.
     """
-    if folder.exists():  # noqa: ASYNC240 - one look
-        raise Refused(f"{folder} is there already; give each backup a folder of its own")
-    draft = folder.with_name(f".{folder.name}.{os.getpid()}.unfinished")
+    if directory.exists():  # noqa: ASYNC240 - one look
+        raise InvalidRequestError(f"{directory} is there already; give each backup a folder of its own")
+    temp_dir = directory.with_name(f".{directory.name}.{os.getpid()}.unfinished")
     try:
-        draft.mkdir(parents=True, mode=0o700)
-        copied = await copy_store(settings.store_url, draft)
-        _copy_keys(settings.keys_folder, draft / "keys")
-        copy_archive(settings.archive_folder, draft / "archive")
+        temp_dir.mkdir(parents=True, mode=0o700)
+        copied = await back_up_store(settings.store_url, temp_dir)
+        _copy_keys(settings.keys_dir, temp_dir / "keys")
+        copy_archive(settings.archive_dir, temp_dir / "archive")
         manifest = {
-            "format": _FORMAT,
+            "format": _FORMAT_VERSION,
             "warrener": version("warrener"),
             "at": datetime.now(UTC).isoformat(timespec="seconds"),
             "store": {"product": copied.product, "version": copied.version, "migration": copied.migration},
-            "files": {str(path.relative_to(draft)): _describe(path) for path in _files(draft)},
+            "files": {str(path.relative_to(temp_dir)): _describe_file(path) for path in _list_files(temp_dir)},
         }
-        (draft / _MANIFEST).write_text(json.dumps(manifest, indent=1) + "\n")
-        for path in (*_files(draft), *(path for path in draft.rglob("*") if path.is_dir()), draft):
-            sync(path)
-        read_backup(draft)
-        draft.rename(folder)
-        sync(folder.parent)
+        (temp_dir / _MANIFEST_FILE).write_text(json.dumps(manifest, indent=1) + "\n")
+        for path in (*_list_files(temp_dir), *(path for path in temp_dir.rglob("*") if path.is_dir()), temp_dir):
+            fsync_path(path)
+        verify_backup(temp_dir)
+        temp_dir.rename(directory)
+        fsync_path(directory.parent)
     except OSError as error:
-        raise Refused(f"the backup cannot be written to {folder}: {error.strerror or error}") from error
+        raise InvalidRequestError(f"the backup cannot be written to {directory}: {error.strerror or error}") from error
     finally:
-        shutil.rmtree(draft, ignore_errors=True)
-    return Backup(folder, manifest)
+        shutil.rmtree(temp_dir, ignore_errors=True)
+    return Backup(directory, manifest)
 
 
-def read_backup(folder: Path) -> Backup:
+def verify_backup(directory: Path) -> Backup:
     """Check a backup; raises Refused, which names the first file that is missing or differs."""
     try:
-        manifest: dict[str, Any] = json.loads(read_text(folder / _MANIFEST))
-        if manifest["format"] != _FORMAT:
-            raise Refused(f"{folder} was written by Warrener {manifest['warrener']}: use that version, or a newer one")
-        for name, told in manifest["files"].items():
-            if not (folder / name).is_file() or _describe(folder / name) != told:
-                raise Refused(f"the backup {folder} is damaged: {name} is missing, or is not as it was written")
-        for path in _keys_in(folder / "keys"):  # a restore installs all of them
-            if (name := str(path.relative_to(folder))) not in manifest["files"]:
-                raise Refused(f"the backup {folder} is damaged: {name} is not in its manifest; remove that file")
+        manifest: dict[str, Any] = json.loads(read_text_limited(directory / _MANIFEST_FILE))
+        if manifest["format"] != _FORMAT_VERSION:
+            raise InvalidRequestError(
+                f"{directory} was written by Warrener {manifest['warrener']}: use that version, or a newer one"
+            )
+        for name, expected in manifest["files"].items():
+            if not (directory / name).is_file() or _describe_file(directory / name) != expected:
+                raise InvalidRequestError(
+                    f"the backup {directory} is damaged: {name} is missing, or is not as it was written"
+                )
+        for path in _list_keys(directory / "keys"):  # a restore installs all of them
+            if (name := str(path.relative_to(directory))) not in manifest["files"]:
+                raise InvalidRequestError(
+                    f"the backup {directory} is damaged: {name} is not in its manifest; remove that file"
+                )
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
-        raise Refused(f"{folder} is no backup of Warrener: {_MANIFEST} is missing or damaged") from error
-    return Backup(folder, manifest)
+        raise InvalidRequestError(
+            f"{directory} is no backup of Warrener: {_MANIFEST_FILE} is missing or damaged"
+        ) from error
+    return Backup(directory, manifest)
 
 
-async def bring_back(settings: Settings, backup: Backup) -> int:
+async def restore_backup(settings: Settings, backup: Backup) -> int:
     """Put keys, archive and store of a backup in their places; return the number of the new incarnation.
 
     The store comes last. Keys that differ stay beside as `<name>.replaced`; files of the archive only grow.
     """
-    await refuse_used(settings.store_url)  # before anything changes
+    await require_store_unused(settings.store_url)  # before anything changes
     try:
-        _bring_keys_back(backup.folder / "keys", settings.keys_folder)
-        copy_archive(backup.folder / "archive", settings.archive_folder)
+        _restore_keys(backup.directory / "keys", settings.keys_dir)
+        copy_archive(backup.directory / "archive", settings.archive_dir)
     except OSError as error:
-        raise Refused(f"the backup cannot be brought back: {error.filename}: {error.strerror}") from error
-    return await bring_store_back(settings.store_url, backup.folder)
+        raise InvalidRequestError(f"the backup cannot be brought back: {error.filename}: {error.strerror}") from error
+    return await restore_store(settings.store_url, backup.directory)
 
 
 def _copy_keys(source: Path, target: Path) -> None:
     target.mkdir(mode=0o700)
-    for path in _keys_in(source):
+    for path in _list_keys(source):
         _write_private(target / path.name, _read_key(path))
 
 
-def _bring_keys_back(source: Path, target: Path) -> None:
+def _restore_keys(source: Path, target: Path) -> None:
     target.mkdir(parents=True, exist_ok=True, mode=0o700)
-    for path in _keys_in(source):
-        place, content = target / path.name, _read_key(path)
-        if place.exists():
-            if _read_key(place) == content:
+    for path in _list_keys(source):
+        destination, content = target / path.name, _read_key(path)
+        if destination.exists():
+            if _read_key(destination) == content:
                 continue
-            place.replace(place.with_name(f"{place.name}.replaced"))
-        _write_private(place, content)
+            destination.replace(destination.with_name(f"{destination.name}.replaced"))
+        _write_private(destination, content)
 
 
 def _read_key(path: Path) -> bytes:
     try:
         return read_bytes(path, MAX_KEY_FILE_BYTES)
     except OSError as error:
-        raise Refused(f"cannot read the key {path}: {error.strerror}") from error
+        raise InvalidRequestError(f"cannot read the key {path}: {error.strerror}") from error
 
 
-def _keys_in(folder: Path) -> Iterator[Path]:
-    for pattern in _KEYS:
-        yield from sorted(folder.glob(pattern))
+def _list_keys(directory: Path) -> Iterator[Path]:
+    for pattern in _KEY_PATTERNS:
+        yield from sorted(directory.glob(pattern))
 
 
 def _write_private(path: Path, content: bytes) -> None:
@@ -145,10 +153,10 @@ def _write_private(path: Path, content: bytes) -> None:
         os.fsync(file.fileno())
 
 
-def _files(folder: Path) -> list[Path]:
-    return sorted(path for path in folder.rglob("*") if path.is_file())
+def _list_files(directory: Path) -> list[Path]:
+    return sorted(path for path in directory.rglob("*") if path.is_file())
 
 
-def _describe(path: Path) -> dict[str, Any]:
+def _describe_file(path: Path) -> dict[str, Any]:
     with path.open("rb") as file:
         return {"bytes": path.stat().st_size, "sha256": hashlib.file_digest(file, "sha256").hexdigest()}

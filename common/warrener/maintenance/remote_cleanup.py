@@ -10,49 +10,66 @@ from pydantic import TypeAdapter
 
 from warrener.core.ids import RunId, is_run_id
 from warrener.maintenance import remote_cleanup_server
-from warrener.maintenance.site_cleanup import REMOVED_AT_ONCE, AskEnds, Cleaned, FoundFolders, Going, Retention, ends_by
-from warrener.targets.remote.channel import Channel, understood
+from warrener.maintenance.site_cleanup import (
+    REMOVAL_BATCH_SIZE,
+    CleanupCandidate,
+    CleanupResult,
+    Removal,
+    RetentionPolicy,
+    RunStatusLookup,
+    fetch_run_statuses,
+)
+from warrener.targets.remote.channel import RpcChannel, translate_protocol_errors
 
-CLEANER: Final = remote_cleanup_server.__name__
+CLEANUP_SERVER_MODULE: Final = remote_cleanup_server.__name__
 """The program that the channel of a cleaning has to lead to."""
 
 T = TypeVar("T")
 
 
-class FarCleaning:
+class RemoteSiteCleaner:
     """Cleans as `Cleaning` does; its methods raise Unavailable, too. `wait` returns the result of a coroutine."""
 
-    def __init__(self, channel: Channel, ask: AskEnds, wait: Callable[[Any], Any]) -> None:
-        self._channel, self._ask, self._wait = channel, ask, wait
-        self.is_doubtful = False
+    def __init__(self, channel: RpcChannel, get_statuses: RunStatusLookup, wait: Callable[[Any], Any]) -> None:
+        self._channel, self._get_statuses, self._wait = channel, get_statuses, wait
+        self.has_only_unknown_runs = False
 
-    def free_bytes(self) -> int:
-        return self._asked(int, "free_bytes")
+    def get_free_bytes(self) -> int:
+        return self._call(int, "free_bytes")
 
-    def disk_bytes(self) -> int:
-        return self._asked(int, "disk_bytes")
+    def get_disk_bytes(self) -> int:
+        return self._call(int, "disk_bytes")
 
-    def look(self, keeping: Retention) -> Sequence[FoundFolders]:
-        ends = self._ends(self._asked(list[str], "runs"))
-        self.is_doubtful = bool(ends) and not any(ends.values())
-        return [] if self.is_doubtful else self._asked(list[FoundFolders], "look", keeping=asdict(keeping), ends=ends)
+    def scan(self, retention: RetentionPolicy) -> Sequence[CleanupCandidate]:
+        statuses = self._fetch_statuses(self._call(list[str], "runs"))
+        self.has_only_unknown_runs = bool(statuses) and not any(statuses.values())
+        return (
+            []
+            if self.has_only_unknown_runs
+            else self._call(list[CleanupCandidate], "look", keeping=asdict(retention), ends=statuses)
+        )
 
-    def remove(self, going: Sequence[Going]) -> Cleaned:
-        cleaned = Cleaned()
-        for first in range(0, max(1, len(going)), REMOVED_AT_ONCE):
-            some = going[first : first + REMOVED_AT_ONCE]
-            ends = self._ends([one.found.name for one in some])  # a run may have been retried since the look
-            done = self._asked(Cleaned, "remove", going=list(map(asdict, some)), ends=ends)
-            cleaned.gone += [one for one in some if one in done.gone]
-            cleaned.trouble = list(dict.fromkeys(cleaned.trouble + done.trouble))
-        return cleaned
+    def remove(self, removals: Sequence[Removal]) -> CleanupResult:
+        result = CleanupResult()
+        for first in range(0, max(1, len(removals)), REMOVAL_BATCH_SIZE):
+            batch = removals[first : first + REMOVAL_BATCH_SIZE]
+            statuses = self._fetch_statuses(
+                [removal.candidate.name for removal in batch]
+            )  # a run may have been retried since the look
+            batch_result = self._call(CleanupResult, "remove", going=list(map(asdict, batch)), ends=statuses)
+            result.removed += [removal for removal in batch if removal in batch_result.removed]
+            result.errors = list(dict.fromkeys(result.errors + batch_result.errors))
+        return result
 
-    def _ends(self, names: Collection[str]) -> remote_cleanup_server.ToldEnds:
+    def _fetch_statuses(self, names: Collection[str]) -> remote_cleanup_server.RunStatusMap:
         runs = [RunId(name) for name in names if is_run_id(name)]
-        known = {run: (end.over_s, end.retriable) for run, end in ends_by(self._ask, runs).items()}
+        known = {
+            run: (status.over_s, status.retriable)
+            for run, status in fetch_run_statuses(self._get_statuses, runs).items()
+        }
         return {run: known.get(run) for run in runs}
 
-    def _asked(self, shape: type[T], do: str, **said: Any) -> T:
-        answer = self._wait(self._channel.ask(do, **said))
-        with understood():
-            return TypeAdapter(shape).validate_python(answer)
+    def _call(self, result_type: type[T], method: str, **arguments: Any) -> T:
+        response = self._wait(self._channel.call(method, **arguments))
+        with translate_protocol_errors():
+            return TypeAdapter(result_type).validate_python(response)

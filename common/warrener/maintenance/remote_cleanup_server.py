@@ -11,47 +11,53 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from warrener.core.ids import RunId
-from warrener.fs.site import Site
-from warrener.maintenance.site_cleanup import Cleaning, FoundFolders, Going, Retention, left_by_runs
-from warrener.targets.remote.rpc_server import answer_by
+from warrener.fs.site import SiteLayout
+from warrener.maintenance.site_cleanup import CleanupCandidate, Removal, RetentionPolicy, SiteCleaner, list_run_entries
+from warrener.targets.remote.rpc_server import serve_rpc
 
-ToldEnds = Mapping[RunId, tuple[float | None, bool] | None]
+RunStatusMap = Mapping[RunId, tuple[float | None, bool] | None]
 """For each run, since when it is over, and whether it may be retried; None if the store does not know it."""
 
 
-class _End(NamedTuple):
+class _RunStatus(NamedTuple):
     over_s: float | None = None
     retriable: bool = False
 
 
-def main(said: dict[str, Any]) -> None:
+def main(options: dict[str, Any]) -> None:
     """Serve on the standard streams. `said` tells the folder."""
-    answer_by(_Cleaner(Site("there", Path(said["root"]))))
+    serve_rpc(_CleanupServer(SiteLayout("there", Path(options["root"]))))
 
 
-class _Cleaner:
+class _CleanupServer:
     """The questions that are answered. They come one by one, so each may wait for the disk."""
 
-    def __init__(self, site: Site) -> None:
-        self._site, self._cleaning = site, Cleaning(site, self._ends)
-        self._told: ToldEnds = {}
+    def __init__(self, site: SiteLayout) -> None:
+        self._site, self._cleaner = site, SiteCleaner(site, self._get_statuses)
+        self._statuses: RunStatusMap = {}
 
-    async def free_bytes(self) -> int:
-        return self._cleaning.free_bytes()
+    async def get_free_bytes(self) -> int:
+        return self._cleaner.get_free_bytes()
 
-    async def disk_bytes(self) -> int:
-        return self._cleaning.disk_bytes()
+    async def get_disk_bytes(self) -> int:
+        return self._cleaner.get_disk_bytes()
 
-    async def runs(self) -> Any:
-        return list(left_by_runs(self._site))
+    async def list_runs(self) -> Any:
+        return list(list_run_entries(self._site))
 
-    async def look(self, keeping: dict[str, Any], ends: ToldEnds) -> Any:
-        self._told = ends
-        return [asdict(found) for found in self._cleaning.look(Retention(**keeping))]
+    async def scan(self, retention: dict[str, Any], statuses: RunStatusMap) -> Any:
+        self._statuses = statuses
+        return [asdict(found) for found in self._cleaner.scan(RetentionPolicy(**retention))]
 
-    async def remove(self, going: list[Any], ends: ToldEnds) -> Any:
-        self._told = ends
-        return asdict(self._cleaning.remove([Going(FoundFolders(**one["found"]), one["why"]) for one in going]))
+    async def remove(self, removals: list[Any], statuses: RunStatusMap) -> Any:
+        self._statuses = statuses
+        return asdict(
+            self._cleaner.remove(
+                [Removal(CleanupCandidate(**removal["found"]), removal["why"]) for removal in removals]
+            )
+        )
 
-    def _ends(self, runs: Collection[RunId]) -> Mapping[RunId, _End]:
-        return {run: _End(*end) for run in runs if (end := self._told.get(run, _End())) is not None}
+    def _get_statuses(self, runs: Collection[RunId]) -> Mapping[RunId, _RunStatus]:
+        return {
+            run: _RunStatus(*status) for run in runs if (status := self._statuses.get(run, _RunStatus())) is not None
+        }

@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Collection
 from datetime import datetime
 
-from warrener.core.field_types import LONGEST_S
+from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import RunId
-from warrener.core.run_states import FINAL, RunState
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
-from warrener.messages.control import RunEnd
+from warrener.messages.control import RunCompletion
 
 
-def ends_of(tx: Transaction, runs: Collection[RunId], now: datetime) -> list[RunEnd]:
+def load_run_statuses(tx: Transaction, runs: Collection[RunId], now: datetime) -> list[RunCompletion]:
     """Return for each of these runs whether it is over; runs that the store does not have are left out."""
-    return [_end(row, now) for row in tx.runs.load(runs).values()]
+    return [_build_run_status(row, now) for row in tx.runs.load(runs).values()]
 
 
-def _end(row: RunRow, now: datetime) -> RunEnd:
-    if row.state not in FINAL or row.finished_at is None:
-        return RunEnd(run=row.id)
-    over_s = min(max(0.0, (now - row.finished_at).total_seconds()), LONGEST_S)
-    return RunEnd(run=row.id, over_s=over_s, retriable=row.state != RunState.SUCCEEDED)
+def _build_run_status(row: RunRow, now: datetime) -> RunCompletion:
+    if row.state not in FINAL_RUN_STATES or row.finished_at is None:
+        return RunCompletion(run=row.id)
+    over_s = min(max(0.0, (now - row.finished_at).total_seconds()), MAX_DURATION_S)
+    return RunCompletion(run=row.id, over_s=over_s, retriable=row.state != RunState.SUCCEEDED)

@@ -17,175 +17,184 @@ from pathlib import Path
 from typing import Final, Literal, Protocol
 
 from warrener.core.ids import RunId, is_project_name
-from warrener.environments.lifecycle import UNMARKED, mark_use, unused, uses_folder, uses_of
+from warrener.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, list_uses, lock_if_unused, record_use
 from warrener.fs.cache import is_in_use
-from warrener.fs.removal import Measured, Step, empty_aside, measure, set_aside
-from warrener.fs.safe_io import append_regular, disk_time_s, entered
-from warrener.fs.site import Site
-from warrener.targets.attempt_dir import is_at_work
+from warrener.fs.removal import DiskUsage, FileCallback, empty_trash, measure_disk_usage, move_to_trash
+from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_for_append
+from warrener.fs.site import SiteLayout
+from warrener.targets.attempt_dir import is_running
 
-_RUN: Final = re.compile(r"([0-9a-hjkmnp-tv-z]{16})")
-_PROJECT: Final = re.compile(r"([a-z0-9-]{1,64})")
-_ATTEMPT: Final = re.compile(r"(?:lost-)?([0-9a-hjkmnp-tv-z]{16})-\d{1,9}-\d{1,9}")
-_ENVIRONMENT: Final = re.compile(r"([0-9a-f]{32})")
-_INPUT: Final = re.compile(r"([0-9a-f]{64}|\.[0-9a-f]{16}\.part)")
+_RUN_PATTERN: Final = re.compile(r"([0-9a-hjkmnp-tv-z]{16})")
+_PROJECT_PATTERN: Final = re.compile(r"([a-z0-9-]{1,64})")
+_ATTEMPT_PATTERN: Final = re.compile(r"(?:lost-)?([0-9a-hjkmnp-tv-z]{16})-\d{1,9}-\d{1,9}")
+_ENVIRONMENT_PATTERN: Final = re.compile(r"([0-9a-f]{32})")
+_INPUT_PATTERN: Final = re.compile(r"([0-9a-f]{64}|\.[0-9a-f]{16}\.part)")
 
-Place = tuple[Path, str]
+DirectoryEntry = tuple[Path, str]
 """A folder, and a name in it."""
 
 
 @dataclass(frozen=True, slots=True)
-class UsedEnvironment:
+class EnvironmentUsage:
     """An environment, and its runs, each with the time of its last use."""
 
-    folder: Path
+    directory: Path
     uses: Mapping[RunId, float]
-    marks: Mapping[str, float]
+    markers: Mapping[str, float]
     """All marks as they stand there, also unknown ones."""
 
     @property
-    def places(self) -> list[Place]:
-        return [(self.folder.parent, self.folder.name), (self.folder.parent, uses_folder(self.folder).name)]
+    def entries(self) -> list[DirectoryEntry]:
+        return [
+            (self.directory.parent, self.directory.name),
+            (self.directory.parent, get_uses_dir(self.directory).name),
+        ]
 
 
-def left_by_runs(site: Site) -> dict[RunId, list[Place]]:
+def list_run_entries(site: SiteLayout) -> dict[RunId, list[DirectoryEntry]]:
     """Return the places with folders of runs."""
-    found: dict[RunId, list[Place]] = {}
-    folders = [(folder, _RUN) for folder in (*run_folders(site), site.replaced)]
-    folders += [(folder, _ATTEMPT) for folder in (site.attempts, site.outputs, site.work)]
-    for folder, pattern in folders:
-        for run, name in _named(folder, pattern):
-            found.setdefault(RunId(run), []).append((folder, name))
+    found: dict[RunId, list[DirectoryEntry]] = {}
+    directories = [(directory, _RUN_PATTERN) for directory in (*list_project_dirs(site), site.replaced_dir)]
+    directories += [(directory, _ATTEMPT_PATTERN) for directory in (site.attempts_dir, site.outputs_dir, site.work_dir)]
+    for directory, pattern in directories:
+        for run, name in _iter_matching_names(directory, pattern):
+            found.setdefault(RunId(run), []).append((directory, name))
     return found
 
 
-def run_folders(site: Site) -> list[Path]:
+def list_project_dirs(site: SiteLayout) -> list[Path]:
     """Return the folders that hold the folders of runs: one for each project."""
-    named = sorted(name for _, name in _named(site.runs, _PROJECT) if is_project_name(name))
-    return [site.runs, *(site.runs / name for name in named if _is_open(site.runs / name))]
+    named = sorted(name for _, name in _iter_matching_names(site.runs_dir, _PROJECT_PATTERN) if is_project_name(name))
+    return [site.runs_dir, *(site.runs_dir / name for name in named if _is_readable_directory(site.runs_dir / name))]
 
 
-def _is_open(folder: Path) -> bool:
+def _is_readable_directory(directory: Path) -> bool:
     """Tell whether a name leads to a readable folder: other things beside runs may come from jobs."""
     try:
-        with entered(folder):
+        with open_directory(directory):
             return True
     except OSError:
         return False
 
 
-def environments_of(site: Site) -> list[UsedEnvironment]:
+def list_environments(site: SiteLayout) -> list[EnvironmentUsage]:
     """Return the environments of a site."""
-    return [_used(site.environments / name) for _, name in _named(site.environments, _ENVIRONMENT)]
+    return [
+        _load_environment_usage(site.environments_dir / name)
+        for _, name in _iter_matching_names(site.environments_dir, _ENVIRONMENT_PATTERN)
+    ]
 
 
-def inputs_of(site: Site) -> list[str]:
+def list_cached_inputs(site: SiteLayout) -> list[str]:
     """Return the names of the files that are kept for other runs, and of those that did not arrive as a whole."""
-    return [name for _, name in _named(site.inputs, _INPUT)]
+    return [name for _, name in _iter_matching_names(site.input_cache_dir, _INPUT_PATTERN)]
 
 
-def _used(folder: Path) -> UsedEnvironment:
-    marks = uses_of(folder)
-    if not marks:
+def _load_environment_usage(directory: Path) -> EnvironmentUsage:
+    markers = list_uses(directory)
+    if not markers:
         with suppress(OSError):
-            mark_use(folder, UNMARKED)
-            marks = uses_of(folder)
-    uses = {RunId(name): at for name, at in marks.items() if _RUN.fullmatch(name)}
-    return UsedEnvironment(folder, uses, marks)
+            record_use(directory, UNKNOWN_RUN)
+            markers = list_uses(directory)
+    uses = {RunId(name): at for name, at in markers.items() if _RUN_PATTERN.fullmatch(name)}
+    return EnvironmentUsage(directory, uses, markers)
 
 
-def _named(folder: Path, pattern: re.Pattern[str]) -> Iterator[tuple[str, str]]:
+def _iter_matching_names(directory: Path, pattern: re.Pattern[str]) -> Iterator[tuple[str, str]]:
     """Yield the names of one kind in a folder; other names belong to somebody else."""
-    with suppress(FileNotFoundError), entered(folder) as inside, os.scandir(inside) as entries:
+    with suppress(FileNotFoundError), open_directory(directory) as dir_fd, os.scandir(dir_fd) as entries:
         for entry in entries:
             if match := pattern.fullmatch(entry.name):
                 yield match[1], entry.name
 
 
-RETRIED_WITHIN_S: Final = 30 * 86_400.0
+RETRIABLE_RETENTION_S: Final = 30 * 86_400.0
 """How long the folders of a failed run go by age alone, however full the disk is: the run may be retried."""
 
-KEPT_S: Final = 30 * 86_400.0
+DEFAULT_RETENTION_S: Final = 30 * 86_400.0
 """How long every folder stays, unless a setting or option says otherwise."""
-_ENOUGH_BYTES: Final = 10 * 10**9
+_MAX_FREE_TARGET_BYTES: Final = 10 * 10**9
 
 
 @dataclass(frozen=True, slots=True)
-class FoundFolders:
+class CleanupCandidate:
     """The folders of a run at a site, an environment, or a file that was kept for other runs."""
 
-    what: Literal["run", "environment", "input"]
+    kind: Literal["run", "environment", "input"]
     name: str
     size_bytes: int
-    unneeded_s: float | None
+    idle_s: float | None
     """How long it has been unneeded; None while it is needed."""
     retriable: bool = False
     """Whether it belongs to a run that may be retried."""
 
 
 @dataclass(frozen=True, slots=True)
-class Retention:
+class RetentionPolicy:
     """The rule for folders. Each of the first three fields is a reason by itself; None is none."""
 
     older_than_s: float | None = None
     """Folders go that were unneeded for this long."""
-    most_bytes: int | None = None
+    max_bytes: int | None = None
     """Folders go until the rest has no more bytes than this."""
     free_bytes: int | None = None
     """Folders go until this much of the disk is free."""
-    at_least_s: float = 0.0
+    min_age_s: float = 0.0
     """Folders that were needed within this time stay, however full the disk is."""
 
 
-def keeping_of(keep_s: float | None, disk_bytes: int) -> Retention:
+def get_default_retention(retention_s: float | None, disk_bytes: int) -> RetentionPolicy:
     """Return the default rule of a site: by age as the setting says, otherwise by age once its disk is nearly full."""
-    if keep_s is not None:
-        return Retention(older_than_s=keep_s)
-    return Retention(free_bytes=min(disk_bytes // 10, _ENOUGH_BYTES), at_least_s=KEPT_S)
+    if retention_s is not None:
+        return RetentionPolicy(older_than_s=retention_s)
+    return RetentionPolicy(free_bytes=min(disk_bytes // 10, _MAX_FREE_TARGET_BYTES), min_age_s=DEFAULT_RETENTION_S)
 
 
 @dataclass(frozen=True, slots=True)
-class Going:
+class Removal:
     """A folder that should go, and the reason."""
 
-    found: FoundFolders
-    why: Literal["age", "size", "free space"]
+    candidate: CleanupCandidate
+    reason: Literal["age", "size", "free space"]
 
 
-def what_goes(found: Iterable[FoundFolders], keeping: Retention, free_bytes: int) -> Sequence[Going]:
+def select_removals(
+    found: Iterable[CleanupCandidate], retention: RetentionPolicy, free_bytes: int
+) -> Sequence[Removal]:
     """Choose the folders that go, in this order. `free_bytes` are the free bytes of the site's disk."""
-    there = list(found)
-    taken_bytes = sum(one.size_bytes for one in there)
-    going: list[Going] = []
-    for unneeded_s, one in sorted(
-        ((one.unneeded_s, one) for one in there if one.unneeded_s is not None), key=lambda pair: -pair[0]
+    candidates = list(found)
+    used_bytes = sum(candidate.size_bytes for candidate in candidates)
+    removals: list[Removal] = []
+    for unneeded_s, candidate in sorted(
+        ((candidate.idle_s, candidate) for candidate in candidates if candidate.idle_s is not None),
+        key=lambda pair: -pair[0],
     ):
-        spared_s = max(keeping.at_least_s, RETRIED_WITHIN_S if one.retriable else 0.0)
-        if keeping.older_than_s is not None and unneeded_s >= keeping.older_than_s:
-            going.append(Going(one, "age"))
-        elif unneeded_s < spared_s:
+        protected_s = max(retention.min_age_s, RETRIABLE_RETENTION_S if candidate.retriable else 0.0)
+        if retention.older_than_s is not None and unneeded_s >= retention.older_than_s:
+            removals.append(Removal(candidate, "age"))
+        elif unneeded_s < protected_s:
             continue
-        elif keeping.most_bytes is not None and taken_bytes > keeping.most_bytes:
-            going.append(Going(one, "size"))
-        elif keeping.free_bytes is not None and free_bytes < keeping.free_bytes:
-            going.append(Going(one, "free space"))
+        elif retention.max_bytes is not None and used_bytes > retention.max_bytes:
+            removals.append(Removal(candidate, "size"))
+        elif retention.free_bytes is not None and free_bytes < retention.free_bytes:
+            removals.append(Removal(candidate, "free space"))
         else:
             continue
-        taken_bytes -= one.size_bytes
-        free_bytes += one.size_bytes
-    return going
+        used_bytes -= candidate.size_bytes
+        free_bytes += candidate.size_bytes
+    return removals
 
 
-_ASKED_AT_ONCE = 500
-REMOVED_AT_ONCE = 50
-_DOUBTED_S = 7 * 86_400.0
+_STATUS_BATCH_SIZE = 500
+REMOVAL_BATCH_SIZE = 50
+_UNKNOWN_RUN_RETENTION_S = 7 * 86_400.0
 """How long folders stay that may belong to an unknown run: of another store, or with an unmarked use."""
-_TOLD_FOR_S = 90 * 86_400.0
+_REMOVAL_MARKER_RETENTION_S = 90 * 86_400.0
 """How long the site remembers that a run lost its folder."""
 
 
-class KnownEnd(Protocol):
-    """The end of a run, as `warrener.messages.control.RunEnd` has it. Hosts behind SSH cannot load that module."""
+class RunStatusLike(Protocol):
+    """The end of a run, as `warrener.messages.control.RunCompletion` has it. Hosts behind SSH cannot load that module."""
 
     @property
     def over_s(self) -> float | None: ...
@@ -193,222 +202,255 @@ class KnownEnd(Protocol):
     def retriable(self) -> bool: ...
 
 
-AskEnds = Callable[[Collection[RunId]], Mapping[RunId, KnownEnd]]
+RunStatusLookup = Callable[[Collection[RunId]], Mapping[RunId, RunStatusLike]]
 """Asks which of some runs are over; a run that is missing in the answer is unknown. Raises without an answer."""
 
 
-class Stopped(Exception):
+class CleanupStoppedError(Exception):
     """Raised by a `step` to end a cleaning; the next one finishes it."""
 
 
 @dataclass(slots=True)
-class Cleaned:
+class CleanupResult:
     """The result of a cleaning."""
 
-    gone: list[Going] = field(default_factory=list)
-    trouble: list[str] = field(default_factory=list)
+    removed: list[Removal] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
 
 
-class Cleaning:
+class SiteCleaner:
     """Cleans one site. Its methods wait for the disk, and call `step` before each file."""
 
-    def __init__(self, site: Site, ask: AskEnds, *, step: Step = lambda: None) -> None:
-        self._site, self._ask, self._step = site, ask, step
-        self._places: dict[str, list[Place]] = {}
-        self._used: dict[str, UsedEnvironment] = {}
-        self._spent: list[Place] = []
-        self._known: set[RunId] = set()
-        self._looked_s = 0.0
+    def __init__(
+        self, site: SiteLayout, get_statuses: RunStatusLookup, *, on_file: FileCallback = lambda: None
+    ) -> None:
+        self._site, self._get_statuses, self._on_file = site, get_statuses, on_file
+        self._entries: dict[str, list[DirectoryEntry]] = {}
+        self._environments: dict[str, EnvironmentUsage] = {}
+        self._stale_markers: list[DirectoryEntry] = []
+        self._known_runs: set[RunId] = set()
+        self._scanned_at_s = 0.0
         """When the last look began, by the clock of the disk."""
-        self.is_doubtful = False
+        self.has_only_unknown_runs = False
         """Whether the site has runs and the store knows none of them: perhaps it is that of another deployment, so all
         stays."""
 
-    def free_bytes(self) -> int:
+    def get_free_bytes(self) -> int:
         """Return the free bytes of the site's disk; raises OSError without a site."""
         disk = os.statvfs(self._site.root)
         return disk.f_bavail * disk.f_frsize
 
-    def disk_bytes(self) -> int:
+    def get_disk_bytes(self) -> int:
         """Return the size of the site's disk; raises OSError without a site."""
         disk = os.statvfs(self._site.root)
         return disk.f_blocks * disk.f_frsize
 
-    def look(self, keeping: Retention) -> Sequence[FoundFolders]:
+    def scan(self, retention: RetentionPolicy) -> Sequence[CleanupCandidate]:
         """Return the folders of the site.
 
         Those that must stay by this rule are measured only as far as their size counts.
         """
-        self._looked_s, since_s = disk_time_s(self._site.root), _youngest_s(keeping)
-        left, environments = left_by_runs(self._site), environments_of(self._site)
-        runs = {*left, *(run for one in environments for run in one.uses)} - {UNMARKED}
-        ends = ends_by(self._ask, runs)
-        self._known = set(ends)
-        self.is_doubtful = bool(runs) and not ends
-        if self.is_doubtful:
+        self._scanned_at_s, min_age_s = get_filesystem_time_s(self._site.root), _get_min_age_s(retention)
+        run_entries, environments = list_run_entries(self._site), list_environments(self._site)
+        runs = {*run_entries, *(run for item in environments for run in item.uses)} - {UNKNOWN_RUN}
+        statuses = fetch_run_statuses(self._get_statuses, runs)
+        self._known_runs = set(statuses)
+        self.has_only_unknown_runs = bool(runs) and not statuses
+        if self.has_only_unknown_runs:
             return []
-        found = [self._left(run, places, ends, since_s) for run, places in left.items()]
-        found += [self._environment(one, ends, since_s) for one in environments]
-        return [one for one in found if one is not None] + [self._input(name) for name in inputs_of(self._site)]
+        found = [self._scan_run(run, entries, statuses, min_age_s) for run, entries in run_entries.items()]
+        found += [self._scan_environment(item, statuses, min_age_s) for item in environments]
+        return [item for item in found if item is not None] + [
+            self._scan_input(name) for name in list_cached_inputs(self._site)
+        ]
 
-    def remove(self, going: Sequence[Going]) -> Cleaned:
+    def remove(self, removals: Sequence[Removal]) -> CleanupResult:
         """Remove these folders, unless they are needed again by now; also finish the work of earlier cleanings."""
-        cleaned = Cleaned()
-        self._empty(cleaned)
-        rest = iter(going)
-        while some := list(islice(rest, REMOVED_AT_ONCE)):
-            runs = {RunId(one.found.name) for one in some if one.found.what == "run"}
-            uses = {run for one in some if one.found.what == "environment" for run in self._used[one.found.name].uses}
-            ends = ends_by(self._ask, runs | uses)
-            for one in some:
+        result = CleanupResult()
+        self._empty_trash(result)
+        rest = iter(removals)
+        while batch := list(islice(rest, REMOVAL_BATCH_SIZE)):
+            runs = {RunId(removal.candidate.name) for removal in batch if removal.candidate.kind == "run"}
+            uses = {
+                run
+                for removal in batch
+                if removal.candidate.kind == "environment"
+                for run in self._environments[removal.candidate.name].uses
+            }
+            statuses = fetch_run_statuses(self._get_statuses, runs | uses)
+            for removal in batch:
                 try:
-                    if self._set_aside(one.found, ends):
-                        cleaned.gone.append(one)
+                    if self._trash_if_unused(removal.candidate, statuses):
+                        result.removed.append(removal)
                 except OSError as error:
-                    cleaned.trouble.append(f"{one.found.what} {one.found.name}: {error.strerror or error}")
-            self._empty(cleaned)
-        self._forget()
-        return cleaned
+                    result.errors.append(
+                        f"{removal.candidate.kind} {removal.candidate.name}: {error.strerror or error}"
+                    )
+            self._empty_trash(result)
+        self._delete_stale_markers()
+        return result
 
     # ── looking ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _left(
-        self, run: RunId, places: list[Place], ends: Mapping[RunId, KnownEnd], since_s: float | None
-    ) -> FoundFolders | None:
+    def _scan_run(
+        self,
+        run: RunId,
+        entries: list[DirectoryEntry],
+        statuses: Mapping[RunId, RunStatusLike],
+        min_age_s: float | None,
+    ) -> CleanupCandidate | None:
         """Return the folders of a run. They are unneeded since the run's end, or since their last change."""
-        end = ends.get(run)
-        over_s = float("inf") if end is None else end.over_s
-        if since_s is not None and (over_s is None or over_s < since_s):
+        status = statuses.get(run)
+        over_s = float("inf") if status is None else status.over_s
+        if min_age_s is not None and (over_s is None or over_s < min_age_s):
             return None
-        self._places[run] = places
-        taken = self._measured(places)
-        unneeded_s = None if over_s is None else max(0.0, min(over_s, self._looked_s - taken.changed_s))
-        if end is None and unneeded_s is not None:
-            unneeded_s = _undoubted(unneeded_s) if taken.files else None
-        return FoundFolders("run", run, taken.size_bytes, unneeded_s, retriable=end is not None and end.retriable)
-
-    def _environment(
-        self, used: UsedEnvironment, ends: Mapping[RunId, KnownEnd], since_s: float | None
-    ) -> FoundFolders | None:
-        """Return an environment. It is unneeded since the end of its last run."""
-        since: dict[RunId, float | None] = {
-            run: ends[run].over_s if run in ends else _undoubted(self._looked_s - at) for run, at in used.uses.items()
-        }
-        over = {run: over_s for run, over_s in since.items() if over_s is not None}
-        last_s = min(over.values(), default=None)
-        unneeded_s = last_s if len(over) == len(since) else None
-        retriable = {run for run in over if run in ends and ends[run].retriable}
-        last = min(over, key=lambda run: over[run], default=None)
-        self._spent += [(uses_folder(used.folder), run) for run in over.keys() - retriable - {last}]
-        if since_s is not None and (unneeded_s is None or unneeded_s < since_s):
-            return None
-        name = used.folder.name
-        self._used[name], self._places[name] = used, used.places
-        return FoundFolders(
-            "environment", name, self._measured(used.places).size_bytes, unneeded_s, retriable=bool(retriable)
+        self._entries[run] = entries
+        usage = self._measure(entries)
+        unneeded_s = None if over_s is None else max(0.0, min(over_s, self._scanned_at_s - usage.changed_at_s))
+        if status is None and unneeded_s is not None:
+            unneeded_s = _apply_unknown_run_delay(unneeded_s) if usage.files else None
+        return CleanupCandidate(
+            "run", run, usage.size_bytes, unneeded_s, retriable=status is not None and status.retriable
         )
 
-    def _input(self, name: str) -> FoundFolders:
+    def _scan_environment(
+        self, used: EnvironmentUsage, statuses: Mapping[RunId, RunStatusLike], min_age_s: float | None
+    ) -> CleanupCandidate | None:
+        """Return an environment. It is unneeded since the end of its last run."""
+        since: dict[RunId, float | None] = {
+            run: statuses[run].over_s if run in statuses else _apply_unknown_run_delay(self._scanned_at_s - at)
+            for run, at in used.uses.items()
+        }
+        finished = {run: over_s for run, over_s in since.items() if over_s is not None}
+        last_s = min(finished.values(), default=None)
+        unneeded_s = last_s if len(finished) == len(since) else None
+        retriable = {run for run in finished if run in statuses and statuses[run].retriable}
+        last = min(finished, key=lambda run: finished[run], default=None)
+        self._stale_markers += [(get_uses_dir(used.directory), run) for run in finished.keys() - retriable - {last}]
+        if min_age_s is not None and (unneeded_s is None or unneeded_s < min_age_s):
+            return None
+        name = used.directory.name
+        self._environments[name], self._entries[name] = used, used.entries
+        return CleanupCandidate(
+            "environment", name, self._measure(used.entries).size_bytes, unneeded_s, retriable=bool(retriable)
+        )
+
+    def _scan_input(self, name: str) -> CleanupCandidate:
         """Return a kept file. It is unneeded since its last use."""
-        self._places[name] = [(self._site.inputs, name)]
-        taken = self._measured(self._places[name])
-        unneeded_s = None if self._is_in_use(name) else max(0.0, self._looked_s - taken.changed_s)
-        return FoundFolders("input", name, taken.size_bytes, unneeded_s)
+        self._entries[name] = [(self._site.input_cache_dir, name)]
+        usage = self._measure(self._entries[name])
+        unneeded_s = None if self._is_in_use(name) else max(0.0, self._scanned_at_s - usage.changed_at_s)
+        return CleanupCandidate("input", name, usage.size_bytes, unneeded_s)
 
     def _is_in_use(self, name: str) -> bool:
         try:
-            return is_in_use(name, (self._site.inputs / name).lstat(), self._looked_s)
+            return is_in_use(name, (self._site.input_cache_dir / name).lstat(), self._scanned_at_s)
         except OSError:
             return False
 
-    def _measured(self, places: Sequence[Place]) -> Measured:
-        taken = Measured()
-        for folder, name in places:
-            measure(folder, name, taken, self._step)
-        return taken
+    def _measure(self, entries: Sequence[DirectoryEntry]) -> DiskUsage:
+        usage = DiskUsage()
+        for directory, name in entries:
+            measure_disk_usage(directory, name, usage, self._on_file)
+        return usage
 
     # ── removing ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _set_aside(self, found: FoundFolders, ends: Mapping[RunId, KnownEnd]) -> bool:
+    def _trash_if_unused(self, candidate: CleanupCandidate, statuses: Mapping[RunId, RunStatusLike]) -> bool:
         """Set a folder aside, unless it is needed again; raises OSError if it cannot go."""
-        if found.what == "input":
-            return not self._is_in_use(found.name) and self._vanish(found.name)
-        if found.what == "environment":
-            used = self._used[found.name]
-            if any(self._lives(run, ends, found) for run in used.uses):
+        if candidate.kind == "input":
+            return not self._is_in_use(candidate.name) and self._trash_entries(candidate.name)
+        if candidate.kind == "environment":
+            used = self._environments[candidate.name]
+            if any(self._is_still_needed(run, statuses, candidate) for run in used.uses):
                 return False
-            self._tell({run for run in used.uses if run in ends and ends[run].retriable})
-            with unused(used.folder, used.marks) as free:
-                return free and self._vanish(found.name)
-        if self._lives(RunId(found.name), ends, found) or self._is_at_work(found.name):
+            self._write_removal_markers({run for run in used.uses if run in statuses and statuses[run].retriable})
+            with lock_if_unused(used.directory, used.markers) as free:
+                return free and self._trash_entries(candidate.name)
+        if self._is_still_needed(RunId(candidate.name), statuses, candidate) or self._has_running_job(candidate.name):
             return False
-        if found.retriable:
-            self._tell([RunId(found.name)])
-        return self._vanish(found.name)
+        if candidate.retriable:
+            self._write_removal_markers([RunId(candidate.name)])
+        return self._trash_entries(candidate.name)
 
-    def _is_at_work(self, run: str) -> bool:
+    def _has_running_job(self, run: str) -> bool:
         """Tell whether a job of a run still works here: a job without a copy may outlive its run."""
-        return any(is_at_work(folder / name) for folder, name in self._places[run] if folder == self._site.attempts)
+        return any(
+            is_running(directory / name)
+            for directory, name in self._entries[run]
+            if directory == self._site.attempts_dir
+        )
 
-    def _lives(self, run: RunId, ends: Mapping[RunId, KnownEnd], found: FoundFolders) -> bool:
+    def _is_still_needed(
+        self, run: RunId, statuses: Mapping[RunId, RunStatusLike], candidate: CleanupCandidate
+    ) -> bool:
         """Tell whether a run goes on, ended only after the look, or is not known any more."""
-        end = ends.get(run)
-        if end is None:
-            return run in self._known
-        return end.over_s is None or end.over_s < (found.unneeded_s or 0.0)
+        status = statuses.get(run)
+        if status is None:
+            return run in self._known_runs
+        return status.over_s is None or status.over_s < (candidate.idle_s or 0.0)
 
-    def _tell(self, runs: Collection[RunId]) -> None:
+    def _write_removal_markers(self, runs: Collection[RunId]) -> None:
         """Leave a remark for runs that may be retried, so that a task without its files can say why."""
         if runs:
-            self._site.removed.mkdir(exist_ok=True)
-            with entered(self._site.removed) as removed:
+            self._site.removed_runs_dir.mkdir(exist_ok=True)
+            with open_directory(self._site.removed_runs_dir) as removed:
                 for run in runs:
-                    os.close(append_regular(run, folder=removed))
+                    os.close(open_for_append(run, dir_fd=removed))
 
-    def _vanish(self, name: str) -> bool:
-        return sum(set_aside(folder, place) for folder, place in self._places[name]) > 0
+    def _trash_entries(self, name: str) -> bool:
+        return sum(move_to_trash(directory, entry_name) for directory, entry_name in self._entries[name]) > 0
 
-    def _empty(self, cleaned: Cleaned) -> None:
+    def _empty_trash(self, result: CleanupResult) -> None:
         site = self._site
-        folders = (site.environments, site.attempts, site.outputs, site.inputs, site.work, site.replaced)
-        for folder in (*run_folders(site), *folders):
+        directories = (
+            site.environments_dir,
+            site.attempts_dir,
+            site.outputs_dir,
+            site.input_cache_dir,
+            site.work_dir,
+            site.replaced_dir,
+        )
+        for directory in (*list_project_dirs(site), *directories):
             try:
-                left = empty_aside(folder, self._step)
+                failures = empty_trash(directory, self._on_file)
             except OSError as error:
-                left, why = 1, f"{folder}: {error.strerror or error}"
+                failures, message = 1, f"{directory}: {error.strerror or error}"
             else:
-                why = f"{folder}/.gone-*: something there belongs to another user, or is a mount; remove it as root"
-            if left and why not in cleaned.trouble:
-                cleaned.trouble.append(why)
+                message = (
+                    f"{directory}/.gone-*: something there belongs to another user, or is a mount; remove it as root"
+                )
+            if failures and message not in result.errors:
+                result.errors.append(message)
 
-    def _forget(self) -> None:
+    def _delete_stale_markers(self) -> None:
         """Drop outdated remarks."""
-        for folder, name in self._spent:
-            with suppress(OSError), entered(folder) as uses:
+        for directory, name in self._stale_markers:
+            with suppress(OSError), open_directory(directory) as uses:
                 os.unlink(name, dir_fd=uses)
-        with suppress(OSError), entered(self._site.removed) as removed, os.scandir(removed) as marks:
-            for mark in marks:
-                if self._looked_s - mark.stat(follow_symlinks=False).st_mtime > _TOLD_FOR_S:
-                    os.unlink(mark.name, dir_fd=removed)
+        with suppress(OSError), open_directory(self._site.removed_runs_dir) as removed, os.scandir(removed) as markers:
+            for marker in markers:
+                if self._scanned_at_s - marker.stat(follow_symlinks=False).st_mtime > _REMOVAL_MARKER_RETENTION_S:
+                    os.unlink(marker.name, dir_fd=removed)
 
 
-def ends_by(ask: AskEnds, runs: Collection[RunId]) -> dict[RunId, KnownEnd]:
+def fetch_run_statuses(get_statuses: RunStatusLookup, runs: Collection[RunId]) -> dict[RunId, RunStatusLike]:
     """Ask for the ends of any number of runs."""
     rest = iter(sorted(runs))
-    found: dict[RunId, KnownEnd] = {}
-    while some := list(islice(rest, _ASKED_AT_ONCE)):
-        found.update(ask(some))
+    found: dict[RunId, RunStatusLike] = {}
+    while batch := list(islice(rest, _STATUS_BATCH_SIZE)):
+        found.update(get_statuses(batch))
     return found
 
 
-def _youngest_s(keeping: Retention) -> float | None:
+def _get_min_age_s(retention: RetentionPolicy) -> float | None:
     """Return how long the youngest removable folder is unneeded; None if the size of every folder counts."""
-    if keeping.most_bytes is not None:
+    if retention.max_bytes is not None:
         return None
-    ages = [keeping.older_than_s, None if keeping.free_bytes is None else keeping.at_least_s]
+    ages = [retention.older_than_s, None if retention.free_bytes is None else retention.min_age_s]
     return min((age for age in ages if age is not None), default=float("inf"))
 
 
-def _undoubted(unneeded_s: float) -> float | None:
+def _apply_unknown_run_delay(unneeded_s: float) -> float | None:
     """Return how long a folder of an unknown run is unneeded; None while that is not long enough."""
-    return unneeded_s if unneeded_s >= _DOUBTED_S else None
+    return unneeded_s if unneeded_s >= _UNKNOWN_RUN_RETENTION_S else None

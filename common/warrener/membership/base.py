@@ -18,10 +18,10 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
-from warrener.core.closeable import Closing
+from warrener.core.closeable import AsyncCloseable
 
 
-class Status(StrEnum):
+class MemberStatus(StrEnum):
     """The status of a member."""
 
     ALIVE = "alive"
@@ -35,38 +35,38 @@ class Member:
     """One member of the pool."""
 
     name: str
-    status: Status
+    status: MemberStatus
     address: str = ""
     tags: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class MembershipChange:
     """The members that changed at one moment. `full`: these are all members."""
 
     members: Sequence[Member]
-    full: bool
+    is_snapshot: bool
 
 
-class Gossip(Closing, Protocol):
+class Membership(AsyncCloseable, Protocol):
     """One view of the pool, through one agent."""
 
-    async def members(self) -> Sequence[Member]:
+    async def list_members(self) -> Sequence[Member]:
         """Return all members as the agent knows them now; raises GossipUnavailable."""
         ...
 
-    def changes(self) -> AsyncIterator[Change]:
+    def watch_changes(self) -> AsyncIterator[MembershipChange]:
         """Yield the full picture first, then changes as they come; raises GossipUnavailable when the agent goes."""
         ...
 
-    async def own_name(self) -> str | None:
+    async def get_local_name(self) -> str | None:
         """Return the name of the member beside this program; None where there is no agent."""
         ...
 
-    async def told(self) -> Mapping[str, str]:
+    async def get_local_tags(self) -> Mapping[str, str]:
         """Return the tags of the member beside this program; none where there is no agent."""
         ...
 
-    async def tell(self, tags: Mapping[str, str | None]) -> None:
+    async def set_tags(self, tags: Mapping[str, str | None]) -> None:
         """Set (or, with None, remove) tags of the member beside this program."""
         ...

@@ -17,71 +17,77 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
 
-from warrener.membership.base import Change, Member, Status
+from warrener.membership.base import Member, MembershipChange, MemberStatus
 
 
-class MemberNews(StrEnum):
+class MembershipEventType(StrEnum):
     """The news of a member."""
 
     JOINED = "joined"
     FAILED = "failed"
     LEFT = "left"
-    BACK = "back"
+    RECOVERED = "back"
     FORGOTTEN = "forgotten"  # it is missing from a full picture
-    TAGS = "tags"  # its tags or address changed, or it began to leave; it stays here or gone
+    UPDATED = "tags"  # its tags or address changed, or it began to leave; it stays here or gone
 
 
 @dataclass(frozen=True, slots=True)
-class Notice:
+class MembershipEvent:
     """One piece of news, with the member as it is now. A forgotten member is shown as `left`."""
 
-    news: MemberNews
+    type: MembershipEventType
     member: Member
 
 
 @dataclass(frozen=True, slots=True)
-class Membership:
+class MembershipSnapshot:
     """The last known members, by name."""
 
     members: Mapping[str, Member] = field(default_factory=lambda: MappingProxyType({}))
 
     @property
-    def here(self) -> frozenset[str]:
+    def alive_names(self) -> frozenset[str]:
         """The names of the members that are alive or just leaving."""
-        return frozenset(name for name, member in self.members.items() if is_here(member))
+        return frozenset(name for name, member in self.members.items() if is_alive(member))
 
 
-def is_here(member: Member) -> bool:
+def is_alive(member: Member) -> bool:
     """Tell whether a member seems to run; a leaving one still does."""
-    return member.status in (Status.ALIVE, Status.LEAVING)
+    return member.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
 
 
-def after(picture: Membership, change: Change) -> tuple[Membership, tuple[Notice, ...]]:
+def apply_membership_change(
+    snapshot: MembershipSnapshot, change: MembershipChange
+) -> tuple[MembershipSnapshot, tuple[MembershipEvent, ...]]:
     """Return the picture after a change, and the news: at most one notice for each member."""
-    heard = {member.name: member for member in change.members}
-    old = picture.members
-    notices = [
-        Notice(news, member) for name, member in heard.items() if (news := _news(old.get(name), member)) is not None
+    reported = {member.name: member for member in change.members}
+    old = snapshot.members
+    events = [
+        MembershipEvent(event_type, member)
+        for name, member in reported.items()
+        if (event_type := _classify_change(old.get(name), member)) is not None
     ]
-    if change.full:
-        notices += [_forgotten(old[name]) for name in old if name not in heard]
-        return Membership(MappingProxyType(heard)), tuple(notices)
-    return Membership(MappingProxyType({**old, **heard})), tuple(notices)
+    if change.is_snapshot:
+        events += [_build_forgotten_event(old[name]) for name in old if name not in reported]
+        return MembershipSnapshot(MappingProxyType(reported)), tuple(events)
+    return MembershipSnapshot(MappingProxyType({**old, **reported})), tuple(events)
 
 
-_GONE = {Status.FAILED: MemberNews.FAILED, Status.LEFT: MemberNews.LEFT}
+_DEPARTURE_EVENTS = {MemberStatus.FAILED: MembershipEventType.FAILED, MemberStatus.LEFT: MembershipEventType.LEFT}
 
 
-def _news(before: Member | None, now: Member) -> MemberNews | None:
-    if is_here(now):
+def _classify_change(before: Member | None, current: Member) -> MembershipEventType | None:
+    if is_alive(current):
         if before is None:
-            return MemberNews.JOINED
-        if not is_here(before):
-            return MemberNews.BACK
-    elif before is None or _GONE.get(before.status) != _GONE[now.status]:
-        return _GONE[now.status]
-    return MemberNews.TAGS if before != now else None
+            return MembershipEventType.JOINED
+        if not is_alive(before):
+            return MembershipEventType.RECOVERED
+    elif before is None or _DEPARTURE_EVENTS.get(before.status) != _DEPARTURE_EVENTS[current.status]:
+        return _DEPARTURE_EVENTS[current.status]
+    return MembershipEventType.UPDATED if before != current else None
 
 
-def _forgotten(member: Member) -> Notice:
-    return Notice(MemberNews.FORGOTTEN, Member(member.name, Status.LEFT, member.address, member.tags))
+def _build_forgotten_event(member: Member) -> MembershipEvent:
+    return MembershipEvent(
+        MembershipEventType.FORGOTTEN, Member(member.name, MemberStatus.LEFT, member.address, member.tags)
+    )

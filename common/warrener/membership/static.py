@@ -9,78 +9,80 @@ from datetime import timedelta
 
 import msgpack
 
-from warrener.core.closeable import Closing
-from warrener.core.errors import GossipUnavailable, Refused
-from warrener.membership.base import Change, Member
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import InvalidRequestError, MembershipUnavailableError
+from warrener.membership.base import Member, MembershipChange
 
 MAX_TAGS_BYTES = 512
 """The same limit as Serf's, so that all that works here also works in a fleet."""
 
 
-class StaticGossip(Closing):
+class StaticMembership(AsyncCloseable):
     """A pool that changes only by `tell`; without members given, an empty one."""
 
     def __init__(
         self,
         members: Sequence[Member] = (),
         *,
-        own_name: str | None = None,
-        full_every: timedelta = timedelta(seconds=10),
+        local_name: str | None = None,
+        snapshot_interval: timedelta = timedelta(seconds=10),
     ) -> None:
         self._members = {member.name: member for member in members}
-        self._own_name = own_name
-        self._full_every_s = full_every.total_seconds()
-        self._watchers: set[asyncio.Queue[Change | None]] = set()
+        self._local_name = local_name
+        self._snapshot_interval_s = snapshot_interval.total_seconds()
+        self._watchers: set[asyncio.Queue[MembershipChange | None]] = set()
         self._closed = False
 
-    async def members(self) -> Sequence[Member]:
+    async def list_members(self) -> Sequence[Member]:
         self._check_open()
         return tuple(self._members.values())
 
-    async def changes(self) -> AsyncIterator[Change]:
-        inbox: asyncio.Queue[Change | None] = asyncio.Queue()
+    async def watch_changes(self) -> AsyncIterator[MembershipChange]:
+        inbox: asyncio.Queue[MembershipChange | None] = asyncio.Queue()
         self._watchers.add(inbox)
         try:
             while True:
-                yield Change(await self.members(), full=True)
-                async for change in _until_silent(inbox, self._full_every_s):
+                yield MembershipChange(await self.list_members(), is_snapshot=True)
+                async for change in _iter_until_deadline(inbox, self._snapshot_interval_s):
                     yield change
         finally:
             self._watchers.discard(inbox)
 
-    async def own_name(self) -> str | None:
+    async def get_local_name(self) -> str | None:
         self._check_open()
-        return self._own_name
+        return self._local_name
 
-    async def told(self) -> Mapping[str, str]:
+    async def get_local_tags(self) -> Mapping[str, str]:
         self._check_open()
-        return {} if self._own_name is None else self._members[self._own_name].tags
+        return {} if self._local_name is None else self._members[self._local_name].tags
 
-    async def tell(self, tags: Mapping[str, str | None]) -> None:
+    async def set_tags(self, tags: Mapping[str, str | None]) -> None:
         self._check_open()
-        if self._own_name is None:
+        if self._local_name is None:
             return
-        own = self._members[self._own_name]
-        merged = {**own.tags, **tags}
-        told = {name: value for name, value in merged.items() if value is not None}
-        _check_size(self._own_name, told)
-        own = self._members[own.name] = replace(own, tags=told)
-        self._post(Change((own,), full=False))
+        local_member = self._members[self._local_name]
+        merged = {**local_member.tags, **tags}
+        new_tags = {name: value for name, value in merged.items() if value is not None}
+        _check_size(self._local_name, new_tags)
+        local_member = self._members[local_member.name] = replace(local_member, tags=new_tags)
+        self._notify_watchers(MembershipChange((local_member,), is_snapshot=False))
 
     async def close(self) -> None:
         self._closed = True
-        self._post(None)
+        self._notify_watchers(None)
 
-    def _post(self, change: Change | None) -> None:
+    def _notify_watchers(self, change: MembershipChange | None) -> None:
         for inbox in self._watchers:
             inbox.put_nowait(change)
 
     def _check_open(self) -> None:
         if self._closed:
-            raise GossipUnavailable("this gossip was closed")
+            raise MembershipUnavailableError("this gossip was closed")
 
 
-async def _until_silent(inbox: asyncio.Queue[Change | None], seconds: float) -> AsyncIterator[Change]:
+async def _iter_until_deadline(
+    inbox: asyncio.Queue[MembershipChange | None], seconds: float
+) -> AsyncIterator[MembershipChange]:
     """Yield changes until the time of the next full picture, or until the gossip is closed."""
     deadline = asyncio.get_running_loop().time() + seconds
     while True:
@@ -97,4 +99,6 @@ async def _until_silent(inbox: asyncio.Queue[Change | None], seconds: float) -> 
 def _check_size(name: str, tags: Mapping[str, str]) -> None:
     size = 1 + len(msgpack.packb(dict(tags), use_bin_type=False))  # Serf writes one byte before them
     if size > MAX_TAGS_BYTES:
-        raise Refused(f"the tags of {name} take {size} bytes; gossip carries at most {MAX_TAGS_BYTES}: tell less")
+        raise InvalidRequestError(
+            f"the tags of {name} take {size} bytes; gossip carries at most {MAX_TAGS_BYTES}: tell less"
+        )

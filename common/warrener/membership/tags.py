@@ -14,29 +14,29 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from warrener.core.kinds import Kind
+from warrener.core.kinds import TaskKind
 
-PREFIX = "w:"
-SITE = "site"
+WORKER_TAG_PREFIX = "w:"
+SITE_TAG = "site"
 """The tag with the site of an agent's host, which may have no worker."""
-ASKS = "asks"
+QUERY_ONLY_TAG = "asks"
 """The tag of an agent that only asks the pool a question (`warrener find`), and is no host of it."""
 UNKNOWN = "-"
 _STATES = {"u": "up", "d": "draining", "l": "leaving"}
-_KINDS = {"e": Kind.ENV, "s": Kind.STAGE, "j": Kind.JOB, "c": Kind.CALL}
-_LETTERS = {name: letter for letter, name in (*_STATES.items(), *_KINDS.items())}
-_FIELDS = 6
-_MOST_DIGITS = 9
-_MOST_LOAD = 1e6
+_KINDS = {"e": TaskKind.ENV, "s": TaskKind.STAGE, "j": TaskKind.JOB, "c": TaskKind.CALL}
+_CODES = {name: letter for letter, name in (*_STATES.items(), *_KINDS.items())}
+_FIELD_COUNT = 6
+_MAX_DIGITS = 9
+_MAX_LOAD = 1e6
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerTag:
     """The facts of one worker in its tag; `site`, `load` and `digest` may be unknown."""
 
-    kind: Kind
+    kind: TaskKind
     state: str
-    boot: str
+    instance_id: str
     free: int
     slots: int
     site: str | None = None
@@ -44,48 +44,48 @@ class WorkerTag:
     digest: str | None = None
 
 
-def key_of(worker: str) -> str:
+def get_worker_tag_key(worker: str) -> str:
     """Return the name of a worker's tag."""
-    return f"{PREFIX}{worker}"
+    return f"{WORKER_TAG_PREFIX}{worker}"
 
 
-def write(tag: WorkerTag, *, short: bool = False) -> str:
+def format_worker_tag(tag: WorkerTag, *, short: bool = False) -> str:
     """Write a tag; the short form leaves out site, load and digest."""
-    first = _LETTERS[tag.kind] + _LETTERS[tag.state]
-    told = f"{first} {{}} {tag.boot} {tag.free}/{tag.slots} {{}} {{}}"
+    codes = _CODES[tag.kind] + _CODES[tag.state]
+    template = f"{codes} {{}} {tag.instance_id} {tag.free}/{tag.slots} {{}} {{}}"
     if short:
-        return told.format(UNKNOWN, UNKNOWN, UNKNOWN)
+        return template.format(UNKNOWN, UNKNOWN, UNKNOWN)
     load = UNKNOWN if tag.load is None else f"{tag.load:.1f}"
-    return told.format(tag.site or UNKNOWN, load, tag.digest or UNKNOWN)
+    return template.format(tag.site or UNKNOWN, load, tag.digest or UNKNOWN)
 
 
-def site_of(told: Mapping[str, str]) -> str:
+def get_site_from_tags(tags: Mapping[str, str]) -> str:
     """Return the site in a member's tags, its own or that of a worker beside it; empty without one."""
-    workers = (read(text) for name, text in sorted(told.items()) if name.startswith(PREFIX))
-    return told.get(SITE) or next((tag.site for tag in workers if tag is not None and tag.site), "")
+    workers = (parse_worker_tag(text) for name, text in sorted(tags.items()) if name.startswith(WORKER_TAG_PREFIX))
+    return tags.get(SITE_TAG) or next((tag.site for tag in workers if tag is not None and tag.site), "")
 
 
-def read(text: str) -> WorkerTag | None:
+def parse_worker_tag(text: str) -> WorkerTag | None:
     """Read a tag; None if it is not a worker's."""
     parts = text.split(" ")
-    if len(parts) != _FIELDS or len(parts[0]) != 2:  # noqa: PLR2004 - kind and state
+    if len(parts) != _FIELD_COUNT or len(parts[0]) != 2:  # noqa: PLR2004 - kind and state
         return None
-    first, site, boot, slots, load, digest = parts
-    kind, state = _KINDS.get(first[0]), _STATES.get(first[1])
+    codes, site, instance_id, slots, load, digest = parts
+    kind, state = _KINDS.get(codes[0]), _STATES.get(codes[1])
     free, _, count = slots.partition("/")
-    if kind is None or state is None or not _counts(free) or not _counts(count):
+    if kind is None or state is None or not _is_count(free) or not _is_count(count):
         return None
     try:
-        told_load = None if load == UNKNOWN else float(load)
+        parsed_load = None if load == UNKNOWN else float(load)
     except ValueError:
         return None
-    if told_load is not None and not 0 <= told_load <= _MOST_LOAD:  # also refuses NaN
+    if parsed_load is not None and not 0 <= parsed_load <= _MAX_LOAD:  # also refuses NaN
         return None
     return WorkerTag(
-        kind, state, boot, int(free), int(count),
-        site=None if site == UNKNOWN else site, load=told_load, digest=None if digest == UNKNOWN else digest,
+        kind, state, instance_id, int(free), int(count),
+        site=None if site == UNKNOWN else site, load=parsed_load, digest=None if digest == UNKNOWN else digest,
     )  # fmt: skip
 
 
-def _counts(text: str) -> bool:
-    return text.isdecimal() and len(text) <= _MOST_DIGITS
+def _is_count(text: str) -> bool:
+    return text.isdecimal() and len(text) <= _MAX_DIGITS

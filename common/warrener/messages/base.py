@@ -7,46 +7,46 @@ from typing import Annotated, Any, ClassVar, TypeVar
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 
 from warrener.broker.base import MAX_BODY_BYTES
-from warrener.core.errors import InvalidMessage
-from warrener.core.field_types import LARGEST, Count, Instant, Storable, Word
-from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, BootId, RunId, TaskRef, WorkerName, is_project_name
-from warrener.core.validation import in_words
+from warrener.core.errors import InvalidMessageError
+from warrener.core.field_types import MAX_INT32, Count, SanitizeForStorage, ShortString, UtcDatetime
+from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, is_project_name
+from warrener.core.validation import format_error_detail
 
 RunIdText = Annotated[RunId, StringConstraints(pattern=r"^[0-9a-hjkmnp-tv-z]{16}$")]
-WorkerText = Annotated[WorkerName, StringConstraints(pattern=r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$")]
-BootText = Annotated[BootId, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
+WorkerNameText = Annotated[WorkerName, StringConstraints(pattern=r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$")]
+InstanceIdText = Annotated[InstanceId, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
 NameText = Annotated[str, StringConstraints(pattern=r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$")]
 KeyText = Annotated[str, StringConstraints(min_length=1, max_length=200, pattern=r"^[^\x00-\x1f\x7f]+$")]
 TagText = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x20\x7f,]{1,64}$")]
-NoteText = Annotated[str, StringConstraints(max_length=1_000), Storable]
-MOST_TAGS = 20
+NoteText = Annotated[str, StringConstraints(max_length=1_000), SanitizeForStorage]
+MAX_TAGS = 20
 """The most tags of a run."""
 DigestText = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 Token = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{32}$")]
-MOST_NAMED = 10_000
+MAX_NAMED_ITEMS = 10_000
 """The most workers, lanes, sites or members that one message names."""
-MOST_TOLD = 10_000
+MAX_REPLY_ITEMS = 10_000
 """The most grants, or refusals, receipts and so on, of one answer."""
-MOST_HELD = 5_000
+MAX_HELD_ATTEMPTS = 5_000
 """The most attempts that one heartbeat lists; a worker that holds more sends several."""
 
 
-def _project(name: str) -> str:
+def _validate_project_name(name: str) -> str:
     if not is_project_name(name):
         raise ValueError("it looks like the id of a run; give the project another name")
     return name
 
 
-ProjectText = Annotated[NameText, AfterValidator(_project)]
+ProjectText = Annotated[NameText, AfterValidator(_validate_project_name)]
 
 
-class Part(BaseModel):
+class MessageModel(BaseModel):
     """A part of a message: frozen, tolerant of fields it does not know."""
 
     model_config = ConfigDict(frozen=True, extra="ignore", protected_namespaces=(), defer_build=True)
 
 
-class Body(Part):
+class MessageBody(MessageModel):
     """A whole message body.
 
     Its field `kind` has the default `<name>/<version>`.
@@ -56,12 +56,12 @@ class Body(Part):
     """
 
     KIND: ClassVar[str]
-    MOST_BYTES: ClassVar[int] = MAX_BODY_BYTES
+    MAX_BYTES: ClassVar[int] = MAX_BODY_BYTES
     """A longer one is refused before it is read."""
 
-    to: Word = ""
+    to: ShortString = ""
     """The receiving lane or worker."""
-    expires_at: Instant | None = None
+    expires_at: UtcDatetime | None = None
     """After this moment the message has no effect."""
     kid: Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{0,32}$")] = ""
     """The id of the key that signed it."""
@@ -72,12 +72,12 @@ class Body(Part):
         cls.KIND = cls.model_fields["kind"].default
 
 
-class AttemptPart(Part):
+class AttemptModel(MessageModel):
     """The base of every part about one attempt."""
 
     run: RunIdText
     n: Count
-    attempt: int = Field(ge=1, le=LARGEST)
+    attempt: int = Field(ge=1, le=MAX_INT32)
 
     @property
     def ref(self) -> AttemptRef:
@@ -88,10 +88,10 @@ class AttemptPart(Part):
         return TaskRef(self.run, self.n)
 
 
-B = TypeVar("B", bound=Body)
+B = TypeVar("B", bound=MessageBody)
 
 
-def encode(body: Body) -> bytes:
+def encode(body: MessageBody) -> bytes:
     """Write a body; fields with their default are left out, except its kind."""
     fields = body.model_dump_json(exclude_defaults=True).encode()[1:]
     return b'{"kind":"%s"%s%s' % (body.KIND.encode(), b"" if fields == b"}" else b",", fields)
@@ -104,22 +104,24 @@ def decode(kind: str, raw: bytes, *expected: type[B]) -> B:
     """
     for body in expected:
         if kind == body.KIND:
-            if len(raw) > body.MOST_BYTES:
-                raise InvalidMessage(f"a {kind} message of {len(raw):,} bytes: at most {body.MOST_BYTES:,} are read")
+            if len(raw) > body.MAX_BYTES:
+                raise InvalidMessageError(
+                    f"a {kind} message of {len(raw):,} bytes: at most {body.MAX_BYTES:,} are read"
+                )
             try:
                 return body.model_validate_json(raw)
             except ValidationError as error:
-                raise InvalidMessage(f"a malformed {kind} message: {_first_problem(error)}") from error
-    raise InvalidMessage(_unknown(kind, expected))
+                raise InvalidMessageError(f"a malformed {kind} message: {_format_first_error(error)}") from error
+    raise InvalidMessageError(_format_unknown_kind(kind, expected))
 
 
-def _first_problem(error: ValidationError) -> str:
+def _format_first_error(error: ValidationError) -> str:
     first = error.errors(include_url=False)[0]
-    place = ".".join(str(step) for step in first["loc"]) or "the body"
-    return f"{place}: {in_words(first)}"
+    location = ".".join(str(step) for step in first["loc"]) or "the body"
+    return f"{location}: {format_error_detail(first)}"
 
 
-def _unknown(kind: str, expected: tuple[type[Body], ...]) -> str:
+def _format_unknown_kind(kind: str, expected: tuple[type[MessageBody], ...]) -> str:
     name, _, version = kind.partition("/")
     known = {body.KIND.partition("/")[0]: body.KIND for body in expected}
     if name in known and version.isdigit():

@@ -7,20 +7,30 @@ from typing import Literal
 
 from pydantic import Field
 
-from warrener.core.field_types import LARGEST, Count, Instant, Seconds, Sentence, Serial, Word
+from warrener.core.field_types import MAX_INT32, Count, MessageText, Seconds, SequenceNumber, ShortString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT, MAX_SHARDS
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.messages.base import MOST_HELD, MOST_TOLD, AttemptPart, Body, BootText, NameText, Part, Token, WorkerText
-from warrener.scheduling.progress import MOST_LINE
+from warrener.core.kinds import TaskKind
+from warrener.messages.base import (
+    MAX_HELD_ATTEMPTS,
+    MAX_REPLY_ITEMS,
+    AttemptModel,
+    InstanceIdText,
+    MessageBody,
+    MessageModel,
+    NameText,
+    Token,
+    WorkerNameText,
+)
+from warrener.scheduling.progress import MAX_PROGRESS_LINE_LENGTH
 
-DIRECT_FOR = timedelta(hours=1)
+DIRECT_DISPATCH_TTL = timedelta(hours=1)
 """How long after it was issued a direct order may start without a claim."""
 
 MAX_STALE_RANGES = 1_000
 
 
-class RunSite(Part):
+class RunSite(MessageModel):
     """The site with the folder of a run, for a job that is a guest at another one."""
 
     name: NameText
@@ -30,7 +40,7 @@ class RunSite(Part):
     """The attempt is lost once that site was out of reach for so long; None: it waits."""
 
 
-class PackAddress(Part):
+class CodePackageAddress(MessageModel):
     """The signed address of a job's code: `GET /packs/DIGEST/pieces/N?until_s=…&signature=…` at any gateway."""
 
     pieces: int = Field(ge=1, le=1_000)
@@ -38,49 +48,49 @@ class PackAddress(Part):
     signature: Token
 
 
-class Order(AttemptPart):
+class Dispatch(AttemptModel):
     """One task to do. `body` is the rendered section of its kind (see `warrener.workflow.planning.definition`).
 
     `token` is set for direct calls only: the proof for (attempt, app). A claimed attempt gets its token by the grant.
     """
 
-    task_name: Word
-    workflow: Word
-    task_kind: Kind
+    task_name: ShortString
+    workflow: ShortString
+    task_kind: TaskKind
     project: NameText = DEFAULT_PROJECT
     """The project of its run: a part of the path of the run's folder."""
     body: dict[str, Json]
     priority: int = Field(default=4, ge=0, le=9)
     timeout_s: Seconds | None = None
     lease_s: Seconds = 30.0
-    weight: int = Field(default=1, ge=1, le=LARGEST)
+    weight: int = Field(default=1, ge=1, le=MAX_INT32)
     on_lost: Literal["retry", "hold", "fail"] = "retry"
     token: Token | None = None
     isolated: bool = False
     """Whether the call runs in a process of its own, because workers died or fell silent with it."""
-    progress: str = Field(default="", max_length=MOST_LINE)
+    progress: str = Field(default="", max_length=MAX_PROGRESS_LINE_LENGTH)
     """How far the attempt before was, by its own words: a line as `warrener.scheduling.progress` reads it."""
     first_attempt: int = Field(default=1, ge=1, le=2**31 - 1)
     """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
-    iteration: int = Field(default=1, ge=1, le=LARGEST)
+    iteration: int = Field(default=1, ge=1, le=MAX_INT32)
     """The iteration of a job or stage task with `repeat`. It builds on earlier iterations, not on earlier attempts."""
     stale_outputs: list[tuple[Count, Count, Count]] = Field(default=[], max_length=MAX_STALE_RANGES)
     """Tasks of the run whose output files are removed before this one starts: the numbers of the first and the last
     task of a range, and their last stale attempt."""
-    code_at: PackAddress | None = None
+    code_at: CodePackageAddress | None = None
     """Set for a job with `code`, if the store has that pack."""
     run_site: RunSite | None = None
     """No scheduler writes it: the worker keeps that of the grant here."""
-    gpus: list[Word] | None = Field(default=None, max_length=1_000)
+    gpus: list[ShortString] | None = Field(default=None, max_length=1_000)
     """No scheduler writes it: the devices that the worker has given it, if the worker has any."""
 
 
-class Orders(Body):
+class DispatchBatch(MessageBody):
     """A bundle of orders, all claimed or all direct. The signature of the whole body is in the header `signature`."""
 
     kind: Literal["orders/1"] = "orders/1"
-    issued_at: Instant
-    orders: list[Order] = Field(min_length=1, max_length=1_000)
+    issued_at: UtcDatetime
+    orders: list[Dispatch] = Field(min_length=1, max_length=1_000)
     claim: bool = True
     """Whether each must be claimed before it starts. A redelivered order is claimed in any case."""
     home: int | None = Field(default=None, ge=0, le=MAX_SHARDS - 1)
@@ -88,50 +98,50 @@ class Orders(Body):
     that reports of many bundles travel together. Without it: the shard of the first order."""
 
 
-class Grant(AttemptPart):
+class ClaimGrant(AttemptModel):
     """The attempt is yours. `seq` is the number of the claim: the lease counts from the sending of that claim."""
 
     token: Token
-    seq: Serial
+    seq: SequenceNumber
     run_site: RunSite | None = None
     """Set if the attempt is a guest. A run has no site before its first grant, so an order cannot say it."""
 
 
-class Refusal(AttemptPart):
+class ClaimRejection(AttemptModel):
     """The attempt is not yours: drop the order, or, with `back`, give it back for another worker."""
 
-    reason: Sentence
-    seq: Serial
+    reason: MessageText
+    seq: SequenceNumber
     back: bool = False
 
 
-class Receipt(AttemptPart):
+class ReportReceipt(AttemptModel):
     """The report of a claimed attempt is committed; forget it. `applied` is false for late and strange ones."""
 
     applied: bool
 
 
-class Stop(AttemptPart):
+class StopCommand(AttemptModel):
     """Stop this attempt: it is cancelled, or no longer yours."""
 
     reason: Literal["cancelled", "not yours"]
 
 
-class Extension(Part):
+class LeaseExtension(MessageModel):
     """The answer to one heartbeat: these attempts' leases begin anew at the sending of heartbeat `seq`."""
 
-    seq: Serial
-    attempts: list[AttemptPart] = Field(max_length=MOST_HELD)
+    seq: SequenceNumber
+    attempts: list[AttemptModel] = Field(max_length=MAX_HELD_ATTEMPTS)
 
 
-class Limit(Part):
+class SlotLimit(MessageModel):
     """How many of its slots a worker may fill from now on; None: all of them. Running attempts go on."""
 
     slots: int | None = Field(default=None, ge=0, le=100_000)
-    reason: Sentence = ""
+    reason: MessageText = ""
 
 
-class Answers(Body):
+class SchedulerReply(MessageBody):
     """An owner's answers to one worker.
 
     `boot` names the life of the worker it is meant for; other lives ignore grants, refusals and extensions, but heed
@@ -139,25 +149,25 @@ class Answers(Body):
     """
 
     kind: Literal["answers/1"] = "answers/1"
-    boot: BootText
-    grants: list[Grant] = Field(default_factory=list, max_length=MOST_TOLD)
-    refusals: list[Refusal] = Field(default_factory=list, max_length=MOST_TOLD)
-    receipts: list[Receipt] = Field(default_factory=list, max_length=MOST_TOLD)
-    stops: list[Stop] = Field(default_factory=list, max_length=MOST_TOLD)
-    extensions: list[Extension] = Field(default_factory=list, max_length=MOST_TOLD)
-    limit: Limit | None = None
+    boot: InstanceIdText
+    grants: list[ClaimGrant] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    refusals: list[ClaimRejection] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    receipts: list[ReportReceipt] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    stops: list[StopCommand] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    extensions: list[LeaseExtension] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    limit: SlotLimit | None = None
     """Set if the worker should obey another limit: it is drained, or its host is in the penalty box."""
-    heard: Serial | None = None
+    heard: SequenceNumber | None = None
     """The number of the last heartbeat that the sender heard of the worker: no stranger can know it."""
     proof: Token | None = None
     """The token of `NO_ATTEMPT` for a life that has asked for a proof."""
 
 
-class NameTaken(Body):
+class DuplicateWorkerNotice(MessageBody):
     """This life of a worker has the name of another living worker, and must end. Signed as orders are."""
 
     kind: Literal["nametaken/1"] = "nametaken/1"
-    worker: WorkerText
-    boot: BootText
+    worker: WorkerNameText
+    boot: InstanceIdText
     host: str = Field(max_length=255)
     """The host of the other worker."""

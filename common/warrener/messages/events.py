@@ -8,33 +8,33 @@ from typing import Literal
 
 from pydantic import Field
 
-from warrener.core.field_types import Code, Count, Instant, Sentence, Word
+from warrener.core.field_types import Count, ExitCode, MessageText, ShortString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
-from warrener.messages.base import MOST_TOLD, Body, NameText, Part, RunIdText
-from warrener.messages.usage import KnownProgress, Used
+from warrener.messages.base import MAX_REPLY_ITEMS, MessageBody, MessageModel, NameText, RunIdText
+from warrener.messages.usage import ProgressSnapshot, ResourceUsage
 from warrener.scheduling.alerts import Alert, Severity
 
-_LOOK = re.compile(r"warrener(?: [A-Za-z0-9_./:=@,'-]+){1,8}")
+_SUGGESTED_COMMAND_PATTERN = re.compile(r"warrener(?: [A-Za-z0-9_./:=@,'-]+){1,8}")
 """The commands that alerts may tell admins to type: any program may have written the alert."""
 _ALERT_FIELDS = ("subject", "text", "severity", "site", "owner", "cause", "look", "excerpt", "over", "project")
 
 
-class Event(Part):
+class StateChangeEvent(MessageModel):
     """A change of a run, or of a task if `n` is set."""
 
     run: RunIdText
-    owner: Word
+    owner: ShortString
     project: NameText = DEFAULT_PROJECT
-    key: Word = ""
+    key: ShortString = ""
     n: Count | None = None
-    task: Word | None = None
-    state: Word
+    task: ShortString | None = None
+    state: ShortString
     attempt: Count | None = None
-    at: Instant
-    message: Sentence = ""
-    cause: Word | None = None
+    at: UtcDatetime
+    message: MessageText = ""
+    cause: ShortString | None = None
     """Why a task or its attempt ended badly, such as `exit` or `oom`. Of a skip: `when`, `case`, `need` or `asked`."""
-    exit_code: Code | None = None
+    exit_code: ExitCode | None = None
     """The exit code of a failed attempt."""
     parent: RunIdText | None = None
     """In events of a run within another one: that run."""
@@ -42,29 +42,29 @@ class Event(Part):
     """The number of the task of `parent` that the run works for."""
     paused: bool = False
     """In events of a run: whether it is paused. A pause and its end have an event each."""
-    used: Used | None = None
+    used: ResourceUsage | None = None
     """The resources that the attempt has used, at its end."""
-    progress: KnownProgress | None = None
+    progress: ProgressSnapshot | None = None
     """How far the attempt is, each time that it says so."""
 
 
-class Events(Body):
+class EventBatch(MessageBody):
     """Events of runs or tasks, by the routing keys `runs` and `tasks`.
 
     One may come twice, or after a later one: the latest `at` stands. A retry, rerun or skip opens an end again.
     """
 
     kind: Literal["events/1"] = "events/1"
-    events: list[Event] = Field(min_length=1, max_length=MOST_TOLD)
+    events: list[StateChangeEvent] = Field(min_length=1, max_length=MAX_REPLY_ITEMS)
 
 
-class AlertNote(Body):
+class AlertMessage(MessageBody):
     """An alert, or its end, from a program without a store.
 
     It goes to the queue `alerts`. The gossip program takes it into the store, once for each message id.
     """
 
-    MOST_BYTES = 256 * 1024
+    MAX_BYTES = 256 * 1024
     kind: Literal["alert/1"] = "alert/1"
     alert_kind: NameText
     subject: str = Field(min_length=1, max_length=1_000)
@@ -78,16 +78,16 @@ class AlertNote(Body):
     look: str = Field(default="", max_length=4_000)
     excerpt: str = Field(default="", max_length=16_384)
     over: bool = False
-    at: Instant
+    at: UtcDatetime
 
     @classmethod
-    def of(cls, alert: Alert, at: datetime) -> AlertNote:
+    def from_alert(cls, alert: Alert, at: datetime) -> AlertMessage:
         """Write an alert as a message."""
         return cls(alert_kind=alert.kind, at=at, **{name: getattr(alert, name) for name in _ALERT_FIELDS})
 
-    def alert(self) -> Alert:
+    def to_alert(self) -> Alert:
         """Return the alert. Its lines are clean and bounded, and only known commands are passed on."""
         fields = {name: getattr(self, name) for name in _ALERT_FIELDS}
-        if not _LOOK.fullmatch(self.look):
+        if not _SUGGESTED_COMMAND_PATTERN.fullmatch(self.look):
             fields["look"] = ""
         return Alert(kind=self.alert_kind, **fields)

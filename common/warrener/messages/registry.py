@@ -1,11 +1,11 @@
 """Every kind of message that travels by the broker, for its documentation. Those of gossip are defined elsewhere."""
 
 from warrener.messages import control, dispatches, events, heartbeats, reports, sensors, submissions
-from warrener.messages.base import Body
+from warrener.messages.base import MessageBody
 
-KINDS: dict[str, type[Body]] = {
+MESSAGE_TYPES: dict[str, type[MessageBody]] = {
     body.KIND: body
     for module in (events, dispatches, heartbeats, control, reports, reports, sensors, control, submissions)
     for body in vars(module).values()
-    if isinstance(body, type) and issubclass(body, Body) and body is not Body
+    if isinstance(body, type) and issubclass(body, MessageBody) and body is not MessageBody
 }

@@ -10,34 +10,42 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.errors import Cause
-from warrener.core.field_types import Code, Count, Seconds, Serial, Storable
+from warrener.core.errors import FailureCause
+from warrener.core.field_types import Count, ExitCode, SanitizeForStorage, Seconds, SequenceNumber
 from warrener.core.json_utils import Json
-from warrener.messages.base import AttemptPart, Body, BootText, NameText, Part, Token, WorkerText
-from warrener.messages.usage import Progress, Used
+from warrener.messages.base import (
+    AttemptModel,
+    InstanceIdText,
+    MessageBody,
+    MessageModel,
+    NameText,
+    Token,
+    WorkerNameText,
+)
+from warrener.messages.usage import ProgressReport, ResourceUsage
 
-MOST_SAID = 500
+MAX_REPORT_BATCH_SIZE = 500
 """The most claims, or reports, of one message."""
 
 
-class Claim(AttemptPart):
+class Claim(AttemptModel):
     """May I have this attempt? `token` is that of a direct order that took long or came again."""
 
     token: Token | None = None
 
 
-class Claims(Body):
+class ClaimBatch(MessageBody):
     """Claims of one worker, to the shard of the first. `seq` counts this boot's claims messages."""
 
     kind: Literal["claims/1"] = "claims/1"
-    worker: WorkerText
-    boot: BootText
+    worker: WorkerNameText
+    boot: InstanceIdText
     site: NameText
-    seq: Serial
-    claims: list[Claim] = Field(min_length=1, max_length=MOST_SAID)
+    seq: SequenceNumber
+    claims: list[Claim] = Field(min_length=1, max_length=MAX_REPORT_BATCH_SIZE)
 
 
-class Outcome(StrEnum):
+class AttemptOutcome(StrEnum):
     """How an attempt ended, by the word of its worker."""
 
     SUCCEEDED = "succeeded"
@@ -45,41 +53,41 @@ class Outcome(StrEnum):
     CANCELLED = "cancelled"
 
 
-class Report(AttemptPart):
+class AttemptReport(AttemptModel):
     """How one attempt ended. `token` is the claim token, or the direct order's token if it was never claimed."""
 
     token: Token
-    outcome: Outcome
-    cause: Cause | None = None
-    message: Annotated[str, Field(max_length=16_384), Storable] = ""
+    outcome: AttemptOutcome
+    cause: FailureCause | None = None
+    message: Annotated[str, Field(max_length=16_384), SanitizeForStorage] = ""
     output: Json = None
-    exit_code: Code | None = None
+    exit_code: ExitCode | None = None
     seconds: Seconds = 0.0
     blames_host: bool = False
     """Whether the worker blames its host for a failure: the disk is full, no process can be started."""
-    used: Used | None = None
-    progress: Progress | None = None
+    used: ResourceUsage | None = None
+    progress: ProgressReport | None = None
     begun: bool = True
     """False: the grant came too late to begin, so the attempt had no effect."""
 
 
-class Reports(Body):
+class ReportBatch(MessageBody):
     """Reports of one worker, to the shard of the first or the home that their orders named.
 
     `boot` is the life in which these attempts ran.
     """
 
     kind: Literal["reports/1"] = "reports/1"
-    worker: WorkerText
-    boot: BootText
-    reports: list[Report] = Field(min_length=1, max_length=MOST_SAID)
+    worker: WorkerNameText
+    boot: InstanceIdText
+    reports: list[AttemptReport] = Field(min_length=1, max_length=MAX_REPORT_BATCH_SIZE)
 
 
-MAX_PIECE = 64 * 1024
+MAX_LOG_CHUNK_CHARS = 64 * 1024
 """Characters in the longest piece of a log."""
 
 
-class LogChunk(AttemptPart):
+class LogChunk(AttemptModel):
     """A piece of an attempt's log, at an offset (in characters) of its stream.
 
     A late or doubled piece does no harm.
@@ -91,38 +99,38 @@ class LogChunk(AttemptPart):
     stream: Literal["stdout", "stderr"]
     offset: Count
     at: Count | None = None
-    text: Annotated[str, Field(max_length=MAX_PIECE), Storable]
+    text: Annotated[str, Field(max_length=MAX_LOG_CHUNK_CHARS), SanitizeForStorage]
 
 
-class Logs(Body):
+class LogBatch(MessageBody):
     """Pieces of logs from one worker. They go to the queue of the reports of their attempts, before these."""
 
     kind: Literal["logs/1"] = "logs/1"
-    worker: WorkerText
-    boot: BootText
-    chunks: list[LogChunk] = Field(min_length=1, max_length=MOST_SAID)
+    worker: WorkerNameText
+    boot: InstanceIdText
+    chunks: list[LogChunk] = Field(min_length=1, max_length=MAX_REPORT_BATCH_SIZE)
 
 
-class WholePiece(Part):
+class FullLogChunk(MessageModel):
     """A piece of one stream."""
 
     stream: Literal["stdout", "stderr"]
-    text: str = Field(max_length=MAX_PIECE)
+    text: str = Field(max_length=MAX_LOG_CHUNK_CHARS)
 
 
-class AskWholeLog(Body, AttemptPart):
+class FullLogRequest(MessageBody, AttemptModel):
     """A gateway asks a worker for the whole log of an attempt, page by page.
 
     The answer goes to the topic `whole.<token>`.
     """
 
     kind: Literal["ask-whole-log/1"] = "ask-whole-log/1"
-    worker: WorkerText
+    worker: WorkerNameText
     start: int = Field(ge=0, le=2**40)
     token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
 
 
-class WholeLog(Body):
+class FullLogPage(MessageBody):
     """A page of a whole log.
 
     `next` is where the following one starts; None after the last one.
@@ -132,5 +140,5 @@ class WholeLog(Body):
 
     kind: Literal["whole-log/1"] = "whole-log/1"
     kept: bool = True
-    pieces: list[WholePiece] = Field(default_factory=list, max_length=10_000)
+    pieces: list[FullLogChunk] = Field(default_factory=list, max_length=10_000)
     next: int | None = Field(default=None, ge=0, le=2**40)

@@ -6,27 +6,27 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from warrener.core.field_types import Sentence, Storable, Word
+from warrener.core.field_types import MessageText, SanitizeForStorage, ShortString
 from warrener.core.json_utils import Json
-from warrener.messages.base import Body, BootText, Part
+from warrener.messages.base import InstanceIdText, MessageBody, MessageModel
 
-MOST_LOOKS = 10
-LOOK_WITHIN_S = 20.0
+MAX_SENSOR_CHECKS = 10
+SENSOR_CHECK_TIMEOUT_S = 20.0
 """A look that takes longer counts as a fault of its target."""
-_Place = Annotated[str, Field(max_length=2_000)]
+_Location = Annotated[str, Field(max_length=2_000)]
 
 
-class LookAt(Part):
+class SensorCheck(MessageModel):
     """One look. `at` is a place, or the id of a job, which `end` kills first; `job` is as it was launched."""
 
     what: Literal["file", "http", "job", "end"]
-    at: _Place
-    done: _Place = ""
-    framework: Word = ""
+    at: _Location
+    done: _Location = ""
+    framework: ShortString = ""
     job: Json = None
 
 
-class Sighting(Part):
+class SensorResult(MessageModel):
     """The result of a look.
 
     A place is `there` or `absent`, and its `mark` changes when it does. A job is `running`, has `succeeded` or
@@ -34,22 +34,22 @@ class Sighting(Part):
     """
 
     state: Literal["there", "absent", "running", "succeeded", "failed", "down", "refused"]
-    mark: Annotated[Sentence, Storable] = ""
-    says: Annotated[Sentence, Storable] = ""
+    mark: Annotated[MessageText, SanitizeForStorage] = ""
+    says: Annotated[MessageText, SanitizeForStorage] = ""
     output: Json = None
 
 
-class AskLooks(Body):
+class SensorCheckRequest(MessageBody):
     """Looks for one life of a worker, straight into its control queue. Signed as orders are."""
 
     kind: Literal["ask-looks/1"] = "ask-looks/1"
-    boot: BootText
-    token: BootText
-    looks: list[LookAt] = Field(min_length=1, max_length=MOST_LOOKS)
+    boot: InstanceIdText
+    token: InstanceIdText
+    looks: list[SensorCheck] = Field(min_length=1, max_length=MAX_SENSOR_CHECKS)
 
 
-class Sightings(Body):
+class SensorCheckResponse(MessageBody):
     """The answer, in the order of the looks, under `look.<worker>.<token>`."""
 
     kind: Literal["sightings/1"] = "sightings/1"
-    sightings: list[Sighting] = Field(max_length=MOST_LOOKS)
+    sightings: list[SensorResult] = Field(max_length=MAX_SENSOR_CHECKS)

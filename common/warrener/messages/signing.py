@@ -29,17 +29,17 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from warrener.config.secret_files import is_open_to_others
-from warrener.core.errors import Forged, InvalidSettings
-from warrener.core.ids import AttemptRef, BootId, WorkerName
-from warrener.fs.safe_io import read_text
-from warrener.messages.base import Body, decode, encode
+from warrener.config.secret_files import is_readable_by_others
+from warrener.core.errors import ForgedMessageError, InvalidSettingsError
+from warrener.core.ids import AttemptRef, InstanceId, WorkerName
+from warrener.fs.safe_io import read_text_limited
+from warrener.messages.base import MessageBody, decode, encode
 
 MAX_KEY_FILE_BYTES = 4096
 """A key file holds 64 hexadecimal digits."""
 
-HEADER = "signature"
-_TOKENS = 10_000
+SIGNATURE_HEADER = "signature"
+_TOKEN_CACHE_SIZE = 10_000
 """How many tokens are kept: an attempt is asked for its own when it is ordered, at each heartbeat, and at its end."""
 
 
@@ -52,10 +52,12 @@ class SubmitKey:
     def sign(self, body: bytes) -> str:
         return hmac.new(self._secret, body, hashlib.sha256).hexdigest()
 
-    def check(self, body: bytes, signature: str) -> None:
+    def verify(self, body: bytes, signature: str) -> None:
         """Raise Forged unless the signature is of this body and key."""
         if not hmac.compare_digest(self.sign(body).encode(), signature.encode()):
-            raise Forged("a submission whose signature does not fit: was it signed with this deployment's submit.key?")
+            raise ForgedMessageError(
+                "a submission whose signature does not fit: was it signed with this deployment's submit.key?"
+            )
 
 
 class ClaimKey:
@@ -64,17 +66,17 @@ class ClaimKey:
     def __init__(self, secret: bytes, incarnation: int = 0) -> None:
         self._secret = secret
         self._base = hmac.new(secret, f"{incarnation}\0".encode() if incarnation else None, hashlib.sha256)
-        self.token = lru_cache(_TOKENS)(self._token)
-        self.direct_token = lru_cache(_TOKENS)(self._direct_token)
+        self.token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_claim_token)
+        self.direct_token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_direct_token)
 
-    def of(self, incarnation: int) -> ClaimKey:
+    def for_incarnation(self, incarnation: int) -> ClaimKey:
         """Return the key of another incarnation."""
         return ClaimKey(self._secret, incarnation)
 
-    def _token(self, ref: AttemptRef, worker: WorkerName, boot: BootId) -> str:
-        return self._derive(f"{ref}\0{worker}\0{boot}")
+    def _derive_claim_token(self, ref: AttemptRef, worker: WorkerName, instance_id: InstanceId) -> str:
+        return self._derive(f"{ref}\0{worker}\0{instance_id}")
 
-    def _direct_token(self, ref: AttemptRef, app: str) -> str:
+    def _derive_direct_token(self, ref: AttemptRef, app: str) -> str:
         return self._derive(f"{ref}\0{app}")
 
     def _derive(self, text: str) -> str:
@@ -83,12 +85,12 @@ class ClaimKey:
         return mac.hexdigest()[:32]
 
 
-def same_token(one: str, other: str) -> bool:
+def is_same_token(first: str, second: str) -> bool:
     """Compare in constant time."""
-    return hmac.compare_digest(one.encode(), other.encode())
+    return hmac.compare_digest(first.encode(), second.encode())
 
 
-class OrderSigner:
+class DispatchSigner:
     """Held by schedulers."""
 
     def __init__(self, private: Ed25519PrivateKey) -> None:
@@ -100,70 +102,74 @@ class OrderSigner:
     def sign(self, body: bytes) -> str:
         return self._private.sign(body).hex()
 
-    def verifier(self) -> OrderVerifier:
-        return OrderVerifier(self._private.public_key())
+    def get_verifier(self) -> DispatchVerifier:
+        return DispatchVerifier(self._private.public_key())
 
 
-class OrderVerifier:
+class DispatchVerifier:
     """Held by workers."""
 
     def __init__(self, public: Ed25519PublicKey) -> None:
         self._public = public
 
-    def check(self, body: bytes, signature: str) -> None:
+    def verify(self, body: bytes, signature: str) -> None:
         """Raise Forged unless a scheduler of this deployment signed this body."""
         try:
             self._public.verify(bytes.fromhex(signature), body)
         except (InvalidSignature, ValueError):
-            raise Forged("an order that no scheduler of this deployment signed: is orders.pub the right one?") from None
+            raise ForgedMessageError(
+                "an order that no scheduler of this deployment signed: is orders.pub the right one?"
+            ) from None
 
 
 @dataclass(frozen=True, slots=True)
-class Keys:
+class SchedulerKeys:
     """All keys of a scheduler. `past`: the claim keys of earlier incarnations."""
 
     submit: SubmitKey
     claims: ClaimKey
-    signer: OrderSigner
-    past: tuple[ClaimKey, ...] = ()
+    signer: DispatchSigner
+    previous_claim_keys: tuple[ClaimKey, ...] = ()
 
-    def of(self, incarnations: Iterable[int]) -> Keys:
+    def for_incarnations(self, incarnations: Iterable[int]) -> SchedulerKeys:
         """Return the keys of a deployment after backups were brought back, by the numbers of its incarnations."""
-        *past, claims = self.claims, *(self.claims.of(number) for number in incarnations)
-        return replace(self, claims=claims, past=tuple(past))
+        *previous, claims = self.claims, *(self.claims.for_incarnation(number) for number in incarnations)
+        return replace(self, claims=claims, previous_claim_keys=tuple(previous))
 
 
-def make_keys(folder: Path) -> None:
+def create_keys(directory: Path) -> None:
     """Write the keys of a new deployment; existing keys stay as they are."""
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     private = Ed25519PrivateKey.generate()
-    _write_new(folder / "submit.key", secrets.token_hex(32).encode())
-    _write_new(folder / "claims.key", secrets.token_hex(32).encode())
-    _write_new(folder / "gossip.key", secrets.token_hex(32).encode())
-    _write_new(folder / "orders.key", private.private_bytes_raw().hex().encode())
-    signer = _signer(folder)
+    _write_if_missing(directory / "submit.key", secrets.token_hex(32).encode())
+    _write_if_missing(directory / "claims.key", secrets.token_hex(32).encode())
+    _write_if_missing(directory / "gossip.key", secrets.token_hex(32).encode())
+    _write_if_missing(directory / "orders.key", private.private_bytes_raw().hex().encode())
+    signer = _load_signer(directory)
     public = signer._private.public_key().public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)  # noqa: SLF001 - same module
-    _write_new(folder / "orders.pub", public.hex().encode())
+    _write_if_missing(directory / "orders.pub", public.hex().encode())
 
 
-def read_keys(folder: Path) -> Keys:
+def read_keys(directory: Path) -> SchedulerKeys:
     """Read the keys of a scheduler; raises InvalidSettings with the file and what to do."""
-    return Keys(read_submit_key(folder), ClaimKey(_read_secret(folder / "claims.key")), _signer(folder))
+    return SchedulerKeys(
+        read_submit_key(directory), ClaimKey(_read_secret(directory / "claims.key")), _load_signer(directory)
+    )
 
 
-def read_submit_key(folder: Path) -> SubmitKey:
+def read_submit_key(directory: Path) -> SubmitKey:
     """Read the key of a client that submits; raises InvalidSettings."""
-    return SubmitKey(_read_secret(folder / "submit.key"))
+    return SubmitKey(_read_secret(directory / "submit.key"))
 
 
-def read_verifier(folder: Path) -> OrderVerifier:
+def read_verifier(directory: Path) -> DispatchVerifier:
     """Read the key of a worker; raises InvalidSettings."""
-    return OrderVerifier(Ed25519PublicKey.from_public_bytes(_read_hex(folder / "orders.pub")))
+    return DispatchVerifier(Ed25519PublicKey.from_public_bytes(_read_hex(directory / "orders.pub")))
 
 
-def read_signer(folder: Path) -> OrderSigner:
+def read_signer(directory: Path) -> DispatchSigner:
     """Read the key that signs orders and the deployment's addresses; raises InvalidSettings."""
-    return _signer(folder)
+    return _load_signer(directory)
 
 
 def read_gossip_key(path: Path) -> bytes:
@@ -171,62 +177,62 @@ def read_gossip_key(path: Path) -> bytes:
     return _read_secret(path)
 
 
-def _signer(folder: Path) -> OrderSigner:
-    return OrderSigner(Ed25519PrivateKey.from_private_bytes(_read_secret(folder / "orders.key")))
+def _load_signer(directory: Path) -> DispatchSigner:
+    return DispatchSigner(Ed25519PrivateKey.from_private_bytes(_read_secret(directory / "orders.key")))
 
 
-def _write_new(path: Path, content: bytes) -> None:
+def _write_if_missing(path: Path, content: bytes) -> None:
     """Create a file as a whole, or leave an existing one: two programs may do this at the same time."""
-    draft = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    temp_path = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
+    descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "wb") as file:
         file.write(content + b"\n")
         file.flush()
         os.fsync(file.fileno())
     try:
-        os.link(draft, path)
+        os.link(temp_path, path)
     except FileExistsError:
         pass
     finally:
-        draft.unlink()
+        temp_path.unlink()
 
 
 def _read_secret(path: Path) -> bytes:
     content = _read_hex(path)
-    if is_open_to_others(path):
-        raise InvalidSettings(f"{path} can be read by others; run: chmod 600 {path}")
+    if is_readable_by_others(path):
+        raise InvalidSettingsError(f"{path} can be read by others; run: chmod 600 {path}")
     return content
 
 
 def _read_hex(path: Path) -> bytes:
     try:
-        content = bytes.fromhex(read_text(path, MAX_KEY_FILE_BYTES).strip())
+        content = bytes.fromhex(read_text_limited(path, MAX_KEY_FILE_BYTES).strip())
     except FileNotFoundError:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             f"there is no {path}; make the keys of a deployment with `warrener keys {path.parent}`, or"
             " point WARRENER_KEYS to the folder that has them"
         ) from None
     except (OSError, ValueError) as error:
-        raise InvalidSettings(f"cannot read the key {path}: {error}") from error
+        raise InvalidSettingsError(f"cannot read the key {path}: {error}") from error
     if len(content) != 32:  # noqa: PLR2004 - Ed25519 keys and our secrets alike
-        raise InvalidSettings(f"the key {path} has {len(content)} bytes; it should have 32")
+        raise InvalidSettingsError(f"the key {path} has {len(content)} bytes; it should have 32")
     return content
 
 
-B = TypeVar("B", bound=Body)
+B = TypeVar("B", bound=MessageBody)
 
 
-def proved(body: Body, signer: OrderSigner) -> bytes:
+def encode_signed(body: MessageBody, signer: DispatchSigner) -> bytes:
     """Write a body behind its signature. The body names its kind, so that it passes for no other message."""
     raw = encode(body)
     return signer.sign(raw).encode() + b"\n" + raw
 
 
-def read_proved(told: bytes, verifier: OrderVerifier, expected: type[B]) -> B:
+def decode_signed(payload: bytes, verifier: DispatchVerifier, expected: type[B]) -> B:
     """Read such a message; raises Forged or InvalidMessage."""
-    signature, _, raw = told.partition(b"\n")
+    signature, _, raw = payload.partition(b"\n")
     try:
-        verifier.check(raw, signature.decode())
-    except (Forged, UnicodeDecodeError):
-        raise Forged("it is not signed with the orders.key of this deployment") from None
+        verifier.verify(raw, signature.decode())
+    except (ForgedMessageError, UnicodeDecodeError):
+        raise ForgedMessageError("it is not signed with the orders.key of this deployment") from None
     return decode(expected.KIND, raw, expected)

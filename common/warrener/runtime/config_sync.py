@@ -10,12 +10,12 @@ import structlog
 from pydantic import ValidationError
 
 from warrener.config.base import CommonSettings
-from warrener.config.dynamic import LIVE, configure, live, overlaid
+from warrener.config.dynamic import DYNAMIC_SETTINGS, apply_overrides, get_effective_settings, set_overrides
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
-from warrener.membership.factory import open_gossip
-from warrener.membership.serf.live_config import Follower
-from warrener.membership.serf.membership import SerfGossip
+from warrener.core.errors import InvalidSettingsError
+from warrener.membership.factory import open_membership
+from warrener.membership.serf.live_config import ConfigSubscriber
+from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.signing import read_verifier
 from warrener.runtime.logs import set_level
 
@@ -23,42 +23,44 @@ log = structlog.get_logger("warrener.serve")
 
 
 @asynccontextmanager
-async def following_configuration(settings: Settings) -> AsyncIterator[None]:
+async def sync_dynamic_config(settings: Settings) -> AsyncIterator[None]:
     """Follow the configuration, if there are an agent to hear it and a key to prove it."""
-    async with open_gossip(settings.gossip) as gossip:
+    async with open_membership(settings.gossip) as membership:
         try:
-            verifier = read_verifier(settings.keys_folder)
-        except InvalidSettings as error:
+            verifier = read_verifier(settings.keys_dir)
+        except InvalidSettingsError as error:
             log.debug("no configuration is followed", reason=str(error))
             verifier = None
-        if verifier is None or not isinstance(gossip, SerfGossip):
+        if verifier is None or not isinstance(membership, SerfMembership):
             yield
             return
-        following = asyncio.create_task(Follower(gossip, verifier, lambda values: take_over(settings, values)).run())
+        sync_task = asyncio.create_task(
+            ConfigSubscriber(membership, verifier, lambda values: apply_dynamic_config(settings, values)).run()
+        )
         try:
             yield
         finally:
-            following.cancel()
-            await asyncio.wait([following])
-            if not following.cancelled() and (broke := following.exception()) is not None:
-                log.error("following the configuration broke", exc_info=broke)
+            sync_task.cancel()
+            await asyncio.wait([sync_task])
+            if not sync_task.cancelled() and (failure := sync_task.exception()) is not None:
+                log.error("following the configuration broke", exc_info=failure)
 
 
-def take_over(settings: CommonSettings, values: Mapping[str, str]) -> None:
+def apply_dynamic_config(settings: CommonSettings, values: Mapping[str, str]) -> None:
     """Apply these values; the program's own settings hold for all others."""
-    taken = {name: value for name, value in values.items() if _can_take(settings, name, value)}
-    changed = configure(taken)
-    set_level(live(settings).log)
+    accepted = {name: value for name, value in values.items() if _is_valid_override(settings, name, value)}
+    changed = set_overrides(accepted)
+    set_level(get_effective_settings(settings).log)
     if changed:
-        log.warning("took over the configuration", configured=taken)
-    for name in sorted(values.keys() - taken.keys()):
+        log.warning("took over the configuration", configured=accepted)
+    for name in sorted(values.keys() - accepted.keys()):
         log.warning("this program cannot take over a configured setting; upgrade and restart it", setting=name)
 
 
-def _can_take(settings: CommonSettings, name: str, value: str) -> bool:
+def _is_valid_override(settings: CommonSettings, name: str, value: str) -> bool:
     """Tell whether this version knows a name and its value; another version may have configured them."""
     try:
-        overlaid(settings, {name: value})
+        apply_overrides(settings, {name: value})
     except ValidationError:
         return False
-    return name in LIVE
+    return name in DYNAMIC_SETTINGS

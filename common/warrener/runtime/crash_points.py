@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 
-VARIABLE = "WARRENER_CRASH_AT"
+CRASH_AT_VARIABLE = "WARRENER_CRASH_AT"
 
 CRASH_POINTS: dict[str, str] = {
     "worker.ordered": "an order was received and checked, nothing was done about it",
@@ -33,50 +33,52 @@ CRASH_POINTS: dict[str, str] = {
 """Every point of the library, and the state of things there."""
 
 
-def _end_process() -> None:
+def _exit_process() -> None:
     os._exit(137)
 
 
 _armed: str | None = None
-_passes_left = 0
-_act: Callable[[], None] = _end_process
+_hits_left = 0
+_crash_action: Callable[[], None] = _exit_process
 
 
 def crash_point(name: str) -> None:
     """End the process here if this point is armed and this is the chosen pass."""
     if _armed is not None and name == _armed:
-        _pass()
+        _record_hit()
 
 
-def arm(where: str | None, act: Callable[[], None] = _end_process) -> None:
+def arm(point: str | None, action: Callable[[], None] = _exit_process) -> None:
     """Arm one point, `name` or `name:n`, or none; `act` replaces the end of the process.
 
     Raises InvalidSettings for an unknown point: a test that kills no process would prove nothing.
     """
-    global _armed, _passes_left, _act  # noqa: PLW0603 - one process has one life to lose
-    if not where:
+    global _armed, _hits_left, _crash_action  # noqa: PLW0603 - one process has one life to lose
+    if not point:
         _armed = None
         return
-    name, _, count = where.partition(":")
+    name, _, count = point.partition(":")
     if name not in CRASH_POINTS:
-        raise InvalidSettings(f"{VARIABLE}: there is no crash point {name!r}; known: {', '.join(CRASH_POINTS)}")
+        raise InvalidSettingsError(
+            f"{CRASH_AT_VARIABLE}: there is no crash point {name!r}; known: {', '.join(CRASH_POINTS)}"
+        )
     if count and (not count.isdecimal() or int(count) < 1):
-        raise InvalidSettings(f"{VARIABLE}: {count!r} should be the number of a pass, from 1")
-    _armed, _passes_left, _act = name, int(count or 1), act
+        raise InvalidSettingsError(f"{CRASH_AT_VARIABLE}: {count!r} should be the number of a pass, from 1")
+    _armed, _hits_left, _crash_action = name, int(count or 1), action
 
 
-def register(points: dict[str, str]) -> None:
+def register_crash_points(points: dict[str, str]) -> None:
     """Add the points of a program outside the library; call it where the program's module is imported."""
     CRASH_POINTS.update(points)
 
 
-def _pass() -> None:
-    global _passes_left  # noqa: PLW0603 - see arm
-    _passes_left -= 1
-    if _passes_left == 0:
-        _act()
+def _record_hit() -> None:
+    global _hits_left  # noqa: PLW0603 - see arm
+    _hits_left -= 1
+    if _hits_left == 0:
+        _crash_action()
 
 
 def arm_from_environment() -> None:
     """Arm what `WARRENER_CRASH_AT` names; `serve` calls it once, when every program's points are registered."""
-    arm(os.environ.get(VARIABLE))
+    arm(os.environ.get(CRASH_AT_VARIABLE))

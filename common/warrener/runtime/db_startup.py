@@ -4,25 +4,25 @@ from __future__ import annotations
 
 import structlog
 
-from warrener.core.backoff import Pauses
-from warrener.core.errors import StoreUnavailable
-from warrener.db.base import Deployment, Store
+from warrener.core.backoff import Backoff
+from warrener.core.errors import StoreUnavailableError
+from warrener.db.base import Installation, Store
 
 log = structlog.get_logger(__name__)
 
 
-async def migrated(store: Store, *, shards: int) -> Deployment:
+async def migrate_when_available(store: Store, *, shards: int) -> Installation:
     """Wait until the store is there, and bring its tables to this version."""
-    pauses, said = Pauses(), False
+    backoff, warned = Backoff(), False
     while True:
         try:
-            deployment = await store.migrate(shards=shards)
-        except StoreUnavailable as error:
-            if not said:
+            installation = await store.migrate(shards=shards)
+        except StoreUnavailableError as error:
+            if not warned:
                 log.warning("waiting for the store", reason=str(error))
-                said = True
-            await pauses.rest()
+                warned = True
+            await backoff.wait()
         else:
-            if said:
+            if warned:
                 log.info("the store is there")
-            return deployment
+            return installation

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import gc
 
-GARBAGE_AFTER = (10_000, 20, 20)
+GC_THRESHOLDS = (10_000, 20, 20)
 """By default Python looks for cycles after 700 new objects: a tenth of a start's CPU time, and of a worker's."""
 
 
-def collect_seldom() -> None:
+def set_gc_thresholds() -> None:
     """Let this process look for cycles less often than Python does by default."""
-    gc.set_threshold(*GARBAGE_AFTER)
+    gc.set_threshold(*GC_THRESHOLDS)

@@ -19,37 +19,37 @@ import structlog
 from pydantic import BaseModel, ConfigDict, Field
 
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings, in_short
-from warrener.runtime.sockets import InUse, resolved, tcp_socket, unix_socket
+from warrener.core.errors import InvalidSettingsError, describe_error
+from warrener.runtime.sockets import AddressInUseError, open_tcp_socket, open_unix_socket, resolve_bind_address
 
 OFF = "off"
 SETTING = "WARRENER_HEALTH"
 
-Check = Callable[[], Awaitable[str]]
+HealthCheck = Callable[[], Awaitable[str]]
 """Returns the trouble of a part, or an empty text. It may take its time, and may raise."""
 
 _MAX_HEAD_BYTES = 8192
 _MAX_CONNECTIONS = 32
-_PATIENCE_S = 5.0
-_CHECK_PATIENCE_S = 3.0
-_FRESH_S = 1.0
+_REQUEST_TIMEOUT_S = 5.0
+_CHECK_TIMEOUT_S = 3.0
+_CACHE_TTL_S = 1.0
 _REASONS = {200: "OK", 400: "Bad Request", 404: "Not Found", 405: "Method Not Allowed", 503: "Service Unavailable"}
 
 log = structlog.get_logger(__name__)
 
 
-class _Shown(BaseModel):
+class _HealthModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
 
-class PartHealth(_Shown):
+class DependencyHealth(_HealthModel):
     """Another program that this one needs or uses."""
 
     trouble: str = Field(default="", description="What is wrong with it; empty: nothing.")
     needed: bool = Field(default=True, description="Whether the program is unwell without it.")
 
 
-class Vitals(_Shown):
+class HealthReport(_HealthModel):
     """The health of a program, as the program knows it."""
 
     program: str
@@ -59,84 +59,91 @@ class Vitals(_Shown):
     well: bool
     up_since: datetime
     probe_age_s: float | None = Field(description="How long ago the broker last brought a probe back; null: not yet.")
-    parts: Mapping[str, PartHealth] = Field(description="The broker, and the store and gossip where it has them.")
+    parts: Mapping[str, DependencyHealth] = Field(description="The broker, and the store and gossip where it has them.")
 
 
-class Health:
+class HealthChecker:
     """Examines a program. `optional` names the parts that it can do without."""
 
     def __init__(
         self,
-        program: str,
+        service: str,
         name: str,
-        checks: Mapping[str, Check],
+        checks: Mapping[str, HealthCheck],
         *,
         optional: frozenset[str] = frozenset(),
         probe_age_s: Callable[[], float | None] = lambda: None,
     ) -> None:
-        self._program, self._name, self._checks, self._optional = program, name, checks, optional
+        self._service, self._name, self._checks, self._optional = service, name, checks, optional
         self._probe_age_s = probe_age_s
         self._up_since = datetime.now(UTC)
-        self._asking = asyncio.Lock()
-        self._known: tuple[float, dict[str, PartHealth]] | None = None
+        self._lock = asyncio.Lock()
+        self._cached: tuple[float, dict[str, DependencyHealth]] | None = None
 
-    async def vitals(self) -> Vitals:
+    async def get_report(self) -> HealthReport:
         """Check all parts; callers at the same time get the same answer."""
-        async with self._asking:
+        async with self._lock:
             now_s = asyncio.get_running_loop().time()
-            if self._known is None or now_s - self._known[0] > _FRESH_S:
-                troubles = await asyncio.gather(*(_trouble(check) for check in self._checks.values()))
-                parts = {
-                    name: PartHealth(trouble=trouble, needed=name not in self._optional)
-                    for name, trouble in zip(self._checks, troubles, strict=True)
+            if self._cached is None or now_s - self._cached[0] > _CACHE_TTL_S:
+                errors = await asyncio.gather(*(_run_check(check) for check in self._checks.values()))
+                dependencies = {
+                    name: DependencyHealth(trouble=error, needed=name not in self._optional)
+                    for name, error in zip(self._checks, errors, strict=True)
                 }
-                self._known = asyncio.get_running_loop().time(), parts
-            parts = self._known[1]
-        return Vitals(
-            program=self._program, name=self._name, version=version("warrener"), pid=os.getpid(),
-            well=not any(part.needed and part.trouble for part in parts.values()), up_since=self._up_since,
-            probe_age_s=self._probe_age_s(), parts=parts,
-        )  # fmt: skip
+                self._cached = asyncio.get_running_loop().time(), dependencies
+            dependencies = self._cached[1]
+        return HealthReport(
+            program=self._service,
+            name=self._name,
+            version=version("warrener"),
+            pid=os.getpid(),
+            well=not any(dependency.needed and dependency.trouble for dependency in dependencies.values()),
+            up_since=self._up_since,
+            probe_age_s=self._probe_age_s(),
+            parts=dependencies,
+        )
 
 
-async def _trouble(check: Check) -> str:
+async def _run_check(check: HealthCheck) -> str:
     try:
-        async with asyncio.timeout(_CHECK_PATIENCE_S):
+        async with asyncio.timeout(_CHECK_TIMEOUT_S):
             return await check()
     except TimeoutError:
-        return f"no answer within {_CHECK_PATIENCE_S:g} s"
+        return f"no answer within {_CHECK_TIMEOUT_S:g} s"
     except Exception as error:  # noqa: BLE001 - whatever it is, it is what is wrong
-        return in_short(error)
+        return describe_error(error)
 
 
 @contextmanager
-def health_socket(settings: Settings, name: str) -> Iterator[socket.socket | None]:
+def open_health_socket(settings: Settings, name: str) -> Iterator[socket.socket | None]:
     """Lend the listening socket of the settings; None when there is none. Raises InvalidSettings."""
-    told = settings.health
-    if told == OFF:
+    configured = settings.health
+    if configured == OFF:
         yield None
-    elif told.startswith("unix:"):
-        with unix_socket(Path(told.removeprefix("unix:").replace("//", "/")), setting=SETTING, what="program") as sock:
+    elif configured.startswith("unix:"):
+        with open_unix_socket(
+            Path(configured.removeprefix("unix:").replace("//", "/")), setting=SETTING, listener="program"
+        ) as sock:
             yield sock
-    elif told:
-        family, address = resolved(told, setting=SETTING)
-        with tcp_socket(told, family, address, setting=SETTING) as sock:
+    elif configured:
+        family, address = resolve_bind_address(configured, setting=SETTING)
+        with open_tcp_socket(configured, family, address, setting=SETTING) as sock:
             yield sock
     else:
-        with _usual_socket(settings.health_folder.absolute(), name) as sock:
+        with _open_default_socket(settings.health_dir.absolute(), name) as sock:
             yield sock
 
 
 @contextmanager
-def _usual_socket(folder: Path, name: str) -> Iterator[socket.socket | None]:
+def _open_default_socket(directory: Path, name: str) -> Iterator[socket.socket | None]:
     """Lend a socket of the program's name. Without one the program works all the same."""
     for file in (f"{name}.sock", f"{name}-{os.getpid()}.sock"):
-        opened = unix_socket(folder / file, setting=SETTING, what="program")
+        opened = open_unix_socket(directory / file, setting=SETTING, listener="program")
         try:
             sock = opened.__enter__()
-        except InUse:  # another program has this name: on this host, or about to end
+        except AddressInUseError:  # another program has this name: on this host, or about to end
             continue
-        except InvalidSettings as error:
+        except InvalidSettingsError as error:
             log.warning("this program does not tell of its health", reason=str(error))
             break
         try:
@@ -147,35 +154,35 @@ def _usual_socket(folder: Path, name: str) -> Iterator[socket.socket | None]:
     yield None
 
 
-async def serve_health(health: Health, sock: socket.socket) -> None:
+async def serve_health(health: HealthChecker, sock: socket.socket) -> None:
     """Answer until cancelled."""
     async with asyncio.TaskGroup() as tasks:
-        under_way: set[asyncio.Task[None]] = set()
+        in_flight: set[asyncio.Task[None]] = set()
 
-        def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            if len(under_way) >= _MAX_CONNECTIONS:
+        def on_connect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            if len(in_flight) >= _MAX_CONNECTIONS:
                 writer.transport.abort()
                 return
-            task = tasks.create_task(_serve_one(health, reader, writer))
-            under_way.add(task)
-            task.add_done_callback(under_way.discard)
+            task = tasks.create_task(_handle_connection(health, reader, writer))
+            in_flight.add(task)
+            task.add_done_callback(in_flight.discard)
 
-        server = await asyncio.start_server(connected, sock=sock, limit=_MAX_HEAD_BYTES)
+        server = await asyncio.start_server(on_connect, sock=sock, limit=_MAX_HEAD_BYTES)
         try:
             await asyncio.get_running_loop().create_future()
         finally:
             server.close()
 
 
-async def _serve_one(health: Health, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _handle_connection(health: HealthChecker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     try:
-        async with asyncio.timeout(_PATIENCE_S):
+        async with asyncio.timeout(_REQUEST_TIMEOUT_S):
             try:
                 head = await reader.readuntil(b"\r\n\r\n")
             except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
                 head = b""
-            status, body = await _answer(health, head.split(b"\r\n", 1)[0].decode("latin-1").split(" "))
-            writer.write(_response(status, body, with_body=not head.startswith(b"HEAD ")))
+            status, body = await _route_request(health, head.split(b"\r\n", 1)[0].decode("latin-1").split(" "))
+            writer.write(_format_response(status, body, with_body=not head.startswith(b"HEAD ")))
             await writer.drain()
     except (OSError, TimeoutError):
         pass  # the caller has gone, or takes too long
@@ -183,7 +190,7 @@ async def _serve_one(health: Health, reader: asyncio.StreamReader, writer: async
         writer.close()
 
 
-async def _answer(health: Health, line: list[str]) -> tuple[int, str]:
+async def _route_request(health: HealthChecker, line: list[str]) -> tuple[int, str]:
     if len(line) != 3 or not line[2].startswith("HTTP/1."):  # noqa: PLR2004 - method, target, version
         return 400, '{"problems":["this is no request of HTTP/1"]}'
     method, target, _ = line
@@ -191,15 +198,15 @@ async def _answer(health: Health, line: list[str]) -> tuple[int, str]:
         return 405, '{"problems":["there is only GET here"]}'
     match target.partition("?")[0]:
         case "/health":
-            vitals = await health.vitals()
-            return (200 if vitals.well else 503), vitals.model_dump_json()
+            report = await health.get_report()
+            return (200 if report.well else 503), report.model_dump_json()
         case "/live":
             return 200, '{"live":true}'
         case _:
             return 404, '{"problems":["there is /health and /live"]}'
 
 
-def _response(status: int, body: str, *, with_body: bool) -> bytes:
+def _format_response(status: int, body: str, *, with_body: bool) -> bytes:
     content = body.encode() + b"\n"
     head = (
         f"HTTP/1.1 {status} {_REASONS[status]}\r\nContent-Type: application/json\r\nContent-Length: {len(content)}\r\n"

@@ -8,12 +8,22 @@ from typing import Any, TextIO
 
 import structlog
 
-from warrener.core.credentials import with_hidden_passwords
+from warrener.core.credentials import redact_passwords
 
 LEVELS = ("debug", "info", "warning", "error")
 
-_OURS = ("warrener", "warrener_services")
-_CHATTY = ("aio_pika", "aiormq", "asyncio", "httpx", "httpcore", "uvicorn.access", "asyncssh", "sqlalchemy", "alembic")
+_OWN_LOGGERS = ("warrener", "warrener_services")
+_NOISY_LOGGERS = (
+    "aio_pika",
+    "aiormq",
+    "asyncio",
+    "httpx",
+    "httpcore",
+    "uvicorn.access",
+    "asyncssh",
+    "sqlalchemy",
+    "alembic",
+)
 
 
 def configure_logs(level: str = "info", *, stream: TextIO | None = None) -> None:
@@ -37,7 +47,11 @@ def configure_logs(level: str = "info", *, stream: TextIO | None = None) -> None
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=shared,
-            processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *_rendered(out), hide_passwords],
+            processors=[
+                structlog.stdlib.ProcessorFormatter.remove_processors_meta,
+                *_build_renderers(out),
+                hide_passwords,
+            ],
         )
     )
     logging.getLogger().handlers = [handler]
@@ -46,24 +60,24 @@ def configure_logs(level: str = "info", *, stream: TextIO | None = None) -> None
 
 def set_level(level: str) -> bool:
     """Log from this level on; return whether it has changed."""
-    root, wanted = logging.getLogger(), logging.getLevelNamesMapping()[level.upper()]
-    before = logging.getLogger(_OURS[0]).level
-    root.setLevel(min(logging.INFO, wanted))  # the log records of a user's function are its task's log, at any level
+    root, new_level = logging.getLogger(), logging.getLevelNamesMapping()[level.upper()]
+    before = logging.getLogger(_OWN_LOGGERS[0]).level
+    root.setLevel(min(logging.INFO, new_level))  # the log records of a user's function are its task's log, at any level
     for handler in root.handlers:
-        handler.setLevel(wanted)
-    for name in _OURS:
-        logging.getLogger(name).setLevel(wanted)
-    for name in _CHATTY:
-        logging.getLogger(name).setLevel(max(logging.WARNING, wanted))
-    return wanted != before
+        handler.setLevel(new_level)
+    for name in _OWN_LOGGERS:
+        logging.getLogger(name).setLevel(new_level)
+    for name in _NOISY_LOGGERS:
+        logging.getLogger(name).setLevel(max(logging.WARNING, new_level))
+    return new_level != before
 
 
 def hide_passwords(_logger: object, _method: str, line: Any) -> str:
     """Replace the password in every URL of a finished line, also in tracebacks."""
-    return with_hidden_passwords(str(line))
+    return redact_passwords(str(line))
 
 
-def _rendered(out: TextIO) -> list[Any]:
+def _build_renderers(out: TextIO) -> list[Any]:
     if out.isatty():
         # The default prints every local variable: secrets among them, and for seconds if one is a large body.
         return [structlog.dev.ConsoleRenderer(exception_formatter=structlog.dev.plain_traceback)]

@@ -15,84 +15,84 @@ from typing import TypeVar
 
 import structlog
 
-from warrener.broker.base import Broker, Delivery, Message, Queue
-from warrener.core.backoff import Pauses
-from warrener.core.errors import BrokerUnavailable, InvalidMessage, Unroutable
+from warrener.broker.base import Broker, Delivery, Message, QueueDeclaration
+from warrener.core.backoff import Backoff
+from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, UnroutableError
 from warrener.core.ids import new_token
-from warrener.messages.base import Body, decode, encode
-from warrener.messages.control import AskEnds
-from warrener.messages.events import AlertNote
-from warrener.messages.reports import AskWholeLog
-from warrener.messages.sensors import AskLooks
-from warrener.messages.signing import HEADER, OrderSigner
-from warrener.messages.topology import ALERTS, CONTROL, REPORTS, control
+from warrener.messages.base import MessageBody, decode, encode
+from warrener.messages.control import RunCompletionRequest
+from warrener.messages.events import AlertMessage
+from warrener.messages.reports import FullLogRequest
+from warrener.messages.sensors import SensorCheckRequest
+from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner
+from warrener.messages.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, REPORTS_EXCHANGE, get_control_queue
 from warrener.scheduling.alerts import Alert
 
-B = TypeVar("B", bound=Body)
+B = TypeVar("B", bound=MessageBody)
 
 log = structlog.get_logger(__name__)
 
 
-async def _nothing() -> None:
+async def _noop() -> None:
     """Do nothing."""
 
 
-async def listen(
+async def consume_forever(
     broker: Broker,
-    queues: Sequence[Queue],
-    heed: Callable[[Sequence[Delivery]], Awaitable[None]],
+    queues: Sequence[QueueDeclaration],
+    handle_batch: Callable[[Sequence[Delivery]], Awaitable[None]],
     *,
     rng: Random,
     prefetch: int = 100,
-    begun: Callable[[], Awaitable[None]] = _nothing,
-    away: Callable[[BrokerUnavailable], None] | None = None,
+    on_subscribed: Callable[[], Awaitable[None]] = _noop,
+    on_unavailable: Callable[[BrokerUnavailableError], None] | None = None,
 ) -> None:
     """Hand on the deliveries of these queues, until cancelled; each batch is settled once `heed` has returned.
 
     `begun` is called whenever the queues are ours (anew), `away` when they are not any more. Both may raise
     BrokerUnavailable, and so may `heed`: then its batch comes again.
     """
-    pauses = Pauses(rng)
+    backoff = Backoff(rng)
     while True:
         try:
             subscription = await broker.subscribe(queues, prefetch=prefetch)
             try:
-                await begun()
+                await on_subscribed()
                 while True:
-                    deliveries = await subscription.take(prefetch)
-                    await heed(deliveries)
-                    await subscription.settle(deliveries)
+                    deliveries = await subscription.receive(prefetch)
+                    await handle_batch(deliveries)
+                    await subscription.ack(deliveries)
             finally:
                 await subscription.close()
-        except BrokerUnavailable as error:
+        except BrokerUnavailableError as error:
             log.debug("hearing nothing", queues=[queue.name for queue in queues], reason=str(error))
-            if away is not None:
-                away(error)
-        await pauses.rest()
+            if on_unavailable is not None:
+                on_unavailable(error)
+        await backoff.wait()
 
 
-def read(deliveries: Iterable[Delivery], *kinds: type[B]) -> Iterator[B]:
+def decode_deliveries(deliveries: Iterable[Delivery], *kinds: type[B]) -> Iterator[B]:
     """Read deliveries of these kinds. Unreadable ones are logged and left out: any program may have sent them."""
     for delivery in deliveries:
         try:
             yield decode(delivery.kind, delivery.body, *kinds)
-        except InvalidMessage as error:
+        except InvalidMessageError as error:
             log.debug("ignored an unreadable message", queue=delivery.queue, kind=delivery.kind, reason=str(error))
 
 
 T = TypeVar("T")
 
 
-async def first_answer(
+async def request_reply(
     broker: Broker,
-    asker: str,
+    requester: str,
     topic: str,
-    question: AskEnds | AskWholeLog | AskLooks,
-    read: Callable[[Delivery], T | None],
+    request: RunCompletionRequest | FullLogRequest | SensorCheckRequest,
+    parse_reply: Callable[[Delivery], T | None],
     *,
-    within_s: float,
-    signer: OrderSigner | None = None,
-    only_to: str | None = None,
+    timeout_s: float,
+    signer: DispatchSigner | None = None,
+    direct_queue: str | None = None,
 ) -> T:
     """Publish a question under a topic; return the first answer for which `read` does not return None.
 
@@ -102,36 +102,38 @@ async def first_answer(
     Every program can bind any topic. With `only_to`, the question goes straight into that queue by the default
     exchange, which nobody can bind. Only its reader learns the token then, so only that reader can answer first.
     """
-    queue = control(f"{asker}.{question.token}", f"{topic}.{question.token}")
-    body = encode(question)
-    headers = {} if signer is None else {HEADER: signer.sign(body)}
-    exchange, key = (CONTROL, topic) if only_to is None else ("", only_to)
-    async with asyncio.timeout(within_s):
-        answers = await broker.subscribe([queue], prefetch=1)
+    queue = get_control_queue(f"{requester}.{request.token}", f"{topic}.{request.token}")
+    body = encode(request)
+    headers = {} if signer is None else {SIGNATURE_HEADER: signer.sign(body)}
+    exchange, key = (CONTROL_EXCHANGE, topic) if direct_queue is None else ("", direct_queue)
+    async with asyncio.timeout(timeout_s):
+        replies = await broker.subscribe([queue], prefetch=1)
         try:
             await broker.publish(
                 Message(
-                    exchange, key, question.KIND, body, question.token, durable=False, mandatory=False, headers=headers
+                    exchange, key, request.KIND, body, request.token, durable=False, mandatory=False, headers=headers
                 )
             )
             while True:
-                for delivery in await answers.take(1):
-                    if (answer := read(delivery)) is not None:
-                        return answer
+                for delivery in await replies.receive(1):
+                    if (reply := parse_reply(delivery)) is not None:
+                        return reply
         finally:
-            await answers.close()
+            await replies.close()
 
 
-def alert_message(alert: Alert, at: datetime, *, message_id: str) -> Message:
+def build_alert_message(alert: Alert, at: datetime, *, message_id: str) -> Message:
     """Write an alert as the message that takes it to the desk. The same id again changes nothing."""
-    return Message(REPORTS, "alerts", AlertNote.KIND, encode(AlertNote.of(alert, at)), message_id)
+    return Message(
+        REPORTS_EXCHANGE, "alerts", AlertMessage.KIND, encode(AlertMessage.from_alert(alert, at)), message_id
+    )
 
 
 async def send_alert(broker: Broker, alert: Alert, at: datetime, rng: Random) -> None:
     """Send an alert; return when the broker has it. Raises BrokerUnavailable: send the alert again, or log it."""
-    message = alert_message(alert, at, message_id=new_token(rng))
+    message = build_alert_message(alert, at, message_id=new_token(rng))
     try:
         await broker.publish(message)
-    except Unroutable:  # no desk was ever there; a program without the right to declare gets this error
-        await broker.declare([ALERTS])
+    except UnroutableError:  # no desk was ever there; a program without the right to declare gets this error
+        await broker.declare([ALERTS_QUEUE])
         await broker.publish(message)

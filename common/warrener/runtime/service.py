@@ -22,65 +22,65 @@ from typing import Any
 import structlog
 
 from warrener.config.settings import Settings
-from warrener.core.errors import Refused, WarrenerError
-from warrener.membership.serf.agent import agent_of
-from warrener.membership.serf.discovery import found_by
-from warrener.runtime.config_sync import following_configuration
+from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener.membership.serf.agent import run_configured_agent
+from warrener.membership.serf.discovery import discover_settings
+from warrener.runtime.config_sync import sync_dynamic_config
 from warrener.runtime.crash_points import arm_from_environment
-from warrener.runtime.gc_tuning import collect_seldom
+from warrener.runtime.gc_tuning import set_gc_thresholds
 from warrener.runtime.logs import configure_logs
 
 EXIT_OK, EXIT_TRY_AGAIN, EXIT_REFUSED = 0, 1, 2
 
-_TIDY_EVERY_S = 180.0
+_GC_INTERVAL_S = 180.0
 """How often a program also looks for old cycles: by the number of objects, an idle program would do it hours apart."""
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
-_ONE_SIGNAL_S = 0.5
+_SIGNAL_DEBOUNCE_S = 0.5
 
 log = structlog.get_logger("warrener.serve")
 
 
-def serve_program(
+def run_service(
     run: Callable[[Settings], Awaitable[None]],
     *,
     name: str,
     settings: Settings | None = None,
-    prepared: Callable[[Settings], Settings] = lambda settings: settings,
+    prepare_settings: Callable[[Settings], Settings] = lambda settings: settings,
 ) -> int:
     """Read the settings and run a program of Warrener under them, with its own agent if they ask for one.
 
     Returns the exit code.
     """
     try:
-        told = prepared(settings or Settings.read())
+        configured = prepare_settings(settings or Settings.read())
     except WarrenerError as error:
-        return _refuse(name, error)
+        return _report_error(name, error)
 
     async def main() -> None:
-        async with agent_of(told) as given:
-            found = await found_by(given)
-            async with following_configuration(found):
-                await run(found)
+        async with run_configured_agent(configured) as with_agent:
+            discovered = await discover_settings(with_agent)
+            async with sync_dynamic_config(discovered):
+                await run(discovered)
 
-    return serve(main, name=name, stop_timeout=told.stop_timeout, level=told.log)
+    return run_until_stopped(main, name=name, stop_timeout=configured.stop_timeout, level=configured.log)
 
 
-def serve(
+def run_until_stopped(
     main: Callable[[], Coroutine[Any, Any, None]], *, name: str, stop_timeout: timedelta, level: str = "info"
 ) -> int:
     """Run `main` until it ends or a signal stops it; return the exit code."""
     configure_logs(level)
-    collect_seldom()
+    set_gc_thresholds()
     try:
         arm_from_environment()
     except WarrenerError as error:
-        return _refuse(name, error)
-    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        return _report_error(name, error)
+    with asyncio.Runner(loop_factory=get_loop_factory()) as runner:
         return runner.run(_supervise(main, name, stop_timeout))
 
 
-def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+def get_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     """Return the maker of uvloop's event loops if that can be imported; None: asyncio's own."""
     try:
         import uvloop
@@ -95,32 +95,32 @@ async def _supervise(main: Callable[[], Coroutine[Any, Any, None]], name: str, s
     task = asyncio.create_task(main(), name=name)
     stopping_s = -math.inf
 
-    def on_signal(number: signal.Signals) -> None:
+    def on_signal(signum: signal.Signals) -> None:
         nonlocal stopping_s
-        if loop.time() < stopping_s + _ONE_SIGNAL_S:
+        if loop.time() < stopping_s + _SIGNAL_DEBOUNCE_S:
             return  # `timeout` and some terminals send the signal to the program, and to its group as well
         if stopping_s > 0:
-            _end_at_once(name, "a second signal came")
+            _force_exit(name, "a second signal came")
         stopping_s = loop.time()
-        log.info("stopping", program=name, signal=number.name, seconds=stop_timeout.total_seconds())
+        log.info("stopping", program=name, signal=signum.name, seconds=stop_timeout.total_seconds())
         task.cancel()
-        loop.call_later(stop_timeout.total_seconds(), _end_at_once, name, "it did not stop in time")
+        loop.call_later(stop_timeout.total_seconds(), _force_exit, name, "it did not stop in time")
 
-    _keep_signals_from_forks()
-    for number in _SIGNALS:
-        loop.add_signal_handler(number, on_signal, number)
-    tidying = asyncio.create_task(tidy(), name="tidying")
+    _reset_signals_after_fork()
+    for signum in _SIGNALS:
+        loop.add_signal_handler(signum, on_signal, signum)
+    gc_task = asyncio.create_task(collect_garbage_periodically(), name="tidying")
     try:
         await asyncio.wait([task])
     finally:
-        tidying.cancel()
-        for number in _SIGNALS:
-            loop.remove_signal_handler(number)
-    return EXIT_OK if task.cancelled() else _exit_code(name, task.exception())
+        gc_task.cancel()
+        for signum in _SIGNALS:
+            loop.remove_signal_handler(signum)
+    return EXIT_OK if task.cancelled() else _get_exit_code(name, task.exception())
 
 
 @cache
-def _keep_signals_from_forks() -> None:
+def _reset_signals_after_fork() -> None:
     """Let forks of a function receive their own signals, for as long as this program lives.
 
     A fork has the descriptor by which signals wake our loop. When `multiprocessing` ends its workers, their SIGTERM
@@ -134,59 +134,61 @@ def _keep_signals_from_forks() -> None:
     def release() -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, held.mask)
 
-    def release_without_us() -> None:
+    def release_in_child() -> None:
         signal.set_wakeup_fd(-1)
-        for number in _SIGNALS:
-            signal.signal(number, signal.SIG_DFL)
+        for signum in _SIGNALS:
+            signal.signal(signum, signal.SIG_DFL)
         release()
 
-    os.register_at_fork(before=hold, after_in_parent=release, after_in_child=release_without_us)
+    os.register_at_fork(before=hold, after_in_parent=release, after_in_child=release_in_child)
 
 
-async def tidy() -> None:
+async def collect_garbage_periodically() -> None:
     """Free objects that only cycles hold, now and then, until cancelled.
 
     The first objects are nearly all modules, which stay. They are not checked again, so later checks are short.
     """
-    await asyncio.sleep(_TIDY_EVERY_S)
+    await asyncio.sleep(_GC_INTERVAL_S)
     gc.collect()
     gc.freeze()
     while True:
-        await asyncio.sleep(_TIDY_EVERY_S)
+        await asyncio.sleep(_GC_INTERVAL_S)
         gc.collect()
 
 
-def _exit_code(name: str, error: BaseException | None) -> int:
+def _get_exit_code(name: str, error: BaseException | None) -> int:
     if error is None:
         return EXIT_OK
-    causes = _causes(error)
-    ours = [cause for cause in causes if isinstance(cause, WarrenerError)]
-    if ours and len(ours) == len(causes):  # several programs may fail by one mistake; its first line is enough
-        return _refuse(name, next((cause for cause in ours if isinstance(cause, Refused)), ours[0]))
+    causes = _flatten_exceptions(error)
+    expected = [cause for cause in causes if isinstance(cause, WarrenerError)]
+    if expected and len(expected) == len(causes):  # several programs may fail by one mistake; its first line is enough
+        return _report_error(
+            name, next((cause for cause in expected if isinstance(cause, InvalidRequestError)), expected[0])
+        )
     log.error("the program failed", program=name, exc_info=error)
     return EXIT_TRY_AGAIN
 
 
-def _causes(error: BaseException) -> list[BaseException]:
+def _flatten_exceptions(error: BaseException) -> list[BaseException]:
     """Return the causes in an exception group."""
     if not isinstance(error, BaseExceptionGroup):
         return [error]
-    return [cause for one in error.exceptions for cause in _causes(one)]
+    return [cause for inner in error.exceptions for cause in _flatten_exceptions(inner)]
 
 
-def _refuse(name: str, error: WarrenerError) -> int:
+def _report_error(name: str, error: WarrenerError) -> int:
     print(f"{name}: {'; '.join(str(error).splitlines())}", file=sys.stderr)  # noqa: T201 - the last line, for a person
-    return EXIT_REFUSED if isinstance(error, Refused) else EXIT_TRY_AGAIN
+    return EXIT_REFUSED if isinstance(error, InvalidRequestError) else EXIT_TRY_AGAIN
 
 
-def end_after(stop_timeout: timedelta, name: str) -> None:
+def schedule_forced_exit(stop_timeout: timedelta, name: str) -> None:
     """Give a program that ends by itself the same time as after a signal."""
     asyncio.get_running_loop().call_later(
-        stop_timeout.total_seconds(), _end_at_once, name, "it did not stop in time"
+        stop_timeout.total_seconds(), _force_exit, name, "it did not stop in time"
     )  # fmt: skip
 
 
-def _end_at_once(name: str, why: str) -> None:
-    log.error("ended at once", program=name, reason=why)
+def _force_exit(name: str, reason: str) -> None:
+    log.error("ended at once", program=name, reason=reason)
     sys.stderr.flush()
     os._exit(EXIT_TRY_AGAIN)

@@ -12,33 +12,33 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 
 _BACKLOG = 128
 MAX_PATH_BYTES = 107
 """The longest path of a socket on Linux (`sockaddr_un`)."""
 
 
-class InUse(InvalidSettings):
+class AddressInUseError(InvalidSettingsError):
     """Another living program listens there."""
 
 
 @contextmanager
-def unix_socket(path: Path, *, setting: str, what: str) -> Iterator[socket.socket]:
+def open_unix_socket(path: Path, *, setting: str, listener: str) -> Iterator[socket.socket]:
     """Lend a listening socket at a path.
 
     `what` names the listener, `setting` the variable. Raises InvalidSettings, InUse.
     """
     if not path.is_absolute():
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             f"{setting}: unix:{path} is no absolute path; give unix:/path/to/socket or http://127.0.0.1:port"
         )
     if len(os.fsencode(path)) > MAX_PATH_BYTES:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             f"{setting}: the path of the socket {path} is longer than {MAX_PATH_BYTES} bytes, which no"
             f" system takes; choose a shorter WARRENER_STATE or {setting}"
         )
-    _clear(path, setting, what)
+    _remove_stale_socket(path, setting, listener)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         inode = _bind_private(sock, path, setting)
@@ -46,12 +46,12 @@ def unix_socket(path: Path, *, setting: str, what: str) -> Iterator[socket.socke
             sock.listen(_BACKLOG)
             yield sock
         finally:
-            _remove(path, inode)
+            _remove_own_socket(path, inode)
     finally:
         sock.close()
 
 
-def _clear(path: Path, setting: str, what: str) -> None:
+def _remove_stale_socket(path: Path, setting: str, listener: str) -> None:
     """Remove the socket that a dead program left; raises InvalidSettings if the path leads to another thing."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -59,9 +59,9 @@ def _clear(path: Path, setting: str, what: str) -> None:
     except FileNotFoundError:
         return
     except OSError as error:
-        raise InvalidSettings(f"{setting}: cannot make {path.parent}: {error.strerror}") from error
+        raise InvalidSettingsError(f"{setting}: cannot make {path.parent}: {error.strerror}") from error
     if not stat.S_ISSOCK(mode):
-        raise InvalidSettings(f"{setting}: {path} is there and is no socket; move it away or choose another path")
+        raise InvalidSettingsError(f"{setting}: {path} is there and is no socket; move it away or choose another path")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(2)
         try:
@@ -70,8 +70,10 @@ def _clear(path: Path, setting: str, what: str) -> None:
             path.unlink(missing_ok=True)
             return
         except OSError as error:
-            raise InvalidSettings(f"{setting}: cannot tell whether {path} is in use: {error}") from error
-    raise InUse(f"another {what} already listens on {path}; stop it, or choose another WARRENER_STATE or {setting}")
+            raise InvalidSettingsError(f"{setting}: cannot tell whether {path} is in use: {error}") from error
+    raise AddressInUseError(
+        f"another {listener} already listens on {path}; stop it, or choose another WARRENER_STATE or {setting}"
+    )
 
 
 def _bind_private(sock: socket.socket, path: Path, setting: str) -> int:
@@ -79,13 +81,13 @@ def _bind_private(sock: socket.socket, path: Path, setting: str) -> int:
     try:
         sock.bind(str(path))
     except OSError as error:
-        raise InvalidSettings(f"{setting}: cannot listen on {path}: {error.strerror}") from error
+        raise InvalidSettingsError(f"{setting}: cannot listen on {path}: {error.strerror}") from error
     finally:
         os.umask(before)
     return path.lstat().st_ino
 
 
-def _remove(path: Path, inode: int) -> None:
+def _remove_own_socket(path: Path, inode: int) -> None:
     """Remove our own socket, and not that of a later program."""
     try:
         if path.lstat().st_ino == inode:
@@ -94,33 +96,33 @@ def _remove(path: Path, inode: int) -> None:
         pass
 
 
-def http_address(url: str, *, setting: str) -> tuple[str, int]:
+def parse_http_address(url: str, *, setting: str) -> tuple[str, int]:
     """Return host and port of an `http://host:port`. Raises InvalidSettings."""
-    forms = "give unix:/path/to/socket or http://127.0.0.1:port"
+    hint = "give unix:/path/to/socket or http://127.0.0.1:port"
     try:
         parts = urlsplit(url)
         port = parts.port
     except ValueError as error:
-        raise InvalidSettings(f"{setting}: {url!r} is no address to listen on: {error}; {forms}") from error
+        raise InvalidSettingsError(f"{setting}: {url!r} is no address to listen on: {error}; {hint}") from error
     if parts.scheme == "https":
-        raise InvalidSettings(f"{setting}: Warrener speaks no TLS here; let a proxy stand in front, and {forms}")
+        raise InvalidSettingsError(f"{setting}: Warrener speaks no TLS here; let a proxy stand in front, and {hint}")
     if parts.scheme != "http" or not parts.hostname or port is None or parts.path not in ("", "/"):
-        raise InvalidSettings(f"{setting}: {url!r} is no address to listen on; {forms}")
+        raise InvalidSettingsError(f"{setting}: {url!r} is no address to listen on; {hint}")
     return parts.hostname, port
 
 
-def resolved(url: str, *, setting: str) -> tuple[socket.AddressFamily, tuple[Any, ...]]:
+def resolve_bind_address(url: str, *, setting: str) -> tuple[socket.AddressFamily, tuple[Any, ...]]:
     """Return the family and the address to bind to for an `http://host:port`. Raises InvalidSettings."""
-    host, port = http_address(url, setting=setting)
+    host, port = parse_http_address(url, setting=setting)
     try:
         family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
     except OSError as error:
-        raise InvalidSettings(f"{setting}: there is no address for {host}: {error.strerror}") from error
+        raise InvalidSettingsError(f"{setting}: there is no address for {host}: {error.strerror}") from error
     return family, address
 
 
 @contextmanager
-def tcp_socket(
+def open_tcp_socket(
     url: str, family: socket.AddressFamily, address: tuple[Any, ...], *, setting: str
 ) -> Iterator[socket.socket]:
     """Lend a listening socket at an address that `resolved` returned. Raises InvalidSettings."""
@@ -129,7 +131,7 @@ def tcp_socket(
         try:
             sock.bind(address)
         except OSError as error:
-            taken = "another program listens there" if error.errno == errno.EADDRINUSE else error.strerror
-            raise InvalidSettings(f"{setting}: cannot listen on {url}: {taken}") from error
+            reason = "another program listens there" if error.errno == errno.EADDRINUSE else error.strerror
+            raise InvalidSettingsError(f"{setting}: cannot listen on {url}: {reason}") from error
         sock.listen(_BACKLOG)
         yield sock

@@ -20,13 +20,13 @@ import structlog
 
 from warrener.broker.base import Broker, Delivery, Message
 from warrener.config.settings import Settings
-from warrener.core.errors import BrokerUnavailable
+from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
-from warrener.membership.base import Gossip
-from warrener.messages.topology import CONTROL, control
-from warrener.runtime.health import Check, Health, health_socket, serve_health
-from warrener.runtime.messaging import listen
-from warrener.runtime.service import end_after
+from warrener.membership.base import Membership
+from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
+from warrener.runtime.health import HealthCheck, HealthChecker, open_health_socket, serve_health
+from warrener.runtime.messaging import consume_forever
+from warrener.runtime.service import schedule_forced_exit
 
 if TYPE_CHECKING:  # workers have no store, and start sooner without its modules
     from warrener.db.base import Store
@@ -34,96 +34,110 @@ if TYPE_CHECKING:  # workers have no store, and start sooner without its modules
 
 log = structlog.get_logger(__name__)
 
-KIND = "probe/1"
+PROBE_KIND = "probe/1"
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class WatchdogConfig:
     """How often a probe is sent, how long it may stay away, and how many new connections in a row may fail to help."""
 
-    every_s: float = 10.0
+    interval_s: float = 10.0
     lost_after_s: float = 30.0
-    strikes: int = 3
+    max_failures: int = 3
 
 
-class Watchdog:
+class BrokerWatchdog:
     """Watches over one program's connections to the broker; `who` names the program in the names of queues."""
 
-    def __init__(self, broker: Broker, who: str, rng: Random, patience: Patience | None = None) -> None:
-        self._broker, self._who, self._rng = broker, who, rng
-        self._patience = patience or Patience()
+    def __init__(self, broker: Broker, service_name: str, rng: Random, config: WatchdogConfig | None = None) -> None:
+        self._broker, self._service_name, self._rng = broker, service_name, rng
+        self._config = config or WatchdogConfig()
         token = new_token(rng)
         self._topic = f"probe.{token}"
-        self._queue = control(f"{who}.{token}", self._topic)
-        self._heard_s: float | None = None
-        self._since_s = 0.0  # nothing before this counts as silence
-        self._strikes = 0
-        self._why = ""  # the last error since the last probe was heard
+        self._queue = get_control_queue(f"{service_name}.{token}", self._topic)
+        self._last_probe_s: float | None = None
+        self._silence_start_s = 0.0  # nothing before this counts as silence
+        self._failure_count = 0
+        self._last_error = ""  # the last error since the last probe was heard
 
-    def age_s(self) -> float | None:
+    def get_probe_age_s(self) -> float | None:
         """Return how long ago a probe came back; None before the first one."""
-        return None if self._heard_s is None else max(0.0, _now_s() - self._heard_s)
+        return None if self._last_probe_s is None else max(0.0, _now_s() - self._last_probe_s)
 
-    def trouble(self) -> str:
+    def get_error(self) -> str:
         """Name the trouble on the way through the broker; empty if a probe came back lately."""
-        age_s = self.age_s()
+        age_s = self.get_probe_age_s()
         if age_s is None:
             return "no probe has come through the broker yet"
-        if age_s > self._patience.lost_after_s:
+        if age_s > self._config.lost_after_s:
             return f"no probe has come through the broker for {age_s:.0f} s"
         return ""
 
     async def run(self) -> None:
         """Watch until cancelled; raises BrokerUnavailable when the program should end and start anew."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._hear())
-            tasks.create_task(self._watch(tasks))
+            tasks.create_task(self._receive_probes())
+            tasks.create_task(self._monitor(tasks))
 
-    async def _hear(self) -> None:
-        async def heed(_: Sequence[Delivery]) -> None:
-            self._heard_s, self._strikes, self._why = _now_s(), 0, ""
+    async def _receive_probes(self) -> None:
+        async def on_probe(_: Sequence[Delivery]) -> None:
+            self._last_probe_s, self._failure_count, self._last_error = _now_s(), 0, ""
 
-        def away(error: BrokerUnavailable) -> None:
-            self._why = str(error)
+        def on_unavailable(error: BrokerUnavailableError) -> None:
+            self._last_error = str(error)
 
         # The first probe, or the first after an outage, need not wait for its time.
-        await listen(self._broker, [self._queue], heed, rng=self._rng, prefetch=10, begun=self._probe, away=away)
+        await consume_forever(
+            self._broker,
+            [self._queue],
+            on_probe,
+            rng=self._rng,
+            prefetch=10,
+            on_subscribed=self._send_probe,
+            on_unavailable=on_unavailable,
+        )
 
-    async def _watch(self, tasks: asyncio.TaskGroup) -> None:
-        self._since_s = looked_s = _now_s()
+    async def _monitor(self, tasks: asyncio.TaskGroup) -> None:
+        self._silence_start_s = checked_s = _now_s()
         while True:
-            await asyncio.sleep(self._patience.every_s)
-            tasks.create_task(self._probe())  # the broker's own time-outs end it
+            await asyncio.sleep(self._config.interval_s)
+            tasks.create_task(self._send_probe())  # the broker's own time-outs end it
             now_s = _now_s()
-            if self._broker.trouble() or now_s - looked_s > 2 * self._patience.every_s:
-                self._since_s = now_s  # the broker is away, or this program itself stood still
-            looked_s = now_s
-            self._judge(now_s)
+            if self._broker.get_error() or now_s - checked_s > 2 * self._config.interval_s:
+                self._silence_start_s = now_s  # the broker is away, or this program itself stood still
+            checked_s = now_s
+            self._check_silence(now_s)
 
-    async def _probe(self) -> None:
+    async def _send_probe(self) -> None:
         try:
             await self._broker.publish(
-                Message(CONTROL, self._topic, KIND, b"{}", new_token(self._rng), durable=False, priority=9)
-            )  # fmt: skip
-        except BrokerUnavailable as error:
-            self._why = str(error)
+                Message(
+                    CONTROL_EXCHANGE, self._topic, PROBE_KIND, b"{}", new_token(self._rng), durable=False, priority=9
+                )
+            )
+        except BrokerUnavailableError as error:
+            self._last_error = str(error)
 
-    def _judge(self, now_s: float) -> None:
-        silent_s = now_s - max(self._since_s, self._heard_s or 0.0)
-        if silent_s < self._patience.lost_after_s:
+    def _check_silence(self, now_s: float) -> None:
+        silent_s = now_s - max(self._silence_start_s, self._last_probe_s or 0.0)
+        if silent_s < self._config.lost_after_s:
             return
-        self._strikes += 1
-        why = self._why or "its connections look healthy"
-        if self._strikes >= self._patience.strikes:
-            raise BrokerUnavailable(
-                f"{self._who} hears nothing through the broker ({why}), and {self._strikes - 1} new connections did not"
+        self._failure_count += 1
+        reason = self._last_error or "its connections look healthy"
+        if self._failure_count >= self._config.max_failures:
+            raise BrokerUnavailableError(
+                f"{self._service_name} hears nothing through the broker ({reason}), "
+                f"and {self._failure_count - 1} new connections did not"
                 " help; it ends, to be started anew by its supervisor"
             )
         log.warning(
-            "nothing comes through the broker; connecting anew", program=self._who, seconds=round(silent_s), why=why
+            "nothing comes through the broker; connecting anew",
+            program=self._service_name,
+            seconds=round(silent_s),
+            why=reason,
         )
-        self._since_s = now_s
-        self._broker.renew(f"no probe came back for {silent_s:.0f} s")
+        self._silence_start_s = now_s
+        self._broker.reconnect(f"no probe came back for {silent_s:.0f} s")
 
 
 def _now_s() -> float:
@@ -131,38 +145,40 @@ def _now_s() -> float:
 
 
 @asynccontextmanager
-async def watched(
+async def monitor_service(
     settings: Settings,
-    program: str,
+    service: str,
     name: str,
     *,
     broker: Broker,
     store: Store | None = None,
-    gossip: Gossip | None = None,
-    lives_of_gossip: bool = False,
-    extra_checks: Mapping[str, Check] | None = None,
+    membership: Membership | None = None,
+    requires_membership: bool = False,
+    extra_checks: Mapping[str, HealthCheck] | None = None,
 ) -> AsyncIterator[None]:
     """Watch over a program while the context lasts.
 
     `name` begins the names of the program's own queues. Raises InvalidSettings for WARRENER_HEALTH, and
     BrokerUnavailable, with the program cancelled, when the program should be started anew.
     """
-    dog = None if settings.broker.startswith("memory:") else Watchdog(broker, name, SystemRandom())
-    checks = {**_checks(broker, dog, store, gossip), **(extra_checks or {})}
-    optional = frozenset() if lives_of_gossip else frozenset({"gossip"})
-    with health_socket(settings, name) as sock:
-        health = Health(program, name, checks, optional=optional, probe_age_s=dog.age_s if dog else lambda: None)
+    watchdog = None if settings.broker.startswith("memory:") else BrokerWatchdog(broker, name, SystemRandom())
+    checks = {**_build_health_checks(broker, watchdog, store, membership), **(extra_checks or {})}
+    optional = frozenset() if requires_membership else frozenset({"gossip"})
+    with open_health_socket(settings, name) as sock:
+        health = HealthChecker(
+            service, name, checks, optional=optional, probe_age_s=watchdog.get_probe_age_s if watchdog else lambda: None
+        )
         try:
             async with asyncio.TaskGroup() as tasks:
-                beside = []
+                background = []
                 if sock is not None:
-                    beside.append(tasks.create_task(serve_health(health, sock)))
-                if dog is not None:
-                    beside.append(tasks.create_task(_watch(dog, program, settings)))
+                    background.append(tasks.create_task(serve_health(health, sock)))
+                if watchdog is not None:
+                    background.append(tasks.create_task(_run_watchdog(watchdog, service, settings)))
                 try:
                     yield
                 finally:
-                    for task in beside:
+                    for task in background:
                         task.cancel()
         except BaseExceptionGroup as group:
             if len(group.exceptions) == 1:
@@ -170,36 +186,38 @@ async def watched(
             raise
 
 
-async def _watch(dog: Watchdog, program: str, settings: Settings) -> None:
+async def _run_watchdog(watchdog: BrokerWatchdog, service: str, settings: Settings) -> None:
     """Watch; when the program has to end, give it the same time as after a signal."""
     try:
-        await dog.run()
+        await watchdog.run()
     except BaseExceptionGroup as group:
-        end_after(settings.stop_timeout, program)
+        schedule_forced_exit(settings.stop_timeout, service)
         raise group.exceptions[0] from None
 
 
-def _checks(broker: Broker, dog: Watchdog | None, store: Store | None, gossip: Gossip | None) -> Mapping[str, Check]:
-    checks: dict[str, Check] = {}
+def _build_health_checks(
+    broker: Broker, watchdog: BrokerWatchdog | None, store: Store | None, membership: Membership | None
+) -> Mapping[str, HealthCheck]:
+    checks: dict[str, HealthCheck] = {}
 
-    async def broker_trouble() -> str:
-        return broker.trouble() or (dog.trouble() if dog else "")
+    async def check_broker() -> str:
+        return broker.get_error() or (watchdog.get_error() if watchdog else "")
 
-    checks["broker"] = broker_trouble
+    checks["broker"] = check_broker
     if store is not None:
-        looked_at = store
+        checked_store = store
 
-        async def store_trouble() -> str:
-            await looked_at.read(lambda tx: tx.evidence.parked(1))
+        async def check_store() -> str:
+            await checked_store.read(lambda tx: tx.diagnostics.list_dead_letters(1))
             return ""
 
-        checks["store"] = store_trouble
-    if gossip is not None:
-        heard = gossip
+        checks["store"] = check_store
+    if membership is not None:
+        checked_membership = membership
 
-        async def gossip_trouble() -> str:
-            await heard.members()
+        async def check_membership() -> str:
+            await checked_membership.list_members()
             return ""
 
-        checks["gossip"] = gossip_trouble
+        checks["gossip"] = check_membership
     return checks

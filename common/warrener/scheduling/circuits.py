@@ -5,11 +5,11 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from warrener.core.task_queues import app_of, target_of
+from warrener.core.task_queues import get_queue_app, get_queue_target
 
-FAULTS = 5
-FIRST, LONGEST = timedelta(seconds=5), timedelta(minutes=5)
-NAME = r"^(target|framework|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200}$"
+FAULT_THRESHOLD = 5
+INITIAL_PROBE_DELAY, MAX_PROBE_DELAY = timedelta(seconds=5), timedelta(minutes=5)
+CIRCUIT_NAME_PATTERN = r"^(target|framework|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200}$"
 
 
 class Circuit(NamedTuple):
@@ -21,33 +21,43 @@ class Circuit(NamedTuple):
     reason: str = ""
     faults: int = 0
     opened_at: datetime | None = None
-    try_at: datetime | None = None
+    next_try_at: datetime | None = None
     probes: int = 0
     prober: int | None = None
     """The shard whose owner may send the last probe."""
 
-    def after_fault(self, reason: str, now: datetime) -> Circuit:
+    def record_fault(self, reason: str, now: datetime) -> Circuit:
         """Count a fault. One that comes long after the last begins a new row of them."""
         if self.opened_at is not None:
-            return self if self.try_at is None else self._replace(at=now, reason=reason)
-        faults = 1 + self.faults * (now - self.at <= LONGEST)
-        return Circuit(self.name, now, reason, faults, *((now, now + FIRST) if faults >= FAULTS else (None, None)))
+            return self if self.next_try_at is None else self._replace(at=now, reason=reason)
+        faults = 1 + self.faults * (now - self.at <= MAX_PROBE_DELAY)
+        return Circuit(
+            self.name,
+            now,
+            reason,
+            faults,
+            *((now, now + INITIAL_PROBE_DELAY) if faults >= FAULT_THRESHOLD else (None, None)),
+        )
 
-    def may_probe(self, now: datetime) -> bool:
+    def can_probe(self, now: datetime) -> bool:
         """Tell whether it is time for a probe; it is, too, if the clock was set back."""
-        return self.try_at is not None and not now < self.try_at <= now + LONGEST
+        return self.next_try_at is not None and not now < self.next_try_at <= now + MAX_PROBE_DELAY
 
-    def after_probe(self, prober: int | None, now: datetime) -> Circuit:
-        distance = min(FIRST * 2 ** min(self.probes + 1, 16), LONGEST)
-        return self._replace(probes=self.probes + 1, prober=prober, try_at=now + distance)
+    def record_probe(self, prober: int | None, now: datetime) -> Circuit:
+        delay = min(INITIAL_PROBE_DELAY * 2 ** min(self.probes + 1, 16), MAX_PROBE_DELAY)
+        return self._replace(probes=self.probes + 1, prober=prober, next_try_at=now + delay)
 
-    def blockage(self) -> str:
+    def describe_blockage(self) -> str:
         """Say why work waits for an open circuit."""
-        then = f"next try {self.try_at:%H:%M:%S} UTC" if self.try_at else f"until `warrener circuits close {self.name}`"
-        return f"blocked: {self.name} down since {self.opened_at:%Y-%m-%d %H:%M:%S} UTC ({self.reason}), {then}"
+        next_step = (
+            f"next try {self.next_try_at:%H:%M:%S} UTC"
+            if self.next_try_at
+            else f"until `warrener circuits close {self.name}`"
+        )
+        return f"blocked: {self.name} down since {self.opened_at:%Y-%m-%d %H:%M:%S} UTC ({self.reason}), {next_step}"
 
 
-def circuit_of(lane: str) -> str | None:
+def get_circuit_name(task_queue: str) -> str | None:
     """Return the circuit of a lane. Every app counts as a framework; `env` and `stage` have none."""
-    app, target = app_of(lane), target_of(lane)
+    app, target = get_queue_app(task_queue), get_queue_target(task_queue)
     return f"framework:{app}" if app else target and f"target:{target}"

@@ -16,25 +16,25 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
 
-def upward_ranks(needs: Sequence[Sequence[int]], expected_s: Sequence[float]) -> list[float]:
+def compute_upward_ranks(needs: Sequence[Sequence[int]], expected_s: Sequence[float]) -> list[float]:
     """Return the rank of each task, in seconds; `needs[t]` are the numbers of the tasks that t needs, without circles.
 
     It takes time in proportion to tasks and needs.
     """
-    behind_s = [0.0] * len(needs)  # the longest path of those that need it, as far as it is known
-    open_needs = [0] * len(needs)  # how many that need it have no rank yet
-    for own in needs:
-        for upstream in own:
-            open_needs[upstream] += 1
+    downstream_s = [0.0] * len(needs)  # the longest path of those that need it, as far as it is known
+    unranked_successors = [0] * len(needs)  # how many that need it have no rank yet
+    for task_needs in needs:
+        for upstream in task_needs:
+            unranked_successors[upstream] += 1
     ranks = [0.0] * len(needs)
-    ready = [task for task, count in enumerate(open_needs) if not count]
+    ready = [task for task, count in enumerate(unranked_successors) if not count]
     while ready:
         task = ready.pop()
-        rank = ranks[task] = expected_s[task] + behind_s[task]
+        rank = ranks[task] = expected_s[task] + downstream_s[task]
         for upstream in needs[task]:
-            behind_s[upstream] = max(behind_s[upstream], rank)
-            open_needs[upstream] -= 1
-            if not open_needs[upstream]:
+            downstream_s[upstream] = max(downstream_s[upstream], rank)
+            unranked_successors[upstream] -= 1
+            if not unranked_successors[upstream]:
                 ready.append(upstream)
     return ranks
 
@@ -42,21 +42,21 @@ def upward_ranks(needs: Sequence[Sequence[int]], expected_s: Sequence[float]) ->
 T = TypeVar("T", int, str)
 
 
-def all_behind(begin: Iterable[T], behind: Callable[[T], Iterable[T]]) -> set[T]:
+def find_downstream(start: Iterable[T], get_successors: Callable[[T], Iterable[T]]) -> set[T]:
     """Return these tasks and all that can be reached from them; `behind` tells what follows one directly."""
-    found, left = set[T](), list(begin)
-    while left:
-        n = left.pop()
+    found, pending = set[T](), list(start)
+    while pending:
+        n = pending.pop()
         if n not in found:
             found.add(n)
-            left.extend(behind(n))
+            pending.extend(get_successors(n))
     return found
 
 
-def successors_of(needs: Sequence[Sequence[int]]) -> list[list[int]]:
+def build_successor_lists(needs: Sequence[Sequence[int]]) -> list[list[int]]:
     """Turn the needs of each task, by number, into its successors."""
     successors: list[list[int]] = [[] for _ in needs]
-    for n, own in enumerate(needs):
-        for need in own:
+    for n, task_needs in enumerate(needs):
+        for need in task_needs:
             successors[need].append(n)
     return successors

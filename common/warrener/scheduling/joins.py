@@ -14,22 +14,22 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntFlag, StrEnum
 
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 
 
-class Verdict(IntFlag):
+class EdgeVerdict(IntFlag):
     """The verdict on an edge whose first task is final. The store keeps those that a join has to remember.
 
     A neutral one only keeps the other task waiting.
     """
 
     NEUTRAL = 0
-    KEPT = 1
+    SATISFIED = 1
     VOID = 2
     BROKEN = 4
 
 
-class Fate(StrEnum):
+class JoinDecision(StrEnum):
     """The fate of a task, once its join is decided."""
 
     RUN = "run"
@@ -37,7 +37,7 @@ class Fate(StrEnum):
     FAIL = "fail"
 
 
-class Join(StrEnum):
+class JoinMode(StrEnum):
     """The joins of a task with several needs."""
 
     ALL_SUCCEEDED = "all_succeeded"
@@ -46,46 +46,46 @@ class Join(StrEnum):
     ALL_DONE = "all_done"
 
 
-S, V = State, Verdict
+S, V = TaskState, EdgeVerdict
 
-SUCCEEDED, CASE = "succeeded", "case"
+ON_SUCCEEDED, ON_CASE = "succeeded", "case"
 """The condition of an edge that says nothing, and the beginning of one for cases: `case:many,none`."""
-EACH = "each"
+ON_EACH = "each"
 """The condition of an edge between maps whose items follow one another."""
-BEGAN, OVER = "began", "over"
+ON_STARTED, ON_FINISHED = "began", "over"
 """The conditions that no person writes. `BEGAN`: a clean-up follows its task if that began. `OVER`: it only waits."""
 
-EDGES: Mapping[str, Mapping[State, Verdict]] = {
-    SUCCEEDED: {
-        S.SUCCEEDED: V.KEPT, S.SKIPPED: V.VOID,
+EDGE_VERDICTS: Mapping[str, Mapping[TaskState, EdgeVerdict]] = {
+    ON_SUCCEEDED: {
+        S.SUCCEEDED: V.SATISFIED, S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
     "failed": {
-        S.FAILED: V.KEPT, S.EXPIRED: V.KEPT,
+        S.FAILED: V.SATISFIED, S.EXPIRED: V.SATISFIED,
         S.SUCCEEDED: V.VOID, S.SKIPPED: V.VOID, S.CANCELLED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
     },
     "done": {
-        S.SUCCEEDED: V.KEPT, S.FAILED: V.KEPT, S.EXPIRED: V.KEPT, S.SKIPPED: V.VOID,
+        S.SUCCEEDED: V.SATISFIED, S.FAILED: V.SATISFIED, S.EXPIRED: V.SATISFIED, S.SKIPPED: V.VOID,
         S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
     "skipped": {
-        S.SKIPPED: V.KEPT,
+        S.SKIPPED: V.SATISFIED,
         S.SUCCEEDED: V.VOID, S.FAILED: V.VOID, S.EXPIRED: V.VOID, S.CANCELLED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
     },
-    CASE: {
-        S.SUCCEEDED: V.KEPT,  # if the switch has chosen this case; another case makes the edge void
+    ON_CASE: {
+        S.SUCCEEDED: V.SATISFIED,  # if the switch has chosen this case; another case makes the edge void
         S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
-    EACH: {  # without items; else the other map begins with the first one
-        S.SUCCEEDED: V.KEPT, S.SKIPPED: V.VOID,
+    ON_EACH: {  # without items; else the other map begins with the first one
+        S.SUCCEEDED: V.SATISFIED, S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
-    BEGAN: {
-        S.SUCCEEDED: V.KEPT, S.FAILED: V.KEPT, S.CANCELLED: V.KEPT,  # if it had begun
+    ON_STARTED: {
+        S.SUCCEEDED: V.SATISFIED, S.FAILED: V.SATISFIED, S.CANCELLED: V.SATISFIED,  # if it had begun
         S.EXPIRED: V.VOID, S.SKIPPED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
     },
-    OVER: {
+    ON_FINISHED: {
         S.SUCCEEDED: V.NEUTRAL, S.FAILED: V.NEUTRAL, S.EXPIRED: V.NEUTRAL, S.SKIPPED: V.NEUTRAL,
         S.CANCELLED: V.NEUTRAL, S.UPSTREAM_FAILED: V.NEUTRAL,
     },
@@ -97,48 +97,52 @@ EDGES: Mapping[str, Mapping[State, Verdict]] = {
 class JoinRule:
     """One row of `JOINS`.
 
-    `at_once`: verdicts that decide before all needs are final. `at_the_end`: the first of these verdicts that any edge
+    `at_once`: verdicts that decide before all needs are final. `final`: the first of these verdicts that any edge
     has had decides; without one, `otherwise`.
     """
 
-    at_once: Mapping[Verdict, Fate]
-    at_the_end: Mapping[Verdict, Fate]
-    otherwise: Fate
+    immediate: Mapping[EdgeVerdict, JoinDecision]
+    final: Mapping[EdgeVerdict, JoinDecision]
+    otherwise: JoinDecision
 
 
-JOINS: Mapping[Join, JoinRule] = {
-    Join.ALL_SUCCEEDED: JoinRule({V.BROKEN: Fate.FAIL}, {V.VOID: Fate.SKIP}, Fate.RUN),
-    Join.NONE_FAILED: JoinRule({}, {V.BROKEN: Fate.FAIL, V.KEPT: Fate.RUN}, Fate.SKIP),
-    Join.ANY: JoinRule({V.KEPT: Fate.RUN}, {V.BROKEN: Fate.FAIL}, Fate.SKIP),
-    Join.ALL_DONE: JoinRule({}, {}, Fate.RUN),
+JOIN_RULES: Mapping[JoinMode, JoinRule] = {
+    JoinMode.ALL_SUCCEEDED: JoinRule({V.BROKEN: JoinDecision.FAIL}, {V.VOID: JoinDecision.SKIP}, JoinDecision.RUN),
+    JoinMode.NONE_FAILED: JoinRule({}, {V.BROKEN: JoinDecision.FAIL, V.SATISFIED: JoinDecision.RUN}, JoinDecision.SKIP),
+    JoinMode.ANY: JoinRule({V.SATISFIED: JoinDecision.RUN}, {V.BROKEN: JoinDecision.FAIL}, JoinDecision.SKIP),
+    JoinMode.ALL_DONE: JoinRule({}, {}, JoinDecision.RUN),
 }
 
 
-def verdict_on(condition: str | None, state: State, chosen: str | None = None, *, has_begun: bool = True) -> Verdict:
+def evaluate_edge(
+    condition: str | None, state: TaskState, chosen_case: str | None = None, *, has_started: bool = True
+) -> EdgeVerdict:
     """Return the verdict on an edge.
 
     `condition`: as the store has it, None for `succeeded`. `state`: the final state of the needed task. `chosen`: the
     case that it has chosen, if it is a switch. `has_begun`: whether it ever worked.
     """
-    on, _, cases = (condition or SUCCEEDED).partition(":")
-    if on == CASE and state is State.SUCCEEDED and chosen not in cases.split(","):
-        return Verdict.VOID
-    if on == BEGAN and not has_begun:
-        return Verdict.VOID
-    return EDGES[on][state]
+    on, _, cases = (condition or ON_SUCCEEDED).partition(":")
+    if on == ON_CASE and state is TaskState.SUCCEEDED and chosen_case not in cases.split(","):
+        return EdgeVerdict.VOID
+    if on == ON_STARTED and not has_started:
+        return EdgeVerdict.VOID
+    return EDGE_VERDICTS[on][state]
 
 
-def join(how: Join, seen: Verdict, verdict: Verdict, left: int) -> tuple[Fate | None, Verdict]:
+def evaluate_join(
+    mode: JoinMode, seen: EdgeVerdict, verdict: EdgeVerdict, remaining: int
+) -> tuple[JoinDecision | None, EdgeVerdict]:
     """Take in the verdict on one more edge.
 
     `seen`: the verdicts that the join remembers so far. `left`: how many needs are not final yet. Return the fate of
     the task, None while it is open, and the verdicts to remember.
     """
-    rule = JOINS[how]
-    if verdict in rule.at_once:
-        return rule.at_once[verdict], seen
-    if verdict in rule.at_the_end:
+    rule = JOIN_RULES[mode]
+    if verdict in rule.immediate:
+        return rule.immediate[verdict], seen
+    if verdict in rule.final:
         seen |= verdict
-    if left:
+    if remaining:
         return None, seen
-    return next((fate for one, fate in rule.at_the_end.items() if one & seen), rule.otherwise), seen
+    return next((decision for candidate, decision in rule.final.items() if candidate & seen), rule.otherwise), seen

@@ -5,17 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-MOST_ITEMS = 1_000_000
+MAX_MAP_ITEMS = 1_000_000
 """The most items of one map."""
 
-AT_LEAST = 100
+MIN_ACTIVE_ITEMS = 100
 """So many items of a map are begun however long the line of their lane is: its turn is decided in that line."""
-AT_ONCE = 1_000
+MAX_ITEMS_PER_TICK = 1_000
 """The most items that one tick begins."""
 
 
 @dataclass(frozen=True, slots=True)
-class Bounds:
+class MapPolicy:
     """The bounds of a map, as its definition says them."""
 
     max_parallel: int | None = None
@@ -23,7 +23,7 @@ class Bounds:
     fail_fast: bool = False
 
 
-class Counts(Protocol):
+class MapCounts(Protocol):
     """How many items there are, were begun, have ended, and failed."""
 
     size: int
@@ -32,29 +32,29 @@ class Counts(Protocol):
     failed: int
 
 
-def room(counts: Counts, bounds: Bounds, *, is_line_short: bool) -> int:
+def count_startable_items(counts: MapCounts, policy: MapPolicy, *, is_queue_short: bool) -> int:
     """Return how many more items may be begun now; `is_line_short`: whether the workers might soon want more."""
-    if is_over(counts, bounds):
+    if is_exhausted(counts, policy):
         return 0
-    going = counts.made - counts.ended
-    most = going + AT_ONCE if is_line_short else max(going, AT_LEAST)
-    if bounds.max_parallel is not None:
-        most = min(most, bounds.max_parallel)
-    return max(0, min(most - going, AT_ONCE, counts.size - counts.made))
+    active = counts.made - counts.ended
+    maximum = active + MAX_ITEMS_PER_TICK if is_queue_short else max(active, MIN_ACTIVE_ITEMS)
+    if policy.max_parallel is not None:
+        maximum = min(maximum, policy.max_parallel)
+    return max(0, min(maximum - active, MAX_ITEMS_PER_TICK, counts.size - counts.made))
 
 
-def is_over(counts: Counts, bounds: Bounds) -> bool:
+def is_exhausted(counts: MapCounts, policy: MapPolicy) -> bool:
     """Tell whether no further item is begun."""
-    return counts.made >= counts.size or (bounds.fail_fast and not is_tolerated(counts, bounds))
+    return counts.made >= counts.size or (policy.fail_fast and not is_tolerated(counts, policy))
 
 
-def is_tolerated(counts: Counts, bounds: Bounds) -> bool:
+def is_tolerated(counts: MapCounts, policy: MapPolicy) -> bool:
     """Tell whether a map may succeed with its failures so far."""
-    if isinstance(bounds.tolerate, str):
-        return counts.failed * 100 <= float(bounds.tolerate.rstrip("%")) * counts.size
-    return counts.failed <= bounds.tolerate
+    if isinstance(policy.tolerate, str):
+        return counts.failed * 100 <= float(policy.tolerate.rstrip("%")) * counts.size
+    return counts.failed <= policy.tolerate
 
 
-def bounds_of(fields: dict[str, Any]) -> Bounds:
+def parse_map_policy(fields: dict[str, Any]) -> MapPolicy:
     """Return the bounds of a map, by the fields of its `for_each`."""
-    return Bounds(fields.get("max_parallel"), fields.get("tolerate", 0), fields.get("on_failure") == "fail_fast")
+    return MapPolicy(fields.get("max_parallel"), fields.get("tolerate", 0), fields.get("on_failure") == "fail_fast")

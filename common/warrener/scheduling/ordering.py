@@ -7,7 +7,7 @@ The longest path shortens one run, so it must not decide between runs. It theref
 queue time, and `Arrivals` gives tasks the same queue time only if that lets none of them overtake an older task of
 another run.
 
-Ageing lifts a task by one level for every `STEP` that it has been ready, at most by `MOST_LIFTS`: otherwise all tasks
+Ageing lifts a task by one level for every `STEP` that it has been ready, at most by `MAX_AGEING_LEVELS`: otherwise all tasks
 of a long backlog would stand on the top level. The floor keeps the lower priorities from starving, and also the tasks
 without a deadline.
 
@@ -31,22 +31,22 @@ from typing import NamedTuple
 
 from warrener.core.ids import RunId
 
-STEP = timedelta(minutes=10)
+AGEING_INTERVAL = timedelta(minutes=10)
 """The wait that lifts a task by one priority."""
 
 NEVER = datetime(9999, 1, 1, tzinfo=UTC)
 """The deadline of a task without one: it sorts behind every other."""
 
-SIMULTANEOUS = timedelta(seconds=1)
+ARRIVAL_WINDOW = timedelta(seconds=1)
 """Tasks of different runs that become ready within this time can count as equally old."""
 
-MOST_LIFTS = 2
+MAX_AGEING_LEVELS = 2
 DEFAULT_PRIORITY = 4
-TOP = 0
-BOTTOM = 9
+TOP_LEVEL = 0
+BOTTOM_LEVEL = 9
 
 
-class Turn(NamedTuple):
+class TaskSortKey(NamedTuple):
     """A task's place in the order; the smallest goes first. The same order as the index `tasks_ready`."""
 
     level: int
@@ -59,7 +59,7 @@ class Turn(NamedTuple):
 
 
 @dataclass(slots=True)
-class Arrivals:
+class QueueTimeAssigner:
     """Assigns queue times to the tasks that become ready in one lane.
 
     Consecutive arrivals form a group, and have the time of its first one. A group is open to all runs for
@@ -73,16 +73,16 @@ class Arrivals:
     _only_run: RunId | None = None
     _lifo_queued_at: datetime = NEVER
 
-    def queue_time(self, run: RunId, now: datetime) -> datetime:
+    def assign(self, run: RunId, now: datetime) -> datetime:
         """Record that a task of a run has become ready, and return its queue time."""
         if run != self._only_run:
             if self._queued_at <= now < self._open_until:
                 self._only_run = None
             else:
-                self._queued_at, self._open_until, self._only_run = now, now + SIMULTANEOUS, run
+                self._queued_at, self._open_until, self._only_run = now, now + ARRIVAL_WINDOW, run
         return self._queued_at
 
-    def lifo_queue_time(self, now: datetime, max_pass: timedelta) -> datetime:
+    def assign_lifo(self, now: datetime, max_pass: timedelta) -> datetime:
         """Return the queue time of a task whose class wants the newest run first. Such a group lasts `max_pass`."""
         self._only_run = None
         if not timedelta() <= now - self._lifo_queued_at < max_pass:
@@ -90,18 +90,18 @@ class Arrivals:
         return self._lifo_queued_at
 
 
-def level_of(priority: int) -> int:
+def get_initial_level(priority: int) -> int:
     """Return the level of a task that has just become ready."""
-    return BOTTOM - priority
+    return BOTTOM_LEVEL - priority
 
 
-def aged_level(priority: int, waited: timedelta) -> int:
+def get_aged_level(priority: int, waited: timedelta) -> int:
     """Return the level after a wait."""
-    return max(TOP, level_of(priority) - min(MOST_LIFTS, max(0, waited // STEP)))
+    return max(TOP_LEVEL, get_initial_level(priority) - min(MAX_AGEING_LEVELS, max(0, waited // AGEING_INTERVAL)))
 
 
 @dataclass(frozen=True, slots=True)
-class Floor:
+class StarvationGuard:
     """The floor of a lane: of each period of starts, one goes to the lowest waiting priority, and one to another.
 
     The priorities between have that second start in turn. Starts count only while several priorities wait. The
@@ -109,38 +109,42 @@ class Floor:
     """
 
     starts: int = 0
-    between: int = sys.maxsize
+    last_middle_priority: int = sys.maxsize
     """The priority between that had its turn last."""
 
-    def turn(self, waiting: Collection[int], leading: int, period: int) -> int | None:
+    def get_owed_priority(self, waiting: Collection[int], leading: int, period: int) -> int | None:
         """Return the priority that the next start is owed to; None: it goes by the order, to `leading`."""
-        place = (self.starts + 1) % period
-        if place == 0:
+        position = (self.starts + 1) % period
+        if position == 0:
             return min(waiting)
-        if place != period // 2:
+        if position != period // 2:
             return None
         others = sorted({*waiting} - {min(waiting), leading}, reverse=True)
-        return next((one for one in others if one < self.between), others[0] if others else None)
+        return next(
+            (priority for priority in others if priority < self.last_middle_priority), others[0] if others else None
+        )
 
-    def after(self, owed: int | None, period: int) -> Floor:
+    def record_start(self, owed: int | None, period: int) -> StarvationGuard:
         """Return the floor after a start; `owed`: the answer of `turn` for it."""
-        return Floor(self.starts + 1, owed if owed is not None and (self.starts + 1) % period else self.between)
+        return StarvationGuard(
+            self.starts + 1, owed if owed is not None and (self.starts + 1) % period else self.last_middle_priority
+        )
 
 
-QUANTUM_S = 0.1
+FAIR_SHARE_QUANTUM_S = 0.1
 """The slot-seconds of very short tasks that a key starts in one turn: rows of the same run are cheaper to write."""
-OTHERS = "*"
+DEFAULT_SHARE_KEY = "*"
 """Stands for every key without an entry of its own."""
 
 
-def decay(elapsed_s: float, half_life_s: float) -> float:
+def compute_decay(elapsed_s: float, half_life_s: float) -> float:
     """Return the part of a charge that is left after some time."""
     return math.pow(0.5, max(0.0, elapsed_s) / half_life_s)
 
 
-def weight_of(key: str, weights: Mapping[str, float]) -> float:
+def get_share_weight(key: str, weights: Mapping[str, float]) -> float:
     """Return the weight of a key; 1 unless it is given."""
-    return weights.get(key) or weights.get(OTHERS, 1.0)
+    return weights.get(key) or weights.get(DEFAULT_SHARE_KEY, 1.0)
 
 
 class Urgency(NamedTuple):
@@ -151,12 +155,12 @@ class Urgency(NamedTuple):
     path_s: float
 
 
-def greatest(some: Iterable[Urgency]) -> Urgency:
+def combine_urgencies(urgencies: Iterable[Urgency]) -> Urgency:
     """Return the highest priority, the earliest deadline and the longest path."""
-    priorities, deadlines, paths_s = zip(*some, strict=True)
+    priorities, deadlines, paths_s = zip(*urgencies, strict=True)
     return Urgency(max(priorities), min(deadlines), max(paths_s))
 
 
-def with_loan(own: Urgency, loan: Urgency) -> Urgency:
+def inherit_urgency(own: Urgency, inherited: Urgency) -> Urgency:
     """Return the urgency of a task with a loan: the path of the lender comes behind its own."""
-    return greatest([own, loan._replace(path_s=own.path_s + loan.path_s)])
+    return combine_urgencies([own, inherited._replace(path_s=own.path_s + inherited.path_s)])

@@ -10,77 +10,85 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final
 
-from warrener.scheduling.alerts import clean
+from warrener.scheduling.alerts import strip_control_characters
 
-MOST_WORDS: Final = 100
+MAX_MESSAGE_LENGTH: Final = 100
 """Characters."""
-MOST_LINE: Final = MOST_WORDS + 10
+MAX_PROGRESS_LINE_LENGTH: Final = MAX_MESSAGE_LENGTH + 10
 """Characters of a line that `line_of` writes."""
-_LONGEST_S = 1e9
-_SHARE = re.compile(r"(?:(\d{1,3}(?:\.\d{1,9})?) ?%|(\d{1,18}) ?/ ?(\d{1,18})|([01]?\.\d{1,18}))(?=[\s:,]|$)[:,]?")
+_MAX_REMAINING_S = 1e9
+_FRACTION_PATTERN = re.compile(
+    r"(?:(\d{1,3}(?:\.\d{1,9})?) ?%|(\d{1,18}) ?/ ?(\d{1,18})|([01]?\.\d{1,18}))(?=[\s:,]|$)[:,]?"
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Reached:
+class ProgressPoint:
     """The point that an attempt has reached, and the point from which its pace is counted.
 
     Moments are seconds on any clock that does not jump.
     """
 
-    share: float | None
-    words: str
+    fraction: float | None
+    message: str
     at_s: float
-    from_share: float = 0.0
-    from_s: float = 0.0
-    waits: bool = False
+    start_fraction: float = 0.0
+    start_s: float = 0.0
+    is_waiting: bool = False
     """Whether the words are those of its worker, and say what the attempt waits for."""
-    down: bool = False
+    is_target_down: bool = False
 
-    def left_s(self, now_s: float) -> float | None:
+    def estimate_remaining_s(self, now_s: float) -> float | None:
         """Return how long the attempt will still take at its pace so far; None if that cannot be told."""
-        if self.share is None or self.share <= self.from_share or self.at_s <= self.from_s:
+        if self.fraction is None or self.fraction <= self.start_fraction or self.at_s <= self.start_s:
             return None
-        whole_s = (self.at_s - self.from_s) * (1 - self.share) / (self.share - self.from_share)
-        return min(_LONGEST_S, max(0.0, whole_s - (now_s - self.at_s)))
+        remaining_s = (self.at_s - self.start_s) * (1 - self.fraction) / (self.fraction - self.start_fraction)
+        return min(_MAX_REMAINING_S, max(0.0, remaining_s - (now_s - self.at_s)))
 
 
-def plain(words: str) -> str:
+def sanitize_progress_message(message: str) -> str:
     """Return words as one short and clean line."""
-    return " ".join(clean(words[: 10 * MOST_WORDS].encode("utf-8", "replace").decode()).split())[:MOST_WORDS].strip()
+    return " ".join(
+        strip_control_characters(message[: 10 * MAX_MESSAGE_LENGTH].encode("utf-8", "replace").decode()).split()
+    )[:MAX_MESSAGE_LENGTH].strip()
 
 
-def read_line(line: str) -> tuple[float | None, str]:
+def parse_progress_line(line: str) -> tuple[float | None, str]:
     """Return the share and the words of a line; both are bounded, and the words are clean."""
-    text = plain(line)
-    found = _SHARE.match(text)
-    share = None if found is None else _share(found)
-    return (None, text) if found is None or share is None else (share, text[found.end() :].strip())
+    text = sanitize_progress_message(line)
+    found = _FRACTION_PATTERN.match(text)
+    fraction = None if found is None else _parse_fraction(found)
+    return (None, text) if found is None or fraction is None else (fraction, text[found.end() :].strip())
 
 
-def _share(found: re.Match[str]) -> float | None:
-    percent, part, whole, number = found.groups()
+def _parse_fraction(found: re.Match[str]) -> float | None:
+    percent, part, total, number = found.groups()
     if percent is not None:
-        share = float(percent) / 100
+        fraction = float(percent) / 100
     elif part is not None:
-        share = int(part) / int(whole) if int(whole) else 2.0
+        fraction = int(part) / int(total) if int(total) else 2.0
     else:
-        share = float(number)
-    return round(share, 4) if share <= 1 else None
+        fraction = float(number)
+    return round(fraction, 4) if fraction <= 1 else None
 
 
-def line_of(share: float | None, words: str) -> str:
+def format_progress_line(fraction: float | None, message: str) -> str:
     """Write a line that `read_line` reads alike."""
-    return words if share is None else f"{share:.4f} {words}".strip()
+    return message if fraction is None else f"{fraction:.4f} {message}".strip()
 
 
-def reach(before: Reached | None, share: float | None, words: str, now_s: float) -> Reached:
+def update_progress(before: ProgressPoint | None, fraction: float | None, message: str, now_s: float) -> ProgressPoint:
     """Return the point that a new word tells.
 
     The pace is counted from the first share: what is before may be a preparation, or the work of an earlier attempt.
     After a step back it is counted anew.
     """
-    if share is None:
-        return Reached(None, words, now_s) if before is None else replace(before, words=words, waits=False)
-    if before is None or before.share is None or share < before.share:
-        return Reached(share, words, now_s, share, now_s)
-    return replace(before, share=share, words=words, at_s=now_s)
+    if fraction is None:
+        return (
+            ProgressPoint(None, message, now_s)
+            if before is None
+            else replace(before, message=message, is_waiting=False)
+        )
+    if before is None or before.fraction is None or fraction < before.fraction:
+        return ProgressPoint(fraction, message, now_s, fraction, now_s)
+    return replace(before, fraction=fraction, message=message, at_s=now_s)

@@ -11,18 +11,18 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
-from warrener.scheduling.placement.resources import ONE_SLOT, Amounts
+from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 
-_LETTERS = "pcnasrowjmd"
+_FIELD_CODES = "pcnasrowjmd"
 
 
-class Profile(NamedTuple):
+class SchedulingKey(NamedTuple):
     """A profile. The names of owner, workflow and project are there only while the deployment tells them apart."""
 
     priority: int = DEFAULT_PRIORITY
     task_class: str = ""
-    need: Amounts = ONE_SLOT
-    asks: str = ""
+    need: ResourceVector = ONE_SLOT
+    requirements_digest: str = ""
     """A digest of its requirements."""
     run_site: str = ""
     run: str = ""
@@ -30,7 +30,7 @@ class Profile(NamedTuple):
     owner: str = ""
     workflow: str = ""
     project: str = ""
-    marks: str = ""
+    flags: str = ""
     """A letter for each further circumstance, such as limits that it keeps already."""
     has_deadline: bool = False
 
@@ -40,32 +40,34 @@ class Profile(NamedTuple):
         return 2 * self.priority + self.has_deadline
 
 
-PLAIN = Profile()
+DEFAULT_SCHEDULING_KEY = SchedulingKey()
 
 
 @lru_cache(maxsize=32_768)
-def profile_text(profile: Profile) -> str:
+def format_scheduling_key(key: SchedulingKey) -> str:
     """Write a profile as one word: `p9;curgent;n4.0.0.1`."""
     return ";".join(
-        letter + _written(value)
-        for letter, value, usual in zip(_LETTERS, profile, PLAIN, strict=True)
-        if value != usual
+        code + _format_value(value)
+        for code, value, default in zip(_FIELD_CODES, key, DEFAULT_SCHEDULING_KEY, strict=True)
+        if value != default
     )
 
 
-def _written(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, tuple):
         return ".".join(map(str, value))
     return "" if value is True else str(value)
 
 
 @lru_cache(maxsize=32_768)
-def read_profile(text: str) -> Profile:
+def parse_scheduling_key(text: str) -> SchedulingKey:
     """Read a profile. A damaged one is plain: the scheduler makes it anew when the task has its turn."""
     try:
-        said: dict[str, Any] = {Profile._fields[_LETTERS.index(part[0])]: part[1:] for part in text.split(";") if part}
-        need = Amounts(*map(int, said.pop("need", "1").split(".")))
-        said["has_deadline"] = "has_deadline" in said
-        return Profile(priority=int(said.pop("priority", DEFAULT_PRIORITY)), need=need, **said)
+        values: dict[str, Any] = {
+            SchedulingKey._fields[_FIELD_CODES.index(part[0])]: part[1:] for part in text.split(";") if part
+        }
+        need = ResourceVector(*map(int, values.pop("need", "1").split(".")))
+        values["has_deadline"] = "has_deadline" in values
+        return SchedulingKey(priority=int(values.pop("priority", DEFAULT_PRIORITY)), need=need, **values)
     except (ValueError, TypeError):
-        return PLAIN
+        return DEFAULT_SCHEDULING_KEY

@@ -18,7 +18,7 @@ from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from warrener.core.errors import Unavailable, in_short, plain_words
+from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
 
 if TYPE_CHECKING:
     import asyncssh
@@ -27,22 +27,22 @@ _CIPHERS = (
     "aes128-gcm@openssh.com", "aes256-gcm@openssh.com", "chacha20-poly1305@openssh.com", "aes256-ctr", "aes128-ctr",
 )  # fmt: skip
 """The first ones are the fastest where the processor knows AES."""
-CONNECT_S = 15.0
-_LOGIN_S = 30.0
+CONNECT_TIMEOUT_S = 15.0
+_LOGIN_TIMEOUT_S = 30.0
 _KEEPALIVE_S = 15.0
-_ANSWER_S = 300.0
+_SFTP_TIMEOUT_S = 300.0
 """How long a host may take for one answer: its disk may hang, though it keeps the connection."""
-_REST_S = 600.0
+_AUTH_FAILURE_COOLDOWN_S = 600.0
 """How long no login is tried after one was refused."""
-_LOGIN_EVERY_S = 60.0
-_QUICK_LOGINS = 10
+_LOGIN_INTERVAL_S = 60.0
+_LOGIN_BURST = 10
 """So many logins may follow one another at once, after a quiet time."""
 
-Host = tuple[str, int | None]
+SshHost = tuple[str, int | None]
 """The name of a host, and the port if it is not the usual one."""
 
 
-class _Rest(NamedTuple):
+class _LoginCooldown(NamedTuple):
     """No login is tried until a moment, unless one of our files changes."""
 
     until_s: float
@@ -50,69 +50,71 @@ class _Rest(NamedTuple):
     files: Sequence[object]
 
 
-class _InTime:
+class _TimeoutSftpClient:
     """An SFTP session whose questions are answered in time, or raise TimeoutError. Then `give_up` is called."""
 
-    def __init__(self, session: asyncssh.SFTPClient, give_up: Callable[[], object]) -> None:
-        self._session, self._give_up = session, give_up
+    def __init__(self, session: asyncssh.SFTPClient, on_timeout: Callable[[], object]) -> None:
+        self._session, self._on_timeout = session, on_timeout
 
     def __getattr__(self, name: str) -> Any:
-        ask = getattr(self._session, name)
-        if not iscoroutinefunction(ask):
-            return ask
+        attribute = getattr(self._session, name)
+        if not iscoroutinefunction(attribute):
+            return attribute
 
-        async def in_time(*args: Any, **more: Any) -> Any:
+        async def call_with_timeout(*args: Any, **kwargs: Any) -> Any:
             try:
-                async with asyncio.timeout(_ANSWER_S):
-                    return await ask(*args, **more)
+                async with asyncio.timeout(_SFTP_TIMEOUT_S):
+                    return await attribute(*args, **kwargs)
             except TimeoutError:
-                self._give_up()
+                self._on_timeout()
                 raise
 
-        return in_time
+        return call_with_timeout
 
 
-class SshHosts:
+class SshConnectionPool:
     """The hosts that the files in `folder` lead to. All methods raise Unavailable with a sentence for people.
 
     `key` and `user` go before those of the folder. All files are read at each login, so they can be renewed.
     """
 
-    def __init__(self, folder: Path, *, key: Path | None = None, user: str = "") -> None:
-        self._folder, self._key, self._user = folder, key, user
-        self._connections: dict[Host, asyncssh.SSHClientConnection] = {}
-        self._sessions: dict[Host, _InTime] = {}
-        self._turns: defaultdict[Host, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._rests: dict[Host, _Rest] = {}
-        self._paced_s: dict[Host, float] = {}
+    def __init__(self, directory: Path, *, key: Path | None = None, user: str = "") -> None:
+        self._directory, self._key, self._user = directory, key, user
+        self._connections: dict[SshHost, asyncssh.SSHClientConnection] = {}
+        self._sessions: dict[SshHost, _TimeoutSftpClient] = {}
+        self._locks: defaultdict[SshHost, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._cooldowns: dict[SshHost, _LoginCooldown] = {}
+        self._next_login_s: dict[SshHost, float] = {}
         """When the next login would be due, if all had come one a minute."""
 
-    async def connection(self, host: Host) -> asyncssh.SSHClientConnection:
+    async def get_connection(self, host: SshHost) -> asyncssh.SSHClientConnection:
         """Return the connection to a host."""
-        async with self._turns[host]:
-            return await self._connection(host)
+        async with self._locks[host]:
+            return await self._ensure_connection(host)
 
-    async def sftp(self, host: Host) -> asyncssh.SFTPClient:
+    async def get_sftp(self, host: SshHost) -> asyncssh.SFTPClient:
         """Return the SFTP session with a host."""
-        async with self._turns[host]:
-            connection = await self._connection(host)
+        async with self._locks[host]:
+            connection = await self._ensure_connection(host)
             if host not in self._sessions:
                 import asyncssh
 
                 try:
-                    async with asyncio.timeout(_LOGIN_S):
+                    async with asyncio.timeout(_LOGIN_TIMEOUT_S):
                         session = await connection.start_sftp_client()
                 except (asyncssh.Error, TimeoutError) as error:
-                    raise Unavailable(f"{host[0]} gives us no SFTP session: {plain_words(in_short(error))}") from error
-                self._sessions[host] = _InTime(session, lambda: self._sessions.pop(host, None))
+                    raise UnavailableError(
+                        f"{host[0]} gives us no SFTP session: {explain_connection_error(describe_error(error))}"
+                    ) from error
+                self._sessions[host] = _TimeoutSftpClient(session, lambda: self._sessions.pop(host, None))
             return self._sessions[host]  # type: ignore[return-value]
 
-    async def begin(self, host: Host, command: str) -> asyncssh.SSHClientProcess[bytes]:
+    async def start_process(self, host: SshHost, command: str) -> asyncssh.SSHClientProcess[bytes]:
         """Begin a command on a host; what it says on stderr is lost. Raises asyncssh.Error and TimeoutError, too."""
         import asyncssh
 
-        connection = await self.connection(host)
-        async with asyncio.timeout(_LOGIN_S):
+        connection = await self.get_connection(host)
+        async with asyncio.timeout(_LOGIN_TIMEOUT_S):
             return await connection.create_process(command, encoding=None, stderr=asyncssh.DEVNULL)
 
     async def close(self) -> None:
@@ -124,104 +126,108 @@ class SshHosts:
         for connection in connections.values():
             await connection.wait_closed()
 
-    async def _connection(self, host: Host) -> asyncssh.SSHClientConnection:
-        known = self._connections.get(host)
-        if known is None or known.is_closed():
+    async def _ensure_connection(self, host: SshHost) -> asyncssh.SSHClientConnection:
+        connection = self._connections.get(host)
+        if connection is None or connection.is_closed():
             self._sessions.pop(host, None)
-            self._rest(host)
-            known = self._connections[host] = await self._connect(host)
-            self._pace(host)
-        return known
+            self._check_cooldown(host)
+            connection = self._connections[host] = await self._connect(host)
+            self._record_login(host)
+        return connection
 
-    def _rest(self, host: Host) -> None:
-        rest = self._rests.get(host)
-        if rest is not None and time.monotonic() < rest.until_s and rest.files == self._files():
-            raise Unavailable(rest.reason)
+    def _check_cooldown(self, host: SshHost) -> None:
+        cooldown = self._cooldowns.get(host)
+        if cooldown is not None and time.monotonic() < cooldown.until_s and cooldown.files == self._hash_config_files():
+            raise UnavailableError(cooldown.reason)
 
-    def _resting(self, host: Host, rest_s: float, why: str) -> Unavailable:
+    def _start_cooldown(self, host: SshHost, cooldown_s: float, problem: str) -> UnavailableError:
         """Try no login for a while; return the error that says so."""
-        again = datetime.now(UTC) + timedelta(seconds=rest_s)
-        reason = f"{why}. So that we are not banned, the next try comes at {again:%H:%M} UTC, or after a restart"
-        self._rests[host] = _Rest(time.monotonic() + rest_s, reason, self._files())
-        return Unavailable(reason)
+        retry_at = datetime.now(UTC) + timedelta(seconds=cooldown_s)
+        reason = f"{problem}. So that we are not banned, the next try comes at {retry_at:%H:%M} UTC, or after a restart"
+        self._cooldowns[host] = _LoginCooldown(time.monotonic() + cooldown_s, reason, self._hash_config_files())
+        return UnavailableError(reason)
 
-    def _pace(self, host: Host) -> None:
+    def _record_login(self, host: SshHost) -> None:
         """Count a login, by the generic cell rate algorithm."""
         now_s = time.monotonic()
-        due_s = self._paced_s[host] = max(now_s, self._paced_s.get(host, now_s)) + _LOGIN_EVERY_S
-        if (rest_s := due_s - now_s - (_QUICK_LOGINS - 1) * _LOGIN_EVERY_S) > 0:
-            self._resting(host, rest_s, f"{host[0]} ends our connections again and again")
+        due_s = self._next_login_s[host] = max(now_s, self._next_login_s.get(host, now_s)) + _LOGIN_INTERVAL_S
+        if (cooldown_s := due_s - now_s - (_LOGIN_BURST - 1) * _LOGIN_INTERVAL_S) > 0:
+            self._start_cooldown(host, cooldown_s, f"{host[0]} ends our connections again and again")
 
-    def _files(self) -> Sequence[object]:
+    def _hash_config_files(self) -> Sequence[object]:
         """Return what changes with the files that a login depends on."""
         found = []
-        keys = [self._key] if self._key else sorted(self._folder.glob("id_*"))
-        for file in (self._folder / "config", self._folder / "known_hosts", *keys):
+        keys = [self._key] if self._key else sorted(self._directory.glob("id_*"))
+        for file in (self._directory / "config", self._directory / "known_hosts", *keys):
             with suppress(OSError):
                 found.append(hashlib.sha256(file.read_bytes()).digest())
         return found
 
-    async def _connect(self, host: Host) -> asyncssh.SSHClientConnection:
+    async def _connect(self, host: SshHost) -> asyncssh.SSHClientConnection:
         import asyncssh  # it takes long to import, and few workers need it
 
         name, port = host
         named = f"{name}:{port}" if port else name
-        known_hosts, trust = self._folder / "known_hosts", f"`warrener targets trust {named}`"
+        known_hosts, trust = self._directory / "known_hosts", f"`warrener targets trust {named}`"
         if not known_hosts.is_file():
-            raise Unavailable(f"no SSH host is known to this worker: {known_hosts} is missing; {trust} writes it")
+            raise UnavailableError(f"no SSH host is known to this worker: {known_hosts} is missing; {trust} writes it")
         try:
-            keys = [_secret_key(self._key)] if self._key else self._keys()
+            keys = [_read_private_key(self._key)] if self._key else self._list_usable_keys()
             return await asyncssh.connect(
-                name, port or (), username=self._user or (), config=config_in(self._folder),
+                name, port or (), username=self._user or (), config=find_ssh_config(self._directory),
                 known_hosts=str(known_hosts), client_keys=keys or (), agent_path=None, encryption_algs=_CIPHERS,
-                connect_timeout=CONNECT_S, login_timeout=_LOGIN_S, keepalive_interval=_KEEPALIVE_S,
+                connect_timeout=CONNECT_TIMEOUT_S, login_timeout=_LOGIN_TIMEOUT_S, keepalive_interval=_KEEPALIVE_S,
             )  # fmt: skip
         except asyncssh.HostKeyNotVerifiable as error:
-            why = f"its host key is not the one in {known_hosts}, or is not there; compare it by {trust}"
-            raise self._resting(host, _LOGIN_EVERY_S, f"nobody logs in at {name}: {why}") from error
+            problem = f"its host key is not the one in {known_hosts}, or is not there; compare it by {trust}"
+            raise self._start_cooldown(host, _LOGIN_INTERVAL_S, f"nobody logs in at {name}: {problem}") from error
         except asyncssh.PermissionDenied as error:
-            mend = f"renew {self._key}, or add its public key" if self._key else f"add a public key of {self._folder}"
-            who = f" as {self._user}" if self._user else ""
-            why = f"{name} refuses our login{who}; {mend} to ~/.ssh/authorized_keys there"
-            raise self._resting(host, _REST_S, why) from error
+            remedy = (
+                f"renew {self._key}, or add its public key" if self._key else f"add a public key of {self._directory}"
+            )
+            user_text = f" as {self._user}" if self._user else ""
+            problem = f"{name} refuses our login{user_text}; {remedy} to ~/.ssh/authorized_keys there"
+            raise self._start_cooldown(host, _AUTH_FAILURE_COOLDOWN_S, problem) from error
         except (OSError, ValueError, asyncssh.Error) as error:  # a ValueError is about a file of ours
             if isinstance(error, asyncssh.Error | ConnectionResetError | BrokenPipeError):  # its sshd has heard us
-                self._pace(host)
-            raise Unavailable(f"{named} cannot be reached: {plain_words(in_short(error))}") from error
+                self._record_login(host)
+            raise UnavailableError(
+                f"{named} cannot be reached: {explain_connection_error(describe_error(error))}"
+            ) from error
 
-    def _keys(self) -> list[str]:
+    def _list_usable_keys(self) -> list[str]:
         """Return the keys that need no passphrase, for nobody is there to type one."""
         import asyncssh
 
-        found = [key for key in sorted(self._folder.glob("id_*")) if key.suffix != ".pub"]
+        found = [key for key in sorted(self._directory.glob("id_*")) if key.suffix != ".pub"]
         usable = []
         for key in found:
             with suppress(asyncssh.KeyImportError):
                 asyncssh.read_private_key(key)
                 usable.append(str(key))
         if found and not usable:
-            own = self._folder / "id_warrener"
-            raise Unavailable(
-                f"each key in {self._folder} has a passphrase, or cannot be read; make one for this worker:"
+            own = self._directory / "id_warrener"
+            raise UnavailableError(
+                f"each key in {self._directory} has a passphrase, or cannot be read; make one for this worker:"
                 f' ssh-keygen -t ed25519 -N "" -f {own}'
             )
         return usable
 
 
-def config_in(folder: Path) -> list[str] | None:
+def find_ssh_config(directory: Path) -> list[str] | None:
     """Return the `config` of a folder as asyncssh takes it: without one, that of the home folder does not count."""
-    return [str(folder / "config")] if (folder / "config").is_file() else None
+    return [str(directory / "config")] if (directory / "config").is_file() else None
 
 
-def _secret_key(file: Path) -> asyncssh.SSHKey:
+def _read_private_key(file: Path) -> asyncssh.SSHKey:
     """Read a key from the folder of secrets; raises Unavailable, which never shows any of it."""
     import asyncssh
 
     try:
         if file.stat().st_mode & 0o077:
-            raise Unavailable(f"WARRENER_SSH_KEY: others can read {file}: chmod 600")
+            raise UnavailableError(f"WARRENER_SSH_KEY: others can read {file}: chmod 600")
         return asyncssh.read_private_key(file)
     except OSError as error:
-        raise Unavailable(f"WARRENER_SSH_KEY: {file} cannot be read: {error.strerror}") from None
+        raise UnavailableError(f"WARRENER_SSH_KEY: {file} cannot be read: {error.strerror}") from None
     except ValueError:
-        raise Unavailable(f"WARRENER_SSH_KEY: {file} is no private key, or has a passphrase") from None
+        raise UnavailableError(f"WARRENER_SSH_KEY: {file} is no private key, or has a passphrase") from None

@@ -12,13 +12,13 @@ from typing import Final, NamedTuple
 
 import asyncssh
 
-from warrener.core.errors import Unavailable, in_short, plain_words
-from warrener.ssh.connections import CONNECT_S, Host, config_in
+from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
+from warrener.ssh.connections import CONNECT_TIMEOUT_S, SshHost, find_ssh_config
 
-_PORT: Final = 22
+_DEFAULT_PORT: Final = 22
 
 
-class OfferedKey(NamedTuple):
+class OfferedHostKey(NamedTuple):
     """The key that a host shows. `name` is the host in `known_hosts`; `pinned` are its fingerprints there."""
 
     name: str
@@ -27,53 +27,60 @@ class OfferedKey(NamedTuple):
     pinned: Sequence[str]
 
 
-async def offered_key(folder: Path, host: Host) -> OfferedKey:
+async def fetch_host_key(directory: Path, host: SshHost) -> OfferedHostKey:
     """Ask a host for its key, without a login; a kind that is pinned comes first. Raises Unavailable."""
-    config, port = config_in(folder), host[1] or ()
+    config, port = find_ssh_config(directory), host[1] or ()
     try:
-        way = asyncssh.SSHClientConnectionOptions(config=config, host=host[0], port=port, client_keys=None)
-        alias = way.host_key_alias or way.host
-        name = alias if way.port == _PORT else f"[{alias}]:{way.port}"
-        pinned = [key for line in _lines(folder) if _names(line, name) and (key := _key_of(line))]
+        options = asyncssh.SSHClientConnectionOptions(config=config, host=host[0], port=port, client_keys=None)
+        alias = options.host_key_alias or options.host
+        name = alias if options.port == _DEFAULT_PORT else f"[{alias}]:{options.port}"
+        pinned = [key for line in _read_lines(directory) if _matches_host(line, name) and (key := _parse_key(line))]
         kinds = [*(kind.decode() for key in pinned for kind in key.sig_algorithms), "ssh-ed25519"]
-        async with asyncio.timeout(CONNECT_S):
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
             key = await asyncssh.get_server_host_key(
                 host[0], port, config=config, server_host_key_algs=f"^{','.join(kinds)}"
             )
     except (OSError, ValueError, asyncssh.Error) as error:
-        raise Unavailable(f"{host[0]} cannot be reached: {plain_words(in_short(error))}") from error
+        raise UnavailableError(
+            f"{host[0]} cannot be reached: {explain_connection_error(describe_error(error))}"
+        ) from error
     if key is None:
-        raise Unavailable(f"{host[0]} shows no host key")
-    written = " ".join(key.export_public_key().decode().split()[:2])
-    return OfferedKey(name, written, key.get_fingerprint(), [one.get_fingerprint() for one in pinned])
+        raise UnavailableError(f"{host[0]} shows no host key")
+    key_text = " ".join(key.export_public_key().decode().split()[:2])
+    return OfferedHostKey(
+        name, key_text, key.get_fingerprint(), [pinned_key.get_fingerprint() for pinned_key in pinned]
+    )
 
 
-def pin(folder: Path, offered: OfferedKey) -> None:
+def pin_host_key(directory: Path, offered: OfferedHostKey) -> None:
     """Let this key take the place of the host's earlier ones. Raises OSError."""
-    lines = [_without(line, offered.name) if _names(line, offered.name) else line for line in _lines(folder)]
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    known = (folder / "known_hosts").resolve()
+    lines = [
+        _remove_host_from_line(line, offered.name) if _matches_host(line, offered.name) else line
+        for line in _read_lines(directory)
+    ]
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    known = (directory / "known_hosts").resolve()
     new = known.with_name(f".{known.name}.new")
     new.write_text("\n".join([*lines, f"{offered.name} {offered.key}", ""]), "utf-8", "surrogateescape")
     new.chmod(known.stat().st_mode if known.exists() else 0o644)
     new.replace(known)
 
 
-def _without(line: str, name: str) -> str:
+def _remove_host_from_line(line: str, name: str) -> str:
     """Return a line for the other hosts that it names; without any, as a comment."""
     hosts, *key = line.split()
-    others = [one for one in hosts.split(",") if one != name and not one.startswith("|")]
+    others = [entry for entry in hosts.split(",") if entry != name and not entry.startswith("|")]
     return " ".join([",".join(others), *key]) if others else f"# {line}"
 
 
-def _lines(folder: Path) -> list[str]:
+def _read_lines(directory: Path) -> list[str]:
     try:
-        return (folder / "known_hosts").read_text("utf-8", "surrogateescape").splitlines()
+        return (directory / "known_hosts").read_text("utf-8", "surrogateescape").splitlines()
     except FileNotFoundError:
         return []
 
 
-def _names(line: str, name: str) -> bool:
+def _matches_host(line: str, name: str) -> bool:
     """Tell whether a line has a key for exactly this host, perhaps under a hash. Patterns and markers do not count."""
     hosts = next(iter(line.split()), "")
     if not hosts.startswith("|1|"):
@@ -84,7 +91,7 @@ def _names(line: str, name: str) -> bool:
     return False
 
 
-def _key_of(line: str) -> asyncssh.SSHKey | None:
+def _parse_key(line: str) -> asyncssh.SSHKey | None:
     try:
         return asyncssh.import_public_key(" ".join(line.split()[1:3]))
     except ValueError:

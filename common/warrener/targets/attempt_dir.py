@@ -25,28 +25,36 @@ from typing import Any
 
 import structlog
 
-from warrener.core.errors import Cause, Fenced, TaskFailed
+from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.fs.job_files import parent
-from warrener.fs.removal import empty_aside, set_aside
+from warrener.fs.job_files import open_parent
+from warrener.fs.removal import empty_trash, move_to_trash
 from warrener.fs.safe_io import (
-    append_regular,
-    disk_time_s,
-    entered,
-    open_folder,
-    open_regular,
-    read_regular,
-    replace_regular,
-    sync_disk,
+    get_filesystem_time_s,
+    open_directory,
+    open_directory_fd,
+    open_for_append,
+    open_regular_file,
+    read_regular_file,
+    sync_filesystem,
+    write_atomically,
 )
-from warrener.targets.base import Ended, Job, Lost, PartEnd, Started, Used
-from warrener.targets.failover import KeeperFolder
-from warrener.targets.processes import NOBODY, Process, boot, end_leftovers, lives, tell, works_in
+from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobStepResult, JobUsage
+from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.processes import (
+    NO_PROCESS,
+    ProcessIdentity,
+    get_boot_id,
+    has_working_dir,
+    is_alive,
+    kill_leftovers,
+    send_signal,
+)
 
-CHECKPOINT = "WARRENER_CHECKPOINT"
+CHECKPOINT_ENV_VAR = "WARRENER_CHECKPOINT"
 
 
-def with_state(job: Job) -> Job:
+def prepare_checkpoint(job: Job) -> Job:
     """Create the checkpoint directory of a job, and tell the job if it holds a saved state.
 
     The directory is named after the first attempt of the job's current work. Directories with lower numbers belong
@@ -55,32 +63,34 @@ def with_state(job: Job) -> Job:
     Raises:
         OSError: The directory cannot be created or read.
     """
-    if job.checkpoint is None or CHECKPOINT not in job.env:
+    if job.checkpoint is None or CHECKPOINT_ENV_VAR not in job.env:
         return job
-    state = Path(job.env[CHECKPOINT])
+    state = Path(job.env[CHECKPOINT_ENV_VAR])
     state.mkdir(parents=True, exist_ok=True)
     for other in state.parent.iterdir() if state.name.isdecimal() else ():
         if other.name.isdecimal() and int(other.name) < int(state.name):
-            set_aside(state.parent, other.name)
-    empty_aside(state.parent, lambda: None)
+            move_to_trash(state.parent, other.name)
+    empty_trash(state.parent, lambda: None)
     return replace(job, env={**job.env, "WARRENER_RESUME": "1"}) if any(state.iterdir()) else job
 
 
-def write_files(folder: Path, files: Mapping[str, str]) -> None:
+def write_job_files(directory: Path, files: Mapping[str, str]) -> None:
     """Make the run's folder and write the job's files below it, through no symbolic link; raises TaskFailed.
 
     Each file appears whole: other tasks of the run may bring the same one, and use it, at the same time.
     """
     try:
-        folder.mkdir(parents=True, exist_ok=True)
-        with entered(folder) as top:
+        directory.mkdir(parents=True, exist_ok=True)
+        with open_directory(directory) as top:
             for name, text in files.items():
-                _write_below(top, name, text)
+                _write_nested_file(top, name, text)
     except OSError as error:
-        raise TaskFailed(Cause.ERROR, f"the run's folder {folder} cannot be prepared: {error}") from error
+        raise TaskFailedError(
+            FailureCause.ERROR, f"the run's folder {directory} cannot be prepared: {error}"
+        ) from error
 
 
-def create_directories(folder: Path, names: Iterable[str]) -> None:
+def create_directories(directory: Path, names: Iterable[str]) -> None:
     """Create directories below a job's working directory, without following symbolic links.
 
     If an input file or a link already has one of the names, it is left alone: the job may intend to replace it.
@@ -94,56 +104,58 @@ def create_directories(folder: Path, names: Iterable[str]) -> None:
     """
     for name in names:
         try:
-            with parent(folder, f"{name}/*", create=True):
+            with open_parent(directory, f"{name}/*", create=True):
                 pass
         except OSError as error:
             if error.errno not in (errno.ENOTDIR, errno.ELOOP):
-                raise TaskFailed(Cause.ERROR, f"the output directory {name} cannot be created: {error}") from error
+                raise TaskFailedError(
+                    FailureCause.ERROR, f"the output directory {name} cannot be created: {error}"
+                ) from error
 
 
-def _write_below(top: int, name: str, text: str) -> None:
+def _write_nested_file(top: int, name: str, text: str) -> None:
     parts = [part for part in name.split("/") if part not in ("", ".")]
     if name.startswith("/") or ".." in parts or not parts:
-        raise TaskFailed(Cause.REFUSED, f"files: {name[:80]!r} must be a path below the run's folder")
+        raise TaskFailedError(FailureCause.REFUSED, f"files: {name[:80]!r} must be a path below the run's folder")
     mode = 0o777 if text.startswith("#!") else 0o666  # a script can be started by its name
-    folder = os.dup(top)
+    directory = os.dup(top)
     try:
         for part in parts[:-1]:
-            above, folder = folder, _made(folder, part)
-            os.close(above)
-        replace_regular(folder, parts[-1], text.encode("utf-8", "surrogateescape"), mode=mode)
+            parent_fd, directory = directory, _open_or_create_dir(directory, part)
+            os.close(parent_fd)
+        write_atomically(directory, parts[-1], text.encode("utf-8", "surrogateescape"), mode=mode)
     except OSError as error:
-        raise TaskFailed(
-            Cause.REFUSED, f"files: {name[:80]!r} cannot be written below the run's folder: {error.strerror}"
+        raise TaskFailedError(
+            FailureCause.REFUSED, f"files: {name[:80]!r} cannot be written below the run's folder: {error.strerror}"
         ) from error
     finally:
-        os.close(folder)
+        os.close(directory)
 
 
-def _made(folder: int, part: str) -> int:
+def _open_or_create_dir(directory: int, part: str) -> int:
     """Return the descriptor of a folder below another one; it is made if it is missing."""
     with contextlib.suppress(FileExistsError):
-        os.mkdir(part, dir_fd=folder)
-    return open_folder(part, below=folder)
+        os.mkdir(part, dir_fd=directory)
+    return open_directory_fd(part, parent_fd=directory)
 
 
-_OUTPUT = "output.json"
-_PROGRESS = "progress"
-_UNSTARTED = "unstarted"
+_OUTPUT_FILE = "output.json"
+_PROGRESS_FILE = "progress"
+_UNSTARTED_FILE = "unstarted"
 _PROGRESS_BYTES = 4096
-_FOLDER = re.compile(r"([0-9a-z]{16})-(\d{1,9})-(\d{1,9})")
+_ATTEMPT_DIR_PATTERN = re.compile(r"([0-9a-z]{16})-(\d{1,9})-(\d{1,9})")
 _SMALL_BYTES = 64 * 1024
 _NOTE_BYTES = 16 * 1024 * 1024
-_ROOM_BYTES = 64 * 1024
+_MIN_FREE_BYTES = 64 * 1024
 """With less free space than this, a disk counts as full."""
-_LARGEST_PID = 2**22
-LARGEST_CODE = 255
-_LONGEST_S = 1e9
-_MOST_BYTES = 2**62
-_SILENT_S = 900.0
+_MAX_PID = 2**22
+MAX_EXIT_CODE = 255
+_MAX_DURATION_S = 1e9
+_MAX_USAGE_BYTES = 2**62
+_RUNNER_HEARTBEAT_TIMEOUT_S = 900.0
 """A runner of another host without a sign of life for this long is gone."""
-_FEW = 10
-_UNFINISHED_S = 3600.0
+_MAX_INDIVIDUAL_SYNCS = 10
+_STALE_TEMP_DIR_AGE_S = 3600.0
 """A folder that has been in the making or removal for this long belongs to a worker that died over it."""
 
 log = structlog.get_logger(__name__)
@@ -152,118 +164,122 @@ log = structlog.get_logger(__name__)
 # ── before the start ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def record_intent(
-    folder: Path, job: Job, note: str, groups: Sequence[Path] = (), *, heeds_s: float | None = None,
-    news: Path | None = None, keeper: KeeperFolder | None = None, sync: bool = True,
+def create_attempt_dir(
+    directory: Path, job: Job, note: str, groups: Sequence[Path] = (), *, stop_poll_interval_s: float | None = None,
+    event_file: Path | None = None, lease_dir: FailoverLeaseDirectory | None = None, sync: bool = True,
 ) -> bool:  # fmt: skip
     """Write the job's files, then let the attempt's folder appear, whole and on disk; return whether it was missing.
 
     `groups`: the control groups that hold the job to its resources. Without them, each of its processes has limits.
     `heeds_s`: how often the runner looks whether its job is to end; None: a signal tells it. `news`: the file that it
-    makes after the end, if any. Without `sync`, the files are on disk only after `bring_to_disk`. Raises Fenced if
+    makes after the end, if any. Without `sync`, the files are on disk only after `sync_attempt_dirs`. Raises Fenced if
     another worker is the `keeper`. An earlier intent that no runner has taken is written anew, without the job's files.
     """
-    output = output_of(folder)
-    said = _spec(with_state(job), output, groups) + as_records([*_looks(heeds_s, news, keeper), f"note={note}"])
-    if folder.exists():
-        if not has_runner(folder):  # the earlier intent may be damaged
-            if keeper is not None:
-                keeper.check()
+    output = get_output_path(directory)
+    spec_bytes = _encode_spec(prepare_checkpoint(job), output, groups) + encode_records(
+        [*_build_polling_records(stop_poll_interval_s, event_file, lease_dir), f"note={note}"]
+    )
+    if directory.exists():
+        if not has_runner(directory):  # the earlier intent may be damaged
+            if lease_dir is not None:
+                lease_dir.raise_if_fenced()
             output.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            _write(folder, "spec", said, sync=True)
+            _write_file(directory, "spec", spec_bytes, sync=True)
         return False  # the job may have changed its files since
-    write_files(Path(job.folder), job.files)
-    create_directories(Path(job.folder), job.directories)
-    new = folder.with_name(f".new-{secrets.token_hex(8)}")
-    for made in (output.parent, new):
-        if not made.parent.exists():
-            made.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        made.mkdir(mode=0o700, exist_ok=True)
+    write_job_files(Path(job.directory), job.files)
+    create_directories(Path(job.directory), job.subdirectories)
+    new = directory.with_name(f".new-{secrets.token_hex(8)}")
+    for new_dir in (output.parent, new):
+        if not new_dir.parent.exists():
+            new_dir.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        new_dir.mkdir(mode=0o700, exist_ok=True)
     try:
-        with entered(new) as inside:
-            replace_regular(inside, "lease", _lease(job.lease_until_s))  # it ends with this boot of the host
-            os.close(append_regular(_UNSTARTED, folder=inside))
-            replace_regular(inside, "spec", said, sync=sync)  # one file, as each sync takes long
+        with open_directory(new) as dir_fd:
+            write_atomically(dir_fd, "lease", _encode_lease(job.lease_until_s))  # it ends with this boot of the host
+            os.close(open_for_append(_UNSTARTED_FILE, dir_fd=dir_fd))
+            write_atomically(dir_fd, "spec", spec_bytes, sync=sync)  # one file, as each sync takes long
             if sync:
-                os.fsync(inside)
-        if keeper is not None:
-            keeper.check()
-        new.rename(folder)  # fails if the folder is there by now: it is not empty
+                os.fsync(dir_fd)
+        if lease_dir is not None:
+            lease_dir.raise_if_fenced()
+        new.rename(directory)  # fails if the folder is there by now: it is not empty
         if sync:
-            with entered(folder.parent) as above:
-                os.fsync(above)
-    except (Fenced, OSError) as error:
+            with open_directory(directory.parent) as parent_fd:
+                os.fsync(parent_fd)
+    except (FencedError, OSError) as error:
         shutil.rmtree(new, ignore_errors=True)
-        if isinstance(error, Fenced) or not folder.exists():
+        if isinstance(error, FencedError) or not directory.exists():
             raise
         return False
     return True
 
 
-def _looks(heeds_s: float | None, news: Path | None, keeper: KeeperFolder | None) -> list[str]:
+def _build_polling_records(
+    stop_poll_interval_s: float | None, event_file: Path | None, lease_dir: FailoverLeaseDirectory | None
+) -> list[str]:
     """Return what a runner needs whose worker cannot signal it: where to look, how often, and where to tell its end."""
-    said = [] if heeds_s is None else [f"heeds_s={heeds_s}"]
-    if keeper is not None and keeper.orphan_after_s is not None:
-        said += [f"keeper={keeper.alive}", f"orphan_after_s={keeper.orphan_after_s}"]
-    return said + ([] if news is None else [f"news={news}"])
+    records = [] if stop_poll_interval_s is None else [f"heeds_s={stop_poll_interval_s}"]
+    if lease_dir is not None and lease_dir.orphan_after_s is not None:
+        records += [f"keeper={lease_dir.heartbeat_file}", f"orphan_after_s={lease_dir.orphan_after_s}"]
+    return records + ([] if event_file is None else [f"news={event_file}"])
 
 
-def bring_to_disk(folders: Sequence[Path]) -> None:
+def sync_attempt_dirs(directories: Sequence[Path]) -> None:
     """Wait until the intents of some attempts are on disk; raises OSError.
 
     A few are written each by itself. For many, the whole file system is: that is one wait instead of thousands.
     """
-    with entered(folders[0].parent) as above:
-        if len(folders) > _FEW:
-            sync_disk(above)
+    with open_directory(directories[0].parent) as parent_fd:
+        if len(directories) > _MAX_INDIVIDUAL_SYNCS:
+            sync_filesystem(parent_fd)
             return
-        for folder in folders:
-            with entered(folder) as inside:
-                with open_regular("spec", folder=inside) as file:
+        for directory in directories:
+            with open_directory(directory) as dir_fd:
+                with open_regular_file("spec", dir_fd=dir_fd) as file:
                     os.fsync(file.fileno())
-                os.fsync(inside)
-        os.fsync(above)
+                os.fsync(dir_fd)
+        os.fsync(parent_fd)
 
 
-def output_of(folder: Path) -> Path:
+def get_output_path(directory: Path) -> Path:
     """Return the file for the output of an attempt's job."""
-    return folder.parent.with_name("out") / folder.name / _OUTPUT
+    return directory.parent.with_name("out") / directory.name / _OUTPUT_FILE
 
 
-def _spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
-    env = {**job.env, "WARRENER_OUTPUT": str(output), "WARRENER_PROGRESS": str(output.with_name(_PROGRESS))}
+def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
+    env = {**job.env, "WARRENER_OUTPUT": str(output), "WARRENER_PROGRESS": str(output.with_name(_PROGRESS_FILE))}
     records = [
-        *(f"argv={word}" for word in job.argv),
+        *(f"argv={argument}" for argument in job.argv),
         *(f"env={name}={value}" for name, value in env.items()),
-        f"cwd={Path(job.folder).absolute()}",
-        f"keep_bytes={job.keep_bytes}",
+        f"cwd={Path(job.directory).absolute()}",
+        f"keep_bytes={job.max_log_bytes}",
         f"grace_s={job.grace_s}",
-        f"mark={_process_mark(output)}",
+        f"mark={_compute_process_marker(output)}",
     ]
     if job.timeout_s is not None:
         records.append(f"timeout_s={job.timeout_s}")
     if job.before is not None:
-        records += [f"before={word}" for word in job.before.argv]
+        records += [f"before={argument}" for argument in job.before.argv]
         records += [] if job.before.skip_exit is None else [f"skip_exit={job.before.skip_exit}"]
     if job.checkpoint is not None:
-        records.append(f"checkpoint={' '.join(str(one) for one in job.checkpoint if one is not None)}")
+        records.append(f"checkpoint={' '.join(str(setting) for setting in job.checkpoint if setting is not None)}")
     if job.after is not None:
-        records += [*(f"after={word}" for word in job.after.argv), f"after_s={job.after.timeout_s}"]
+        records += [*(f"after={argument}" for argument in job.after.argv), f"after_s={job.after.timeout_s}"]
         records += ["after_always="] if job.after.always else []
     records += [f"group={group}" for group in groups]
     if job.resources.memory_bytes is not None and not groups:
         records.append(f"data_bytes={job.resources.memory_bytes}")
     if job.resources.disk_bytes is not None:
         records.append(f"file_bytes={job.resources.disk_bytes}")
-    return as_records(records)
+    return encode_records(records)
 
 
-def _process_mark(output: Path) -> int:
+def _compute_process_marker(output: Path) -> int:
     """Return the number that identifies the processes of the attempt with this output file."""
     return int.from_bytes(hashlib.sha256(os.fsencode(output)).digest()[:7], "big")
 
 
-def as_records(records: Sequence[str]) -> bytes:
+def encode_records(records: Sequence[str]) -> bytes:
     """Write texts as the runner reads them; raises OSError for the character NUL."""
     if any("\0" in record for record in records):
         raise OSError("its command or environment contains the character NUL, which no process can be given")
@@ -271,7 +287,7 @@ def as_records(records: Sequence[str]) -> bytes:
 
 
 @contextlib.contextmanager
-def secrets_file(job: Job) -> Iterator[int]:
+def open_secrets_file(job: Job) -> Iterator[int]:
     """Lend a file that exists in memory only; without secrets, an empty one."""
     if job.secrets:
         file = os.memfd_create("secrets", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
@@ -280,7 +296,7 @@ def secrets_file(job: Job) -> Iterator[int]:
     try:
         if job.secrets:
             with os.fdopen(file, "wb", closefd=False) as writer:
-                writer.write(as_records([f"{name}={value}" for name, value in job.secrets.items()]))
+                writer.write(encode_records([f"{name}={value}" for name, value in job.secrets.items()]))
             os.lseek(file, 0, os.SEEK_SET)
             fcntl.fcntl(file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK)
         yield file
@@ -291,171 +307,178 @@ def secrets_file(job: Job) -> Iterator[int]:
 # ── what is there ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def attempts_in(attempts: Path) -> Iterator[Started]:
+def iter_attempts(attempts: Path) -> Iterator[JobHandle]:
     """List the attempts that were started and not forgotten; clear unfinished starts away."""
     if not attempts.is_dir():
         return
-    for folder in sorted(attempts.iterdir()):
-        match = _FOLDER.fullmatch(folder.name)
+    for directory in sorted(attempts.iterdir()):
+        match = _ATTEMPT_DIR_PATTERN.fullmatch(directory.name)
         if match is None:
-            _remove_unfinished(folder)
-        elif folder.is_dir():  # else it was forgotten meanwhile
-            yield _found(AttemptRef(RunId(match[1]), int(match[2]), int(match[3])), folder)
+            _remove_unfinished(directory)
+        elif directory.is_dir():  # else it was forgotten meanwhile
+            yield _load_attempt(AttemptRef(RunId(match[1]), int(match[2]), int(match[3])), directory)
 
 
-def _found(ref: AttemptRef, folder: Path) -> Started:
+def _load_attempt(ref: AttemptRef, directory: Path) -> JobHandle:
     """Return an attempt from its folder: a damaged note as it is, a damaged lease as one that is over."""
-    return Started(ref, _read_note(folder).decode(errors="replace"), _read_lease(folder))
+    return JobHandle(ref, _read_note(directory).decode(errors="replace"), _read_lease(directory))
 
 
-def _read_note(folder: Path) -> bytes:
+def _read_note(directory: Path) -> bytes:
     """Return the last record of the spec."""
-    return (_read(folder, "spec", _NOTE_BYTES) or b"").rpartition(b"\0note=")[2].rstrip(b"\0")
+    return (_read_file(directory, "spec", _NOTE_BYTES) or b"").rpartition(b"\0note=")[2].rstrip(b"\0")
 
 
-def _read_lease(folder: Path) -> float:
+def _read_lease(directory: Path) -> float:
     try:
-        until_s, counted_in = (_read(folder, "lease") or b"").decode().split()
-        return float(until_s) if counted_in == boot() else 0.0  # that clock began anew
+        until_s, boot_id = (_read_file(directory, "lease") or b"").decode().split()
+        return float(until_s) if boot_id == get_boot_id() else 0.0  # that clock began anew
     except ValueError:
-        log.warning("the lease of an attempt cannot be read; the next extension writes it anew", folder=str(folder))
+        log.warning("the lease of an attempt cannot be read; the next extension writes it anew", folder=str(directory))
         return 0.0
 
 
-def write_lease(folder: Path, until_s: float) -> None:
+def write_lease(directory: Path, until_s: float) -> None:
     """Replace the lease; the runner looks at it when the one it knows runs out."""
-    _write(folder, "lease", _lease(until_s))
+    _write_file(directory, "lease", _encode_lease(until_s))
 
 
-def _lease(until_s: float) -> bytes:
-    return f"{until_s:.3f} {boot()}\n".encode()
+def _encode_lease(until_s: float) -> bytes:
+    return f"{until_s:.3f} {get_boot_id()}\n".encode()
 
 
-def record_of(folder: Path) -> Process:
+def get_runner_or_block_start(directory: Path) -> ProcessIdentity:
     """Return the attempt's runner. If it never had one, prevent any from starting."""
-    record = _read_record(folder)
+    record = _read_runner_record(directory)
     if record is not None:
         return record
-    with contextlib.suppress(FileExistsError, FileNotFoundError), entered(folder) as inside:
-        nobody = f"nobody.{os.getpid()}"
-        replace_regular(inside, nobody, f"{NOBODY.pid} - -\n".encode())
+    with contextlib.suppress(FileExistsError, FileNotFoundError), open_directory(directory) as dir_fd:
+        placeholder = f"nobody.{os.getpid()}"
+        write_atomically(dir_fd, placeholder, f"{NO_PROCESS.pid} - -\n".encode())
         try:
-            os.link(nobody, "runner", src_dir_fd=inside, dst_dir_fd=inside)
+            os.link(placeholder, "runner", src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
         finally:
-            os.unlink(nobody, dir_fd=inside)
-    return _read_record(folder) or NOBODY
+            os.unlink(placeholder, dir_fd=dir_fd)
+    return _read_runner_record(directory) or NO_PROCESS
 
 
-def read_record(text: bytes) -> Process | None:
+def parse_runner_record(text: bytes) -> ProcessIdentity | None:
     """Read a runner's record; None if it is damaged."""
     try:
-        pid, start_time, counted_in = text.decode().split()
-        return Process(int(pid), start_time, counted_in) if 0 <= int(pid) <= _LARGEST_PID else None
+        pid, start_time, boot_id = text.decode().split()
+        return ProcessIdentity(int(pid), start_time, boot_id) if 0 <= int(pid) <= _MAX_PID else None
     except ValueError:
         return None
 
 
-def _read_record(folder: Path) -> Process | None:
+def _read_runner_record(directory: Path) -> ProcessIdentity | None:
     """Return the attempt's runner if that works in its folder, or is gone."""
-    record = read_record(_read(folder, "runner") or b"")
-    return None if record is None or (lives(record) and not works_in(record, folder)) else record
+    record = parse_runner_record(_read_file(directory, "runner") or b"")
+    return None if record is None or (is_alive(record) and not has_working_dir(record, directory)) else record
 
 
-def is_at_work(folder: Path) -> bool:
+def is_running(directory: Path) -> bool:
     """Tell whether a runner holds the attempt; signs of life show one on another host."""
-    record = _read_record(folder)
-    return record is not None and (lives(record) or (record.boot != boot() and _shows_life(folder)))
+    record = _read_runner_record(directory)
+    return record is not None and (
+        is_alive(record) or (record.boot_id != get_boot_id() and _has_recent_heartbeat(directory))
+    )
 
 
-def _shows_life(folder: Path) -> bool:
-    with contextlib.suppress(OSError), entered(folder.parent) as above:
-        shown_s = disk_time_s(above) - (folder / "runner").lstat().st_mtime
-        return shown_s < _SILENT_S and read_end(folder) is None
+def _has_recent_heartbeat(directory: Path) -> bool:
+    with contextlib.suppress(OSError), open_directory(directory.parent) as parent_fd:
+        age_s = get_filesystem_time_s(parent_fd) - (directory / "runner").lstat().st_mtime
+        return age_s < _RUNNER_HEARTBEAT_TIMEOUT_S and read_exit_status(directory) is None
     return False
 
 
-def has_runner(folder: Path) -> bool:
+def has_runner(directory: Path) -> bool:
     """Return whether a runner has, or may have had, the attempt. A missing `runner` file alone proves nothing."""
-    return os.path.lexists(folder / "runner") or _may_have_started(folder)
+    return os.path.lexists(directory / "runner") or _may_have_started(directory)
 
 
-def _may_have_started(folder: Path) -> bool:
+def _may_have_started(directory: Path) -> bool:
     # The directory is checked before and after, because it can appear or vanish as a whole at any moment.
-    return os.path.lexists(folder) and not os.path.lexists(folder / _UNSTARTED) and os.path.lexists(folder)
+    return (
+        os.path.lexists(directory) and not os.path.lexists(directory / _UNSTARTED_FILE) and os.path.lexists(directory)
+    )
 
 
 # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def read_end(folder: Path) -> Ended | None:
+def read_exit_status(directory: Path) -> JobFinished | None:
     """Return how an attempt ended; None if its runner has not said so, or another program has written there."""
     try:
-        end = json.loads(_read(folder, "end.json") or b"")
+        end = json.loads(_read_file(directory, "end.json") or b"")
         code, seconds, stopped, error = (end[name] for name in ("exit_code", "seconds", "stopped", "error"))
     except (ValueError, KeyError, TypeError, RecursionError):
         return None
-    told = all(text is None or isinstance(text, str) for text in (stopped, error))
-    possible = type(code) is int and abs(code) <= LARGEST_CODE and type(seconds) in (int, float)
-    if not told or not possible or not 0 <= seconds < _LONGEST_S:
+    texts_valid = all(text is None or isinstance(text, str) for text in (stopped, error))
+    numbers_valid = type(code) is int and abs(code) <= MAX_EXIT_CODE and type(seconds) in (int, float)
+    if not texts_valid or not numbers_valid or not 0 <= seconds < _MAX_DURATION_S:
         return None
-    return Ended(
-        code, float(seconds), stopped, error, _read_parts(end.get("parts")),
-        end.get("out_of_memory") is True, _read_used(end),
+    return JobFinished(
+        code, float(seconds), stopped, error, _parse_parts(end.get("parts")),
+        end.get("out_of_memory") is True, _parse_usage(end),
     )  # fmt: skip
 
 
-def _read_parts(parts: object) -> tuple[PartEnd, ...]:
+def _parse_parts(parts: object) -> tuple[JobStepResult, ...]:
     """Read the ends of a job's parts; empty for a job without, or if another program has written there."""
     found = []
-    for one in parts if isinstance(parts, list) else ():
-        match one:
-            case ["before" | "main" | "after" as part, int(code), str() | None as why] if abs(code) <= LARGEST_CODE:
-                found.append(PartEnd(part, code, why))
+    for entry in parts if isinstance(parts, list) else ():
+        match entry:
+            case ["before" | "main" | "after" as part, int(code), str() | None as reason] if abs(code) <= MAX_EXIT_CODE:
+                found.append(JobStepResult(part, code, reason))
             case _:
                 return ()
     return tuple(found)
 
 
-def _read_used(end: dict[str, Any]) -> Used | None:
+def _parse_usage(end: dict[str, Any]) -> JobUsage | None:
     """Read what a job has used; None if the record is missing or damaged."""
     cpu_s = end.get("cpu_s")
     memory, read, written = sizes = [end.get(name) for name in ("memory_bytes", "read_bytes", "written_bytes")]
-    if not isinstance(cpu_s, int | float) or not 0 <= cpu_s < _LONGEST_S:
+    if not isinstance(cpu_s, int | float) or not 0 <= cpu_s < _MAX_DURATION_S:
         return None
-    possible = all(type(size) is int and 0 <= size < _MOST_BYTES for size in sizes)
-    return Used(memory, cpu_s, read, written) if possible else None
+    valid = all(type(size) is int and 0 <= size < _MAX_USAGE_BYTES for size in sizes)
+    return JobUsage(memory, cpu_s, read, written) if valid else None
 
 
-def settle(folder: Path, process: Process) -> Ended | Lost:
+def resolve_final_state(directory: Path, process: ProcessIdentity) -> JobFinished | JobLost:
     """Return how an attempt ended whose runner is gone, once all of its processes are gone."""
-    ended = read_end(folder)
+    ended = read_exit_status(directory)
     if ended is not None:
         return ended
-    _end_leftovers(folder, process)
-    if process.pid == 0 and _may_have_started(folder):
-        return Lost("the record of its runner is missing or damaged, so its processes were killed")
+    _kill_leftovers(directory, process)
+    if process.pid == 0 and _may_have_started(directory):
+        return JobLost("the record of its runner is missing or damaged, so its processes were killed")
     if process.pid == 0:
-        return Lost("it was never started, and will not be")
-    said = last_words(folder)
-    why = f"the disk of {folder} is full" if _is_full(folder) else "killed, or the host restarted"
-    gone = f"the runner died before the command ended ({why}); the command is gone too"
-    return Lost(f"{gone}: {said}" if said else gone)
+        return JobLost("it was never started, and will not be")
+    log_tail = read_runner_log_tail(directory)
+    reason = f"the disk of {directory} is full" if _is_disk_full(directory) else "killed, or the host restarted"
+    message = f"the runner died before the command ended ({reason}); the command is gone too"
+    return JobLost(f"{message}: {log_tail}" if log_tail else message)
 
 
-def read_output(folder: Path, most: int) -> bytes | None:
+def read_output(directory: Path, max_bytes: int) -> bytes | None:
     """Return the job's output, up to this many bytes; None without it. Raises OSError."""
-    output = output_of(folder)
+    output = get_output_path(directory)
     try:
-        with entered(output.parent) as inside, open_regular(output.name, folder=inside) as file:
-            return file.read(most)
+        with open_directory(output.parent) as dir_fd, open_regular_file(output.name, dir_fd=dir_fd) as file:
+            return file.read(max_bytes)
     except FileNotFoundError:
         return None
 
 
-def read_progress(folder: Path) -> str:
+def read_progress(directory: Path) -> str:
     """Return the last whole line of the job's own file about its progress; empty if there is none, or a longer one."""
     try:
-        with entered(output_of(folder).parent) as inside, open_regular(_PROGRESS, folder=inside) as file:
+        with (
+            open_directory(get_output_path(directory).parent) as dir_fd,
+            open_regular_file(_PROGRESS_FILE, dir_fd=dir_fd) as file,
+        ):
             start = file.seek(max(0, file.seek(0, os.SEEK_END) - _PROGRESS_BYTES))
             lines = file.read(_PROGRESS_BYTES).split(b"\n")[1 if start else 0 : -1]  # without those that are cut
     except OSError:
@@ -463,92 +486,100 @@ def read_progress(folder: Path) -> str:
     return lines[-1].decode(errors="replace") if lines else ""
 
 
-def last_sign(folder: Path) -> int:
+def get_heartbeat_mtime(directory: Path) -> int:
     """Return when the runner has shown life, by the clock of its own host; 0 before it began."""
     try:
-        return (folder / "runner").stat(follow_symlinks=False).st_mtime_ns
+        return (directory / "runner").stat(follow_symlinks=False).st_mtime_ns
     except OSError:
         return 0
 
 
-def _end_leftovers(folder: Path, process: Process) -> None:
+def _kill_leftovers(directory: Path, process: ProcessIdentity) -> None:
     """End the processes that a dead runner has left of its command."""
-    output = output_of(folder)
-    end_leftovers(process, {b"WARRENER_OUTPUT=" + os.fsencode(output)}, _process_mark(output))
+    output = get_output_path(directory)
+    kill_leftovers(process, {b"WARRENER_OUTPUT=" + os.fsencode(output)}, _compute_process_marker(output))
 
 
-def _is_full(folder: Path) -> bool:
+def _is_disk_full(directory: Path) -> bool:
     """Tell whether a runner could not write how its command ended."""
     try:
-        disk = os.statvfs(folder)
+        disk = os.statvfs(directory)
     except OSError:
         return False  # the folder is gone
-    return disk.f_bavail * disk.f_frsize < _ROOM_BYTES or (disk.f_files > 0 and disk.f_favail == 0)
+    return disk.f_bavail * disk.f_frsize < _MIN_FREE_BYTES or (disk.f_files > 0 and disk.f_favail == 0)
 
 
-def tell_to_stop(folder: Path, reason: str, process: Process | None) -> None:
+def request_stop(directory: Path, reason: str, process: ProcessIdentity | None) -> None:
     """Leave the reason for a stop, and wake the runner; with a full disk the job ends without a reason."""
-    note_stop(folder, reason)
-    record = process or _read_record(folder)
+    write_stop_reason(directory, reason)
+    record = process or _read_runner_record(directory)
     if record is None:
         return  # a runner checks for `stop` before it starts the command
-    tell(record, signal.SIGTERM)
-    tell(record, signal.SIGCONT)  # the job may have frozen its runner
+    send_signal(record, signal.SIGTERM)
+    send_signal(record, signal.SIGCONT)  # the job may have frozen its runner
 
 
-def note_stop(folder: Path, reason: str) -> None:
+def write_stop_reason(directory: Path, reason: str) -> None:
     """Leave the reason for a stop."""
     try:
-        _write(folder, "stop", reason.encode())
+        _write_file(directory, "stop", reason.encode())
     except OSError as error:
-        log.warning("a job is stopped without its reason", folder=str(folder), error=str(error))
+        log.warning("a job is stopped without its reason", folder=str(directory), error=str(error))
 
 
-def remove(folder: Path) -> None:
+def remove_attempt_dir(directory: Path) -> None:
     """Remove the files of an attempt; a half removed folder is not found again."""
-    gone = folder.with_name(f".old-{folder.name}-{os.getpid()}")
+    renamed = directory.with_name(f".old-{directory.name}-{os.getpid()}")
     with contextlib.suppress(FileNotFoundError):
-        folder.rename(gone)
-    for left in (gone, output_of(folder).parent):
+        directory.rename(renamed)
+    for leftover in (renamed, get_output_path(directory).parent):
         try:
-            _remove_files(left)
+            _remove_files(leftover)
         except OSError:
             with contextlib.suppress(RecursionError):  # a job can nest folders as deep as it likes
-                shutil.rmtree(left, ignore_errors=True)
+                shutil.rmtree(leftover, ignore_errors=True)
 
 
-def _remove_files(folder: Path) -> None:
+def _remove_files(directory: Path) -> None:
     """Remove a folder that has only files, as most do, in half the time of `rmtree`; raises OSError for any other."""
-    with entered(folder) as inside:
-        for name in os.listdir(inside):  # noqa: PTH208 - it is a descriptor
-            os.unlink(name, dir_fd=inside)
-    folder.rmdir()
+    with open_directory(directory) as dir_fd:
+        for name in os.listdir(dir_fd):  # noqa: PTH208 - it is a descriptor
+            os.unlink(name, dir_fd=dir_fd)
+    directory.rmdir()
 
 
-def _remove_unfinished(folder: Path) -> None:
+def _remove_unfinished(directory: Path) -> None:
     """Remove an old unfinished folder, its name first: a worker that has only slept must not publish half of it."""
-    with contextlib.suppress(OSError, RecursionError), entered(folder.parent) as above:  # a job can nest without end
-        if folder.name.startswith((".new-", ".old-")) and disk_time_s(above) - folder.stat().st_mtime > _UNFINISHED_S:
-            shutil.rmtree(folder.rename(folder.with_name(folder.name.replace(".new-", ".old-"))), ignore_errors=True)
+    with (
+        contextlib.suppress(OSError, RecursionError),
+        open_directory(directory.parent) as parent_fd,
+    ):  # a job can nest without end
+        if (
+            directory.name.startswith((".new-", ".old-"))
+            and get_filesystem_time_s(parent_fd) - directory.stat().st_mtime > _STALE_TEMP_DIR_AGE_S
+        ):
+            shutil.rmtree(
+                directory.rename(directory.with_name(directory.name.replace(".new-", ".old-"))), ignore_errors=True
+            )
 
 
 # ── files ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _read(folder: Path, name: str, most: int = _SMALL_BYTES) -> bytes | None:
+def _read_file(directory: Path, name: str, max_bytes: int = _SMALL_BYTES) -> bytes | None:
     """Return the content of a file in the folder; None if it is missing, or no regular file."""
     try:
-        with entered(folder) as inside:
-            return read_regular(name, most, folder=inside)
+        with open_directory(directory) as dir_fd:
+            return read_regular_file(name, max_bytes, dir_fd=dir_fd)
     except OSError:
         return None
 
 
-def _write(folder: Path, name: str, data: bytes, *, sync: bool = False) -> None:
-    with entered(folder) as inside:
-        replace_regular(inside, name, data, sync=sync)
+def _write_file(directory: Path, name: str, data: bytes, *, sync: bool = False) -> None:
+    with open_directory(directory) as dir_fd:
+        write_atomically(dir_fd, name, data, sync=sync)
 
 
-def last_words(folder: Path) -> str:
+def read_runner_log_tail(directory: Path) -> str:
     """Return the last lines of the runner's own log."""
-    return (_read(folder, "runner.log") or b"")[-500:].decode(errors="replace").strip()
+    return (_read_file(directory, "runner.log") or b"")[-500:].decode(errors="replace").strip()

@@ -31,66 +31,76 @@ from typing import Literal
 
 import structlog
 
-from warrener.core.errors import Cause, Fenced, TaskFailed
+from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import is_full
+from warrener.fs.job_files import is_disk_full
 from warrener.targets import attempt_dir as disk
-from warrener.targets.base import FULL, CannotTell, Ended, Job, Lost, Postponed, Recorded, Seen, Started, State
-from warrener.targets.cgroups import ControlGroups
-from warrener.targets.failover import AGAIN_S, KeeperFolder
-from warrener.targets.output_reader import RecordReader
-from warrener.targets.processes import NOBODY, Process, lives, readable, tell
-from warrener.targets.processes import ended as process_ended
+from warrener.targets.base import (
+    DISK_FULL,
+    Job,
+    JobActive,
+    JobFinished,
+    JobHandle,
+    JobLost,
+    JobOutputReader,
+    JobPostponed,
+    JobStatus,
+    JobStatusUnknown,
+)
+from warrener.targets.cgroups import CgroupManager
+from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
+from warrener.targets.output_reader import LocalOutputReader
+from warrener.targets.processes import NO_PROCESS, ProcessIdentity, is_alive, send_signal, wait_for_exit, wait_readable
 
-PROGRAM = Path(__file__).with_name("starter_program.py")
+FORK_SERVER_SCRIPT = Path(__file__).with_name("starter_program.py")
 
 
-class Starter:
+class ForkServerClient:
     """Has runners forked. Its process begins with the first one, and anew whenever it has ended."""
 
     def __init__(self, attempts: Path) -> None:
         self._attempts = attempts
-        self._asking: socket.socket | None = None
+        self._socket: socket.socket | None = None
         self._pids: set[int] = set()
 
-    def fork(self, folder: Path, given: int, told: int) -> None:
+    def fork(self, directory: Path, secrets_fd: int, reply_fd: int) -> None:
         """Have a runner forked for an attempt. It reads secrets from `given`, and writes its record to `told`.
 
         Both are closed without a word if the process ends first. Raises OSError.
         """
-        message = [os.fsencode(folder)], [given, told]
-        if self._asking is not None:
+        message = [os.fsencode(directory)], [secrets_fd, reply_fd]
+        if self._socket is not None:
             with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # then it has ended
-                socket.send_fds(self._asking, *message)
+                socket.send_fds(self._socket, *message)
                 return
-            self._hang_up()
-        self._asking = self._begin()
-        socket.send_fds(self._asking, *message)
+            self._close_socket()
+        self._socket = self._spawn_server()
+        socket.send_fds(self._socket, *message)
 
     def kill(self) -> None:
         """End a process that hangs. Those who wait for it learn that by their descriptors."""
-        self._hang_up()
+        self._close_socket()
         self._reap()
         for pid in self._pids:
             os.kill(pid, signal.SIGKILL)  # it was not waited for: the number is still its own
 
-    def _hang_up(self) -> None:
-        if self._asking is not None:
-            self._asking.close()
-            self._asking = None
+    def _close_socket(self) -> None:
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
 
-    def _begin(self) -> socket.socket:
+    def _spawn_server(self) -> socket.socket:
         self._reap()
-        ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        weakref.finalize(self, ours.close)
-        with its:
-            ours.setblocking(False)
+        parent_socket, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        weakref.finalize(self, parent_socket.close)
+        with child_socket:
+            parent_socket.setblocking(False)
             pid = os.posix_spawn(
                 sys.executable,
-                [sys.executable, "-I", "-S", str(PROGRAM), str(self._attempts)],
+                [sys.executable, "-I", "-S", str(FORK_SERVER_SCRIPT), str(self._attempts)],
                 {},  # no variable of the worker: one may hold a password
                 file_actions=[
-                    (os.POSIX_SPAWN_DUP2, its.fileno(), 0),
+                    (os.POSIX_SPAWN_DUP2, child_socket.fileno(), 0),
                     (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
                 ],
                 setsid=True,
@@ -98,7 +108,7 @@ class Starter:
                 setsigdef=[signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGCHLD],
             )
         self._pids.add(pid)
-        return ours
+        return parent_socket
 
     def _reap(self) -> None:
         for pid in tuple(self._pids):
@@ -110,17 +120,17 @@ class Starter:
                 self._pids.discard(pid)
 
 
-STARTING_AT_ONCE = 50
+MAX_CONCURRENT_STARTS = 50
 """The socket to the starter has room for some hundred messages."""
-WRITING_AT_ONCE = 24
+MAX_CONCURRENT_WRITES = 24
 """Intents wait for the disk, and those that wait together share a write of the file system's journal."""
-START_WITHIN_S = 30.0
+START_TIMEOUT_S = 30.0
 """A runner that takes longer hangs, as on a dead file system; the attempt then never starts."""
 
-END_WITHIN_S = 45.0
+STOP_TIMEOUT_S = 45.0
 """A runner that does not end its job within this time was frozen by the job or hangs; it is killed."""
-_AGAIN_S = 1.0
-_End = asyncio.Task[Ended | Lost | CannotTell]
+_RETRY_DELAY_S = 1.0
+_ExitTask = asyncio.Task[JobFinished | JobLost | JobStatusUnknown]
 
 log = structlog.get_logger(__name__)
 
@@ -132,211 +142,229 @@ class LocalTarget:
     process of a job has limits. `keeper`: for jobs that are another host's, the name of their worker.
     """
 
-    def __init__(self, attempts: Path, groups: ControlGroups | None = None, keeper: KeeperFolder | None = None) -> None:
-        self._attempts, self._groups, self._keeper = attempts.absolute(), groups, keeper
-        self._runners: dict[AttemptRef, Process] = {}
+    def __init__(
+        self, attempts: Path, cgroups: CgroupManager | None = None, lease_dir: FailoverLeaseDirectory | None = None
+    ) -> None:
+        self._attempts, self._cgroups, self._lease_dir = attempts.absolute(), cgroups, lease_dir
+        self._runners: dict[AttemptRef, ProcessIdentity] = {}
         """The runners of this life, as their pipes named them: a job could change their files."""
-        self._ends: dict[AttemptRef, _End] = {}
-        self._kills: dict[AttemptRef, asyncio.TimerHandle] = {}
+        self._exit_tasks: dict[AttemptRef, _ExitTask] = {}
+        self._kill_timers: dict[AttemptRef, asyncio.TimerHandle] = {}
         """The timers that kill runners which do not end their jobs."""
-        self._starter = Starter(self._attempts)
-        self._turns = asyncio.Semaphore(STARTING_AT_ONCE)
-        self._writing = ThreadPoolExecutor(WRITING_AT_ONCE, "intents")
+        self._fork_server = ForkServerClient(self._attempts)
+        self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
+        self._write_pool = ThreadPoolExecutor(MAX_CONCURRENT_WRITES, "intents")
 
-    async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started | Postponed:
-        _refuse_what_needs_a_cluster(job)
+    async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
+        _reject_cluster_options(job)
         try:
-            return await self._start(ref, job, note)
-        except TaskFailed as error:
-            if self._keeper is None or not is_full(error) or await asyncio.to_thread(self.folder_of(ref).exists):
+            return await self._start(ref, job, metadata)
+        except TaskFailedError as error:
+            if (
+                self._lease_dir is None
+                or not is_disk_full(error)
+                or await asyncio.to_thread(self.get_attempt_dir(ref).exists)
+            ):
                 raise
-            return FULL
+            return DISK_FULL
 
-    async def _start(self, ref: AttemptRef, job: Job, note: str) -> Started | Postponed:
-        folder = self.folder_of(ref)
+    async def _start(self, ref: AttemptRef, job: Job, note: str) -> JobHandle | JobPostponed:
+        directory = self.get_attempt_dir(ref)
         try:
             loop = asyncio.get_running_loop()
-            prepare = partial(_prepare, folder, job, note, self._groups, self._keeper)
-            if not await loop.run_in_executor(self._writing, prepare):
-                async with self._turns:
-                    await self._launch(ref, folder, job)
-        except Fenced as error:
-            return Postponed(str(error), AGAIN_S)
+            prepare = partial(_prepare_attempt, directory, job, note, self._cgroups, self._lease_dir)
+            if not await loop.run_in_executor(self._write_pool, prepare):
+                async with self._start_semaphore:
+                    await self._launch(ref, directory, job)
+        except FencedError as error:
+            return JobPostponed(str(error), FENCED_RETRY_S)
         except OSError as error:
-            raise TaskFailed(
-                Cause.ERROR,
+            raise TaskFailedError(
+                FailureCause.ERROR,
                 f"no runner could be started for attempt {ref}: {error}; look at the worker's host",
                 blames_host=True,
             ) from error
-        return Started(ref, note, job.lease_until_s)
+        return JobHandle(ref, note, job.lease_until_s)
 
-    async def look(self, jobs: Collection[Started], within_s: float) -> Mapping[AttemptRef, State]:
-        ends = {job.ref: await self._end(job.ref) for job in jobs}
-        if not within_s:
-            return dict(zip(ends, await asyncio.gather(*itertools.starmap(self._now, ends.items())), strict=True))
-        if waiting := {end for end in ends.values() if end is not None}:
-            await asyncio.wait(waiting, timeout=within_s, return_when=asyncio.FIRST_COMPLETED)
+    async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
+        exit_tasks = {job.ref: await self._get_exit_task(job.ref) for job in jobs}
+        if not timeout_s:
+            return dict(
+                zip(
+                    exit_tasks,
+                    await asyncio.gather(*itertools.starmap(self._get_current_state, exit_tasks.items())),
+                    strict=True,
+                )
+            )
+        if waiting := {exit_task for exit_task in exit_tasks.values() if exit_task is not None}:
+            await asyncio.wait(waiting, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         else:
-            await asyncio.sleep(within_s)
-        return {ref: _state(end) for ref, end in ends.items()}
+            await asyncio.sleep(timeout_s)
+        return {ref: _get_state(exit_task) for ref, exit_task in exit_tasks.items()}
 
-    def recorded(self, job: Started) -> Recorded:
-        return RecordReader(self.folder_of(job.ref))
+    def open_output(self, job: JobHandle) -> JobOutputReader:
+        return LocalOutputReader(self.get_attempt_dir(job.ref))
 
-    async def extend(self, job: Started, lease_until_s: float) -> None:
+    async def extend(self, job: JobHandle, lease_until_s: float) -> None:
         try:
-            await asyncio.to_thread(disk.write_lease, self.folder_of(job.ref), lease_until_s)
+            await asyncio.to_thread(disk.write_lease, self.get_attempt_dir(job.ref), lease_until_s)
         except FileNotFoundError:
             pass  # it was forgotten, or the job has removed the folder
         except OSError as error:  # the next extension may succeed; otherwise the job ends with its present lease
             log.warning("the lease of a job cannot be written", attempt=str(job.ref), error=str(error))
 
-    async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
+    async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
         if await self._is_fenced():
             return
-        if job.ref not in self._kills:
-            self._kills[job.ref] = asyncio.get_running_loop().call_later(END_WITHIN_S, self._kill, job.ref)
-        await asyncio.to_thread(disk.tell_to_stop, self.folder_of(job.ref), reason, self._runners.get(job.ref))
+        if job.ref not in self._kill_timers:
+            self._kill_timers[job.ref] = asyncio.get_running_loop().call_later(STOP_TIMEOUT_S, self._kill, job.ref)
+        await asyncio.to_thread(disk.request_stop, self.get_attempt_dir(job.ref), reason, self._runners.get(job.ref))
 
-    async def found(self) -> Sequence[Started]:
-        return await asyncio.to_thread(self._found)
+    async def list_jobs(self) -> Sequence[JobHandle]:
+        return await asyncio.to_thread(self._list_attempts)
 
-    async def forget(self, job: Started) -> None:
+    async def clean_up(self, job: JobHandle) -> None:
         if await self._is_fenced():
             return
         self._runners.pop(job.ref, None)
-        for kept in (self._kills.pop(job.ref, None), self._ends.pop(job.ref, None)):
-            if kept is not None:
-                kept.cancel()
-        await asyncio.to_thread(self._remove, self.folder_of(job.ref))
+        for handle in (self._kill_timers.pop(job.ref, None), self._exit_tasks.pop(job.ref, None)):
+            if handle is not None:
+                handle.cancel()
+        await asyncio.to_thread(self._remove, self.get_attempt_dir(job.ref))
 
-    def folder_of(self, ref: AttemptRef) -> Path:
+    def get_attempt_dir(self, ref: AttemptRef) -> Path:
         """Return the folder with an attempt's files; `warrener.targets.runner` lists them."""
         return self._attempts / ref.file_name
 
     async def _is_fenced(self) -> bool:
-        return self._keeper is not None and await asyncio.to_thread(self._keeper.is_fenced)
+        return self._lease_dir is not None and await asyncio.to_thread(self._lease_dir.is_fenced)
 
-    def _remove(self, folder: Path) -> None:
-        disk.remove(folder)
-        if self._groups is not None:
-            self._groups.remove(folder.name)
+    def _remove(self, directory: Path) -> None:
+        disk.remove_attempt_dir(directory)
+        if self._cgroups is not None:
+            self._cgroups.remove(directory.name)
 
-    def _found(self) -> list[Started]:
-        return list(disk.attempts_in(self._attempts))
+    def _list_attempts(self) -> list[JobHandle]:
+        return list(disk.iter_attempts(self._attempts))
 
-    async def _end(self, ref: AttemptRef) -> _End | None:
+    async def _get_exit_task(self, ref: AttemptRef) -> _ExitTask | None:
         """Return the wait for the end of a job; None if it was never started."""
         runner = self._runners.get(ref)
         if runner is None:
-            folder = self.folder_of(ref)
-            if ref not in self._kills and not await asyncio.to_thread(disk.has_runner, folder):
+            directory = self.get_attempt_dir(ref)
+            if ref not in self._kill_timers and not await asyncio.to_thread(disk.has_runner, directory):
                 return None
             try:
-                runner = self._runners.setdefault(ref, await asyncio.to_thread(disk.record_of, folder))
+                runner = self._runners.setdefault(
+                    ref, await asyncio.to_thread(disk.get_runner_or_block_start, directory)
+                )
             except OSError as error:
-                return asyncio.create_task(_silence(error))
-        end = self._ends.get(ref)
-        if end is None:
-            end = self._ends[ref] = asyncio.create_task(self._ended(ref, runner))
-        return end
+                return asyncio.create_task(_report_unknown_after_delay(error))
+        exit_task = self._exit_tasks.get(ref)
+        if exit_task is None:
+            exit_task = self._exit_tasks[ref] = asyncio.create_task(self._wait_for_exit(ref, runner))
+        return exit_task
 
-    async def _now(self, ref: AttemptRef, end: _End | None) -> State:
+    async def _get_current_state(self, ref: AttemptRef, exit_task: _ExitTask | None) -> JobStatus:
         """Return the state of a job at this moment; `end` is the wait for its end."""
         try:
-            if end is not None and not lives(self._runners.get(ref, NOBODY)):
-                await asyncio.wait([end])
+            if exit_task is not None and not is_alive(self._runners.get(ref, NO_PROCESS)):
+                await asyncio.wait([exit_task])
         except OSError as error:
-            return _cannot_tell(error)
-        return _state(end)
+            return _build_unknown_state(error)
+        return _get_state(exit_task)
 
-    async def _ended(self, ref: AttemptRef, runner: Process) -> Ended | Lost | CannotTell:
+    async def _wait_for_exit(
+        self, ref: AttemptRef, runner: ProcessIdentity
+    ) -> JobFinished | JobLost | JobStatusUnknown:
         try:
-            await process_ended(runner)
-            ended = await asyncio.to_thread(disk.settle, self.folder_of(ref), runner)
+            await wait_for_exit(runner)
+            ended = await asyncio.to_thread(disk.resolve_final_state, self.get_attempt_dir(ref), runner)
         except OSError as error:
-            silence = await _silence(error)
-            self._ends.pop(ref, None)
-            return silence
+            unknown = await _report_unknown_after_delay(error)
+            self._exit_tasks.pop(ref, None)
+            return unknown
         return ended
 
     def _kill(self, ref: AttemptRef) -> None:
         runner = self._runners.get(ref)
-        if runner is not None and lives(runner):
+        if runner is not None and is_alive(runner):
             log.warning("killing the runner of a job that does not end", attempt=str(ref))
-            tell(runner, signal.SIGKILL)
+            send_signal(runner, signal.SIGKILL)
 
-    async def _launch(self, ref: AttemptRef, folder: Path, job: Job) -> None:
+    async def _launch(self, ref: AttemptRef, directory: Path, job: Job) -> None:
         """Start a runner, and wait until it, or another one, has the attempt."""
-        said = b""
+        reply = b""
         for _ in range(2):  # the starter can die over it
-            said = await self._asked(folder, job)
-            record = disk.read_record(said)
+            reply = await self._fork_runner(directory, job)
+            record = disk.parse_runner_record(reply)
             if record is not None:
                 self._runners[ref] = record
                 return
-            if await asyncio.to_thread(disk.has_runner, folder):
+            if await asyncio.to_thread(disk.has_runner, directory):
                 return
-        why = said.decode(errors="replace") or await asyncio.to_thread(disk.last_words, folder)
-        raise OSError(f"the runner ended at once: {why or 'the log of this worker may say why'}")
+        reason = reply.decode(errors="replace") or await asyncio.to_thread(disk.read_runner_log_tail, directory)
+        raise OSError(f"the runner ended at once: {reason or 'the log of this worker may say why'}")
 
-    async def _asked(self, folder: Path, job: Job) -> bytes:
+    async def _fork_runner(self, directory: Path, job: Job) -> bytes:
         """Have a runner forked, and return what it says of itself; empty if it ended before."""
-        told, tell = os.pipe()
+        read_fd, write_fd = os.pipe()
         try:
             try:
-                with disk.secrets_file(job) as secrets:
-                    self._starter.fork(folder, secrets, tell)
+                with disk.open_secrets_file(job) as secrets:
+                    self._fork_server.fork(directory, secrets, write_fd)
             finally:
-                os.close(tell)
-            async with asyncio.timeout(START_WITHIN_S):
-                await readable(told)
-            return os.read(told, 200)
+                os.close(write_fd)
+            async with asyncio.timeout(START_TIMEOUT_S):
+                await wait_readable(read_fd)
+            return os.read(read_fd, 200)
         except TimeoutError:
-            self._starter.kill()
-            if (await asyncio.to_thread(disk.record_of, folder)).pid == 0:
-                raise OSError(f"the runner did nothing for {START_WITHIN_S:g} s; it will never start") from None
+            self._fork_server.kill()
+            if (await asyncio.to_thread(disk.get_runner_or_block_start, directory)).pid == 0:
+                raise OSError(f"the runner did nothing for {START_TIMEOUT_S:g} s; it will never start") from None
             return b""
         finally:
-            os.close(told)
+            os.close(read_fd)
 
 
-def _refuse_what_needs_a_cluster(job: Job) -> None:
+def _reject_cluster_options(job: Job) -> None:
     if job.options:
-        says = f"it chooses a {min(job.options)}, and its worker has no batch system; remove `options`"
-        raise TaskFailed(Cause.REFUSED, says)
+        message = f"it chooses a {min(job.options)}, and its worker has no batch system; remove `options`"
+        raise TaskFailedError(FailureCause.REFUSED, message)
     for name, number in (("nodes", job.resources.nodes), ("tasks", job.resources.tasks)):
         if (number or 1) > 1:
-            says = f"it asks for {number} {name}, and its worker has no batch system; name a `target` that has one"
-            raise TaskFailed(Cause.REFUSED, says)
+            message = f"it asks for {number} {name}, and its worker has no batch system; name a `target` that has one"
+            raise TaskFailedError(FailureCause.REFUSED, message)
 
 
-def _prepare(folder: Path, job: Job, note: str, groups: ControlGroups | None, keeper: KeeperFolder | None) -> bool:
+def _prepare_attempt(
+    directory: Path, job: Job, note: str, cgroups: CgroupManager | None, lease_dir: FailoverLeaseDirectory | None
+) -> bool:
     """Write the intent down; return whether a runner has the attempt already."""
-    if disk.has_runner(folder):
+    if disk.has_runner(directory):
         return True
-    made = groups.make(folder.name, job.resources) if groups else ()
-    if disk.record_intent(folder, job, note, made, keeper=keeper):
+    cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
+    if disk.create_attempt_dir(directory, job, note, cgroup_dirs, lease_dir=lease_dir):
         return False
-    taken = disk.has_runner(folder)
+    taken = disk.has_runner(directory)
     if not taken:
-        disk.write_lease(folder, job.lease_until_s)
+        disk.write_lease(directory, job.lease_until_s)
     return taken
 
 
-async def _silence(error: OSError) -> CannotTell:
-    await asyncio.sleep(_AGAIN_S)  # whoever asks again at once would hear the same
-    return _cannot_tell(error)
+async def _report_unknown_after_delay(error: OSError) -> JobStatusUnknown:
+    await asyncio.sleep(_RETRY_DELAY_S)  # whoever asks again at once would hear the same
+    return _build_unknown_state(error)
 
 
-def _cannot_tell(error: OSError) -> CannotTell:
+def _build_unknown_state(error: OSError) -> JobStatusUnknown:
     """Return the answer when no descriptor is left, say."""
-    return CannotTell(f"its runner cannot be looked at: {error}")
+    return JobStatusUnknown(f"its runner cannot be looked at: {error}")
 
 
-def _state(end: _End | None) -> State:
-    if end is None:
-        return Seen("waiting", "it was not started yet")
-    if not end.done():
-        return Seen("running")
-    return Lost("it was forgotten") if end.cancelled() else end.result()
+def _get_state(exit_task: _ExitTask | None) -> JobStatus:
+    if exit_task is None:
+        return JobActive("waiting", "it was not started yet")
+    if not exit_task.done():
+        return JobActive("running")
+    return JobLost("it was forgotten") if exit_task.cancelled() else exit_task.result()

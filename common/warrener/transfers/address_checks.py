@@ -14,12 +14,12 @@ import socket
 from collections.abc import Awaitable, Callable, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 
-from warrener.core.errors import Cause, TaskFailed, in_short, plain_words
+from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
 
-Resolve = Callable[[str, int], Awaitable[Sequence[str]]]
+Resolver = Callable[[str, int], Awaitable[Sequence[str]]]
 """Gives the addresses of a host for a port."""
 
-_CLOSED_4 = tuple(
+_BLOCKED_IPV4 = tuple(
     IPv4Network(text)
     for text in (
         "0.0.0.0/8",  # this network
@@ -38,8 +38,8 @@ _CLOSED_4 = tuple(
         "224.0.0.0/3",  # multicast, reserved, broadcast
     )
 )
-_OPEN_6 = IPv6Network("2000::/3")  # all that is given out of global unicast so far
-_CLOSED_6 = tuple(
+_GLOBAL_IPV6 = IPv6Network("2000::/3")  # all that is given out of global unicast so far
+_BLOCKED_IPV6 = tuple(
     IPv6Network(text)
     for text in (
         "2001::/23",  # Teredo, ORCHID, benchmarks
@@ -53,37 +53,41 @@ _CLOSED_6 = tuple(
 def is_public(address: IPv4Address | IPv6Address) -> bool:
     """Tell whether an address belongs to the public internet."""
     if isinstance(address, IPv4Address):
-        return not any(address in network for network in _CLOSED_4)
+        return not any(address in network for network in _BLOCKED_IPV4)
     if address.ipv4_mapped is not None:
         return is_public(address.ipv4_mapped)
-    return address in _OPEN_6 and not any(address in network for network in _CLOSED_6)
+    return address in _GLOBAL_IPV6 and not any(address in network for network in _BLOCKED_IPV6)
 
 
-async def resolve(host: str, port: int) -> list[str]:
+async def resolve_host(host: str, port: int) -> list[str]:
     """Ask the system's resolver, in its order of preference."""
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return list(dict.fromkeys(str(entry[4][0]) for entry in found))
 
 
-async def checked(host: str, port: int, allowed: frozenset[str], ask: Resolve = resolve) -> Sequence[str]:
+async def resolve_allowed_addresses(
+    host: str, port: int, allowed: frozenset[str], resolver: Resolver = resolve_host
+) -> Sequence[str]:
     """Return the addresses to connect to, best first; raises TaskFailed.
 
     `allowed` holds hosts as `host` or `host:port` (an IPv6 address in brackets) that may be private.
     """
     try:
-        addresses = await ask(host, port)
+        addresses = await resolver(host, port)
     except OSError as error:
-        raise TaskFailed(Cause.STAGE, f"the host {host} cannot be found: {plain_words(in_short(error))}") from error
+        raise TaskFailedError(
+            FailureCause.STAGE, f"the host {host} cannot be found: {explain_connection_error(describe_error(error))}"
+        ) from error
     except UnicodeError as error:  # a part of the name is longer than 63 characters, or empty
-        raise TaskFailed(Cause.REFUSED, f"{host[:100]!r} is no name of a host") from error
-    shown = f"[{host}]" if ":" in host else host
-    if shown.lower() in allowed or f"{shown.lower()}:{port}" in allowed:
+        raise TaskFailedError(FailureCause.REFUSED, f"{host[:100]!r} is no name of a host") from error
+    display_host = f"[{host}]" if ":" in host else host
+    if display_host.lower() in allowed or f"{display_host.lower()}:{port}" in allowed:
         return addresses
     for address in addresses:
         if not is_public(ip_address(address.partition("%")[0])):
-            raise TaskFailed(
-                Cause.REFUSED,
-                f"{shown}:{port} has the address {address}, which is not public, and staging connects to no"
+            raise TaskFailedError(
+                FailureCause.REFUSED,
+                f"{display_host}:{port} has the address {address}, which is not public, and staging connects to no"
                 " other: an operator can allow this host in WARRENER_STAGE_HOSTS",
             )
     return addresses

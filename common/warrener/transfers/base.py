@@ -19,19 +19,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Protocol, runtime_checkable
 
-from warrener.core.closeable import Closing
-from warrener.core.errors import TaskFailed
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import TaskFailedError
 
-PAUSES_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
+RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
 """How long a transfer waits before it goes on, cut after cut without anything in between."""
 
 
-class CutOff(TaskFailed):
+class TransferInterruptedError(TaskFailedError):
     """A host went away in the middle of a transfer, which can go on once it is back."""
 
 
 @dataclass(frozen=True, slots=True)
-class Transferred:
+class TransferredFile:
     """A file that arrived."""
 
     path: str
@@ -40,7 +40,7 @@ class Transferred:
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class SourceFile:
     """An open file, and what is known of it.
 
     `name` is for people. `read` gives its bytes from one on; if it does not seek, only from the first, and once.
@@ -53,33 +53,33 @@ class Source:
     size_bytes: int | None = None
     stored_bytes: int | None = None
     mode: int = 0o666
-    changed_s: int | None = None
+    mtime_s: int | None = None
     sha256: str | None = None
-    seeks: bool = True
-    at: tuple[tuple[str, int | None], str] | None = None
+    seekable: bool = True
+    remote_location: tuple[tuple[str, int | None], str] | None = None
 
     @property
-    def mode_elsewhere(self) -> int:
+    def remote_mode(self) -> int:
         """Its permissions on another host, where no umask of ours keeps other accounts from writing it."""
         return self.mode & 0o755
 
 
-Along = Callable[[Source], Source]
+TransferObserver = Callable[[SourceFile], SourceFile]
 """Stands between a source and its destination, to see the bytes that pass."""
 
 
-def unseen(source: Source) -> Source:
+def pass_through(source: SourceFile) -> SourceFile:
     """Let a source pass as it is."""
     return source
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ManifestEntry:
     """A file in a manifest: its path below the folder, and what its host says of it."""
 
     path: str
     size_bytes: int
-    changed_s: int
+    mtime_s: int
     sha256: str | None = None
 
 
@@ -87,38 +87,38 @@ class Listed:
 class Manifest:
     """The files that a place names, before any of them travels. `folder` is the place that their paths begin at."""
 
-    folder: str
-    files: tuple[Listed, ...]
+    directory: str
+    files: tuple[ManifestEntry, ...]
 
 
-class Sources(Protocol):
+class FileReader(Protocol):
     """Files that can be read."""
 
-    def opened(self, place: str) -> AbstractAsyncContextManager[Source]:
+    def open(self, location: str) -> AbstractAsyncContextManager[SourceFile]:
         """Lend an open file."""
         ...
 
 
 @runtime_checkable
-class Destinations(Protocol):
+class FileWriter(Protocol):
     """Single files that can be written."""
 
-    async def store(self, source: Source, place: str) -> Transferred:
+    async def store(self, source: SourceFile, location: str) -> TransferredFile:
         """Bring an open file to a place."""
         ...
 
 
 @runtime_checkable
-class Folders(Sources, Protocol):
+class DirectoryStore(FileReader, Protocol):
     """Files and folders that can be read and written.
 
     A folder arrives under another name, which only its transfer knows, and is renamed once everything is there.
-    `is_far`: they travel over a network, so checksums of their own host are worth the asking.
+    `is_remote`: they travel over a network, so checksums of their own host are worth the asking.
     """
 
-    is_far: bool
+    is_remote: bool
 
-    async def store(self, source: Source, place: str, *, hidden: bool = False) -> Transferred:
+    async def store(self, source: SourceFile, location: str, *, staged: bool = False) -> TransferredFile:
         """Bring an open file to a place.
 
         `hidden`: it belongs to a folder that nobody sees yet. So it is written in its place, and gets the time of its
@@ -126,23 +126,23 @@ class Folders(Sources, Protocol):
         """
         ...
 
-    async def manifest(self, place: str) -> Manifest:
+    async def build_manifest(self, location: str) -> Manifest:
         """List the files of a folder, or those that fit the `*` of a place; raises TaskFailed for too many."""
         ...
 
-    async def sums(self, folder: str, paths: Sequence[str]) -> Sequence[str | None]:
+    async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
         """Return the SHA-256 of files of a folder; None for one that is missing, or if the host cannot tell."""
         ...
 
-    async def has(self, folder: str) -> bool:
+    async def has_directory(self, directory: str) -> bool:
         """Tell whether a folder is there."""
         ...
 
-    async def free_bytes(self, folder: str) -> int | None:
+    async def get_free_bytes(self, directory: str) -> int | None:
         """Return how much can be written below a folder, which need not be there; None if its host does not tell."""
         ...
 
-    async def settle(self, hidden: str, folder: str, files: Sequence[Transferred]) -> None:
+    async def commit_directory(self, staging_dir: str, directory: str, files: Sequence[TransferredFile]) -> None:
         """Let a hidden folder take its name; `files` are all that belong to it, by their paths.
 
         If there is a folder of that name, they move into it one by one.
@@ -150,15 +150,19 @@ class Folders(Sources, Protocol):
         ...
 
 
-class Transfer(Closing, Sources, Protocol):
+class Transfer(AsyncCloseable, FileReader, Protocol):
     """The transfer of one or more schemes, such as `file`, `http`, `https`."""
 
     schemes: tuple[str, ...]
 
-    async def fetch(self, source: str, destination: Path, *, sha256: str | None, along: Along = unseen) -> Transferred:
+    async def fetch(
+        self, source: str, destination: Path, *, sha256: str | None, observer: TransferObserver = pass_through
+    ) -> TransferredFile:
         """Bring a source to a local path below the run's folder."""
         ...
 
-    async def deliver(self, source: Path, destination: str, *, along: Along = unseen) -> Transferred:
+    async def deliver(
+        self, source: Path, destination: str, *, observer: TransferObserver = pass_through
+    ) -> TransferredFile:
         """Bring a local file to a destination; raises TaskFailed(REFUSED) if the scheme cannot write."""
         ...

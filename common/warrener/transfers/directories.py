@@ -33,89 +33,99 @@ from urllib.parse import quote, unquote
 
 import structlog
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.transfers.base import PAUSES_S, Along, CutOff, Folders, Listed, Manifest, Transferred
-from warrener.transfers.receiver import no_room
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.transfers.base import (
+    RETRY_DELAYS_S,
+    DirectoryStore,
+    Manifest,
+    ManifestEntry,
+    TransferInterruptedError,
+    TransferObserver,
+    TransferredFile,
+)
+from warrener.transfers.receiver import build_no_space_error
 from warrener.workflow.spec.kinds import has_scheme
 
-MOST_NAMES: Final = 100_000
+MAX_ENTRIES: Final = 100_000
 """How many files and folders are looked at, at most."""
-MOST_TEXT: Final = 16 * 1024 * 1024
+MAX_TOTAL_PATH_CHARS: Final = 16 * 1024 * 1024
 """Characters of all paths together."""
-DEEPEST: Final = 64
+MAX_DEPTH: Final = 64
 """How many folders lie within one another, at most."""
-_UNFINISHED: Final = re.compile(r"\.[0-9a-f]{16}\.part")
-_ALL: Final = ("",)
-_ODD: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
+_PARTIAL_FILE_PATTERN: Final = re.compile(r"\.[0-9a-f]{16}\.part")
+_MATCH_ALL: Final = ("",)
+_FORBIDDEN_CATEGORIES: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
 """Categories of characters that begin a line, steer a terminal, or are no text at all."""
-_SHOWN: Final = 100
+_MAX_DISPLAY_CHARS: Final = 100
 
-Kind = Literal["file", "folder", "link", "other"]
-_Name = tuple[str, ...]
+EntryKind = Literal["file", "folder", "link", "other"]
+_GlobSegment = tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class FolderEntry:
+class DirectoryEntry:
     """A name in a folder, as its host describes it."""
 
     name: str
-    kind: Kind
+    kind: EntryKind
     size_bytes: int
-    changed_s: int
+    mtime_s: int
 
 
-Look = Callable[[str, int], Awaitable[Sequence[FolderEntry]]]
+DirectoryLister = Callable[[str, int], Awaitable[Sequence[DirectoryEntry]]]
 """Lists the folder at a path ("" or "a/b/"), up to so many names."""
 
 
-def folder_of(place: str) -> str:
+def get_base_dir(location: str) -> str:
     """Return the last folder that a place names without a `*`."""
-    known = place.partition("*")[0]
-    return place[: max(known.rfind("/"), known.find(":") if has_scheme(known) else -1) + 1]
+    known = location.partition("*")[0]
+    return location[: max(known.rfind("/"), known.find(":") if has_scheme(known) else -1) + 1]
 
 
-def joined(folder: str, path: str) -> str:
+def join_location(directory: str, path: str) -> str:
     """Return the place of a file of a folder."""
-    return folder + (quote(path) if has_scheme(folder) else path)
+    return directory + (quote(path) if has_scheme(directory) else path)
 
 
-async def listed(look: Look, place: str) -> tuple[Listed, ...]:
+async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple[ManifestEntry, ...]:
     """List the files that a place names, in the order of their paths; raises TaskFailed."""
-    files: list[Listed] = []
+    files: list[ManifestEntry] = []
     names, text = 0, 0
-    waiting = [("", _wanted(place))]
+    waiting = [("", _parse_glob(location))]
     while waiting:
-        folder, wanted = waiting.pop()
-        if folder.count("/") > DEEPEST:
-            raise _refused(place, f"has more than {DEEPEST} folders within one another")
-        for seen in await look(folder, MOST_NAMES + 1 - names):
+        directory, pattern = waiting.pop()
+        if directory.count("/") > MAX_DEPTH:
+            raise _build_rejection(location, f"has more than {MAX_DEPTH} folders within one another")
+        for entry in await list_dir(directory, MAX_ENTRIES + 1 - names):
             names += 1
-            text += len(folder) + len(seen.name)
-            if names > MOST_NAMES or text > MOST_TEXT:
-                raise _refused(place, f"has more than {MOST_NAMES:,} names, or very long ones; pack them into archives")
-            if not _fits(seen.name, wanted[0]) or (len(wanted) > 1 and seen.kind == "file"):
+            text += len(directory) + len(entry.name)
+            if names > MAX_ENTRIES or text > MAX_TOTAL_PATH_CHARS:
+                raise _build_rejection(
+                    location, f"has more than {MAX_ENTRIES:,} names, or very long ones; pack them into archives"
+                )
+            if not _matches_glob(entry.name, pattern[0]) or (len(pattern) > 1 and entry.kind == "file"):
                 continue
-            _check(seen, folder, place)
-            if seen.kind == "file":
-                files.append(Listed(folder + seen.name, seen.size_bytes, seen.changed_s))
-            elif len(wanted) > 1 or wanted[0] == _ALL:
-                waiting.append((f"{folder}{seen.name}/", wanted[1:] or wanted))
-    if not files and "*" in place:
-        raise TaskFailed(Cause.STAGE, f"cannot stage {place}: no file there has such a name")
+            _validate_entry(entry, directory, location)
+            if entry.kind == "file":
+                files.append(ManifestEntry(directory + entry.name, entry.size_bytes, entry.mtime_s))
+            elif len(pattern) > 1 or pattern[0] == _MATCH_ALL:
+                waiting.append((f"{directory}{entry.name}/", pattern[1:] or pattern))
+    if not files and "*" in location:
+        raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: no file there has such a name")
     return tuple(sorted(files, key=lambda file: file.path))
 
 
-def _wanted(place: str) -> tuple[_Name, ...]:
+def _parse_glob(location: str) -> tuple[_GlobSegment, ...]:
     """Return the names that are wanted below the known folder, each as its parts between the `*`."""
-    *folders, last = place[len(folder_of(place)) :].split("/")
-    read = unquote if has_scheme(place) else str
-    return tuple(tuple(read(part) for part in name.split("*")) for name in (*filter(None, folders), last))
+    *directories, last = location[len(get_base_dir(location)) :].split("/")
+    read = unquote if has_scheme(location) else str
+    return tuple(tuple(read(part) for part in name.split("*")) for name in (*filter(None, directories), last))
 
 
-def _fits(name: str, wanted: _Name) -> bool:
-    if wanted == _ALL:
-        return not _UNFINISHED.fullmatch(name)  # the file of a transfer that is under way
-    first, *others = wanted
+def _matches_glob(name: str, pattern: _GlobSegment) -> bool:
+    if pattern == _MATCH_ALL:
+        return not _PARTIAL_FILE_PATTERN.fullmatch(name)  # the file of a transfer that is under way
+    first, *others = pattern
     if not others:
         return name == first
     if not name.startswith(first) or (name.startswith(".") and not first):
@@ -129,151 +139,199 @@ def _fits(name: str, wanted: _Name) -> bool:
     return len(name) - len(others[-1]) >= at and name.endswith(others[-1])
 
 
-def _check(seen: FolderEntry, folder: str, place: str) -> None:
+def _validate_entry(entry: DirectoryEntry, directory: str, location: str) -> None:
     """Refuse a name that leads elsewhere, or that no output and no log could tell."""
-    shown = ascii(f"{folder}{seen.name}"[:_SHOWN])
-    if seen.name in ("", ".", "..") or "/" in seen.name:
-        raise _refused(place, f"has the name {shown}, which leads elsewhere")
-    if not seen.name.isprintable() and any(category(character) in _ODD for character in seen.name):
-        raise _refused(place, f"has the name {shown}, which is not plain text; rename it, or pack the folder")
-    if seen.kind == "link":
-        raise _refused(place, f"has the symbolic link {shown}: staging follows none; leave it out by a pattern with *")
-    if seen.kind == "other":
-        raise _refused(place, f"has {shown}, which is a pipe, a socket or a device")
+    display_name = ascii(f"{directory}{entry.name}"[:_MAX_DISPLAY_CHARS])
+    if entry.name in ("", ".", "..") or "/" in entry.name:
+        raise _build_rejection(location, f"has the name {display_name}, which leads elsewhere")
+    if not entry.name.isprintable() and any(category(character) in _FORBIDDEN_CATEGORIES for character in entry.name):
+        raise _build_rejection(
+            location, f"has the name {display_name}, which is not plain text; rename it, or pack the folder"
+        )
+    if entry.kind == "link":
+        raise _build_rejection(
+            location, f"has the symbolic link {display_name}: staging follows none; leave it out by a pattern with *"
+        )
+    if entry.kind == "other":
+        raise _build_rejection(location, f"has {display_name}, which is a pipe, a socket or a device")
 
 
-def _refused(place: str, why: str) -> TaskFailed:
-    return TaskFailed(Cause.REFUSED, f"cannot stage {place}: it {why}")
+def _build_rejection(location: str, reason: str) -> TaskFailedError:
+    return TaskFailedError(FailureCause.REFUSED, f"cannot stage {location}: it {reason}")
 
 
 log = structlog.get_logger(__name__)
 
-AT_ONCE: Final = 8
+MAX_CONCURRENT_FILES: Final = 8
 """How many files of a folder travel at the same time."""
 
 
-async def bring_folder(
-    start: Folders, source: str, end: Folders, to: str, *, owner: str, expect: Callable[[int], None], along: Along
-) -> Sequence[Transferred]:
+async def transfer_directory(
+    source_store: DirectoryStore,
+    source: str,
+    destination_store: DirectoryStore,
+    to: str,
+    *,
+    owner: str,
+    expect: Callable[[int], None],
+    observer: TransferObserver,
+) -> Sequence[TransferredFile]:
     """Bring the files that `source` names to the folder `to`, and return them by their paths there; raises TaskFailed.
 
     `owner` tells this transfer from others to the same folder. `expect` is told how many bytes are to come. A host that
     goes away in the middle is waited for.
     """
-    manifest = await _listed(start, source)
-    await end.has(to)  # a host that is away from the beginning is told at once
-    for pause_s in (*PAUSES_S, None):
+    manifest = await _load_manifest(source_store, source)
+    await destination_store.has_directory(to)  # a host that is away from the beginning is told at once
+    for pause_s in (*RETRY_DELAYS_S, None):
         try:
-            return await _go_on(start, manifest, end, to, owner=owner, expect=expect, along=along)
-        except CutOff as cut:
+            return await _resume_transfer(
+                source_store, manifest, destination_store, to, owner=owner, expect=expect, observer=observer
+            )
+        except TransferInterruptedError as error:
             if pause_s is None:
                 raise
-            log.info("a folder waits for its host", source=source, to=to, reason=str(cut))
+            log.info("a folder waits for its host", source=source, to=to, reason=str(error))
             await asyncio.sleep(pause_s)
-            expect = _told_before
+            expect = _ignore_expected_size
     raise AssertionError("the last one raises")
 
 
-def _told_before(_size_bytes: int) -> None:
+def _ignore_expected_size(_size_bytes: int) -> None:
     """Say nothing of the bytes to come: people know of them."""
 
 
-async def _go_on(
-    start: Folders,
+async def _resume_transfer(
+    source_store: DirectoryStore,
     manifest: Manifest,
-    end: Folders,
+    destination_store: DirectoryStore,
     to: str,
     *,
     owner: str,
     expect: Callable[[int], None],
-    along: Along,
-) -> Sequence[Transferred]:
+    observer: TransferObserver,
+) -> Sequence[TransferredFile]:
     """Bring what is missing, and let the folder appear."""
-    is_there = await end.has(to)
-    hidden = joined(to if is_there else folder_of(to.rstrip("/")), _hidden_name(manifest, f"{owner} {to}"))
-    settled = await _same(start, manifest, end, to) if is_there else {}
+    exists = await destination_store.has_directory(to)
+    hidden = join_location(
+        to if exists else get_base_dir(to.rstrip("/")), _build_staging_name(manifest, f"{owner} {to}")
+    )
+    settled = await _find_identical_files(source_store, manifest, destination_store, to) if exists else {}
     missing = [file for file in manifest.files if file.path not in settled]
-    arrived = await _left(start, manifest, missing, end, hidden) if await end.has(hidden) else {}
-    coming = [file for file in missing if file.path not in arrived]
-    expect(sum(file.size_bytes for file in coming))
-    await _ask_for_room(coming, manifest.folder, end, to)
-    arrived |= await _bring(start, replace(manifest, files=tuple(coming)), end, hidden, along)
-    if arrived or not is_there:
-        await end.settle(hidden, to, list(arrived.values()))
+    arrived = (
+        await _find_transferred_files(source_store, manifest, missing, destination_store, hidden)
+        if await destination_store.has_directory(hidden)
+        else {}
+    )
+    incoming = [file for file in missing if file.path not in arrived]
+    expect(sum(file.size_bytes for file in incoming))
+    await _check_free_space(incoming, manifest.directory, destination_store, to)
+    arrived |= await _transfer_files(
+        source_store, replace(manifest, files=tuple(incoming)), destination_store, hidden, observer
+    )
+    if arrived or not exists:
+        await destination_store.commit_directory(hidden, to, list(arrived.values()))
     settled |= arrived
     return [settled[file.path] for file in manifest.files]
 
 
-async def _listed(start: Folders, source: str) -> Manifest:
+async def _load_manifest(source_store: DirectoryStore, source: str) -> Manifest:
     """Return the manifest, with the checksums that another host tells."""
-    manifest = await start.manifest(source)
-    if not start.is_far:
+    manifest = await source_store.build_manifest(source)
+    if not source_store.is_remote:
         return manifest
-    sums = await start.sums(manifest.folder, [file.path for file in manifest.files])
+    sums = await source_store.compute_checksums(manifest.directory, [file.path for file in manifest.files])
     files = (replace(file, sha256=sum_) for file, sum_ in zip(manifest.files, sums, strict=True))
     return replace(manifest, files=tuple(files))
 
 
-def _hidden_name(manifest: Manifest, owner: str) -> str:
-    digest = hashlib.sha256(f"{owner}\n{manifest.folder}\n".encode())
+def _build_staging_name(manifest: Manifest, owner: str) -> str:
+    digest = hashlib.sha256(f"{owner}\n{manifest.directory}\n".encode())
     for file in manifest.files:
-        digest.update(f"{file.path}\n{file.size_bytes} {file.changed_s} {file.sha256}\n".encode())
+        digest.update(f"{file.path}\n{file.size_bytes} {file.mtime_s} {file.sha256}\n".encode())
     return f".{digest.hexdigest()[:16]}.part/"
 
 
-async def _same(start: Folders, manifest: Manifest, end: Folders, to: str) -> dict[str, Transferred]:
+async def _find_identical_files(
+    source_store: DirectoryStore, manifest: Manifest, destination_store: DirectoryStore, to: str
+) -> dict[str, TransferredFile]:
     """Return the files that a folder has already, with the same content."""
-    sums = await end.sums(to, [file.path for file in manifest.files])
-    there = {file.path: sum_ for file, sum_ in zip(manifest.files, sums, strict=True) if sum_ is not None}
-    files = await _summed([file for file in manifest.files if file.path in there], (start, manifest.folder))
-    return {file.path: file for file in files if file.sha256 == there[file.path]}
+    sums = await destination_store.compute_checksums(to, [file.path for file in manifest.files])
+    existing = {file.path: sum_ for file, sum_ in zip(manifest.files, sums, strict=True) if sum_ is not None}
+    files = await _add_checksums(
+        [file for file in manifest.files if file.path in existing], (source_store, manifest.directory)
+    )
+    return {file.path: file for file in files if file.sha256 == existing[file.path]}
 
 
-async def _left(
-    start: Folders, manifest: Manifest, files: Sequence[Listed], end: Folders, hidden: str
-) -> dict[str, Transferred]:
+async def _find_transferred_files(
+    source_store: DirectoryStore,
+    manifest: Manifest,
+    files: Sequence[ManifestEntry],
+    destination_store: DirectoryStore,
+    hidden: str,
+) -> dict[str, TransferredFile]:
     """Return the files that an earlier transfer has left, as a whole: they have the time of their source."""
-    there = {file.path: (file.size_bytes, file.changed_s) for file in (await end.manifest(hidden)).files}
-    whole = [file for file in files if there.get(file.path) == (file.size_bytes, file.changed_s)]
-    return {file.path: file for file in await _summed(whole, (end, hidden), (start, manifest.folder))}
+    existing = {
+        file.path: (file.size_bytes, file.mtime_s) for file in (await destination_store.build_manifest(hidden)).files
+    }
+    complete = [file for file in files if existing.get(file.path) == (file.size_bytes, file.mtime_s)]
+    return {
+        file.path: file
+        for file in await _add_checksums(complete, (destination_store, hidden), (source_store, manifest.directory))
+    }
 
 
-async def _summed(files: Sequence[Listed], *places: tuple[Folders, str]) -> Sequence[Transferred]:
+async def _add_checksums(
+    files: Sequence[ManifestEntry], *places: tuple[DirectoryStore, str]
+) -> Sequence[TransferredFile]:
     """Return files with their checksums, asked for at these places in turn; without those that nobody tells."""
     known = {file.path: file.sha256 for file in files}
-    for side, folder in places:
+    for side, directory in places:
         unknown = [path for path, sum_ in known.items() if sum_ is None]
-        known |= dict(zip(unknown, await side.sums(folder, unknown), strict=True))
-    return [Transferred(file.path, file.size_bytes, sum_) for file in files if (sum_ := known[file.path]) is not None]
+        known |= dict(zip(unknown, await side.compute_checksums(directory, unknown), strict=True))
+    return [
+        TransferredFile(file.path, file.size_bytes, sum_) for file in files if (sum_ := known[file.path]) is not None
+    ]
 
 
-async def _ask_for_room(coming: Collection[Listed], source: str, end: Folders, to: str) -> None:
+async def _check_free_space(
+    incoming: Collection[ManifestEntry], source: str, destination_store: DirectoryStore, to: str
+) -> None:
     """Raise TaskFailed if the files will not fit."""
-    coming_bytes = sum(file.size_bytes for file in coming)
-    free_bytes = await end.free_bytes(to) if coming else None
-    if free_bytes is not None and coming_bytes > free_bytes:
-        raise no_room(source, to, free_bytes, coming_bytes)
+    incoming_bytes = sum(file.size_bytes for file in incoming)
+    free_bytes = await destination_store.get_free_bytes(to) if incoming else None
+    if free_bytes is not None and incoming_bytes > free_bytes:
+        raise build_no_space_error(source, to, free_bytes, incoming_bytes)
 
 
-async def _bring(start: Folders, manifest: Manifest, end: Folders, hidden: str, along: Along) -> dict[str, Transferred]:
+async def _transfer_files(
+    source_store: DirectoryStore,
+    manifest: Manifest,
+    destination_store: DirectoryStore,
+    hidden: str,
+    observer: TransferObserver,
+) -> dict[str, TransferredFile]:
     """Bring files, several at a time; the first failure stops the others, and is raised."""
-    arrived: dict[str, Transferred] = {}
+    arrived: dict[str, TransferredFile] = {}
     rest = iter(manifest.files)
 
-    async def bring_in_turn() -> None:
+    async def transfer_next() -> None:
         for file in rest:
-            async with start.opened(joined(manifest.folder, file.path)) as source:
-                if (source.size_bytes, source.changed_s) != (file.size_bytes, file.changed_s):
-                    raise TaskFailed(Cause.STAGE, f"cannot stage {source.name}: it has changed since it was listed")
-                there = await end.store(
-                    along(replace(source, sha256=file.sha256)), joined(hidden, file.path), hidden=True
+            async with source_store.open(join_location(manifest.directory, file.path)) as source:
+                if (source.size_bytes, source.mtime_s) != (file.size_bytes, file.mtime_s):
+                    raise TaskFailedError(
+                        FailureCause.STAGE, f"cannot stage {source.name}: it has changed since it was listed"
+                    )
+                stored = await destination_store.store(
+                    observer(replace(source, sha256=file.sha256)), join_location(hidden, file.path), staged=True
                 )
-            arrived[file.path] = replace(there, path=file.path)
+            arrived[file.path] = replace(stored, path=file.path)
 
     try:
         async with asyncio.TaskGroup() as group:
-            for _ in range(min(AT_ONCE, len(manifest.files))):
-                group.create_task(bring_in_turn())
+            for _ in range(min(MAX_CONCURRENT_FILES, len(manifest.files))):
+                group.create_task(transfer_next())
     except BaseExceptionGroup as failures:
         raise failures.exceptions[0] from failures.exceptions[0].__cause__
     return arrived

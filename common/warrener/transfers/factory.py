@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from warrener.fs.site import Site
-from warrener.ssh.connections import SshHosts
+from warrener.fs.site import SiteLayout
+from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import Transfer
 
 
 def open_transfers(
-    site: Site,
+    site: SiteLayout,
     *,
     roots: Sequence[Path] = (),
     closed: Sequence[Path] = (),
     hosts: Sequence[str] = (),
     sftp: Sequence[str] = (),
     direct: Sequence[str] = (),
-    ssh: SshHosts | None = None,
+    ssh: SshConnectionPool | None = None,
 ) -> Mapping[str, Transfer]:
     """Return every transfer of this worker by scheme.
 
@@ -29,13 +29,13 @@ def open_transfers(
     # Loaded only here: the workers of jobs use this package, too, and start sooner without the clients of the network.
     from warrener.transfers.http import HttpTransfer
     from warrener.transfers.local import FileTransfer
-    from warrener.transfers.paths import Roots
+    from warrener.transfers.paths import StagingRoots
     from warrener.transfers.scp import ScpTransfer
     from warrener.transfers.sftp.transfer import SftpTransfer
 
-    ssh = ssh or SshHosts(Path("/nonexistent"))
+    ssh = ssh or SshConnectionPool(Path("/nonexistent"))
     transfers: tuple[Transfer, ...] = (
-        FileTransfer(site, Roots.opened(roots, closed)),
+        FileTransfer(site, StagingRoots.from_settings(roots, closed)),
         HttpTransfer(site, hosts),
         SftpTransfer(site, sftp, ssh, direct),
         ScpTransfer(site, sftp, ssh),

@@ -22,24 +22,30 @@ from typing import NamedTuple, TypeVar
 
 import httpx
 
-from warrener.core.closeable import Closing
-from warrener.core.errors import Cause, TargetDown, TaskFailed, in_short, plain_words
-from warrener.fs.site import Site
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import (
+    FailureCause,
+    TargetDownError,
+    TaskFailedError,
+    describe_error,
+    explain_connection_error,
+)
+from warrener.fs.site import SiteLayout
 from warrener.transfers import address_checks
-from warrener.transfers.address_checks import checked
-from warrener.transfers.base import Along, Source, Transferred, unseen
-from warrener.transfers.local import in_run
-from warrener.transfers.receiver import receive
+from warrener.transfers.address_checks import resolve_allowed_addresses
+from warrener.transfers.base import SourceFile, TransferObserver, TransferredFile, pass_through
+from warrener.transfers.local import confine_to_run_dir
+from warrener.transfers.receiver import receive_file
 
 T = TypeVar("T")
 
 MAX_REDIRECTS = 5
-_REDIRECTS = frozenset({301, 302, 303, 307, 308})
-PORTS = {"http": 80, "https": 443}
-_PIECE_BYTES = 1024 * 1024
+_REDIRECT_STATUSES = frozenset({301, 302, 303, 307, 308})
+DEFAULT_PORTS = {"http": 80, "https": 443}
+_CHUNK_BYTES = 1024 * 1024
 
 
-class HttpTransfer(Closing):
+class HttpTransfer(AsyncCloseable):
     """Fetches over HTTP 1.1.
 
     `allowed` are the hosts that may have private addresses; `limit_bytes` bounds what one file may have; `timeout`
@@ -51,103 +57,111 @@ class HttpTransfer(Closing):
 
     def __init__(
         self,
-        site: Site,
+        site: SiteLayout,
         allowed: Iterable[str] = (),
         *,
         limit_bytes: int = 1 << 40,
         timeout: timedelta = timedelta(seconds=60),
-        piece_within: timedelta = timedelta(seconds=1000),
-        resolve: address_checks.Resolve = address_checks.resolve,
+        chunk_timeout: timedelta = timedelta(seconds=1000),
+        resolve: address_checks.Resolver = address_checks.resolve_host,
     ) -> None:
         self._runs = site.root / "runs"
         self._allowed = frozenset(host.lower() for host in allowed)
         self._limit_bytes = limit_bytes
         self._timeout_s = timeout.total_seconds()
-        self._piece_within_s = piece_within.total_seconds()
+        self._chunk_timeout_s = chunk_timeout.total_seconds()
         self._resolve = resolve
 
-    async def fetch(self, source: str, destination: Path, *, sha256: str | None, along: Along = unseen) -> Transferred:
-        to = in_run(self._runs, destination)
-        async with self.opened(source) as file:
-            return await receive(along(replace(file, sha256=sha256)), to)
+    async def fetch(
+        self, source: str, destination: Path, *, sha256: str | None, observer: TransferObserver = pass_through
+    ) -> TransferredFile:
+        to = confine_to_run_dir(self._runs, destination)
+        async with self.open(source) as file:
+            return await receive_file(observer(replace(file, sha256=sha256)), to)
 
     @asynccontextmanager
-    async def opened(self, place: str) -> AsyncIterator[Source]:
-        url = read_url(place)
+    async def open(self, location: str) -> AsyncIterator[SourceFile]:
+        url = parse_url(location)
         try:
-            async with self._response(url) as response:
-                size_bytes = self._announced(response, url)
-                yield Source(shown(url), partial(self._pieces, response, url), size_bytes, seeks=False)
+            async with self._open_response(url) as response:
+                size_bytes = self._get_content_length(response, url)
+                yield SourceFile(redact_url(url), partial(self._iter_chunks, response, url), size_bytes, seekable=False)
         except httpx.HTTPError as error:
-            raise self._failure(error, url) from error
+            raise self._build_error(error, url) from error
 
     async def close(self) -> None:
         """Close nothing: each connection ends with its file."""
 
-    async def deliver(self, source: Path, destination: str, *, along: Along = unseen) -> Transferred:  # noqa: ARG002
-        raise TaskFailed(
-            Cause.REFUSED,
+    async def deliver(
+        self, source: Path, destination: str, *, observer: TransferObserver = pass_through
+    ) -> TransferredFile:  # noqa: ARG002
+        raise TaskFailedError(
+            FailureCause.REFUSED,
             f"cannot deliver {source} to {destination}: HTTP cannot write; deliver to a file: URL",
         )
 
     @asynccontextmanager
-    async def _response(self, url: httpx.URL) -> AsyncIterator[httpx.Response]:
+    async def _open_response(self, url: httpx.URL) -> AsyncIterator[httpx.Response]:
         """Hold the answer with the file open, behind all redirects."""
         timeout = httpx.Timeout(self._timeout_s, connect=min(10.0, self._timeout_s))
         async with httpx.AsyncClient(verify=ssl.create_default_context(), timeout=timeout, trust_env=False) as client:
-            here = url
+            current_url = url
             for _ in range(MAX_REDIRECTS + 1):
-                response = await self._in_time(send_checked(client, "GET", here, self._allowed, self._resolve), url)
+                response = await self._await_with_timeout(
+                    send_checked(client, "GET", current_url, self._allowed, self._resolve), url
+                )
                 try:
                     if response.status_code == httpx.codes.OK:
                         yield response
                         return
-                    here = redirected(response, here, url)
+                    current_url = get_redirect_url(response, current_url, url)
                 finally:
                     await response.aclose()
-        raise TaskFailed(Cause.STAGE, f"cannot stage {shown(url)}: more than {MAX_REDIRECTS} redirects")
+        raise TaskFailedError(
+            FailureCause.STAGE, f"cannot stage {redact_url(url)}: more than {MAX_REDIRECTS} redirects"
+        )
 
-    def _announced(self, response: httpx.Response, url: httpx.URL) -> int | None:
+    def _get_content_length(self, response: httpx.Response, url: httpx.URL) -> int | None:
         text = response.headers.get("Content-Length", "")
         size_bytes = int(text) if text.isdecimal() else None
         if size_bytes is not None and size_bytes > self._limit_bytes:
-            raise self._too_large(url, size_bytes)
+            raise self._build_too_large_error(url, size_bytes)
         return size_bytes
 
-    async def _pieces(self, response: httpx.Response, url: httpx.URL, _start: int) -> AsyncIterator[bytes]:
-        so_far_bytes = 0
-        pieces = response.aiter_raw(_PIECE_BYTES)
-        while piece := await self._in_time(anext(pieces, b""), url):
-            so_far_bytes += len(piece)
-            if so_far_bytes > self._limit_bytes:
-                raise self._too_large(url, so_far_bytes)
-            yield piece
+    async def _iter_chunks(self, response: httpx.Response, url: httpx.URL, _start: int) -> AsyncIterator[bytes]:
+        received_bytes = 0
+        chunks = response.aiter_raw(_CHUNK_BYTES)
+        while chunk := await self._await_with_timeout(anext(chunks, b""), url):
+            received_bytes += len(chunk)
+            if received_bytes > self._limit_bytes:
+                raise self._build_too_large_error(url, received_bytes)
+            yield chunk
 
-    async def _in_time(self, sent: Awaitable[T], url: httpx.URL) -> T:
+    async def _await_with_timeout(self, awaitable: Awaitable[T], url: httpx.URL) -> T:
         """Wait for the head of an answer, or a piece of its body; raises TaskFailed if the server is too slow."""
         try:
-            async with asyncio.timeout(self._piece_within_s):
-                return await sent
+            async with asyncio.timeout(self._chunk_timeout_s):
+                return await awaitable
         except TimeoutError as error:
-            raise TaskFailed(
-                Cause.STAGE,
-                f"cannot stage {shown(url)}: the server is too slow, less than 1 MiB came within"
-                f" {self._piece_within_s:g} s",
+            raise TaskFailedError(
+                FailureCause.STAGE,
+                f"cannot stage {redact_url(url)}: the server is too slow, less than 1 MiB came within"
+                f" {self._chunk_timeout_s:g} s",
             ) from error
 
-    def _too_large(self, url: httpx.URL, size_bytes: int) -> TaskFailed:
-        return TaskFailed(
-            Cause.STAGE,
-            f"cannot stage {shown(url)}: it has {size_bytes} bytes or more, {self._limit_bytes} are allowed",
+    def _build_too_large_error(self, url: httpx.URL, size_bytes: int) -> TaskFailedError:
+        return TaskFailedError(
+            FailureCause.STAGE,
+            f"cannot stage {redact_url(url)}: it has {size_bytes} bytes or more, {self._limit_bytes} are allowed",
         )
 
-    def _failure(self, error: httpx.HTTPError, url: httpx.URL) -> TaskFailed:
-        reason = plain_words(in_short(error))
+    def _build_error(self, error: httpx.HTTPError, url: httpx.URL) -> TaskFailedError:
+        reason = explain_connection_error(describe_error(error))
         if isinstance(error, httpx.ConnectTimeout | httpx.ConnectError):
             reason = f"{url.host} does not take the connection: {reason}"
         elif isinstance(error, httpx.TimeoutException):
             reason = f"no data for {self._timeout_s:g} s"
-        return TaskFailed(Cause.STAGE, f"cannot stage {shown(url)}: {reason}")
+        return TaskFailedError(FailureCause.STAGE, f"cannot stage {redact_url(url)}: {reason}")
 
 
 async def send_checked(
@@ -155,68 +169,85 @@ async def send_checked(
     method: str,
     url: httpx.URL,
     allowed: frozenset[str],
-    resolve: address_checks.Resolve = address_checks.resolve,
+    resolve: address_checks.Resolver = address_checks.resolve_host,
     *,
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
 ) -> httpx.Response:
     """Send a request to the checked addresses of its host, in turn until one accepts; the answer is still open."""
-    refused: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
-    own = {**(headers or {}), "Host": url.netloc.decode(), "Accept-Encoding": "identity", "User-Agent": "warrener"}
-    for address in await address_checks.checked(url.host, url.port or PORTS[url.scheme], allowed, resolve):
+    last_error: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
+    request_headers = {
+        **(headers or {}),
+        "Host": url.netloc.decode(),
+        "Accept-Encoding": "identity",
+        "User-Agent": "warrener",
+    }
+    for address in await address_checks.resolve_allowed_addresses(
+        url.host, url.port or DEFAULT_PORTS[url.scheme], allowed, resolve
+    ):
         request = client.build_request(
-            method, url.copy_with(host=address), content=body, headers=own, extensions={"sni_hostname": url.host}
+            method,
+            url.copy_with(host=address),
+            content=body,
+            headers=request_headers,
+            extensions={"sni_hostname": url.host},
         )
         try:
             return await client.send(request, stream=True, follow_redirects=False)
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
-            refused = error
-    raise refused
+            last_error = error
+    raise last_error
 
 
-def shown(url: httpx.URL) -> str:
+def redact_url(url: httpx.URL) -> str:
     """Spell a URL for people; a query may hold a signature, so it is left out."""
     return f"{url.copy_with(query=None, fragment=None)}{'?…' if url.query else ''}"
 
 
-def read_url(text: str) -> httpx.URL:
+def parse_url(text: str) -> httpx.URL:
     """Read an http: or https: URL; raises TaskFailed(REFUSED)."""
     try:
         url = httpx.URL(text)
         _ = url.host  # read here: an invalid name (`xn--`) is found out only now
     except (httpx.InvalidURL, ValueError) as error:
-        raise TaskFailed(Cause.REFUSED, f"{text[:200]!r} is not a URL; write it as https://host/path") from error
+        raise TaskFailedError(
+            FailureCause.REFUSED, f"{text[:200]!r} is not a URL; write it as https://host/path"
+        ) from error
     if url.userinfo:
-        raise TaskFailed(
-            Cause.REFUSED, f"the URL of {url.host} holds a user or password: workflows are stored and shown"
+        raise TaskFailedError(
+            FailureCause.REFUSED, f"the URL of {url.host} holds a user or password: workflows are stored and shown"
         )
-    if url.scheme not in PORTS or not url.host:
-        raise TaskFailed(Cause.REFUSED, f"{shown(url)} is not an http: or https: URL with a host")
+    if url.scheme not in DEFAULT_PORTS or not url.host:
+        raise TaskFailedError(FailureCause.REFUSED, f"{redact_url(url)} is not an http: or https: URL with a host")
     if url.port is not None and url.port not in range(2**16):
-        raise TaskFailed(Cause.REFUSED, f"the URL of {url.host} has an impossible port; ports end at 65535")
+        raise TaskFailedError(FailureCause.REFUSED, f"the URL of {url.host} has an impossible port; ports end at 65535")
     return url
 
 
-def redirected(response: httpx.Response, here: httpx.URL, asked: httpx.URL) -> httpx.URL:
+def get_redirect_url(response: httpx.Response, current_url: httpx.URL, original_url: httpx.URL) -> httpx.URL:
     """Return the address that an answer other than 200 sends us to; raises TaskFailed without one."""
-    if response.status_code not in _REDIRECTS or "Location" not in response.headers:
+    if response.status_code not in _REDIRECT_STATUSES or "Location" not in response.headers:
         status = f"{response.status_code} {response.reason_phrase}".strip()
-        behind = "" if here == asked else f" (after a redirect to {shown(here)})"
-        raise TaskFailed(Cause.STAGE, f"cannot stage {shown(asked)}: the server answered HTTP {status}{behind}")
+        suffix = "" if current_url == original_url else f" (after a redirect to {redact_url(current_url)})"
+        raise TaskFailedError(
+            FailureCause.STAGE, f"cannot stage {redact_url(original_url)}: the server answered HTTP {status}{suffix}"
+        )
     try:
-        there = here.join(response.headers["Location"])
+        next_url = current_url.join(response.headers["Location"])
     except httpx.InvalidURL as error:
-        raise TaskFailed(Cause.STAGE, f"{shown(here)} redirects to an invalid URL") from error
-    if here.scheme == "https" and there.scheme == "http":
-        raise TaskFailed(Cause.REFUSED, f"{shown(here)} redirects from https down to http: {shown(there)}")
-    return read_url(str(there))
+        raise TaskFailedError(FailureCause.STAGE, f"{redact_url(current_url)} redirects to an invalid URL") from error
+    if current_url.scheme == "https" and next_url.scheme == "http":
+        raise TaskFailedError(
+            FailureCause.REFUSED, f"{redact_url(current_url)} redirects from https down to http: {redact_url(next_url)}"
+        )
+    return parse_url(str(next_url))
 
 
-WITHIN_S = 15.0
-_LATER = frozenset({408, 425, 429})
+REQUEST_TIMEOUT_S = 15.0
+_RETRYABLE_STATUSES = frozenset({408, 425, 429})
 
 
-class HttpAnswer(NamedTuple):
+class HttpResponse(NamedTuple):
     """An answer, with the beginning of its body."""
 
     status: int
@@ -228,58 +259,60 @@ class HttpAnswer(NamedTuple):
         return httpx.codes.is_success(self.status)
 
 
-class GuardedHttp:
+class RestrictedHttpClient:
     """`allowed`: the hosts that may have private addresses, as WARRENER_STAGE_HOSTS names them."""
 
     def __init__(self, allowed: Iterable[str] = ()) -> None:
         self.allowed = frozenset(host.lower() for host in allowed)
 
-    async def check(self, place: str) -> None:
+    async def check_url(self, address: str) -> None:
         """Raise TaskFailed if no request could go to an address now."""
-        url = read_url(place)
-        await checked(url.host, url.port or PORTS[url.scheme], self.allowed)
+        url = parse_url(address)
+        await resolve_allowed_addresses(url.host, url.port or DEFAULT_PORTS[url.scheme], self.allowed)
 
     async def request(
         self,
         method: str,
-        place: str,
+        address: str,
         *,
         body: bytes | None = None,
         headers: Mapping[str, str] | None = None,
-        most_bytes: int = 0,
-    ) -> HttpAnswer:
+        max_bytes: int = 0,
+    ) -> HttpResponse:
         """Send a request, and read at most so much of its answer. Only a GET without headers follows redirects.
 
         Raises TaskFailed(REFUSED) for the address, and TargetDown if the server is away, slow, busy or broken.
         """
-        url = here = read_url(place)
+        url = current_url = parse_url(address)
         try:
             async with (
-                asyncio.timeout(WITHIN_S),
-                httpx.AsyncClient(verify=self._tls, timeout=WITHIN_S, trust_env=False) as client,
+                asyncio.timeout(REQUEST_TIMEOUT_S),
+                httpx.AsyncClient(verify=self._tls, timeout=REQUEST_TIMEOUT_S, trust_env=False) as client,
             ):
                 for _ in range(MAX_REDIRECTS + 1):
                     async with aclosing(
-                        await send_checked(client, method, here, self.allowed, body=body, headers=headers)
-                    ) as answer:
-                        if not answer.has_redirect_location or method != "GET" or headers:
-                            return await _read(answer, most_bytes)
-                        here = redirected(answer, here, url)
-        except TaskFailed as error:
-            raise error if error.cause is Cause.REFUSED else TargetDown(f"{url.host}: {error}") from None
+                        await send_checked(client, method, current_url, self.allowed, body=body, headers=headers)
+                    ) as response:
+                        if not response.has_redirect_location or method != "GET" or headers:
+                            return await _read_response(response, max_bytes)
+                        current_url = get_redirect_url(response, current_url, url)
+        except TaskFailedError as error:
+            raise error if error.cause is FailureCause.REFUSED else TargetDownError(f"{url.host}: {error}") from None
         except (TimeoutError, httpx.TimeoutException) as error:
-            raise TargetDown(f"{url.host} has not answered within {WITHIN_S:g} s") from error
+            raise TargetDownError(f"{url.host} has not answered within {REQUEST_TIMEOUT_S:g} s") from error
         except httpx.HTTPError as error:
-            raise TargetDown(f"{url.host} cannot be reached: {plain_words(in_short(error))}") from error
-        raise TaskFailed(Cause.REFUSED, f"{shown(url)} redirects more than {MAX_REDIRECTS} times")
+            raise TargetDownError(
+                f"{url.host} cannot be reached: {explain_connection_error(describe_error(error))}"
+            ) from error
+        raise TaskFailedError(FailureCause.REFUSED, f"{redact_url(url)} redirects more than {MAX_REDIRECTS} times")
 
     @cached_property
     def _tls(self) -> ssl.SSLContext:
         return ssl.create_default_context()
 
 
-async def _read(answer: httpx.Response, most_bytes: int) -> HttpAnswer:
-    if answer.is_server_error or answer.status_code in _LATER:
-        raise TargetDown(f"it has answered HTTP {answer.status_code}")
-    body = await anext(answer.aiter_raw(most_bytes), b"") if most_bytes else b""
-    return HttpAnswer(answer.status_code, answer.headers, body)
+async def _read_response(response: httpx.Response, max_bytes: int) -> HttpResponse:
+    if response.is_server_error or response.status_code in _RETRYABLE_STATUSES:
+        raise TargetDownError(f"it has answered HTTP {response.status_code}")
+    body = await anext(response.aiter_raw(max_bytes), b"") if max_bytes else b""
+    return HttpResponse(response.status_code, response.headers, body)

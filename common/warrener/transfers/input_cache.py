@@ -22,67 +22,74 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.fs.cache import LOW, make_room
-from warrener.fs.safe_io import append_regular, entered, owned
-from warrener.fs.site import Site
-from warrener.fs.threads import in_thread
-from warrener.transfers.base import Along, Source, Transfer, Transferred, unseen
-from warrener.transfers.local import in_run, opened, sum_of
-from warrener.transfers.paths import Beneath
-from warrener.transfers.receiver import receive
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.fs.cache import LOW_WATERMARK, evict_files
+from warrener.fs.safe_io import close_on_fork, open_directory, open_for_append
+from warrener.fs.site import SiteLayout
+from warrener.fs.threads import run_in_thread
+from warrener.transfers.base import SourceFile, Transfer, TransferObserver, TransferredFile, pass_through
+from warrener.transfers.local import compute_sha256, confine_to_run_dir, open_local_source
+from warrener.transfers.paths import ConfinedPath
+from warrener.transfers.receiver import receive_file
 
-_LOOK_S: Final = 0.5
+_LOCK_POLL_INTERVAL_S: Final = 0.5
 """How often a transfer looks whether another one has finished."""
 
 
-class KeptInputs:
-    """The kept files of a site. They take `most_bytes` at most."""
+class InputCache:
+    """The kept files of a site. They take `max_bytes` at most."""
 
-    def __init__(self, site: Site, most_bytes: int) -> None:
-        self._folder, self._runs, self._most_bytes = site.inputs, site.runs, most_bytes
+    def __init__(self, site: SiteLayout, max_bytes: int) -> None:
+        self._directory, self._runs, self._max_bytes = site.input_cache_dir, site.runs_dir, max_bytes
 
     async def fetch(
-        self, transfer: Transfer, source: str, destination: Path, *, sha256: str, along: Along
-    ) -> Transferred:
+        self, transfer: Transfer, source: str, destination: Path, *, sha256: str, observer: TransferObserver
+    ) -> TransferredFile:
         """Bring a file to a run: from the kept ones, or from its source, and then it is kept."""
-        to, kept = in_run(self._runs, destination), Beneath(self._folder, (sha256,))
-        async with transfer.opened(source) as file:
-            there = await _copied(kept, file, to, along)
-        if there is not None:
-            return there
-        async with self._turn(sha256), transfer.opened(source) as file:
-            if there := await _copied(kept, file, to, along):  # another transfer has fetched it meanwhile
-                return there
-            coming = along(replace(file, sha256=sha256))
-            if not await in_thread(self._make_room, file):
-                return await receive(coming, to)
-            await receive(coming, kept)
-            if there := await _copied(kept, file, to, unseen):
-                return there
-        raise TaskFailed(Cause.STAGE, f"cannot stage {source} to {to}: a job has changed {kept} meanwhile")
+        to, cached = confine_to_run_dir(self._runs, destination), ConfinedPath(self._directory, (sha256,))
+        async with transfer.open(source) as file:
+            result = await _copy_from_cache(cached, file, to, observer)
+        if result is not None:
+            return result
+        async with self._lock_entry(sha256), transfer.open(source) as file:
+            if result := await _copy_from_cache(
+                cached, file, to, observer
+            ):  # another transfer has fetched it meanwhile
+                return result
+            incoming = observer(replace(file, sha256=sha256))
+            if not await run_in_thread(self._free_space_for, file):
+                return await receive_file(incoming, to)
+            await receive_file(incoming, cached)
+            if result := await _copy_from_cache(cached, file, to, pass_through):
+                return result
+        raise TaskFailedError(
+            FailureCause.STAGE, f"cannot stage {source} to {to}: a job has changed {cached} meanwhile"
+        )
 
-    def _make_room(self, file: Source) -> bool:
+    def _free_space_for(self, file: SourceFile) -> bool:
         """Remove files until this one fits; return whether it may be kept at all."""
-        if file.size_bytes is None or file.size_bytes > self._most_bytes * LOW:
+        if file.size_bytes is None or file.size_bytes > self._max_bytes * LOW_WATERMARK:
             return False
-        return make_room(self._folder, file.size_bytes, self._most_bytes) <= self._most_bytes
+        return evict_files(self._directory, file.size_bytes, self._max_bytes) <= self._max_bytes
 
     @asynccontextmanager
-    async def _turn(self, sha256: str) -> AsyncIterator[None]:
+    async def _lock_entry(self, sha256: str) -> AsyncIterator[None]:
         """Wait until no other transfer of this site fetches the file."""
-        self._folder.mkdir(parents=True, exist_ok=True)
-        with entered(self._folder) as folder, owned(append_regular(f".{sha256}.lock", folder=folder)) as lock:
-            while not _is_ours(lock):  # noqa: ASYNC110 - the other one may be on another host
-                await asyncio.sleep(_LOOK_S)
+        self._directory.mkdir(parents=True, exist_ok=True)
+        with (
+            open_directory(self._directory) as directory,
+            close_on_fork(open_for_append(f".{sha256}.lock", dir_fd=directory)) as lock,
+        ):
+            while not _try_lock(lock):  # noqa: ASYNC110 - the other one may be on another host
+                await asyncio.sleep(_LOCK_POLL_INTERVAL_S)
             try:
                 yield
             finally:
                 with suppress(OSError):
-                    os.unlink(f".{sha256}.lock", dir_fd=folder)
+                    os.unlink(f".{sha256}.lock", dir_fd=directory)
 
 
-def _is_ours(lock: int) -> bool:
+def _try_lock(lock: int) -> bool:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
@@ -90,18 +97,20 @@ def _is_ours(lock: int) -> bool:
     return True
 
 
-async def _copied(kept: Beneath, wanted: Source, to: Beneath, along: Along) -> Transferred | None:
+async def _copy_from_cache(
+    cached: ConfinedPath, wanted: SourceFile, to: ConfinedPath, observer: TransferObserver
+) -> TransferredFile | None:
     """Copy a kept file to a run; None if there is none, or if a job has changed it."""
-    if not await in_thread(os.path.lexists, kept.path):
+    if not await run_in_thread(os.path.lexists, cached.path):
         return None
     try:
-        async with opened(kept, wanted.name, to) as file:
-            there = await receive(along(replace(file, mode=wanted.mode, sha256=kept.name)), to)
-        await in_thread(os.utime, kept.path)
-    except TaskFailed:
-        if await in_thread(sum_of, kept) == kept.name:
+        async with open_local_source(cached, wanted.name, to) as file:
+            result = await receive_file(observer(replace(file, mode=wanted.mode, sha256=cached.name)), to)
+        await run_in_thread(os.utime, cached.path)
+    except TaskFailedError:
+        if await run_in_thread(compute_sha256, cached) == cached.name:
             raise
         with suppress(OSError):
-            await in_thread(os.unlink, kept.path)
+            await run_in_thread(os.unlink, cached.path)
         return None
-    return there
+    return result

@@ -25,241 +25,268 @@ from pathlib import Path
 from typing import Final, Protocol
 from urllib.parse import unquote
 
-from warrener.core.closeable import Closing
-from warrener.core.errors import Cause, TaskFailed
-from warrener.fs.safe_io import sync_disk
-from warrener.fs.site import Site
-from warrener.fs.threads import held, in_thread
-from warrener.transfers.base import Along, Manifest, Source, Transferred, unseen
-from warrener.transfers.directories import FolderEntry, Kind, folder_of, joined, listed
-from warrener.transfers.paths import Beneath, Roots, below, open_folder, open_source, within
-from warrener.transfers.receiver import PIECE_BYTES, failure, receive
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.fs.safe_io import sync_filesystem
+from warrener.fs.site import SiteLayout
+from warrener.fs.threads import acquire_in_thread, run_in_thread
+from warrener.transfers.base import Manifest, SourceFile, TransferObserver, TransferredFile, pass_through
+from warrener.transfers.directories import DirectoryEntry, EntryKind, get_base_dir, join_location, list_matching_files
+from warrener.transfers.paths import (
+    ConfinedPath,
+    StagingRoots,
+    confine_path,
+    find_containing_root,
+    open_parent_dir,
+    open_source,
+)
+from warrener.transfers.receiver import CHUNK_BYTES, build_transfer_error, receive_file
 
-_KINDS: Final[Mapping[int, Kind]] = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
-_IN_IT: Final = "_"
+_KINDS: Final[Mapping[int, EntryKind]] = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
+_PLACEHOLDER_NAME: Final = "_"
 """Any name: a folder is found as that of a file in it."""
 
 
-class LocalFiles(Protocol):
-    """Files and folders of this host, as `warrener.transfers.base.Folders` wants them."""
+class LocalFileStore(Protocol):
+    """Files and folders of this host, as `warrener.transfers.base.DirectoryStore` wants them."""
 
-    is_far: bool = False
+    is_remote: bool = False
 
-    def find(self, place: str, *, writing: bool = False) -> Beneath:
+    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:
         """Find the file of a place; raises TaskFailed(REFUSED) if it is not open to staging."""
         ...
 
     @asynccontextmanager
-    async def opened(self, place: str) -> AsyncIterator[Source]:
-        async with opened(self.find(place), place) as source:
+    async def open(self, location: str) -> AsyncIterator[SourceFile]:
+        async with open_local_source(self.resolve(location), location) as source:
             yield source
 
-    async def store(self, source: Source, place: str, *, hidden: bool = False) -> Transferred:
-        return await receive(source, self.find(place, writing=True), hidden=hidden)
+    async def store(self, source: SourceFile, location: str, *, staged: bool = False) -> TransferredFile:
+        return await receive_file(source, self.resolve(location, writing=True), hidden=staged)
 
-    async def manifest(self, place: str) -> Manifest:
-        folder = folder_of(place)
+    async def build_manifest(self, location: str) -> Manifest:
+        directory = get_base_dir(location)
         try:
-            return Manifest(folder, await listed(partial(self._look, folder), place))
+            return Manifest(directory, await list_matching_files(partial(self._list_directory, directory), location))
         except OSError as error:
-            raise failure(_at(error, self.find(folder + _IN_IT).path.parent), place, None) from error
+            raise build_transfer_error(
+                _set_error_path(error, self.resolve(directory + _PLACEHOLDER_NAME).path.parent), location, None
+            ) from error
 
-    async def sums(self, folder: str, paths: Sequence[str]) -> Sequence[str | None]:
-        return [await in_thread(sum_of, self.find(joined(folder, path))) for path in paths]
+    async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
+        return [await run_in_thread(compute_sha256, self.resolve(join_location(directory, path))) for path in paths]
 
-    async def has(self, folder: str) -> bool:
-        return await in_thread(_has, self.find(folder + _IN_IT, writing=True))
+    async def has_directory(self, directory: str) -> bool:
+        return await run_in_thread(_is_directory, self.resolve(directory + _PLACEHOLDER_NAME, writing=True))
 
-    async def free_bytes(self, folder: str) -> int | None:
-        return await in_thread(_free_bytes, self.find(folder + _IN_IT, writing=True))
+    async def get_free_bytes(self, directory: str) -> int | None:
+        return await run_in_thread(_get_free_bytes, self.resolve(directory + _PLACEHOLDER_NAME, writing=True))
 
-    async def settle(self, hidden: str, folder: str, files: Sequence[Transferred]) -> None:
-        there, to = (self.find(place + _IN_IT, writing=True) for place in (hidden, folder))
+    async def commit_directory(self, staging_dir: str, directory: str, files: Sequence[TransferredFile]) -> None:
+        there, to = (self.resolve(place + _PLACEHOLDER_NAME, writing=True) for place in (staging_dir, directory))
         try:
-            await in_thread(_settle, there, to, [file.path for file in files])
+            await run_in_thread(_commit_directory, there, to, [file.path for file in files])
         except OSError as error:
-            raise failure(error, hidden, to) from error
+            raise build_transfer_error(error, staging_dir, to) from error
 
-    async def _look(self, folder: str, path: str, most: int) -> Sequence[FolderEntry]:
-        return await in_thread(_seen, self.find(joined(folder, path + _IN_IT)), most)
+    async def _list_directory(self, directory: str, path: str, maximum: int) -> Sequence[DirectoryEntry]:
+        return await run_in_thread(
+            _scan_directory, self.resolve(join_location(directory, path + _PLACEHOLDER_NAME)), maximum
+        )
 
 
-class RunFiles(LocalFiles):
+class RunFileStore(LocalFileStore):
     """The files of a run; their places are paths below its folder, which lies in `runs`."""
 
-    def __init__(self, runs: Path, folder: Path) -> None:
-        self.folder = folder
-        self._runs, self._run = runs, folder.relative_to(runs)  # a job may put a link in the place of its run's folder
+    def __init__(self, runs: Path, directory: Path) -> None:
+        self.directory = directory
+        self._runs, self._run = (
+            runs,
+            directory.relative_to(runs),
+        )  # a job may put a link in the place of its run's folder
 
-    def find(self, place: str, *, writing: bool = False) -> Beneath:  # noqa: ARG002 - a run may write all that it may read
-        return below(self._runs, f"{self._run}/{place}")
+    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - a run may write all that it may read
+        return confine_path(self._runs, f"{self._run}/{location}")
 
 
 @asynccontextmanager
-async def opened(file: Beneath, name: str, to: Beneath | None = None) -> AsyncIterator[Source]:
+async def open_local_source(file: ConfinedPath, name: str, to: ConfinedPath | None = None) -> AsyncIterator[SourceFile]:
     """Lend an open file; `name` and `to` are for people."""
     try:
-        async with held(lambda: open_source(file), os.close) as descriptor:
-            about = os.fstat(descriptor)
-            yield Source(
+        async with acquire_in_thread(lambda: open_source(file), os.close) as descriptor:
+            file_stat = os.fstat(descriptor)
+            yield SourceFile(
                 name,
-                partial(_pieces, descriptor),
-                size_bytes=about.st_size,
-                stored_bytes=about.st_blocks * 512,
-                mode=about.st_mode & 0o777 | 0o600,  # a script stays executable; its owner can replace it
-                changed_s=int(about.st_mtime),
+                partial(_iter_chunks, descriptor),
+                size_bytes=file_stat.st_size,
+                stored_bytes=file_stat.st_blocks * 512,
+                mode=file_stat.st_mode & 0o777 | 0o600,  # a script stays executable; its owner can replace it
+                mtime_s=int(file_stat.st_mtime),
             )
     except OSError as error:
-        raise failure(_at(error, file.path), name, to) from error
+        raise build_transfer_error(_set_error_path(error, file.path), name, to) from error
 
 
-def _at(error: OSError, path: Path) -> OSError:
+def _set_error_path(error: OSError, path: Path) -> OSError:
     """Let an error that names a file name its whole path: a relative one may be looked for in another folder."""
     if error.filename is not None:
         error.filename = str(path)
     return error
 
 
-async def _pieces(file: int, start: int) -> AsyncIterator[bytes]:
+async def _iter_chunks(file: int, start: int) -> AsyncIterator[bytes]:
     os.lseek(file, start, os.SEEK_SET)
-    while piece := await in_thread(os.read, file, PIECE_BYTES):
-        yield piece
+    while chunk := await run_in_thread(os.read, file, CHUNK_BYTES):
+        yield chunk
 
 
-def _below(folder: Beneath, path: str) -> Beneath:
-    return Beneath(folder.root, (*folder.names[:-1], *path.split("/")))
+def _join_confined(directory: ConfinedPath, path: str) -> ConfinedPath:
+    return ConfinedPath(directory.root, (*directory.names[:-1], *path.split("/")))
 
 
-def _seen(folder: Beneath, most: int) -> list[FolderEntry]:
-    with open_folder(folder) as descriptor, os.scandir(descriptor) as entries:
-        return [_described(entry) for entry in islice(entries, most)]
+def _scan_directory(directory: ConfinedPath, maximum: int) -> list[DirectoryEntry]:
+    with open_parent_dir(directory) as descriptor, os.scandir(descriptor) as entries:
+        return [_build_entry(entry) for entry in islice(entries, maximum)]
 
 
-def _described(entry: os.DirEntry[str]) -> FolderEntry:
-    about = entry.stat(follow_symlinks=False)
-    return FolderEntry(entry.name, _KINDS.get(stat.S_IFMT(about.st_mode), "other"), about.st_size, int(about.st_mtime))
+def _build_entry(entry: os.DirEntry[str]) -> DirectoryEntry:
+    file_stat = entry.stat(follow_symlinks=False)
+    return DirectoryEntry(
+        entry.name, _KINDS.get(stat.S_IFMT(file_stat.st_mode), "other"), file_stat.st_size, int(file_stat.st_mtime)
+    )
 
 
-def sum_of(file: Beneath) -> str | None:
+def compute_sha256(file: ConfinedPath) -> str | None:
     """Return the SHA-256 of a file; None if it cannot be read."""
     digest = hashlib.sha256()
     try:
         descriptor = open_source(file)
-    except (OSError, TaskFailed):
+    except (OSError, TaskFailedError):
         return None
     try:
-        while piece := os.read(descriptor, PIECE_BYTES):
-            digest.update(piece)
+        while chunk := os.read(descriptor, CHUNK_BYTES):
+            digest.update(chunk)
     finally:
         os.close(descriptor)
     return digest.hexdigest()
 
 
-def _has(folder: Beneath) -> bool:
+def _is_directory(directory: ConfinedPath) -> bool:
     try:
-        with open_folder(folder):
+        with open_parent_dir(directory):
             return True
     except FileNotFoundError:
         return False
 
 
-def _free_bytes(folder: Beneath) -> int | None:
+def _get_free_bytes(directory: ConfinedPath) -> int | None:
     """Ask the disk of the folder, or of the first one above it that is there."""
-    for depth in range(len(folder.names) - 1, -1, -1):
-        with suppress(FileNotFoundError), open_folder(Beneath(folder.root, (*folder.names[:depth], _IN_IT))) as there:
-            room = os.fstatvfs(there)
-            return room.f_bavail * room.f_frsize
+    for depth in range(len(directory.names) - 1, -1, -1):
+        with (
+            suppress(FileNotFoundError),
+            open_parent_dir(ConfinedPath(directory.root, (*directory.names[:depth], _PLACEHOLDER_NAME))) as dir_fd,
+        ):
+            disk_stats = os.fstatvfs(dir_fd)
+            return disk_stats.f_bavail * disk_stats.f_frsize
     return None
 
 
-def _settle(hidden: Beneath, folder: Beneath, paths: Sequence[str]) -> None:
+def _commit_directory(hidden: ConfinedPath, directory: ConfinedPath, paths: Sequence[str]) -> None:
     """Rename a folder as a whole if its name is free; else move its files, one by one."""
-    old, new = (Beneath(one.root, one.names[:-1]) for one in (hidden, folder))
-    with open_folder(hidden, create=True) as there:
-        sync_disk(there)
+    old, new = (ConfinedPath(confined.root, confined.names[:-1]) for confined in (hidden, directory))
+    with open_parent_dir(hidden, create=True) as dir_fd:
+        sync_filesystem(dir_fd)
     if new.names and old.names[:-1] == new.names[:-1]:
-        with open_folder(old) as above:
+        with open_parent_dir(old) as parent_fd:
             try:
-                os.rename(old.name, new.name, src_dir_fd=above, dst_dir_fd=above)
+                os.rename(old.name, new.name, src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
             except OSError as error:
                 if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
                     raise
             else:
-                os.fsync(above)
+                os.fsync(parent_fd)
                 return
-    folders = {""}
+    directories = {""}
     for path in paths:
-        source, to = _below(hidden, path), _below(folder, path)
-        with open_folder(source) as here, open_folder(to, create=True) as there:
-            os.rename(source.name, to.name, src_dir_fd=here, dst_dir_fd=there)
-        folders |= {"/".join(path.split("/")[:depth]) + "/" for depth in range(1, path.count("/") + 1)}
-    for inner in sorted(folders, key=len, reverse=True):
-        empty = Beneath(hidden.root, (*hidden.names[:-1], *filter(None, inner.split("/"))))
-        with suppress(OSError), open_folder(empty) as above:
-            os.rmdir(empty.name, dir_fd=above)
+        source, to = _join_confined(hidden, path), _join_confined(directory, path)
+        with open_parent_dir(source) as source_fd, open_parent_dir(to, create=True) as dir_fd:
+            os.rename(source.name, to.name, src_dir_fd=source_fd, dst_dir_fd=dir_fd)
+        directories |= {"/".join(path.split("/")[:depth]) + "/" for depth in range(1, path.count("/") + 1)}
+    for inner in sorted(directories, key=len, reverse=True):
+        empty = ConfinedPath(hidden.root, (*hidden.names[:-1], *filter(None, inner.split("/"))))
+        with suppress(OSError), open_parent_dir(empty) as parent_fd:
+            os.rmdir(empty.name, dir_fd=parent_fd)
 
 
-class FileTransfer(LocalFiles, Closing):
+class FileTransfer(LocalFileStore, AsyncCloseable):
     """Copies between file systems that this worker can reach."""
 
     schemes: tuple[str, ...] = ("file",)
 
-    def __init__(self, site: Site, roots: Roots) -> None:
+    def __init__(self, site: SiteLayout, roots: StagingRoots) -> None:
         self._runs = site.root / "runs"
-        self._environments = site.environments
+        self._environments = site.environments_dir
         self._roots = roots
 
-    async def fetch(self, source: str, destination: Path, *, sha256: str | None, along: Along = unseen) -> Transferred:
-        to = in_run(self._runs, destination)
-        async with opened(self._source(source, self._runs / to.names[0]), source, to) as file:
-            return await receive(along(replace(file, sha256=sha256)), to)
+    async def fetch(
+        self, source: str, destination: Path, *, sha256: str | None, observer: TransferObserver = pass_through
+    ) -> TransferredFile:
+        to = confine_to_run_dir(self._runs, destination)
+        async with open_local_source(self._resolve_source(source, self._runs / to.names[0]), source, to) as file:
+            return await receive_file(observer(replace(file, sha256=sha256)), to)
 
     async def close(self) -> None:
         """Close nothing: each connection ends with its file."""
 
-    async def deliver(self, source: Path, destination: str, *, along: Along = unseen) -> Transferred:
-        to = self.find(destination, writing=True)
-        async with opened(in_run(self._runs, source), str(source), to) as file:
-            return await receive(along(file), to)
+    async def deliver(
+        self, source: Path, destination: str, *, observer: TransferObserver = pass_through
+    ) -> TransferredFile:
+        to = self.resolve(destination, writing=True)
+        async with open_local_source(confine_to_run_dir(self._runs, source), str(source), to) as file:
+            return await receive_file(observer(file), to)
 
-    def find(self, place: str, *, writing: bool = False) -> Beneath:
+    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:
         if writing:
-            return self._roots.check(_find(place, self._roots.writable, "write"))
-        return self._source(place)
+            return self._roots.check(_resolve_in_roots(location, self._roots.writable, "write"))
+        return self._resolve_source(location)
 
-    def _source(self, url: str, *run: Path) -> Beneath:
+    def _resolve_source(self, url: str, *run: Path) -> ConfinedPath:
         """Find a source: files of the roots, of the site's environments, and of the run itself."""
-        path = _path_of(url)
-        own = within((self._environments, *run), path) if path.startswith("/") else None
-        return own or self._roots.check(_find(url, self._roots.readable, "read"))
+        path = _parse_file_url(url)
+        own = find_containing_root((self._environments, *run), path) if path.startswith("/") else None
+        return own or self._roots.check(_resolve_in_roots(url, self._roots.readable, "read"))
 
 
-def _find(url: str, roots: Sequence[Path], what: str) -> Beneath:
-    path = _path_of(url)
-    found = within(roots, path) if path.startswith("/") else below(roots[0], path) if roots else None
+def _resolve_in_roots(url: str, roots: Sequence[Path], access: str) -> ConfinedPath:
+    path = _parse_file_url(url)
+    found = (
+        find_containing_root(roots, path) if path.startswith("/") else confine_path(roots[0], path) if roots else None
+    )
     if found is not None:
         return found
     allowed = ", ".join(str(root) for root in roots) or "none"
-    raise TaskFailed(
-        Cause.REFUSED,
-        f"{url} lies outside the folders that staging may {what} ({allowed}): add its folder to the worker's"
+    raise TaskFailedError(
+        FailureCause.REFUSED,
+        f"{url} lies outside the folders that staging may {access} ({allowed}): add its folder to the worker's"
         " WARRENER_STAGE_ROOTS, or stage it by another way",
     )
 
 
-def in_run(runs: Path, path: Path) -> Beneath:
+def confine_to_run_dir(runs: Path, path: Path) -> ConfinedPath:
     """Name a local file below a run's folder; raises TaskFailed(REFUSED) for any other."""
-    file = below(runs, os.path.relpath(path, runs)) if ".." not in path.parts else None
+    file = confine_path(runs, os.path.relpath(path, runs)) if ".." not in path.parts else None
     if file is None or len(file.names) < 2:  # noqa: PLR2004 - the run, and a file in it
-        raise TaskFailed(Cause.REFUSED, f"{path} does not lie below the folder of a run in {runs}")
+        raise TaskFailedError(FailureCause.REFUSED, f"{path} does not lie below the folder of a run in {runs}")
     return file
 
 
-def _path_of(url: str) -> str:
+def _parse_file_url(url: str) -> str:
     path = url.partition(":")[2]
     if path.startswith("//"):
         host, slash, rest = path[2:].partition("/")
         if host not in ("", "localhost"):
-            raise TaskFailed(Cause.REFUSED, f"{url} names the host {host!r}: a file: URL has none; write file:/path")
+            raise TaskFailedError(
+                FailureCause.REFUSED, f"{url} names the host {host!r}: a file: URL has none; write file:/path"
+            )
         path = slash + rest
     return unquote(path)

@@ -13,22 +13,22 @@ import secrets
 from contextlib import suppress
 from typing import Final
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.sizes import binary_size_text
-from warrener.fs.threads import held, in_thread
-from warrener.transfers.base import Source, Transferred
-from warrener.transfers.paths import Beneath, open_folder
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.sizes import format_binary_size
+from warrener.fs.threads import acquire_in_thread, run_in_thread
+from warrener.transfers.base import SourceFile, TransferredFile
+from warrener.transfers.paths import ConfinedPath, open_parent_dir
 
-PIECE_BYTES: Final = 4 * 1024 * 1024
-LASTING_BYTES: Final = 4 * PIECE_BYTES
+CHUNK_BYTES: Final = 4 * 1024 * 1024
+MIN_RESUMABLE_BYTES: Final = 4 * CHUNK_BYTES
 """From this size on, a file whose checksum is known goes on where an earlier transfer has ended."""
 _HOLE_BYTES: Final = 64 * 1024
-_EMPTY: Final = bytes(_HOLE_BYTES)
-_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
-_WRITE: Final = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+_ZERO_BLOCK: Final = bytes(_HOLE_BYTES)
+_DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+_WRITE_FLAGS: Final = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
-class Arrival:
+class IncomingFile:
     """A file being written below a root under a name that nobody looks for.
 
     Methods block: call them in a thread. They raise OSError as the system does; `receive` turns it into a sentence.
@@ -37,40 +37,40 @@ class Arrival:
     file has its own name from the beginning, for its folder does not have its own yet.
     """
 
-    def __init__(self, source: Source, destination: Beneath, *, hidden: bool) -> None:
+    def __init__(self, source: SourceFile, destination: ConfinedPath, *, hidden: bool) -> None:
         self.destination = destination
         size_bytes, stored_bytes = source.size_bytes, source.stored_bytes
-        self._has_holes = size_bytes is not None and stored_bytes is not None and stored_bytes < size_bytes
+        self._is_sparse = size_bytes is not None and stored_bytes is not None and stored_bytes < size_bytes
         self.size_bytes = 0
         self._digest = hashlib.sha256()
-        self._is_hidden, self._changed_s = hidden, source.changed_s
-        self._lasts = source.seeks and source.sha256 is not None and (size_bytes or 0) >= LASTING_BYTES
+        self._is_hidden, self._changed_s = hidden, source.mtime_s
+        self._is_resumable = source.seekable and source.sha256 is not None and (size_bytes or 0) >= MIN_RESUMABLE_BYTES
         self._is_finished = False
-        with open_folder(destination, create=True) as folder:
-            self._folder = os.dup(folder)
+        with open_parent_dir(destination, create=True) as directory:
+            self._dir_fd = os.dup(directory)
         try:
-            self._name, self._file = self._opened(source)
-            self._refuse_what_cannot_fit(stored_bytes if self._has_holes else size_bytes)
+            self._name, self._file = self._open_partial(source)
+            self._check_free_space(stored_bytes if self._is_sparse else size_bytes)
         except BaseException:
-            os.close(self._folder)
+            os.close(self._dir_fd)
             raise
-        self._most_bytes = self._room_bytes() // 2 if size_bytes is None else None
+        self._max_bytes = self._get_free_bytes() // 2 if size_bytes is None else None
 
-    def _opened(self, source: Source) -> tuple[str, int]:
+    def _open_partial(self, source: SourceFile) -> tuple[str, int]:
         """Open the file that an earlier transfer has left, or a new one."""
         if self._is_hidden:
-            return self.destination.name, os.open(self.destination.name, _WRITE, source.mode, dir_fd=self._folder)
-        if self._lasts:
+            return self.destination.name, os.open(self.destination.name, _WRITE_FLAGS, source.mode, dir_fd=self._dir_fd)
+        if self._is_resumable:
             with suppress(OSError):  # another transfer writes it now, or a job has put something in its place
-                return self._left_by_another(source)
-            self._lasts = False
+                return self._open_resumable(source)
+            self._is_resumable = False
         name = f".{secrets.token_hex(8)}.part"  # this fits wherever the name itself does
-        return name, os.open(name, _WRITE | os.O_EXCL, source.mode, dir_fd=self._folder)
+        return name, os.open(name, _WRITE_FLAGS | os.O_EXCL, source.mode, dir_fd=self._dir_fd)
 
-    def _left_by_another(self, source: Source) -> tuple[str, int]:
-        told = os.fsencode(f"{source.sha256} {self.destination.name}")
-        name = f".{hashlib.sha256(told).hexdigest()[:16]}.part"
-        file = os.open(name, _WRITE, source.mode, dir_fd=self._folder)
+    def _open_resumable(self, source: SourceFile) -> tuple[str, int]:
+        identity = os.fsencode(f"{source.sha256} {self.destination.name}")
+        name = f".{hashlib.sha256(identity).hexdigest()[:16]}.part"
+        file = os.open(name, _WRITE_FLAGS, source.mode, dir_fd=self._dir_fd)
         try:
             os.ftruncate(file, os.fstat(file).st_size)  # which only a file allows
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -81,11 +81,11 @@ class Arrival:
 
     def resume(self) -> int:
         """Return how many bytes are there from an earlier transfer, and need not come again."""
-        if not self._lasts:
+        if not self._is_resumable:
             os.ftruncate(self._file, 0)
-        while piece := os.read(self._file, PIECE_BYTES):
-            self._digest.update(piece)
-            self.size_bytes += len(piece)
+        while chunk := os.read(self._file, CHUNK_BYTES):
+            self._digest.update(chunk)
+            self.size_bytes += len(chunk)
         return self.size_bytes
 
     def restart(self) -> None:
@@ -94,22 +94,22 @@ class Arrival:
         os.lseek(self._file, 0, os.SEEK_SET)
         self._digest, self.size_bytes = hashlib.sha256(), 0
 
-    def write(self, piece: bytes) -> int:
+    def write(self, chunk: bytes) -> int:
         """Append a piece; return the bytes so far.
 
         A source of unknown size may never end: it gets half of the room that was there.
         """
-        if self._most_bytes is not None and self.size_bytes + len(piece) > self._most_bytes:
+        if self._max_bytes is not None and self.size_bytes + len(chunk) > self._max_bytes:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        step_bytes = _HOLE_BYTES if self._has_holes else max(1, len(piece))
-        for start in range(0, len(piece), step_bytes):
-            self._store(piece[start : start + step_bytes])
-        self._digest.update(piece)
-        self.size_bytes += len(piece)
+        step_bytes = _HOLE_BYTES if self._is_sparse else max(1, len(chunk))
+        for start in range(0, len(chunk), step_bytes):
+            self._store(chunk[start : start + step_bytes])
+        self._digest.update(chunk)
+        self.size_bytes += len(chunk)
         return self.size_bytes
 
     def _store(self, block: bytes) -> None:
-        if self._has_holes and block == _EMPTY[: len(block)]:
+        if self._is_sparse and block == _ZERO_BLOCK[: len(block)]:
             os.lseek(self._file, len(block), os.SEEK_CUR)
             return
         rest = memoryview(block)
@@ -118,15 +118,15 @@ class Arrival:
 
     def finish(self) -> str:
         """Put the file in its place, durably; return its digest."""
-        if self._has_holes:
+        if self._is_sparse:
             os.ftruncate(self._file, self.size_bytes)  # the file may end with a hole
         if self._is_hidden:  # its folder is synced as a whole
             changed_s = self._changed_s or 0
             os.utime(self._file, (changed_s, changed_s))
         else:
             os.fsync(self._file)
-            os.rename(self._name, self.destination.name, src_dir_fd=self._folder, dst_dir_fd=self._folder)
-            os.fsync(self._folder)
+            os.rename(self._name, self.destination.name, src_dir_fd=self._dir_fd, dst_dir_fd=self._dir_fd)
+            os.fsync(self._dir_fd)
         self._is_finished = True
         return self.sha256
 
@@ -134,95 +134,99 @@ class Arrival:
     def sha256(self) -> str:
         return self._digest.hexdigest()
 
-    def check(self, source: Source) -> None:
+    def verify(self, source: SourceFile) -> None:
         """Raise TaskFailed unless this is the file that was announced."""
         try:
-            check(source, self.destination, self.size_bytes, self.sha256)
-        except TaskFailed:
-            self.spoil()
+            verify_transfer(source, self.destination, self.size_bytes, self.sha256)
+        except TaskFailedError:
+            self.discard()
             raise
 
-    def spoil(self) -> None:
+    def discard(self) -> None:
         """Let nothing of it stay, for it is no good, or there is no room."""
-        self._lasts = False
+        self._is_resumable = False
 
     def close(self) -> None:
         """Release the descriptors, and remove the file if nothing will come of it."""
         os.close(self._file)
-        if not self._is_finished and not self._lasts:
+        if not self._is_finished and not self._is_resumable:
             with suppress(FileNotFoundError):
-                os.unlink(self._name, dir_fd=self._folder)
-        os.close(self._folder)
+                os.unlink(self._name, dir_fd=self._dir_fd)
+        os.close(self._dir_fd)
 
-    def _refuse_what_cannot_fit(self, size_bytes: int | None) -> None:
+    def _check_free_space(self, size_bytes: int | None) -> None:
         """Raise OSError if the rest of the file does not fit."""
-        there_bytes = os.fstat(self._file).st_blocks * 512
-        if size_bytes is not None and size_bytes - there_bytes > self._room_bytes():
-            self._lasts = False
+        existing_bytes = os.fstat(self._file).st_blocks * 512
+        if size_bytes is not None and size_bytes - existing_bytes > self._get_free_bytes():
+            self._is_resumable = False
             os.close(self._file)
-            os.unlink(self._name, dir_fd=self._folder)
+            os.unlink(self._name, dir_fd=self._dir_fd)
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    def _room_bytes(self) -> int:
-        room = os.fstatvfs(self._folder)
-        return room.f_bavail * room.f_frsize
+    def _get_free_bytes(self) -> int:
+        disk_stats = os.fstatvfs(self._dir_fd)
+        return disk_stats.f_bavail * disk_stats.f_frsize
 
 
-async def receive(source: Source, destination: Beneath, *, hidden: bool = False) -> Transferred:
+async def receive_file(source: SourceFile, destination: ConfinedPath, *, hidden: bool = False) -> TransferredFile:
     """Write a source to its destination, as a whole and checked, or not at all; raises TaskFailed.
 
     `hidden`: its folder does not have its name yet.
     """
     written_bytes = 0
     try:
-        async with held(lambda: Arrival(source, destination, hidden=hidden), Arrival.close) as arrival:
-            start = await in_thread(arrival.resume)
+        async with acquire_in_thread(
+            lambda: IncomingFile(source, destination, hidden=hidden), IncomingFile.close
+        ) as incoming:
+            start = await run_in_thread(incoming.resume)
             try:
-                await _write(source, arrival, start)
-                if start and arrival.sha256 != source.sha256:  # it began with something else
-                    await in_thread(arrival.restart)
-                    await _write(source, arrival, 0)
-                arrival.check(source)
-                digest = await in_thread(arrival.finish)
+                await _copy_chunks(source, incoming, start)
+                if start and incoming.sha256 != source.sha256:  # it began with something else
+                    await run_in_thread(incoming.restart)
+                    await _copy_chunks(source, incoming, 0)
+                incoming.verify(source)
+                digest = await run_in_thread(incoming.finish)
             except OSError as error:
-                if error.errno in _FULL:
-                    arrival.spoil()
+                if error.errno in _DISK_FULL_ERRNOS:
+                    incoming.discard()
                 raise
             finally:
-                written_bytes = arrival.size_bytes
-            return Transferred(str(destination), arrival.size_bytes, digest)
+                written_bytes = incoming.size_bytes
+            return TransferredFile(str(destination), incoming.size_bytes, digest)
     except OSError as error:
-        raise failure(error, source.name, destination, source.size_bytes, written_bytes) from error
+        raise build_transfer_error(error, source.name, destination, source.size_bytes, written_bytes) from error
 
 
-async def _write(source: Source, arrival: Arrival, start: int) -> None:
-    async for piece in source.read(start):
-        await in_thread(arrival.write, piece)
+async def _copy_chunks(source: SourceFile, incoming: IncomingFile, start: int) -> None:
+    async for chunk in source.read(start):
+        await run_in_thread(incoming.write, chunk)
 
 
-def check(source: Source, to: object, size_bytes: int, sha256: str) -> None:
+def verify_transfer(source: SourceFile, to: object, size_bytes: int, sha256: str) -> None:
     """Raise TaskFailed unless this is the file that was announced."""
     if source.size_bytes is not None and size_bytes != source.size_bytes:
-        raise TaskFailed(
-            Cause.STAGE,
+        raise TaskFailedError(
+            FailureCause.STAGE,
             f"cannot stage {source.name} to {to}: {size_bytes} bytes came instead of the {source.size_bytes} announced;"
             " the source was cut off or changed meanwhile",
         )
     if source.sha256 is not None and sha256 != source.sha256:
-        raise TaskFailed(
-            Cause.STAGE,
+        raise TaskFailedError(
+            FailureCause.STAGE,
             f"cannot stage {source.name} to {to}: its sha256 is {sha256}, but {source.sha256} was expected; the source"
             " is corrupt or has changed",
         )
 
 
-def failure(
-    error: OSError, source: str, destination: Beneath | None, size_bytes: int | None = None, written_bytes: int = 0
-) -> TaskFailed:
+def build_transfer_error(
+    error: OSError, source: str, destination: ConfinedPath | None, size_bytes: int | None = None, written_bytes: int = 0
+) -> TaskFailedError:
     """Return the error of a transfer for a system error."""
-    said = f"cannot stage {source}{f' to {destination}' if destination else ''}: "
-    if error.errno in _FULL and destination is not None:
-        return TaskFailed(Cause.STAGE, said + _full(error, destination, size_bytes, written_bytes))
+    prefix = f"cannot stage {source}{f' to {destination}' if destination else ''}: "
+    if error.errno in _DISK_FULL_ERRNOS and destination is not None:
+        return TaskFailedError(
+            FailureCause.STAGE, prefix + _describe_disk_full(error, destination, size_bytes, written_bytes)
+        )
     reasons: dict[int | None, str] = {
         errno.ENOENT: "there is no such file",
         errno.EISDIR: "it is a directory; to stage all of one, let both places end with /",
@@ -233,26 +237,26 @@ def failure(
     }
     reason = reasons.get(error.errno, error.strerror or str(error))
     at = f" ({error.filename})" if error.filename else ""
-    return TaskFailed(Cause.STAGE, f"{said}{reason}{at}")
+    return TaskFailedError(FailureCause.STAGE, f"{prefix}{reason}{at}")
 
 
-def _full(error: OSError, destination: Beneath, size_bytes: int | None, written_bytes: int) -> str:
+def _describe_disk_full(error: OSError, destination: ConfinedPath, size_bytes: int | None, written_bytes: int) -> str:
     what = "the quota is used up" if error.errno == errno.EDQUOT else "the disk is full"
     if size_bytes is None:
         needed = f"it gave way after {written_bytes} bytes, of a size that the source does not announce"
     else:
         try:
-            room = os.statvfs(destination.root)
-            free_bytes = room.f_bavail * room.f_frsize
+            disk_stats = os.statvfs(destination.root)
+            free_bytes = disk_stats.f_bavail * disk_stats.f_frsize
             needed = f"{size_bytes} bytes are needed, {free_bytes} are free"
         except OSError:
             needed = f"{size_bytes} bytes are needed"
     return f"{what}: {needed}; make room below {destination.root}, then retry"
 
 
-def no_room(source: str, to: str, free_bytes: int, coming_bytes: int) -> TaskFailed:
+def build_no_space_error(source: str, to: str, free_bytes: int, required_bytes: int) -> TaskFailedError:
     """Return the error of a transfer that does not begin, because it would not fit."""
-    free, coming = binary_size_text(free_bytes), binary_size_text(coming_bytes)
-    return TaskFailed(
-        Cause.STAGE, f"cannot stage {source} to {to}: {free} are free there, {coming} are to come; make room"
+    free, required = format_binary_size(free_bytes), format_binary_size(required_bytes)
+    return TaskFailedError(
+        FailureCause.STAGE, f"cannot stage {source} to {to}: {free} are free there, {required} are to come; make room"
     )

@@ -25,27 +25,27 @@ from typing import Any, Literal
 import structlog
 
 from warrener.core.ids import AttemptRef, TaskRef
-from warrener.core.kinds import Kind
-from warrener.messages.dispatches import Order, Refusal, Stop
+from warrener.core.kinds import TaskKind
+from warrener.messages.dispatches import ClaimRejection, Dispatch, StopCommand
 from warrener.runtime.crash_points import crash_point
 from warrener.worker import results
-from warrener.worker.attempt_runner import Running, unheard
-from warrener.worker.executor import Assignment, Outliving, Performer
-from warrener.worker.instance import Life
-from warrener.worker.models import WaitingOrder, Work, finish, give_back
-from warrener.worker.persistence.journal import InHand
-from warrener.worker.protocol.claims import Granted, OpenClaims
-from warrener.worker.protocol.leases import Leases
-from warrener.worker.protocol.log_sender import Printer
-from warrener.worker.protocol.reports import DirectReports, SpooledReports, forget
-from warrener.worker.slots import Slots, is_direct
+from warrener.worker.attempt_runner import AttemptRunner, discard_log
+from warrener.worker.executor import Assignment, RecoverableExecutor, TaskExecutor
+from warrener.worker.instance import WorkerInstance
+from warrener.worker.models import ActiveAttempt, PendingDispatch, ack_finished_deliveries, requeue_deliveries
+from warrener.worker.persistence.journal import AttemptJournal
+from warrener.worker.protocol.claims import ClaimClient, GrantedClaim
+from warrener.worker.protocol.leases import LeaseTracker
+from warrener.worker.protocol.log_sender import LogSender
+from warrener.worker.protocol.reports import DirectReportSender, SpooledReportSender, clean_up_attempt
+from warrener.worker.slots import SlotPool, is_direct
 
-MOST = 50_000
-LONG_S = 600.0
+MAX_RECENT_ATTEMPTS = 50_000
+RECENT_ATTEMPT_TTL_S = 600.0
 """How long an attempt is remembered. An order comes again soon, after a connection broke, or never."""
 
 
-class Begun:
+class RecentAttemptSet:
     """Remembers attempts in two halves; the older one goes when the younger one is full, or ten minutes old."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class Begun:
         self._since_s = 0.0
 
     def add(self, ref: AttemptRef, now_s: float) -> None:
-        if len(self._new) >= MOST or now_s - self._since_s >= LONG_S:
+        if len(self._new) >= MAX_RECENT_ATTEMPTS or now_s - self._since_s >= RECENT_ATTEMPT_TTL_S:
             self._old, self._new, self._since_s = self._new, set(), now_s
         self._new.add(ref)
 
@@ -62,391 +62,413 @@ class Begun:
         return ref in self._new or ref in self._old
 
 
-class RunningOn:
+class LingeringThreadTracker:
     """The tasks with a thread that goes on, and the orders that are held back for them."""
 
     def __init__(self) -> None:
-        self._held_back: dict[TaskRef, list[WaitingOrder]] = {}
+        self._deferred: dict[TaskRef, list[PendingDispatch]] = {}
 
-    def add(self, task: TaskRef, thread: Future[Any], ended: Callable[[], None]) -> None:
+    def add(self, task: TaskRef, thread: Future[Any], on_exit: Callable[[], None]) -> None:
         """Have `ended` called on this loop when the thread has ended."""
         loop = asyncio.get_running_loop()
-        self._held_back.setdefault(task, [])
+        self._deferred.setdefault(task, [])
 
-        def tell(_: Future[Any]) -> None:
+        def notify(_: Future[Any]) -> None:
             with suppress(RuntimeError):  # the loop is closed: the worker is no more
-                loop.call_soon_threadsafe(ended)
+                loop.call_soon_threadsafe(on_exit)
 
-        thread.add_done_callback(tell)
+        thread.add_done_callback(notify)
 
-    def hold_back(self, item: WaitingOrder) -> bool:
+    def defer(self, item: PendingDispatch) -> bool:
         """Hold an order back if a thread of its task goes on; return whether it is held."""
-        held = self._held_back.get(item.ref.task) if self._held_back else None
-        if held is None:
+        deferred = self._deferred.get(item.ref.task) if self._deferred else None
+        if deferred is None:
             return False
-        held.append(item)
+        deferred.append(item)
         return True
 
-    def remove(self, task: TaskRef) -> list[WaitingOrder]:
+    def remove(self, task: TaskRef) -> list[PendingDispatch]:
         """Forget a task, and return the orders that were held back."""
-        return self._held_back.pop(task, [])
+        return self._deferred.pop(task, [])
 
 
 LONG_CALL_S = 1.0
 """A direct call that runs longer needs a lease."""
 
-_LOOK_S = 0.25
-_JOIN_S = 10.0
+_LONG_CALL_POLL_S = 0.25
+_RECOVERY_GRACE_S = 10.0
 
 log = structlog.get_logger("warrener.worker")
 
 
 @dataclass(frozen=True, slots=True)
-class Owners:
+class SchedulerChannels:
     """The ways to the owners of attempts."""
 
-    asking: OpenClaims
-    leases: Leases
-    direct: DirectReports
-    spooled: SpooledReports
-    printer: Printer
+    claims: ClaimClient
+    leases: LeaseTracker
+    direct_reports: DirectReportSender
+    spooled_reports: SpooledReportSender
+    log_sender: LogSender
 
 
-class Attempts:
+class AttemptManager:
     """Starts, watches and ends the attempts of one worker."""
 
     def __init__(
         self,
-        life: Life,
-        performer: Performer,
-        slots: Slots,
-        owners: Owners,
+        instance: WorkerInstance,
+        executor: TaskExecutor,
+        slots: SlotPool,
+        channels: SchedulerChannels,
         *,
-        in_hand: InHand,
-        heard: Callable[[bool], None],
+        journal: AttemptJournal,
+        on_claim_result: Callable[[bool], None],
     ) -> None:
         """`heard` learns whether a scheduler answered a claim."""
-        self._who, self._clock, self._spawn = life.who, life.clock, life.spawn
-        self._performer, self._slots, self._in_hand, self._heard = performer, slots, in_hand, heard
-        self._asking, self._leases = owners.asking, owners.leases
-        self._direct, self._spooled, self._printer = owners.direct, owners.spooled, owners.printer
-        self._running = Running(performer, life.is_ending)
-        self._running_on = RunningOn()
-        self._open: dict[AttemptRef, Work] = {}
+        self._identity, self._clock, self._spawn = instance.identity, instance.clock, instance.spawn
+        self._executor, self._slots, self._journal, self._on_claim_result = executor, slots, journal, on_claim_result
+        self._claims, self._leases = channels.claims, channels.leases
+        self._direct_reports, self._spooled_reports, self._log_sender = (
+            channels.direct_reports,
+            channels.spooled_reports,
+            channels.log_sender,
+        )
+        self._runner = AttemptRunner(executor, instance.is_stopping)
+        self._lingering_threads = LingeringThreadTracker()
+        self._active: dict[AttemptRef, ActiveAttempt] = {}
         """Begun attempts without a report; claimed ones stay until their report is in `spooled`."""
-        self._asked: dict[AttemptRef, Literal["cancelled", "not yours"] | None] = {}
+        self._pending_claims: dict[AttemptRef, Literal["cancelled", "not yours"] | None] = {}
         """Open claims of orders, with the stop that came before the work could begin."""
-        self._begun = Begun()
+        self._recently_started = RecentAttemptSet()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._in_question: set[asyncio.Task[None]] = set()
-        self._looking = False
-        self._light: set[Work] = set()
+        self._claiming_tasks: set[asyncio.Task[None]] = set()
+        self._long_call_poll_scheduled = False
+        self._lightweight_calls: set[ActiveAttempt] = set()
         """Direct calls that run without a task for each."""
-        self._none_is_light = asyncio.Event()
+        self._no_lightweight_calls = asyncio.Event()
 
     # ── beginning ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def dispatch(self) -> None:
+    def start_pending(self) -> None:
         """Start as many orders as fit into the free slots."""
-        while item := self._slots.next(self._is_known):
+        while item := self._slots.take_next(self._handle_duplicate):
             if is_direct(item):
-                self._run_direct(self._begin_direct(item))
+                self._run_direct(self._register_direct(item))
             else:
-                self._asked[item.ref] = None
-                self._start(self._run_claimed(item))
+                self._pending_claims[item.ref] = None
+                self._spawn_tracked(self._run_claimed(item))
 
-    async def room_for_reports(self) -> None:
+    async def wait_for_report_capacity(self) -> None:
         """Wait while too many reports of direct calls cannot leave: more calls must not begin then."""
-        await self._direct.room.wait()
+        await self._direct_reports.has_capacity.wait()
 
     async def recover(self) -> bool:
         """Take back the work that an earlier life left running or unreported; return whether that was possible."""
-        if not isinstance(self._performer, Outliving):
+        if not isinstance(self._executor, RecoverableExecutor):
             return True
         try:
-            found = await self._performer.recover()
+            found = await self._executor.recover()
         except Exception as error:
             log.exception("cannot recover earlier attempts; their leases will run out", error=str(error))
             return False
         for assignment in found:
-            if assignment.ref not in self._spooled and assignment.ref not in self._open:
-                began_s = asyncio.get_running_loop().time()
-                work = Work(assignment, assignment.ref, began_s, claimed=True, recovered=True)
-                work.fence_from_s = self._clock.boot_s() + _JOIN_S
-                self._slots.take(assignment.order)
-                self._adopt(work)
-                self._start(self._run_recovered(work))
+            if assignment.ref not in self._spooled_reports and assignment.ref not in self._active:
+                started_s = asyncio.get_running_loop().time()
+                attempt = ActiveAttempt(assignment, assignment.ref, started_s, claimed=True, recovered=True)
+                attempt.fence_from_s = self._clock.uptime_s() + _RECOVERY_GRACE_S
+                self._slots.acquire(assignment.dispatch)
+                self._register(attempt)
+                self._spawn_tracked(self._run_recovered(attempt))
         return True
 
-    def _is_known(self, item: WaitingOrder) -> bool:
+    def _handle_duplicate(self, item: PendingDispatch) -> bool:
         """Deal with an order that came before; return whether this is one."""
         ref = item.ref
-        work = self._open.get(ref)
-        if work is not None and work.bundles and not work.claimed:
-            work.bundles.append(item.bundle)  # settled with the first, when the report is confirmed
+        attempt = self._active.get(ref)
+        if attempt is not None and attempt.batches and not attempt.claimed:
+            attempt.batches.append(item.batch)  # settled with the first, when the report is confirmed
             return True
-        if work is None and ref not in self._begun and ref not in self._asked and ref not in self._spooled:
-            return self._running_on.hold_back(item)
-        self._spawn(finish([item.bundle]))
+        if (
+            attempt is None
+            and ref not in self._recently_started
+            and ref not in self._pending_claims
+            and ref not in self._spooled_reports
+        ):
+            return self._lingering_threads.defer(item)
+        self._spawn(ack_finished_deliveries([item.batch]))
         return True
 
-    def _adopt(self, work: Work) -> None:
-        self._open[work.ref] = work
-        self._begun.add(work.ref, self._clock.boot_s())
-        self._printer.connect(work)
-        if work.claimed:
-            self._leases.hold(work)
+    def _register(self, attempt: ActiveAttempt) -> None:
+        self._active[attempt.ref] = attempt
+        self._recently_started.add(attempt.ref, self._clock.uptime_s())
+        self._log_sender.attach(attempt)
+        if attempt.claimed:
+            self._leases.hold(attempt)
 
-    def _start(self, what: Coroutine[Any, Any, None]) -> None:
-        task = self._spawn(what)
+    def _spawn_tracked(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        task = self._spawn(coroutine)
         if task is not None:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
     # ── the claimed way ──────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _run_claimed(self, item: WaitingOrder) -> None:
-        work: Work | None = None
+    async def _run_claimed(self, item: PendingDispatch) -> None:
+        attempt: ActiveAttempt | None = None
         try:
-            work = await self._claim(item)
-            if work is not None:
-                await finish([item.bundle])
+            attempt = await self._claim(item)
+            if attempt is not None:
+                await ack_finished_deliveries([item.batch])
                 crash_point("worker.settled-order")
-                await self._perform(work)
-                self._end_claimed(work)
+                await self._execute(attempt)
+                self._finish_claimed(attempt)
         finally:
-            self._free(item.order, work)
-            self.dispatch()
+            self._release_slots(item.dispatch, attempt)
+            self.start_pending()
 
-    async def _run_recovered(self, work: Work) -> None:
+    async def _run_recovered(self, attempt: ActiveAttempt) -> None:
         try:
-            await self._perform(work)
-            self._end_claimed(work)
+            await self._execute(attempt)
+            self._finish_claimed(attempt)
         finally:
-            self._free(work.order, work)
-            self.dispatch()
+            self._release_slots(attempt.dispatch, attempt)
+            self.start_pending()
 
-    def _free(self, order: Order, work: Work | None) -> None:
+    def _release_slots(self, dispatch: Dispatch, attempt: ActiveAttempt | None) -> None:
         """Give the slots of an attempt back, as soon as none of its work runs any more."""
-        if work is None or work.assignment.runs_on is None:
-            self._slots.release(order)
+        if attempt is None or attempt.assignment.lingering_thread is None:
+            self._slots.release(dispatch)
         else:
-            self._running_on.add(work.ref.task, work.assignment.runs_on, partial(self._end_running_on, work))
+            self._lingering_threads.add(
+                attempt.ref.task, attempt.assignment.lingering_thread, partial(self._on_lingering_thread_exit, attempt)
+            )
 
-    def _end_running_on(self, work: Work) -> None:
-        self._slots.release(work.order)
-        for item in self._running_on.remove(work.ref.task):
-            if not item.bundle.returned:  # the token may be old by now: ask for the attempt
-                self._slots.offer(item.bundle, [item.order.model_copy(update={"token": None})])
-        self.dispatch()
+    def _on_lingering_thread_exit(self, attempt: ActiveAttempt) -> None:
+        self._slots.release(attempt.dispatch)
+        for item in self._lingering_threads.remove(attempt.ref.task):
+            if not item.batch.requeued:  # the token may be old by now: ask for the attempt
+                self._slots.enqueue(item.batch, [item.dispatch.model_copy(update={"token": None})])
+        self.start_pending()
 
-    async def _perform(self, work: Work) -> None:
-        self._in_hand.take(work)
+    async def _execute(self, attempt: ActiveAttempt) -> None:
+        self._journal.add(attempt)
         try:
-            await self._running.perform(work)
+            await self._runner.execute(attempt)
         finally:
-            self._in_hand.drop(work)
+            self._journal.remove(attempt)
 
-    async def _claim(self, item: WaitingOrder) -> Work | None:
+    async def _claim(self, item: PendingDispatch) -> ActiveAttempt | None:
         """Ask for the attempt; return the work if it may begin."""
-        order = item.order
-        answer: Granted | Refusal | None = None
+        dispatch = item.dispatch
+        reply: GrantedClaim | ClaimRejection | None = None
         try:
-            answer = await self._ask(order)
-            self._heard(answer is not None)
-            if isinstance(answer, Refusal) and answer.back:
-                answer = None
+            reply = await self._request_claim(dispatch)
+            self._on_claim_result(reply is not None)
+            if isinstance(reply, ClaimRejection) and reply.back:
+                reply = None
         finally:
-            stop = self._asked.pop(order.ref, None)
-            if answer is None:
-                await give_back([item.bundle])
-        if isinstance(answer, Granted):
+            stop = self._pending_claims.pop(dispatch.ref, None)
+            if reply is None:
+                await requeue_deliveries([item.batch])
+        if isinstance(reply, GrantedClaim):
             crash_point("worker.granted")
-            if answer.run_site is not None:
-                order = order.model_copy(update={"run_site": answer.run_site})
-            until_s = answer.claimed_s + order.lease_s
-            if self._leases.in_time(until_s, order.lease_s):
-                return self._granted(order, answer.token, until_s, stop)
-            log.warning("a grant came too late to begin", attempt=str(order.ref))
-            self._spooled.add(results.late(order.ref, answer.token), self._who.boot, results.FIXED_BYTES, ())
-        if answer is not None:
-            await finish([item.bundle])
+            if reply.run_site is not None:
+                dispatch = dispatch.model_copy(update={"run_site": reply.run_site})
+            until_s = reply.claimed_s + dispatch.lease_s
+            if self._leases.has_time_left(until_s, dispatch.lease_s):
+                return self._register_granted(dispatch, reply.token, until_s, stop)
+            log.warning("a grant came too late to begin", attempt=str(dispatch.ref))
+            self._spooled_reports.add(
+                results.build_late_grant_report(dispatch.ref, reply.token),
+                self._identity.instance_id,
+                results.BASE_REPORT_BYTES,
+                (),
+            )
+        if reply is not None:
+            await ack_finished_deliveries([item.batch])
         return None
 
-    async def _ask(self, order: Order) -> Granted | Refusal | None:
+    async def _request_claim(self, dispatch: Dispatch) -> GrantedClaim | ClaimRejection | None:
         task = asyncio.current_task()
         assert task is not None
-        self._in_question.add(task)
+        self._claiming_tasks.add(task)
         try:
-            await self._leases.provable()
-            return await self._asking.ask(order)
+            await self._leases.wait_for_instance_token()
+            return await self._claims.claim(dispatch)
         finally:
-            self._in_question.discard(task)
+            self._claiming_tasks.discard(task)
 
-    def _granted(
-        self, order: Order, token: str, until_s: float, stop: Literal["cancelled", "not yours"] | None
-    ) -> Work:
-        assignment = Assignment(order, self._who.site, token, self._who.boot, until_s, unheard, stop)
-        work = Work(assignment, order.ref, asyncio.get_running_loop().time(), claimed=True)
-        self._adopt(work)
-        return work
+    def _register_granted(
+        self, dispatch: Dispatch, token: str, until_s: float, stop: Literal["cancelled", "not yours"] | None
+    ) -> ActiveAttempt:
+        assignment = Assignment(
+            dispatch, self._identity.site, token, self._identity.instance_id, until_s, discard_log, stop
+        )
+        attempt = ActiveAttempt(assignment, dispatch.ref, asyncio.get_running_loop().time(), claimed=True)
+        self._register(attempt)
+        return attempt
 
-    def _end_claimed(self, work: Work) -> None:
+    def _finish_claimed(self, attempt: ActiveAttempt) -> None:
         """Hand the report over to the spool, or drop an attempt that belongs to another worker."""
-        self._leases.release(work)
-        self._open.pop(work.ref, None)
-        if work.ending is None:
-            self._printer.drop(work)
-            self._spawn(forget(self._performer, work.ref))
+        self._leases.release(attempt)
+        self._active.pop(attempt.ref, None)
+        if attempt.result is None:
+            self._log_sender.drop(attempt)
+            self._spawn(clean_up_attempt(self._executor, attempt.ref))
             return
         crash_point("worker.performed")
-        report = work.ending.report(work.ref, work.assignment.token)
-        self._spooled.add(report, work.assignment.boot, work.ending.bytes, self._printer.finish(work))
+        report = attempt.result.to_report(attempt.ref, attempt.assignment.token)
+        self._spooled_reports.add(
+            report, attempt.assignment.instance_id, attempt.result.size_bytes, self._log_sender.finish(attempt)
+        )
 
     # ── the direct way ───────────────────────────────────────────────────────────────────────────────────────────
 
-    def _run_direct(self, work: Work) -> None:
-        self._in_hand.take(work)
-        if not self._running.begin(work, self._end_light):
-            self._start(self._run_heavy(work))
+    def _run_direct(self, attempt: ActiveAttempt) -> None:
+        self._journal.add(attempt)
+        if not self._runner.start_lightweight(attempt, self._finish_lightweight):
+            self._spawn_tracked(self._run_direct_in_task(attempt))
             return
-        self._light.add(work)
-        if len(self._light) == 1:
-            self._none_is_light.clear()
-            self._start(self._accompany())
+        self._lightweight_calls.add(attempt)
+        if len(self._lightweight_calls) == 1:
+            self._no_lightweight_calls.clear()
+            self._spawn_tracked(self._supervise_lightweight())
 
-    def _end_light(self, work: Work) -> None:
-        self._light.discard(work)
-        if not self._light:
-            self._none_is_light.set()
-        self._in_hand.drop(work)
-        self._free(work.order, work)
-        if work.over:
-            self._end_direct(work)
-            self.dispatch()
+    def _finish_lightweight(self, attempt: ActiveAttempt) -> None:
+        self._lightweight_calls.discard(attempt)
+        if not self._lightweight_calls:
+            self._no_lightweight_calls.set()
+        self._journal.remove(attempt)
+        self._release_slots(attempt.dispatch, attempt)
+        if attempt.finished:
+            self._finish_direct(attempt)
+            self.start_pending()
 
-    async def _accompany(self) -> None:
+    async def _supervise_lightweight(self) -> None:
         """Run as long as there are light calls: to cancel this task is to cancel them."""
         try:
-            await self._none_is_light.wait()
+            await self._no_lightweight_calls.wait()
         except asyncio.CancelledError:
-            for work in list(self._light):
-                if work.task is not None:
-                    work.task.cancel()
-            await self._none_is_light.wait()
+            for attempt in list(self._lightweight_calls):
+                if attempt.task is not None:
+                    attempt.task.cancel()
+            await self._no_lightweight_calls.wait()
             raise
 
-    async def _run_heavy(self, work: Work) -> None:
+    async def _run_direct_in_task(self, attempt: ActiveAttempt) -> None:
         """Run a direct call that needs a thread or a process."""
         try:
-            await self._running.perform(work)
+            await self._runner.execute(attempt)
         finally:
-            self._in_hand.drop(work)
-            self._free(work.order, work)
-        self._end_direct(work)
-        self.dispatch()
+            self._journal.remove(attempt)
+            self._release_slots(attempt.dispatch, attempt)
+        self._finish_direct(attempt)
+        self.start_pending()
 
-    def _begin_direct(self, item: WaitingOrder) -> Work:
-        order = item.order
-        assert order.token is not None
-        assignment = Assignment(order, self._who.site, order.token, self._who.boot, None, unheard)
-        began_s = asyncio.get_running_loop().time()
-        work = Work(assignment, item.ref, began_s, claimed=False, bundles=[item.bundle])
-        self._adopt(work)
-        self._look_later()
-        return work
+    def _register_direct(self, item: PendingDispatch) -> ActiveAttempt:
+        dispatch = item.dispatch
+        assert dispatch.token is not None
+        assignment = Assignment(
+            dispatch, self._identity.site, dispatch.token, self._identity.instance_id, None, discard_log
+        )
+        started_s = asyncio.get_running_loop().time()
+        attempt = ActiveAttempt(assignment, item.ref, started_s, claimed=False, batches=[item.batch])
+        self._register(attempt)
+        self._schedule_long_call_poll()
+        return attempt
 
-    def _end_direct(self, work: Work) -> None:
-        if work.claimed:
-            self._end_claimed(work)
-        elif work.asking:
+    def _finish_direct(self, attempt: ActiveAttempt) -> None:
+        if attempt.claimed:
+            self._finish_claimed(attempt)
+        elif attempt.claim_pending:
             return  # the answer to the claim decides the fate of the result
-        elif work.ending is None or work.assignment.stop == "not yours":
-            self._drop_direct(work)
+        elif attempt.result is None or attempt.assignment.stop_reason == "not yours":
+            self._drop_direct(attempt)
         else:
             crash_point("worker.direct-performed")
-            work.printed = self._printer.finish(work)
-            self._direct.add(work)
+            attempt.log_chunks = self._log_sender.finish(attempt)
+            self._direct_reports.add(attempt)
 
-    def _drop_direct(self, work: Work) -> None:
-        self._printer.drop(work)
-        self._open.pop(work.ref, None)
-        bundles, work.bundles = work.bundles, []
-        self._spawn(finish(bundles))
+    def _drop_direct(self, attempt: ActiveAttempt) -> None:
+        self._log_sender.drop(attempt)
+        self._active.pop(attempt.ref, None)
+        batches, attempt.batches = attempt.batches, []
+        self._spawn(ack_finished_deliveries(batches))
 
-    def settled(self, work: Work) -> None:
+    def on_report_confirmed(self, attempt: ActiveAttempt) -> None:
         """Note that the report of a direct call is confirmed."""
-        self._open.pop(work.ref, None)
+        self._active.pop(attempt.ref, None)
 
-    def _look_later(self) -> None:
-        if not self._looking:
-            self._looking = True
-            asyncio.get_running_loop().call_later(_LOOK_S, self._look_for_long_calls)
+    def _schedule_long_call_poll(self) -> None:
+        if not self._long_call_poll_scheduled:
+            self._long_call_poll_scheduled = True
+            asyncio.get_running_loop().call_later(_LONG_CALL_POLL_S, self._poll_long_calls)
 
-    def _look_for_long_calls(self) -> None:
-        self._looking = False
+    def _poll_long_calls(self) -> None:
+        self._long_call_poll_scheduled = False
         now_s = asyncio.get_running_loop().time()
-        for work in list(self._open.values()):
-            if work.claimed or work.asking or work.task is None:
+        for attempt in list(self._active.values()):
+            if attempt.claimed or attempt.claim_pending or attempt.task is None:
                 continue
-            if now_s - work.began_s >= LONG_CALL_S:
-                work.asking = True
-                self._start(self._lease_long_call(work))
+            if now_s - attempt.started_s >= LONG_CALL_S:
+                attempt.claim_pending = True
+                self._spawn_tracked(self._lease_long_call(attempt))
             else:
-                self._look_later()
+                self._schedule_long_call_poll()
 
-    async def _lease_long_call(self, work: Work) -> None:
+    async def _lease_long_call(self, attempt: ActiveAttempt) -> None:
         """Ask for a lease until a scheduler answers; the call goes on meanwhile."""
-        answer = None
-        while answer is None:
-            answer = await self._asking.ask(work.order)
-        work.asking = False
-        bundles, work.bundles = work.bundles, []
-        until_s = answer.claimed_s + work.order.lease_s if isinstance(answer, Granted) else 0.0
-        if isinstance(answer, Granted) and self._leases.in_time(until_s, work.order.lease_s):
-            self._claim_running(work, answer.token, until_s)
+        reply = None
+        while reply is None:
+            reply = await self._claims.claim(attempt.dispatch)
+        attempt.claim_pending = False
+        batches, attempt.batches = attempt.batches, []
+        until_s = reply.claimed_s + attempt.dispatch.lease_s if isinstance(reply, GrantedClaim) else 0.0
+        if isinstance(reply, GrantedClaim) and self._leases.has_time_left(until_s, attempt.dispatch.lease_s):
+            self._claim_running(attempt, reply.token, until_s)
         else:
-            self._lose_running(work)
-        await finish(bundles)
+            self._abandon_running(attempt)
+        await ack_finished_deliveries(batches)
 
-    def _claim_running(self, work: Work, token: str, until_s: float) -> None:
-        work.assignment.token = token
-        work.assignment.lease_until_s = until_s
-        work.claimed = True
-        if work.over:
-            self._end_claimed(work)
+    def _claim_running(self, attempt: ActiveAttempt, token: str, until_s: float) -> None:
+        attempt.assignment.token = token
+        attempt.assignment.lease_until_s = until_s
+        attempt.claimed = True
+        if attempt.finished:
+            self._finish_claimed(attempt)
         else:
-            self._in_hand.drop(work)
-            self._in_hand.take(work)  # the grant has brought another token
-            self._leases.hold(work)
+            self._journal.remove(attempt)
+            self._journal.add(attempt)  # the grant has brought another token
+            self._leases.hold(attempt)
 
-    def _lose_running(self, work: Work) -> None:
-        log.info("stopped a long call: its attempt is another's by now", attempt=str(work.ref))
-        if work.over:
-            self._printer.drop(work)
-            self._open.pop(work.ref, None)
+    def _abandon_running(self, attempt: ActiveAttempt) -> None:
+        log.info("stopped a long call: its attempt is another's by now", attempt=str(attempt.ref))
+        if attempt.finished:
+            self._log_sender.drop(attempt)
+            self._active.pop(attempt.ref, None)
         else:
-            work.stop("not yours")
+            attempt.stop("not yours")
 
     # ── stopping ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def heed_stop(self, stop: Stop) -> None:
+    def handle_stop(self, stop: StopCommand) -> None:
         """Stop an attempt, because its owner says so."""
-        if stop.ref in self._asked:
-            self._asked[stop.ref] = stop.reason
-        work = self._open.get(stop.ref)
-        if work is None or work.over or (stop.reason == "not yours" and not work.claimed):
+        if stop.ref in self._pending_claims:
+            self._pending_claims[stop.ref] = stop.reason
+        attempt = self._active.get(stop.ref)
+        if attempt is None or attempt.finished or (stop.reason == "not yours" and not attempt.claimed):
             return
         log.info("stopping an attempt", attempt=str(stop.ref), reason=stop.reason)
         if stop.reason == "not yours":
-            self._leases.release(work)
-        work.stop(stop.reason)
+            self._leases.release(attempt)
+        attempt.stop(stop.reason)
 
-    def lose(self, work: Work) -> None:
+    def on_lease_expired(self, attempt: ActiveAttempt) -> None:
         """Stop an attempt whose lease is nearly over."""
-        work.stop("not yours")
+        attempt.stop("not yours")
 
-    async def idle(self) -> None:
+    async def wait_until_idle(self) -> None:
         """Wait until no attempt runs; the caller has stopped all new orders before."""
         await self._wait()
 
@@ -455,10 +477,10 @@ class Attempts:
 
         Orders that were not begun go back to their queue.
         """
-        await give_back(self._slots.take_back())
-        for task in list(self._in_question):
+        await requeue_deliveries(self._slots.remove_waiting())
+        for task in list(self._claiming_tasks):
             task.cancel()
-        if self._who.kind is Kind.JOB:
+        if self._identity.kind is TaskKind.JOB:
             self._interrupt()
         try:
             async with asyncio.timeout(grace_s):
@@ -471,9 +493,9 @@ class Attempts:
             await self._wait()
 
     def _interrupt(self) -> None:
-        for work in list(self._open.values()):
-            if work.task is not None and not work.interrupted:
-                work.task.cancel()
+        for attempt in list(self._active.values()):
+            if attempt.task is not None and not attempt.interrupted:
+                attempt.task.cancel()
 
     async def _wait(self) -> None:
         while self._tasks:

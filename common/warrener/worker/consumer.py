@@ -14,71 +14,82 @@ from contextlib import suppress
 import structlog
 
 from warrener.broker.base import Broker, Delivery, Subscription
-from warrener.core.backoff import backoff_s
-from warrener.core.errors import BrokerUnavailable, Forged, InvalidMessage
-from warrener.core.ids import shard_of
-from warrener.core.kinds import Kind
+from warrener.core.backoff import compute_backoff_s
+from warrener.core.errors import BrokerUnavailableError, ForgedMessageError, InvalidMessageError
+from warrener.core.ids import get_run_shard
+from warrener.core.kinds import TaskKind
 from warrener.messages import topology
 from warrener.messages.base import decode
-from warrener.messages.dispatches import DIRECT_FOR, Orders
-from warrener.messages.signing import HEADER, OrderVerifier
+from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch
+from warrener.messages.signing import SIGNATURE_HEADER, DispatchVerifier
 from warrener.messages.topology import CLAIM_HEADER
 from warrener.runtime.crash_points import crash_point
-from warrener.worker.attempts import Attempts
-from warrener.worker.instance import Life
-from warrener.worker.models import Bundle, give_back
-from warrener.worker.slots import Slots
+from warrener.worker.attempts import AttemptManager
+from warrener.worker.instance import WorkerInstance
+from warrener.worker.models import DispatchDelivery, requeue_deliveries
+from warrener.worker.slots import SlotPool
 
-_TAKE_CALLS = 64
-_STOP_PULLING_S = 2.0
-_PATIENCE_CLAIMED_S = 0.05
-_PATIENCE_CALLS_S = 0.5
-_FOR_THE_HEAVY_S = 5.0
-_FIRST_REST_S = 5.0
-_LONGEST_REST_S = 12.0
+_CALL_FETCH_LIMIT = 64
+_PAUSE_TIMEOUT_S = 2.0
+_CLAIMED_SLOT_WAIT_S = 0.05
+_CALL_SLOT_WAIT_S = 0.5
+_MULTI_SLOT_WAIT_S = 5.0
+_INITIAL_BACKOFF_S = 5.0
+_MAX_BACKOFF_S = 12.0
 """Less than 15 s with its spread: schedulers still count the slots of a worker that rests."""
 
 log = structlog.get_logger("warrener.worker")
 
 
-class OrderIntake:
+class DispatchConsumer:
     """The way in of orders."""
 
     def __init__(
-        self, life: Life, broker: Broker, verifier: OrderVerifier, slots: Slots, lost: Callable[[str], None]
+        self,
+        instance: WorkerInstance,
+        broker: Broker,
+        verifier: DispatchVerifier,
+        slots: SlotPool,
+        on_queue_lost: Callable[[str], None],
     ) -> None:
         """`lost` hears of lanes whose queue is gone."""
-        self._life, self._broker, self._verifier, self._slots, self._lost = life, broker, verifier, slots, lost
-        self._who = life.who
-        self._reasons: set[str] = set()
-        self._flowing = asyncio.Event()
-        self._flowing.set()
-        self._turn = asyncio.Lock()
+        self._instance, self._broker, self._verifier, self._slots, self._queue_lost_callback = (
+            instance,
+            broker,
+            verifier,
+            slots,
+            on_queue_lost,
+        )
+        self._identity = instance.identity
+        self._pause_reasons: set[str] = set()
+        self._unpaused = asyncio.Event()
+        self._unpaused.set()
+        self._lock = asyncio.Lock()
         self._subscription: Subscription | None = None
-        self._silences = 0
-        self._resting = False
-        self._called = asyncio.Event()
+        self._unanswered_count = 0
+        self._backing_off = False
+        self._wakeup = asyncio.Event()
 
-    async def run(self, attempts: Attempts, subscribed: Callable[[], None]) -> None:
+    async def run(self, attempts: AttemptManager, subscribed: Callable[[], None]) -> None:
         """Take orders, for ever; replace a subscription that is lost for good."""
-        queues = [topology.orders(lane) for lane in self._who.lanes]
+        queues = [topology.get_dispatch_queue(task_queue) for task_queue in self._identity.task_queues]
         while True:
-            subscription = await self._life.post.persist(
-                lambda: self._broker.subscribe(queues, prefetch=self._prefetch(), lost=self._on_lost)
+            subscription = await self._instance.publisher.retry_until_available(
+                lambda: self._broker.subscribe(queues, prefetch=self._get_prefetch(), on_queue_lost=self._on_lost)
             )  # fmt: skip
             self._subscription = subscription
-            if self._reasons:
+            if self._pause_reasons:
                 await subscription.pause()
             subscribed()
             try:
-                await self._take_from(subscription, attempts)
-            except BrokerUnavailable:
-                await asyncio.sleep(backoff_s(1, self._life.rng, first_s=1, longest_s=1))
+                await self._consume(subscription, attempts)
+            except BrokerUnavailableError:
+                await asyncio.sleep(compute_backoff_s(1, self._instance.rng, initial_s=1, max_s=1))
 
     async def stop(self) -> None:
         """Pull no more orders; those in work here can still be settled."""
         try:
-            async with asyncio.timeout(_STOP_PULLING_S):
+            async with asyncio.timeout(_PAUSE_TIMEOUT_S):
                 await self._pause("stopping")
         except TimeoutError:
             log.warning("the broker did not take the pause; orders that come now are given back")
@@ -88,88 +99,92 @@ class OrderIntake:
         if self._subscription is not None:
             await self._subscription.close()
 
-    def heard(self, answered: bool) -> None:  # noqa: FBT001 - a callback
+    def on_claim_result(self, answered: bool) -> None:  # noqa: FBT001 - a callback
         """Note whether a claim was answered; without answers, stop pulling for a while."""
         if answered:
-            self._silences = 0
-        elif not self._resting:
-            self._resting = True
-            self._called.clear()
-            self._hold("silence")
-            self._life.spawn(self._rest())
+            self._unanswered_count = 0
+        elif not self._backing_off:
+            self._backing_off = True
+            self._wakeup.clear()
+            self._add_pause_reason("silence")
+            self._instance.spawn(self._back_off())
 
-    def again(self) -> None:
+    def cancel_backoff(self) -> None:
         """Rest no longer, because a roll call came: perhaps a scheduler has just started."""
-        self._called.set()
+        self._wakeup.set()
 
     def _on_lost(self, queue: str) -> None:
-        self._lost(queue.removeprefix(topology.orders("").name))
+        self._queue_lost_callback(queue.removeprefix(topology.get_dispatch_queue("").name))
 
-    def _prefetch(self) -> int:
-        if self._who.kind is Kind.CALL:
-            return min(self._slots.most + 32, 500)
-        return min(self._slots.most, 100)
+    def _get_prefetch(self) -> int:
+        if self._identity.kind is TaskKind.CALL:
+            return min(self._slots.max_slots + 32, 500)
+        return min(self._slots.max_slots, 100)
 
-    async def _take_from(self, subscription: Subscription, attempts: Attempts) -> None:
+    async def _consume(self, subscription: Subscription, attempts: AttemptManager) -> None:
         while True:
-            await self._flowing.wait()
-            await self._wait_for_room()
-            await attempts.room_for_reports()
-            limit = _TAKE_CALLS if self._who.kind is Kind.CALL else max(1, self._slots.open)
-            deliveries = await subscription.take(limit)
-            if self._reasons:
-                await subscription.give_back(deliveries)  # taken just before the pause
+            await self._unpaused.wait()
+            await self._wait_for_capacity()
+            await attempts.wait_for_report_capacity()
+            limit = _CALL_FETCH_LIMIT if self._identity.kind is TaskKind.CALL else max(1, self._slots.available)
+            deliveries = await subscription.receive(limit)
+            if self._pause_reasons:
+                await subscription.requeue(deliveries)  # taken just before the pause
                 continue
             for delivery in deliveries:
                 self._accept(delivery, subscription)
-            attempts.dispatch()
+            attempts.start_pending()
 
     def _accept(self, delivery: Delivery, subscription: Subscription) -> None:
         try:
-            orders = self._checked(delivery)
-        except (Forged, InvalidMessage) as error:
-            self._life.spawn(self._park(delivery, subscription, str(error)))
+            message = self._verify_and_decode(delivery)
+        except (ForgedMessageError, InvalidMessageError) as error:
+            self._instance.spawn(self._send_to_dead_letter(delivery, subscription, str(error)))
             return
         crash_point("worker.ordered")
-        home = shard_of(orders.orders[0].run) if orders.home is None else orders.home
-        direct = self._is_direct(delivery, orders)
-        bundle = Bundle(delivery, subscription, home, direct, left=len(orders.orders))
-        self._slots.offer(bundle, orders.orders)
+        report_shard = get_run_shard(message.orders[0].run) if message.home is None else message.home
+        direct = self._is_direct(delivery, message)
+        batch = DispatchDelivery(delivery, subscription, report_shard, direct, remaining=len(message.orders))
+        self._slots.enqueue(batch, message.orders)
 
-    def _checked(self, delivery: Delivery) -> Orders:
-        self._verifier.check(delivery.body, str(delivery.headers.get(HEADER, "")))
-        orders = decode(delivery.kind, delivery.body, Orders)
-        for order in orders.orders:
-            if order.task_kind is not self._who.kind:
-                raise InvalidMessage(
-                    f"an order of kind {order.task_kind} came to {self._who.name}, a worker of kind {self._who.kind}"
+    def _verify_and_decode(self, delivery: Delivery) -> DispatchBatch:
+        self._verifier.verify(delivery.body, str(delivery.headers.get(SIGNATURE_HEADER, "")))
+        message = decode(delivery.kind, delivery.body, DispatchBatch)
+        for dispatch in message.orders:
+            if dispatch.task_kind is not self._identity.kind:
+                raise InvalidMessageError(
+                    f"an order of kind {dispatch.task_kind} came to {self._identity.name}, "
+                    f"a worker of kind {self._identity.kind}"
                 )
-        if self._who.outlives:  # its schedulers know that, and place no copy
+        if self._identity.detached_jobs:  # its schedulers know that, and place no copy
             held = {"on_lost": "hold"}
-            some = [order.model_copy(update=held) if order.on_lost == "retry" else order for order in orders.orders]
-            return orders.model_copy(update={"orders": some})
-        return orders
+            dispatches = [
+                dispatch.model_copy(update=held) if dispatch.on_lost == "retry" else dispatch
+                for dispatch in message.orders
+            ]
+            return message.model_copy(update={"orders": dispatches})
+        return message
 
-    def _is_direct(self, delivery: Delivery, orders: Orders) -> bool:
-        if orders.claim or delivery.redelivered or delivery.headers.get(CLAIM_HEADER) == "1":
+    def _is_direct(self, delivery: Delivery, message: DispatchBatch) -> bool:
+        if message.claim or delivery.redelivered or delivery.headers.get(CLAIM_HEADER) == "1":
             return False
-        return abs(self._life.clock.now() - orders.issued_at) < DIRECT_FOR
+        return abs(self._instance.clock.now() - message.issued_at) < DIRECT_DISPATCH_TTL
 
-    async def _park(self, delivery: Delivery, subscription: Subscription, reason: str) -> None:
-        await self._life.post.park(delivery, reason)
-        await subscription.settle([delivery])
+    async def _send_to_dead_letter(self, delivery: Delivery, subscription: Subscription, reason: str) -> None:
+        await self._instance.publisher.send_to_dead_letter(delivery, reason)
+        await subscription.ack([delivery])
 
     # ── pausing ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _wait_for_room(self) -> None:
-        if self._slots.room.is_set():
+    async def _wait_for_capacity(self) -> None:
+        if self._slots.has_capacity.is_set():
             return
-        patience_s = _PATIENCE_CALLS_S if self._who.kind is Kind.CALL else _PATIENCE_CLAIMED_S
+        timeout_s = _CALL_SLOT_WAIT_S if self._identity.kind is TaskKind.CALL else _CLAIMED_SLOT_WAIT_S
         try:
-            async with asyncio.timeout(patience_s):
-                await self._slots.room.wait()
+            async with asyncio.timeout(timeout_s):
+                await self._slots.has_capacity.wait()
         except TimeoutError:
-            need = self._slots.needed
+            need = self._slots.next_required
             await self._pause("full")
             await self._wait_for_slots(need)
             await self._resume("full")
@@ -181,39 +196,41 @@ class OrderIntake:
         """
         self._slots.expect(need)
         with suppress(TimeoutError):
-            async with asyncio.timeout(_FOR_THE_HEAVY_S):
-                await self._slots.room.wait()
+            async with asyncio.timeout(_MULTI_SLOT_WAIT_S):
+                await self._slots.has_capacity.wait()
         self._slots.expect(1)
-        await self._slots.room.wait()
+        await self._slots.has_capacity.wait()
 
-    async def _rest(self) -> None:
-        self._silences += 1
-        if self._silences == 1:
+    async def _back_off(self) -> None:
+        self._unanswered_count += 1
+        if self._unanswered_count == 1:
             log.warning("no scheduler answers claims; taking no orders for a while")
         await self._pause("silence")
-        rest_s = backoff_s(self._silences, self._life.rng, first_s=_FIRST_REST_S, longest_s=_LONGEST_REST_S)
+        delay_s = compute_backoff_s(
+            self._unanswered_count, self._instance.rng, initial_s=_INITIAL_BACKOFF_S, max_s=_MAX_BACKOFF_S
+        )
         with suppress(TimeoutError):
-            async with asyncio.timeout(rest_s):
-                await self._called.wait()
-        self._resting = False
+            async with asyncio.timeout(delay_s):
+                await self._wakeup.wait()
+        self._backing_off = False
         await self._resume("silence")
 
     async def _pause(self, reason: str) -> None:
-        self._hold(reason)
-        async with self._turn:
+        self._add_pause_reason(reason)
+        async with self._lock:
             if self._subscription is not None:
                 await self._subscription.pause()
-            await give_back(self._slots.take_back())
+            await requeue_deliveries(self._slots.remove_waiting())
 
     async def _resume(self, reason: str) -> None:
-        async with self._turn:
-            self._reasons.discard(reason)
-            if self._reasons:
+        async with self._lock:
+            self._pause_reasons.discard(reason)
+            if self._pause_reasons:
                 return
             if self._subscription is not None:
                 await self._subscription.resume()
-            self._flowing.set()
+            self._unpaused.set()
 
-    def _hold(self, reason: str) -> None:
-        self._reasons.add(reason)
-        self._flowing.clear()
+    def _add_pause_reason(self, reason: str) -> None:
+        self._pause_reasons.add(reason)
+        self._unpaused.clear()

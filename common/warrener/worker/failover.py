@@ -16,25 +16,24 @@ import structlog
 from pydantic import Field, ValidationError
 
 from warrener.core.clock import Clock
-from warrener.core.errors import Fenced
-from warrener.core.field_types import LONGEST_WORD
-from warrener.core.ids import BootId
-from warrener.messages.base import Part
-from warrener.messages.heartbeats import MOST_BESIDE, MOST_ENDED, EndedLife
-from warrener.scheduling.fleet.failover import Silence, pause_s, speaks_for_s
-from warrener.targets.base import KeepersPlace, Words
-from warrener.targets.processes import Process, this_process
-from warrener.targets.processes import lives as process_lives
-from warrener.worker.persistence.spool import FolderSpool
+from warrener.core.errors import FencedError
+from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
+from warrener.core.ids import InstanceId
+from warrener.messages.base import MessageModel
+from warrener.messages.heartbeats import MAX_ENDED_INSTANCES, MAX_STANDBY_HOSTS, EndedInstance
+from warrener.scheduling.fleet.failover import FailoverDetector, get_active_period_s, get_poll_interval_s
+from warrener.targets.base import ActiveWorkerRecord, FailoverStore
+from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive
+from warrener.worker.persistence.spool import DirectorySpool
 
-_LAST_WORDS_S = 3.0
-_LONGER = 10
+_RELEASE_TIMEOUT_S = 3.0
+_MAX_LEASE_FACTOR = 10
 """How many times as long as ours another worker's lease may be: a job could have written there that it is for ever."""
 
 log = structlog.get_logger("warrener.worker")
 
 
-class KeepersWords(Part):
+class ActiveWorkerState(MessageModel):
     """The words of a keeper. `count` changes with each of them, `token` is the number that it has taken."""
 
     token: int = 0
@@ -46,11 +45,11 @@ class KeepersWords(Part):
     """The namespace in which the number of its process means something."""
     left: bool = False
     """Whether it has ended as planned."""
-    lives: list[EndedLife] = Field(default_factory=list, max_length=MOST_ENDED)
+    lives: list[EndedInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
     """The proofs of its life, and of those before it that schedulers may not have heard of."""
 
     @classmethod
-    def read(cls, text: str) -> KeepersWords:
+    def parse(cls, text: str) -> ActiveWorkerState:
         """Read words; those that something has spoilt are nobody's."""
         try:
             return cls.model_validate_json(text)
@@ -58,153 +57,163 @@ class KeepersWords(Part):
             return cls(token=-1)
 
     @property
-    def is_gone(self) -> bool:
+    def has_exited(self) -> bool:
         """Tell whether its process has ended for sure, as this host can tell of its own."""
-        process = Process(*self.process)
-        is_here = self.pids == _pids() and process.boot == this_process().boot
-        return self.left or (is_here and not process_lives(process))
+        process = ProcessIdentity(*self.process)
+        is_local = self.pids == _get_pid_namespace() and process.boot_id == get_current_process().boot_id
+        return self.left or (is_local and not is_alive(process))
 
 
-class Keeper:
+class FailoverCoordinator:
     """Holds the name of a worker at the place of its jobs."""
 
-    def __init__(self, place: KeepersPlace, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
-        self._place, self._clock, self._name = place, clock, name
-        self._said = KeepersWords(host=host, lease_s=lease_s, process=tuple(this_process()), pids=_pids())
-        self._told_s = float("-inf")
-        self._turn = asyncio.Lock()
-        self._beside: Sequence[str] = ()
+    def __init__(self, store: FailoverStore, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
+        self._store, self._clock, self._name = store, clock, name
+        self._record = ActiveWorkerState(
+            host=host, lease_s=lease_s, process=tuple(get_current_process()), pids=_get_pid_namespace()
+        )
+        self._renewed_at_s = float("-inf")
+        self._lock = asyncio.Lock()
+        self._standby_hosts: Sequence[str] = ()
 
-    def may_speak(self) -> bool:
+    def has_valid_lease(self) -> bool:
         """Tell whether no other worker can have taken the name."""
-        return self._clock.boot_s() - self._told_s < speaks_for_s(self._said.lease_s)
+        return self._clock.uptime_s() - self._renewed_at_s < get_active_period_s(self._record.lease_s)
 
-    def hosts_beside(self) -> Sequence[str]:
+    def get_standby_hosts(self) -> Sequence[str]:
         """Return the hosts of the workers that stand by."""
-        return self._beside
+        return self._standby_hosts
 
-    def spool(self, folder: Path) -> FolderSpool:
+    def create_spool(self, directory: Path) -> DirectorySpool:
         """Return a spool whose proofs of lives are also kept at the place."""
-        return _Spool(folder, self)
+        return _FailoverSpool(directory, self)
 
     @asynccontextmanager
-    async def held(self, lost: Callable[[], None] = lambda: None) -> AsyncIterator[None]:
+    async def hold_active_role(self, on_lost: Callable[[], None] = lambda: None) -> AsyncIterator[None]:
         """Stand by until the name is free, and hold it.
 
         If another worker takes it, this calls `lost`, cancels the caller, and raises Fenced.
         """
-        await self._stand_by()
+        await self._wait_as_standby()
         try:
             async with asyncio.TaskGroup() as tasks:
-                telling = tasks.create_task(self._tell_for_ever(lost))
+                renewal = tasks.create_task(self._renew_periodically(on_lost))
                 try:
                     yield
                 finally:
-                    telling.cancel()
-                    await self._leave()
+                    renewal.cancel()
+                    await self._release()
         except BaseExceptionGroup as group:
             if len(group.exceptions) == 1:
                 raise group.exceptions[0] from None
             raise
 
-    async def _stand_by(self) -> None:
+    async def _wait_as_standby(self) -> None:
         """Wait until the name is free, and take it."""
-        silence, told = Silence(), ""
+        silence, logged_host = FailoverDetector(), ""
         while True:
             try:
-                words = await self._place.hear(self._said.host)
-                said = KeepersWords.read(words.said)
-                lease_s = min(said.lease_s, _LONGER * self._said.lease_s)
-                is_gone = not words.token or (said.token == words.token and said.is_gone)
-                silence = silence.after((words.token, words.said))
-                if (is_gone or silence.is_long) and await self._place.take(words.token + 1):
+                active_record = await self._store.read_active_record(self._record.host)
+                record = ActiveWorkerState.parse(active_record.payload)
+                lease_s = min(record.lease_s, _MAX_LEASE_FACTOR * self._record.lease_s)
+                is_gone = not active_record.token or (record.token == active_record.token and record.has_exited)
+                silence = silence.observe((active_record.token, active_record.payload))
+                if (is_gone or silence.is_expired) and await self._store.acquire(active_record.token + 1):
                     break
             except OSError as error:
                 log.warning("the place of the jobs cannot be looked at", worker=self._name, error=str(error))
-                await asyncio.sleep(pause_s(self._said.lease_s))
+                await asyncio.sleep(get_poll_interval_s(self._record.lease_s))
                 continue
-            if said.host != told:
-                log.info("another worker of this name is at work; this one stands by", worker=self._name, on=said.host)
-                told = said.host
-            await asyncio.sleep(pause_s(lease_s))
-        if told:
-            log.warning("taking over the jobs of a worker that does not come back", worker=self._name, was_on=told)
-        if not is_gone and await self._has_changed(words):
-            await asyncio.sleep(speaks_for_s(lease_s))
-        self._said = self._said.model_copy(update={"token": words.token + 1, "lives": said.lives})
+            if record.host != logged_host:
+                log.info(
+                    "another worker of this name is at work; this one stands by", worker=self._name, on=record.host
+                )
+                logged_host = record.host
+            await asyncio.sleep(get_poll_interval_s(lease_s))
+        if logged_host:
+            log.warning(
+                "taking over the jobs of a worker that does not come back", worker=self._name, was_on=logged_host
+            )
+        if not is_gone and await self._has_changed(active_record):
+            await asyncio.sleep(get_active_period_s(lease_s))
+        self._record = self._record.model_copy(update={"token": active_record.token + 1, "lives": record.lives})
 
-    async def _has_changed(self, words: Words) -> bool:
+    async def _has_changed(self, active_record: ActiveWorkerRecord) -> bool:
         """Tell whether the last keeper has spoken a moment before its name was taken."""
         try:
-            return (await self._place.hear("")).said != words.said
+            return (await self._store.read_active_record("")).payload != active_record.payload
         except OSError:
             return True
 
-    async def _tell_for_ever(self, lost: Callable[[], None]) -> None:
+    async def _renew_periodically(self, on_lost: Callable[[], None]) -> None:
         while True:
             try:
-                await self._tell()
-            except Fenced:
-                self._told_s = float("-inf")
-                lost()
-                raise Fenced(
+                await self._renew()
+            except FencedError:
+                self._renewed_at_s = float("-inf")
+                on_lost()
+                raise FencedError(
                     f"another worker is called {self._name}, and has taken over its jobs, because this one was silent:"
                     " it ends. Start it again, and it stands by"
                 ) from None
             except OSError as error:
                 log.warning("the place of the jobs takes no words", worker=self._name, error=str(error))
-            await asyncio.sleep(pause_s(self._said.lease_s))
+            await asyncio.sleep(get_poll_interval_s(self._record.lease_s))
 
-    async def _tell(self) -> None:
-        async with self._turn:
-            self._said = self._said.model_copy(update={"count": self._said.count + 1})
-            began_s = self._clock.boot_s()
-            hosts = await self._place.tell(self._said.model_dump_json())
-            others = (host for host in hosts if host != self._said.host)  # a job may have put any names there
-            self._beside = [host for host in others if host.isprintable() and len(host) <= LONGEST_WORD][:MOST_BESIDE]
-            self._told_s = began_s
+    async def _renew(self) -> None:
+        async with self._lock:
+            self._record = self._record.model_copy(update={"count": self._record.count + 1})
+            started_s = self._clock.uptime_s()
+            hosts = await self._store.write_active_record(self._record.model_dump_json())
+            others = (host for host in hosts if host != self._record.host)  # a job may have put any names there
+            self._standby_hosts = [
+                host for host in others if host.isprintable() and len(host) <= MAX_SHORT_STRING_LENGTH
+            ][:MAX_STANDBY_HOSTS]
+            self._renewed_at_s = started_s
 
-    async def _leave(self) -> None:
+    async def _release(self) -> None:
         """Let another one begin at once."""
-        self._said = self._said.model_copy(update={"left": True})
-        with suppress(TimeoutError, OSError, Fenced):
-            async with asyncio.timeout(_LAST_WORDS_S):
-                await self._tell()
+        self._record = self._record.model_copy(update={"left": True})
+        with suppress(TimeoutError, OSError, FencedError):
+            async with asyncio.timeout(_RELEASE_TIMEOUT_S):
+                await self._renew()
 
-    def lives(self) -> Sequence[EndedLife]:
+    def list_instances(self) -> Sequence[EndedInstance]:
         """Return the proofs of the lives before this one."""
-        return self._said.lives
+        return self._record.lives
 
-    async def keep_life(self, life: EndedLife) -> None:
+    async def save_instance(self, instance: EndedInstance) -> None:
         """Keep the proof of a life at the place."""
-        others = [one for one in self._said.lives if one.boot != life.boot]
-        self._said = self._said.model_copy(update={"lives": [*others, life][-MOST_ENDED:]})
-        await self._tell()
+        others = [saved for saved in self._record.lives if saved.boot != instance.boot]
+        self._record = self._record.model_copy(update={"lives": [*others, instance][-MAX_ENDED_INSTANCES:]})
+        await self._renew()
 
-    def forget_lives(self, boots: Sequence[BootId]) -> None:
+    def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         """Forget the proofs of these lives."""
-        others = [one for one in self._said.lives if one.boot not in boots]
-        self._said = self._said.model_copy(update={"lives": others})
+        others = [saved for saved in self._record.lives if saved.boot not in instance_ids]
+        self._record = self._record.model_copy(update={"lives": others})
 
 
-class _Spool(FolderSpool):
-    def __init__(self, folder: Path, keeper: Keeper) -> None:
-        super().__init__(folder)
-        self._keeper = keeper
+class _FailoverSpool(DirectorySpool):
+    def __init__(self, directory: Path, failover: FailoverCoordinator) -> None:
+        super().__init__(directory)
+        self._failover = failover
 
-    async def lives(self) -> Sequence[EndedLife]:
-        found = {life.boot: life for life in (*self._keeper.lives(), *await super().lives())}
+    async def list_instances(self) -> Sequence[EndedInstance]:
+        found = {
+            instance.boot: instance for instance in (*self._failover.list_instances(), *await super().list_instances())
+        }
         return list(found.values())
 
-    async def keep_life(self, life: EndedLife) -> None:
-        await super().keep_life(life)
-        with suppress(Fenced):  # the worker hears of it soon
-            await self._keeper.keep_life(life)
+    async def save_instance(self, instance: EndedInstance) -> None:
+        await super().save_instance(instance)
+        with suppress(FencedError):  # the worker hears of it soon
+            await self._failover.save_instance(instance)
 
-    async def forget_lives(self, boots: Sequence[BootId]) -> None:
-        await super().forget_lives(boots)
-        self._keeper.forget_lives(boots)
+    async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
+        await super().delete_instances(instance_ids)
+        self._failover.delete_instances(instance_ids)
 
 
-def _pids() -> int:
+def _get_pid_namespace() -> int:
     return os.stat("/proc/self/ns/pid").st_ino  # noqa: PTH116 - a link to no path

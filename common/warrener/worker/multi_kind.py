@@ -15,126 +15,148 @@ from random import Random
 import structlog
 
 from warrener.broker.base import Broker, Delivery
-from warrener.core.errors import InvalidSettings
-from warrener.messages.control import DEMAND_BELIEVED_S, Demand
-from warrener.messages.topology import control
-from warrener.runtime.messaging import listen, read
-from warrener.scheduling.fleet.slot_shifting import SlotBounds, Want, divide, first_division, wrong_bounds
+from warrener.core.errors import InvalidSettingsError
+from warrener.messages.control import DEMAND_TTL_S, SchedulerDemand
+from warrener.messages.topology import get_control_queue
+from warrener.runtime.messaging import consume_forever, decode_deliveries
+from warrener.scheduling.fleet.slot_shifting import (
+    SlotBounds,
+    SlotDemand,
+    check_slot_bounds,
+    divide_slots_evenly,
+    rebalance_slots,
+)
 from warrener.worker.service import WorkerService
 
-SETTLE = timedelta(seconds=3)
+REBALANCE_COOLDOWN = timedelta(seconds=3)
 """The default for the time between two shifts: schedulers and their demand must follow first."""
 
-_LOOK_S = 0.5
+_POLL_INTERVAL_S = 0.5
 
 log = structlog.get_logger("warrener.worker")
 
 
-class Several:
+class MultiKindWorker:
     """A budget of slots, and the workers that share it. Raises InvalidSettings for bounds that cannot be kept."""
 
     def __init__(
         self,
-        lanes: Mapping[str, SlotBounds],
+        task_queues: Mapping[str, SlotBounds],
         budget: int,
         *,
-        settle: timedelta = SETTLE,
+        cooldown: timedelta = REBALANCE_COOLDOWN,
         rng: Random,
         now_s: Callable[[], float] = lambda: asyncio.get_running_loop().time(),
     ) -> None:
-        wrong = wrong_bounds(lanes, budget)
-        if wrong is not None:
-            raise InvalidSettings(f"--kinds, WARRENER_SLOTS: {wrong}")
-        self._lanes, self._settle, self._rng, self._now_s = dict(lanes), settle, rng, now_s
-        self._first = first_division(lanes, budget)
+        problem = check_slot_bounds(task_queues, budget)
+        if problem is not None:
+            raise InvalidSettingsError(f"--kinds, WARRENER_SLOTS: {problem}")
+        self._task_queues, self._cooldown, self._rng, self._now_s = dict(task_queues), cooldown, rng, now_s
+        self._initial_slots = divide_slots_evenly(task_queues, budget)
         self._members: dict[str, WorkerService] = {}
-        self._words: dict[str, tuple[float, Demand]] = {}
+        self._demands: dict[str, tuple[float, SchedulerDemand]] = {}
         self._next_s = float("-inf")
         self._complete = asyncio.Event()
 
-    def slots(self, lane: str) -> tuple[int, int]:
+    def get_slot_bounds(self, task_queue: str) -> tuple[int, int]:
         """Return how many slots a lane has at first, and the most that it may ever have."""
-        return self._first[lane], min(self._lanes[lane].most, sum(self._first.values()))
+        return self._initial_slots[task_queue], min(
+            self._task_queues[task_queue].maximum, sum(self._initial_slots.values())
+        )
 
-    def join(self, lane: str, member: WorkerService) -> None:
+    def join(self, task_queue: str, member: WorkerService) -> None:
         """Let a worker share the budget from now on."""
-        self._members[lane] = member
-        member.slots.freed = self._settle_up
-        if self._members.keys() == self._lanes.keys():
+        self._members[task_queue] = member
+        member.slots.on_freed = self._transfer_free_slots
+        if self._members.keys() == self._task_queues.keys():
             self._complete.set()
 
     async def run(self, broker: Broker) -> None:
         """Move slots for ever, once all workers are there."""
         await self._complete.wait()
-        await asyncio.gather(*(member.up.wait() for member in self._members.values()))
+        await asyncio.gather(*(member.ready.wait() for member in self._members.values()))
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._hear(broker))
-            tasks.create_task(self._look())
+            tasks.create_task(self._consume_demand(broker))
+            tasks.create_task(self._rebalance_periodically())
 
-    async def _hear(self, broker: Broker) -> None:
-        who = next(iter(self._members.values())).who
-        queue = control(f"{who.name}.{who.boot}.demand", "demand")
+    async def _consume_demand(self, broker: Broker) -> None:
+        identity = next(iter(self._members.values())).identity
+        queue = get_control_queue(f"{identity.name}.{identity.instance_id}.demand", "demand")
 
-        async def heed(deliveries: Sequence[Delivery]) -> None:
-            for word in read(deliveries, Demand):
-                self.hear(word)
+        async def handle(deliveries: Sequence[Delivery]) -> None:
+            for demand in decode_deliveries(deliveries, SchedulerDemand):
+                self.record_demand(demand)
 
-        await listen(broker, [queue], heed, rng=self._rng)
+        await consume_forever(broker, [queue], handle, rng=self._rng)
 
-    def hear(self, word: Demand) -> None:
+    def record_demand(self, demand: SchedulerDemand) -> None:
         """Take in the demand of a scheduler."""
         now_s = self._now_s()
-        self._words[word.scheduler] = now_s, word
-        self._words = {name: kept for name, kept in self._words.items() if now_s - kept[0] < DEMAND_BELIEVED_S}
+        self._demands[demand.scheduler] = now_s, demand
+        self._demands = {name: entry for name, entry in self._demands.items() if now_s - entry[0] < DEMAND_TTL_S}
 
-    async def _look(self) -> None:
+    async def _rebalance_periodically(self) -> None:
         while True:
-            self.shift()
-            await asyncio.sleep(_LOOK_S)
+            self.rebalance()
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
-    def shift(self) -> None:
+    def rebalance(self) -> None:
         """Divide the slots anew, if it is time, and move the free ones."""
         now_s = self._now_s()
         if now_s < self._next_s:
             return
-        meant = {lane: member.slots.meant for lane, member in self._members.items()}
-        divided = divide(meant, self._lanes, self._wants(now_s), chance=self._rng.random())
-        if divided == meant:
+        targets = {task_queue: member.slots.target_count for task_queue, member in self._members.items()}
+        divided = rebalance_slots(
+            targets, self._task_queues, self._sum_demands(now_s), random_offset=self._rng.random()
+        )
+        if divided == targets:
             return
-        self._next_s = now_s + self._settle.total_seconds() * self._rng.uniform(1, 1.5)
-        log.info("slots shift to where the backlog is", **{lane: f"{meant[lane]}→{divided[lane]}" for lane in divided})
-        for lane, slots in divided.items():
-            self._members[lane].slots.meant = slots
-        self._settle_up()
-        for lane in divided:
-            if divided[lane] != meant[lane]:
-                self._members[lane].resized()
+        self._next_s = now_s + self._cooldown.total_seconds() * self._rng.uniform(1, 1.5)
+        log.info(
+            "slots shift to where the backlog is",
+            **{task_queue: f"{targets[task_queue]}→{divided[task_queue]}" for task_queue in divided},
+        )
+        for task_queue, slots in divided.items():
+            self._members[task_queue].slots.target_count = slots
+        self._transfer_free_slots()
+        for task_queue in divided:
+            if divided[task_queue] != targets[task_queue]:
+                self._members[task_queue].on_slots_changed()
 
-    def _wants(self, now_s: float) -> dict[str, Want]:
+    def _sum_demands(self, now_s: float) -> dict[str, SlotDemand]:
         """Add up the schedulers' demand for our lanes.
 
         A silent scheduler counts as no demand, and so moves no slot by itself.
         """
-        words = [word for at_s, word in self._words.values() if now_s - at_s < DEMAND_BELIEVED_S]
-        able = {lane: member for lane, member in self._members.items() if member.takes_work}
-        return {lane: _want(lane, words, member.who.site.name) for lane, member in able.items()}
+        demands = [demand for at_s, demand in self._demands.values() if now_s - at_s < DEMAND_TTL_S]
+        accepting = {task_queue: member for task_queue, member in self._members.items() if member.accepts_work}
+        return {
+            task_queue: _sum_queue_demand(task_queue, demands, member.identity.site.name)
+            for task_queue, member in accepting.items()
+        }
 
-    def _settle_up(self) -> None:
+    def _transfer_free_slots(self) -> None:
         """Move the spare slots of lanes to the lanes that should have more."""
-        loose = sum(member.slots.part() for member in self._members.values())
+        spare = sum(member.slots.release_surplus() for member in self._members.values())
         for member in self._members.values():
-            taken = max(0, min(member.slots.meant - member.slots.count, loose))
+            taken = max(0, min(member.slots.target_count - member.slots.count, spare))
             if taken:
-                loose -= taken
+                spare -= taken
                 member.slots.grow(taken)
-                member.resized()
-        assert loose == 0, "what is parted with is meant for somebody"
+                member.on_slots_changed()
+        assert spare == 0, "what is parted with is meant for somebody"
 
 
-def _want(lane: str, words: list[Demand], site: str) -> Want:
-    of_lane = [word.lanes[lane] for word in words if lane in word.lanes]
-    return Want(
-        wanted=max(0, sum(one.in_flight + one.queued - one.elsewhere(site) for one in of_lane)),
-        slots=max((word.slots.get(lane, 0) for word in words), default=0),
-        heaviest=max((one.heaviest for one in of_lane), default=1),
+def _sum_queue_demand(task_queue: str, demands: list[SchedulerDemand], site: str) -> SlotDemand:
+    queue_demands = [demand.lanes[task_queue] for demand in demands if task_queue in demand.lanes]
+    return SlotDemand(
+        wanted=max(
+            0,
+            sum(
+                queue_demand.in_flight + queue_demand.queued - queue_demand.count_pinned_to_other_sites(site)
+                for queue_demand in queue_demands
+            ),
+        ),
+        slots=max((demand.slots.get(task_queue, 0) for demand in demands), default=0),
+        max_task_slots=max((queue_demand.heaviest for queue_demand in queue_demands), default=1),
     )

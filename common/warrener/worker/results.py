@@ -12,22 +12,22 @@ from typing import NamedTuple
 
 from pydantic_core import from_json
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.field_types import LARGEST
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.core.kinds import MAX_OUTPUT_BYTES
-from warrener.messages.reports import Outcome, Report
-from warrener.messages.usage import Progress, Used
+from warrener.messages.reports import AttemptOutcome, AttemptReport
+from warrener.messages.usage import ProgressReport, ResourceUsage
 
-MAX_MESSAGE = 16_000
+MAX_MESSAGE_CHARS = 16_000
 _MAX_TRACEBACK_BYTES = 4096
 _MAX_FRAMES = 200
-_SHOWN = 10
-FIXED_BYTES = 400
-_MEASURED_BYTES = 1_200
-_OURS = str(Path(__file__).parent)
-_HOST_IS_OUT_OF = frozenset(
+_MAX_NESTED_ERRORS = 10
+BASE_REPORT_BYTES = 400
+_USAGE_BYTES = 1_200
+_WORKER_PACKAGE_DIR = str(Path(__file__).parent)
+_HOST_FAULT_ERRNOS = frozenset(
     {
         errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO, errno.ENOMEM, errno.EMFILE, errno.ENFILE,
         errno.ESTALE,
@@ -36,180 +36,202 @@ _HOST_IS_OUT_OF = frozenset(
 """Errors that a host has, whatever work it does."""
 
 
-class Ending(NamedTuple):
+class AttemptResult(NamedTuple):
     """The end of an attempt, before its report has a token."""
 
-    outcome: Outcome
-    cause: Cause | None = None
+    outcome: AttemptOutcome
+    cause: FailureCause | None = None
     message: str = ""
     output: Json = None
     exit_code: int | None = None
     seconds: float = 0.0
     blames_host: bool = False
-    bytes: int = FIXED_BYTES
+    size_bytes: int = BASE_REPORT_BYTES
     """An upper bound of the report's size as JSON."""
-    used: Used | None = None
-    progress: Progress | None = None
+    usage: ResourceUsage | None = None
+    progress: ProgressReport | None = None
 
-    def report(self, ref: AttemptRef, token: str) -> Report:
-        report = Report(
+    def to_report(self, ref: AttemptRef, token: str) -> AttemptReport:
+        report = AttemptReport(
             run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=self.outcome, cause=self.cause,
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
             blames_host=self.blames_host,
         )  # fmt: skip
-        if self.used is None and self.progress is None:
+        if self.usage is None and self.progress is None:
             return report
-        return report.model_copy(update={"used": self.used, "progress": self.progress})
+        return report.model_copy(update={"used": self.usage, "progress": self.progress})
 
 
-def succeeded(output: Json, seconds: float) -> Ending:
+def build_success(output: Json, seconds: float) -> AttemptResult:
     """End with an output; end as failed if the output cannot travel."""
     if output is None or output is True or output is False:
-        return Ending(Outcome.SUCCEEDED, output=output, seconds=seconds)
+        return AttemptResult(AttemptOutcome.SUCCEEDED, output=output, seconds=seconds)
     try:
         raw = json.dumps(output, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
         if len(raw) > MAX_OUTPUT_BYTES:
-            return failed(Cause.ERROR, _too_large(len(raw)), seconds)
-        if twins := _twins(output):
-            return failed(Cause.ERROR, f"the output has two keys that are one in JSON: {twins}", seconds)
+            return build_failure(FailureCause.ERROR, _format_output_too_large(len(raw)), seconds)
+        if duplicate_keys := _find_duplicate_json_keys(output):
+            return build_failure(
+                FailureCause.ERROR, f"the output has two keys that are one in JSON: {duplicate_keys}", seconds
+            )
         # Read back as the scheduler will read it, inside a message: tuples become lists, too deep a nest is refused.
         output = from_json(b"[[[[%b]]]]" % raw)[0][0][0][0]
     except (TypeError, ValueError, RecursionError) as error:
-        sentence = f"the output is not JSON: {error}; return text, numbers, booleans, lists and objects of these"
-        return failed(Cause.ERROR, sentence, seconds)
-    return Ending(Outcome.SUCCEEDED, output=output, seconds=seconds, bytes=FIXED_BYTES + len(raw))
+        message = f"the output is not JSON: {error}; return text, numbers, booleans, lists and objects of these"
+        return build_failure(FailureCause.ERROR, message, seconds)
+    return AttemptResult(
+        AttemptOutcome.SUCCEEDED, output=output, seconds=seconds, size_bytes=BASE_REPORT_BYTES + len(raw)
+    )
 
 
-def _twins(output: object) -> str:
+def _find_duplicate_json_keys(output: object) -> str:
     """Name two keys of a mapping that JSON writes alike, such as 1 and "1": one value would be lost."""
-    left = [output]
-    while left:
-        one = left.pop()
-        if isinstance(one, dict):
-            if not all(type(key) is str for key in one):
-                written: dict[str, object] = {}
-                for key in one:
+    stack = [output]
+    while stack:
+        value = stack.pop()
+        if isinstance(value, dict):
+            if not all(type(key) is str for key in value):
+                keys_by_text: dict[str, object] = {}
+                for key in value:
                     text = key if isinstance(key, str) else json.dumps(key)
-                    if text in written:
-                        return f"{written[text]!r} and {key!r}"
-                    written[text] = key
-            left.extend(one.values())
-        elif isinstance(one, (list, tuple)):
-            left.extend(one)
+                    if text in keys_by_text:
+                        return f"{keys_by_text[text]!r} and {key!r}"
+                    keys_by_text[text] = key
+            stack.extend(value.values())
+        elif isinstance(value, (list, tuple)):
+            stack.extend(value)
     return ""
 
 
-def failed(cause: Cause, message: str, seconds: float, exit_code: int | None = None) -> Ending:
+def build_failure(cause: FailureCause, message: str, seconds: float, exit_code: int | None = None) -> AttemptResult:
     """End as failed, with a sentence for people, cleaned and cut."""
-    text = clean(message)[:MAX_MESSAGE]
-    if type(exit_code) is not int or abs(exit_code) > LARGEST:
+    text = sanitize_text(message)[:MAX_MESSAGE_CHARS]
+    if type(exit_code) is not int or abs(exit_code) > MAX_INT32:
         exit_code = None  # no system has such a one
-    return Ending(Outcome.FAILED, cause, text, None, exit_code, seconds, bytes=FIXED_BYTES + 6 * len(text))
+    return AttemptResult(
+        AttemptOutcome.FAILED, cause, text, None, exit_code, seconds, size_bytes=BASE_REPORT_BYTES + 6 * len(text)
+    )
 
 
-def failed_by(error: BaseException, seconds: float) -> Ending:
+def build_failure_from_error(error: BaseException, seconds: float) -> AttemptResult:
     """End as a performer's exception says: TaskFailed knows its cause, any other is an error with its traceback."""
     try:
-        if isinstance(error, TaskFailed):
-            ending = failed(error.cause, str(error) or f"failed: {error.cause}", seconds, error.exit_code)
-            return ending._replace(blames_host=error.blames_host or _is_the_hosts(error))
-        return failed(Cause.ERROR, told(error), seconds)._replace(blames_host=_is_the_hosts(error))
+        if isinstance(error, TaskFailedError):
+            result = build_failure(error.cause, str(error) or f"failed: {error.cause}", seconds, error.exit_code)
+            return result._replace(blames_host=error.blames_host or _is_host_fault(error))
+        return build_failure(FailureCause.ERROR, format_exception(error), seconds)._replace(
+            blames_host=_is_host_fault(error)
+        )
     except BaseException:  # noqa: BLE001 - an exception is somebody's own class, and what it does when asked is too
-        return failed(Cause.ERROR, f"it raised {type(error).__name__}, which cannot be shown", seconds)
+        return build_failure(FailureCause.ERROR, f"it raised {type(error).__name__}, which cannot be shown", seconds)
 
 
-def told(error: BaseException) -> str:
+def format_exception(error: BaseException) -> str:
     """Write an exception for the author of the function: its message, its cause, and the place where it was raised."""
-    what = _said(error)
+    summary = _format_exception_only(error)
     if isinstance(error, SystemExit | KeyboardInterrupt):
-        what = f"it tried to end the process: {what}"
+        summary = f"it tried to end the process: {summary}"
     if isinstance(error, BaseExceptionGroup):
-        what = "\n".join([what, *(f"  - {_said(one)}" for one in error.exceptions[:_SHOWN])])
-    came_from = "".join(f"\ncaused by {_said(one)}" for one in _causes(error))
-    frames = next(filter(None, map(_frames, [error, *_causes(error)])), "")  # Python's own wrappers have none
-    shown = frames.encode("utf-8", "replace")[-_MAX_TRACEBACK_BYTES:].decode("utf-8", "ignore")
-    text = f"{what}{came_from}"[: MAX_MESSAGE // 2]
-    return f"{text}\n{shown}" if shown else text
+        summary = "\n".join(
+            [summary, *(f"  - {_format_exception_only(nested)}" for nested in error.exceptions[:_MAX_NESTED_ERRORS])]
+        )
+    cause_text = "".join(f"\ncaused by {_format_exception_only(nested)}" for nested in _iter_causes(error))
+    frames = next(
+        filter(None, map(_format_user_frames, [error, *_iter_causes(error)])), ""
+    )  # Python's own wrappers have none
+    traceback_text = frames.encode("utf-8", "replace")[-_MAX_TRACEBACK_BYTES:].decode("utf-8", "ignore")
+    text = f"{summary}{cause_text}"[: MAX_MESSAGE_CHARS // 2]
+    return f"{text}\n{traceback_text}" if traceback_text else text
 
 
-def _said(error: BaseException) -> str:
-    return "".join(line[:MAX_MESSAGE] for line in traceback.format_exception_only(error)).strip()
+def _format_exception_only(error: BaseException) -> str:
+    return "".join(line[:MAX_MESSAGE_CHARS] for line in traceback.format_exception_only(error)).strip()
 
 
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    for _ in range(_SHOWN):
-        came_from = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
-        if came_from is None:
+def _iter_causes(error: BaseException) -> Iterator[BaseException]:
+    for _ in range(_MAX_NESTED_ERRORS):
+        cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+        if cause is None:
             return
-        yield (error := came_from)
+        yield (error := cause)
 
 
-def _frames(error: BaseException) -> str:
+def _format_user_frames(error: BaseException) -> str:
     """Write where an exception was raised, from the function on: the frames of the worker help nobody."""
     frames = traceback.extract_tb(error.__traceback__, limit=-_MAX_FRAMES)
-    theirs = dropwhile(lambda frame: frame.filename.startswith(_OURS), frames)
-    bare = [(frame.filename, frame.lineno or 0, frame.name, frame.line) for frame in theirs]  # without lines of ^^^^
+    user_frames = dropwhile(lambda frame: frame.filename.startswith(_WORKER_PACKAGE_DIR), frames)
+    bare = [
+        (frame.filename, frame.lineno or 0, frame.name, frame.line) for frame in user_frames
+    ]  # without lines of ^^^^
     return "".join(traceback.StackSummary.from_list(bare).format())
 
 
-def _is_the_hosts(error: BaseException) -> bool:
+def _is_host_fault(error: BaseException) -> bool:
     """Tell whether an error, or its cause, is the fault of the host."""
-    seen: BaseException | None = error
+    current: BaseException | None = error
     for _ in range(10):
-        if isinstance(seen, OSError) and seen.errno in _HOST_IS_OUT_OF:
+        if isinstance(current, OSError) and current.errno in _HOST_FAULT_ERRNOS:
             return True
-        seen = seen.__cause__ if seen is not None else None
+        current = current.__cause__ if current is not None else None
     return False
 
 
-def late(ref: AttemptRef, token: str) -> Report:
+def build_late_grant_report(ref: AttemptRef, token: str) -> AttemptReport:
     """Report an attempt whose grant came too late to begin, for example because this process stood still."""
     message = "its worker was held up, and did not begin"
-    return Report(
-        run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=Outcome.FAILED, cause=Cause.LOST,
+    return AttemptReport(
+        run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=AttemptOutcome.FAILED, cause=FailureCause.LOST,
         message=message, begun=False,
     )  # fmt: skip
 
 
-def cancelled(seconds: float, more: str = "") -> Ending:
+def build_cancellation(seconds: float, detail: str = "") -> AttemptResult:
     """End as cancelled, on request."""
-    message = f"cancelled on request; {more}" if more else "stopped on request"
-    return Ending(Outcome.CANCELLED, Cause.CANCELLED, message, seconds=seconds, bytes=FIXED_BYTES + len(message))
+    message = f"cancelled on request; {detail}" if detail else "stopped on request"
+    return AttemptResult(
+        AttemptOutcome.CANCELLED,
+        FailureCause.CANCELLED,
+        message,
+        seconds=seconds,
+        size_bytes=BASE_REPORT_BYTES + len(message),
+    )
 
 
-def with_exits(ending: Ending, exits: str) -> Ending:
+def add_exit_summary(result: AttemptResult, exits: str) -> AttemptResult:
     """Add how the parts of the attempt ended."""
-    if ending.outcome is Outcome.SUCCEEDED:
-        return ending._replace(message=exits, bytes=ending.bytes + 6 * len(exits))
-    return remarked(ending, exits)
+    if result.outcome is AttemptOutcome.SUCCEEDED:
+        return result._replace(message=exits, size_bytes=result.size_bytes + 6 * len(exits))
+    return add_remark(result, exits)
 
 
-def measured(ending: Ending, used: Used | None, progress: Progress | None) -> Ending:
+def add_usage(result: AttemptResult, usage: ResourceUsage | None, progress: ProgressReport | None) -> AttemptResult:
     """Add what an attempt has used, and how far it came."""
-    return ending._replace(used=used, progress=progress, bytes=ending.bytes + _MEASURED_BYTES)
+    return result._replace(usage=usage, progress=progress, size_bytes=result.size_bytes + _USAGE_BYTES)
 
 
-def remarked(ending: Ending, remark: str) -> Ending:
+def add_remark(result: AttemptResult, remark: str) -> AttemptResult:
     """Add a remark to the end of a failed attempt."""
-    if ending.outcome is not Outcome.FAILED:
-        return ending
-    first, line_end, rest = ending.message.partition("\n")
-    message = f"{first}; {remark}{line_end}{rest}"[:MAX_MESSAGE]
-    return ending._replace(message=message, bytes=FIXED_BYTES + 6 * len(message))
+    if result.outcome is not AttemptOutcome.FAILED:
+        return result
+    first, line_end, rest = result.message.partition("\n")
+    message = f"{first}; {remark}{line_end}{rest}"[:MAX_MESSAGE_CHARS]
+    return result._replace(message=message, size_bytes=BASE_REPORT_BYTES + 6 * len(message))
 
 
-def redacted(ending: Ending, redact: Callable[[str], str]) -> Ending:
+def redact_result(result: AttemptResult, redact: Callable[[str], str]) -> AttemptResult:
     """Hide secrets in the message of an ending, whichever part of the worker wrote it."""
-    message = redact(ending.message)[:MAX_MESSAGE]
-    return ending._replace(message=message, bytes=ending.bytes + 6 * max(0, len(message) - len(ending.message)))
+    message = redact(result.message)[:MAX_MESSAGE_CHARS]
+    return result._replace(
+        message=message, size_bytes=result.size_bytes + 6 * max(0, len(message) - len(result.message))
+    )
 
 
-def clean(text: str) -> str:
+def sanitize_text(text: str) -> str:
     """Replace characters that neither JSON in UTF-8 nor a database takes: NUL and halves of surrogate pairs."""
     return text.replace("\0", "\N{REPLACEMENT CHARACTER}").encode("utf-8", "replace").decode()
 
 
-def _too_large(size: int) -> str:
+def _format_output_too_large(size: int) -> str:
     return (
         f"the output has {size:,} bytes as JSON; at most {MAX_OUTPUT_BYTES:,} travel: write the data to a file,"
         " return its path, and stage it"

@@ -8,33 +8,33 @@ from typing import Any
 
 import structlog
 
-from warrener.broker.base import Delivery, Queue
-from warrener.core.errors import InvalidMessage, InvalidSettings
+from warrener.broker.base import Delivery, QueueDeclaration
+from warrener.core.errors import InvalidMessageError, InvalidSettingsError
 from warrener.core.ids import NO_ATTEMPT
-from warrener.core.kinds import Kind
+from warrener.core.kinds import TaskKind
 from warrener.membership.tags import WorkerTag
 from warrener.messages import topology
 from warrener.messages.base import decode
-from warrener.messages.dispatches import Answers
-from warrener.runtime.messaging import listen
-from warrener.worker.attempts import Attempts, Owners
-from warrener.worker.consumer import OrderIntake
-from warrener.worker.control import Control
-from warrener.worker.executor import Performer
-from warrener.worker.host.site_inventory import site_folder_id
-from warrener.worker.host.slot_limiter import Restraint
-from warrener.worker.instance import Life, Manners, World
-from warrener.worker.models import Identity, Work
-from warrener.worker.persistence.instances import Lives
-from warrener.worker.persistence.spool import FolderSpool
-from warrener.worker.protocol.claims import OpenClaims
-from warrener.worker.protocol.heartbeats import Facts, Heartbeats
-from warrener.worker.protocol.leases import Leases
-from warrener.worker.protocol.log_sender import Printer
-from warrener.worker.protocol.reports import DirectReports, SpooledReports
-from warrener.worker.slots import Slots
+from warrener.messages.dispatches import SchedulerReply
+from warrener.runtime.messaging import consume_forever
+from warrener.worker.attempts import AttemptManager, SchedulerChannels
+from warrener.worker.consumer import DispatchConsumer
+from warrener.worker.control import ControlMessageHandler
+from warrener.worker.executor import TaskExecutor
+from warrener.worker.host.site_inventory import get_site_dir_id
+from warrener.worker.host.slot_limiter import SlotLimiter
+from warrener.worker.instance import WorkerConfig, WorkerDependencies, WorkerInstance
+from warrener.worker.models import ActiveAttempt, WorkerIdentity
+from warrener.worker.persistence.instances import InstanceHistory
+from warrener.worker.persistence.spool import DirectorySpool
+from warrener.worker.protocol.claims import ClaimClient
+from warrener.worker.protocol.heartbeats import HeartbeatSender, HeartbeatSources
+from warrener.worker.protocol.leases import LeaseTracker
+from warrener.worker.protocol.log_sender import LogSender
+from warrener.worker.protocol.reports import DirectReportSender, SpooledReportSender
+from warrener.worker.slots import SlotPool
 
-_LAST_WORDS_S = 3.0
+_FINAL_REPORT_TIMEOUT_S = 3.0
 
 log = structlog.get_logger("warrener.worker")
 
@@ -42,71 +42,99 @@ log = structlog.get_logger("warrener.worker")
 class WorkerService:
     """A worker of one kind. Each object runs once: a new life is a new object, with a new boot id."""
 
-    def __init__(self, performer: Performer, who: Identity, world: World, manners: Manners | None = None) -> None:
-        manners = manners or Manners()
-        life = self._life = Life(who, world)
-        kept = world.spool or FolderSpool(who.site.spool(who.name))
-        self.who = who
-        self.up = asyncio.Event()
+    def __init__(
+        self,
+        executor: TaskExecutor,
+        identity: WorkerIdentity,
+        dependencies: WorkerDependencies,
+        config: WorkerConfig | None = None,
+    ) -> None:
+        config = config or WorkerConfig()
+        instance = self._instance = WorkerInstance(identity, dependencies)
+        storage = dependencies.spool or DirectorySpool(identity.site.get_spool_dir(identity.name))
+        self.identity = identity
+        self.ready = asyncio.Event()
         """Set once orders are taken."""
-        self._broker, self._load, self._grace_s = world.broker, world.load, manners.grace_s
-        self.slots = Slots(who.slots, manners.most_slots, world.stock)
-        self._printer = Printer(life)
-        self._lives = Lives(who, kept)
-        self._restraint = Restraint(
-            self.slots, kept, life.clock, thresholds=manners.thresholds, host=world.look_at_host, changed=self.resized
+        self._broker, self._load, self._grace_s = dependencies.broker, dependencies.load, config.grace_s
+        self.slots = SlotPool(identity.slots, config.max_slots, dependencies.resource_pool)
+        self._log_sender = LogSender(instance)
+        self._history = InstanceHistory(identity, storage)
+        self._slot_limiter = SlotLimiter(
+            self.slots,
+            storage,
+            instance.clock,
+            thresholds=config.thresholds,
+            sample_host=dependencies.sample_host,
+            on_change=self.on_slots_changed,
         )
-        self._spooled = SpooledReports(life, kept, performer, self._printer)
-        self._asking = OpenClaims(life)
-        self._leases = Leases(life, performer, self._lives)
-        told = Facts(self.slots, self._restraint, self._spooled.held, world.load, world.attributes)
-        self.heartbeats = Heartbeats(life, self._leases, self._lives, told, manners.lease_s)
-        if world.keeper is not None:
-            self.heartbeats.beside = world.keeper.hosts_beside
-        self._intake = OrderIntake(life, world.broker, world.verifier, self.slots, self.heartbeats.tell_lost)
-        self._direct = DirectReports(life, self._printer, self._settled)
-        owners = Owners(self._asking, self._leases, self._direct, self._spooled, self._printer)
-        self._attempts = Attempts(
-            life, performer, self.slots, owners, in_hand=self._lives.in_hand, heard=self._intake.heard
+        self._spooled_reports = SpooledReportSender(instance, storage, executor, self._log_sender)
+        self._claims = ClaimClient(instance)
+        self._leases = LeaseTracker(instance, executor, self._history)
+        sources = HeartbeatSources(
+            self.slots,
+            self._slot_limiter,
+            self._spooled_reports.iter_held_attempts,
+            dependencies.load,
+            dependencies.attributes,
         )
-        self._control = Control(life, world.verifier, performer, self.heartbeats, self._again)
+        self.heartbeats = HeartbeatSender(instance, self._leases, self._history, sources, config.lease_s)
+        if dependencies.failover is not None:
+            self.heartbeats.get_standby_hosts = dependencies.failover.get_standby_hosts
+        self._consumer = DispatchConsumer(
+            instance, dependencies.broker, dependencies.verifier, self.slots, self.heartbeats.report_lost_queue
+        )
+        self._direct_reports = DirectReportSender(instance, self._log_sender, self._on_report_confirmed)
+        channels = SchedulerChannels(
+            self._claims, self._leases, self._direct_reports, self._spooled_reports, self._log_sender
+        )
+        self._attempts = AttemptManager(
+            instance,
+            executor,
+            self.slots,
+            channels,
+            journal=self._history.journal,
+            on_claim_result=self._consumer.on_claim_result,
+        )
+        self._control = ControlMessageHandler(
+            instance, dependencies.verifier, executor, self.heartbeats, self._resend_all
+        )
 
-    def tag(self) -> WorkerTag:
+    def get_tag(self) -> WorkerTag:
         """Return the worker's tag for gossip."""
-        who, heartbeats = self.who, self.heartbeats
+        identity, heartbeats = self.identity, self.heartbeats
         return WorkerTag(
-            who.kind, heartbeats.state, who.boot, max(0, self.slots.open), self.slots.count,
-            site=who.site.name, load=self._load(), digest=heartbeats.digest,
+            identity.kind, heartbeats.state, identity.instance_id, max(0, self.slots.available), self.slots.count,
+            site=identity.site.name, load=self._load(), digest=heartbeats.digest,
         )  # fmt: skip
 
     def stop(self) -> None:
         """Have `run` end as planned, like a cancellation."""
-        self._life.stopping.set()
+        self._instance.stopping.set()
 
     def drain(self) -> None:
         """Take no more orders, and have `run` end as planned after the last attempt, however long that takes."""
         if self.heartbeats.state == "up":
             self.heartbeats.state = "draining"
-            self._life.spawn(self._drain())
+            self._instance.spawn(self._drain())
 
     async def _drain(self) -> None:
-        log.info("worker drains: it takes no more orders, and ends with its last attempt", worker=self.who.name)
-        self.heartbeats.answer_roll_call()
-        await self._intake.stop()
-        await self._attempts.idle()
-        await self._direct.drain()
-        await self._spooled.drain()
+        log.info("worker drains: it takes no more orders, and ends with its last attempt", worker=self.identity.name)
+        self.heartbeats.trigger()
+        await self._consumer.stop()
+        await self._attempts.wait_until_idle()
+        await self._direct_reports.drain()
+        await self._spooled_reports.drain()
         self.stop()
 
-    def resized(self) -> None:
+    def on_slots_changed(self) -> None:
         """Tell the schedulers that more or fewer slots may be filled, and start the orders that fit now."""
-        self.heartbeats.answer_roll_call()
-        self._attempts.dispatch()
+        self.heartbeats.trigger()
+        self._attempts.start_pending()
 
     @property
-    def takes_work(self) -> bool:
+    def accepts_work(self) -> bool:
         """Whether it may be given work at all: it neither drains nor is drained."""
-        return self.heartbeats.state == "up" and self._restraint.limit != 0
+        return self.heartbeats.state == "up" and self._slot_limiter.limit != 0
 
     async def run(self) -> None:
         """Work until stopped or cancelled; a second cancellation ends it at once, as a crash would.
@@ -114,125 +142,144 @@ class WorkerService:
         Raises InvalidSettings when another worker has its name.
         """
         async with asyncio.TaskGroup() as group:
-            self._life.begin(group)
-            parts = [group.create_task(self._start())]
+            self._instance.attach_task_group(group)
+            tasks = [group.create_task(self._start())]
             try:
-                await self._life.stopping.wait()
+                await self._instance.stopping.wait()
             except asyncio.CancelledError:
                 # Here, too, the children go on until they have said their last words.
                 # A task of its own: in one that was cancelled, early Pythons 3.11 end no time-out as TimeoutError.
-                await asyncio.create_task(self._end(parts))
+                await asyncio.create_task(self._shut_down(tasks))
                 raise
-            await self._end(parts)
-        if self._control.name_taken:
-            raise InvalidSettings(self._control.name_taken)
+            await self._shut_down(tasks)
+        if self._control.duplicate_name_error:
+            raise InvalidSettingsError(self._control.duplicate_name_error)
 
     async def _start(self) -> None:
-        who = self.who
-        log.info("worker starts", worker=who.name, boot=who.boot, kind=str(who.kind), slots=who.slots)
+        identity = self.identity
+        log.info(
+            "worker starts",
+            worker=identity.name,
+            boot=identity.instance_id,
+            kind=str(identity.kind),
+            slots=identity.slots,
+        )
         try:
-            await self._lives.load()
-            await self._restraint.load()
-            await self._spooled.load()
+            await self._history.load()
+            await self._slot_limiter.load()
+            await self._spooled_reports.load()
         except OSError as error:
-            raise InvalidSettings(
-                f"WARRENER_SITE_ROOT: the spool of {who.name} below {who.site.root} cannot be used: {error}"
+            raise InvalidSettingsError(
+                f"WARRENER_SITE_ROOT: the spool of {identity.name} below {identity.site.root} cannot be used: {error}"
             ) from error
-        if who.kind is not Kind.CALL:  # a user's worker may have files of its own, if any
-            self.heartbeats.site_folder = await asyncio.to_thread(site_folder_id, who.site.root)
+        if identity.kind is not TaskKind.CALL:  # a user's worker may have files of its own, if any
+            self.heartbeats.site_dir_id = await asyncio.to_thread(get_site_dir_id, identity.site.root)
         # Before any step that needs the broker: the attempts of an earlier life are held, and fenced, also without one.
-        self.heartbeats.knows_all = await self._attempts.recover()
-        async with asyncio.TaskGroup() as parts:
-            parts.create_task(self._spooled.keep())
-            parts.create_task(self._spooled.send())
-            parts.create_task(self._leases.fence(self._attempts.lose))
-            parts.create_task(self._printer.send())
-            parts.create_task(self._restraint.watch())
-            parts.create_task(self._listen([topology.answers(who.name)], self._on_answers))
-            parts.create_task(self._listen([topology.control_of_worker(who.name, who.boot)], self._control.heed))
-            parts.create_task(self._announce())
-            parts.create_task(_unending(lambda: self._intake.run(self._attempts, self.up.set)))
+        self.heartbeats.recovery_complete = await self._attempts.recover()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._spooled_reports.run_writer())
+            tasks.create_task(self._spooled_reports.run_sender())
+            tasks.create_task(self._leases.enforce_expiry(self._attempts.on_lease_expired))
+            tasks.create_task(self._log_sender.run())
+            tasks.create_task(self._slot_limiter.watch())
+            tasks.create_task(self._listen([topology.get_reply_queue(identity.name)], self._on_reply_deliveries))
+            tasks.create_task(
+                self._listen(
+                    [topology.get_worker_control_queue(identity.name, identity.instance_id)],
+                    self._control.handle_deliveries,
+                )
+            )
+            tasks.create_task(self._run_heartbeats())
+            tasks.create_task(_run_forever(lambda: self._consumer.run(self._attempts, self.ready.set)))
 
-    async def _announce(self) -> None:
+    async def _run_heartbeats(self) -> None:
         """Send heartbeats for ever, once the queues for their answers exist."""
-        who = self.who
-        own = [topology.answers(who.name), *(topology.orders(lane) for lane in who.lanes), topology.PARKED_QUEUE]
-        await self._life.post.persist(lambda: self._broker.declare(own))
-        await self.heartbeats.beat()
+        identity = self.identity
+        queues = [
+            topology.get_reply_queue(identity.name),
+            *(topology.get_dispatch_queue(task_queue) for task_queue in identity.task_queues),
+            topology.DEAD_LETTER_QUEUE,
+        ]
+        await self._instance.publisher.retry_until_available(lambda: self._broker.declare(queues))
+        await self.heartbeats.run()
 
-    async def _end(self, parts: list[asyncio.Task[None]]) -> None:
+    async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
         """Stop in order: no new work, then the ends of attempts, their reports, and a last heartbeat."""
-        log.info("worker stops", worker=self.who.name)
+        log.info("worker stops", worker=self.identity.name)
         self.heartbeats.state = "draining"
-        self.heartbeats.answer_roll_call()
+        self.heartbeats.trigger()
         try:
-            await self._intake.stop()
+            await self._consumer.stop()
             await self._attempts.close(self._grace_s)
-            await self._last_words()
+            await self._send_final_reports()
         finally:
-            await self._life.end(parts)
-            await self._intake.close()
-        log.info("worker stopped", worker=self.who.name)
+            await self._instance.cancel_tasks(tasks)
+            await self._consumer.close()
+        log.info("worker stopped", worker=self.identity.name)
 
-    async def _last_words(self) -> None:
+    async def _send_final_reports(self) -> None:
         try:
-            async with asyncio.timeout(_LAST_WORDS_S):
-                await self._direct.drain()
-                await self._spooled.drain()
-                await self._printer.flush()  # of jobs that go on without this worker
+            async with asyncio.timeout(_FINAL_REPORT_TIMEOUT_S):
+                await self._direct_reports.drain()
+                await self._spooled_reports.drain()
+                await self._log_sender.flush()  # of jobs that go on without this worker
                 self.heartbeats.state = "leaving"
-                await self._lives.leave()
+                await self._history.mark_graceful_exit()
                 await self.heartbeats.send_heartbeat()
         except TimeoutError:
             log.warning("not everything could be reported; the spool is sent again at the next start")
 
-    async def _listen(self, queues: Sequence[Queue], heed: Callable[[Sequence[Delivery]], Awaitable[None]]) -> None:
-        await listen(self._broker, queues, heed, rng=self._life.rng, away=self._life.post.say_away)
+    async def _listen(
+        self, queues: Sequence[QueueDeclaration], handler: Callable[[Sequence[Delivery]], Awaitable[None]]
+    ) -> None:
+        await consume_forever(
+            self._broker, queues, handler, rng=self._instance.rng, on_unavailable=self._instance.publisher.log_outage
+        )
 
-    async def _on_answers(self, deliveries: Sequence[Delivery]) -> None:
+    async def _on_reply_deliveries(self, deliveries: Sequence[Delivery]) -> None:
         for delivery in deliveries:
             try:
-                answers = decode(delivery.kind, delivery.body, Answers)
-            except InvalidMessage as error:
-                await self._life.post.park(delivery, str(error))
+                reply = decode(delivery.kind, delivery.body, SchedulerReply)
+            except InvalidMessageError as error:
+                await self._instance.publisher.send_to_dead_letter(delivery, str(error))
             else:
-                await self._heed(answers)
+                await self._handle_reply(reply)
 
-    async def _heed(self, answers: Answers) -> None:
-        if answers.boot == self.who.boot:
-            self._asking.heed(answers)
-            for extension in answers.extensions:
-                self.heartbeats.heed(extension)
-        if not self.heartbeats.believes(answers):
+    async def _handle_reply(self, reply: SchedulerReply) -> None:
+        if reply.boot == self.identity.instance_id:
+            self._claims.handle_reply(reply)
+            for extension in reply.extensions:
+                self.heartbeats.handle_extension(extension)
+        if not self.heartbeats.is_authentic(reply):
             log.debug("ignored an answer that no scheduler can have sent")
             return
-        if answers.boot == self.who.boot and answers.proof is not None:
-            self._life.spawn(self._lives.prove(NO_ATTEMPT, answers.proof))
-        if answers.boot == self.who.boot and answers.limit is not None:
-            await self._restraint.heed(answers.limit)
-        for receipt in answers.receipts:
-            self._spooled.heed(receipt.ref)
-        for stop in answers.stops:
-            self._attempts.heed_stop(stop)
+        if reply.boot == self.identity.instance_id and reply.proof is not None:
+            self._instance.spawn(self._history.save_token(NO_ATTEMPT, reply.proof))
+        if reply.boot == self.identity.instance_id and reply.limit is not None:
+            await self._slot_limiter.apply_limit(reply.limit)
+        for receipt in reply.receipts:
+            self._spooled_reports.handle_receipt(receipt.ref)
+        for stop in reply.stops:
+            self._attempts.handle_stop(stop)
 
-    def _again(self) -> None:
+    def _resend_all(self) -> None:
         """Say everything once more: a restarted scheduler has lost the answers of its earlier life."""
-        self._asking.again()
-        self._intake.again()
-        self._spooled.again()
+        self._claims.resend_all()
+        self._consumer.cancel_backoff()
+        self._spooled_reports.resend_all()
 
-    def _settled(self, work: Work) -> None:
-        self._attempts.settled(work)
+    def _on_report_confirmed(self, attempt: ActiveAttempt) -> None:
+        self._attempts.on_report_confirmed(attempt)
 
 
-async def _unending(what: Callable[[], Coroutine[Any, Any, None]]) -> None:
+async def _run_forever(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Run work that must never end by itself; raises when it does.
 
     A task group ignores a child that cancels itself, and the worker would beat on and take nothing.
     """
     task = asyncio.current_task()
     try:
-        await what()
+        await run()
     except asyncio.CancelledError:
         if task is None or task.cancelling():
             raise

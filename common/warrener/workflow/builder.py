@@ -25,10 +25,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Self
 
 import yaml
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.run_states import SoFar
-from warrener.workflow.loader import plain_value, read_workflow
-from warrener.workflow.planning.definition import Definition
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.run_states import InterimRunResult
+from warrener.workflow.loader import load_workflow, parse_plain_scalar
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 if TYPE_CHECKING:
     from warrener.core.json_utils import Json
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 _ESCAPES = {"\\": "\\\\", "'": "\\'", "{": "\\x7b", "}": "\\x7d", "\n": "\\n", "\r": "\\r"}
 """Letters of a text that need another form inside a template's quotes; line ends would all become alike there."""
-_WORD = re.compile(r"[A-Za-z_][A-Za-z0-9_]*", re.ASCII)
+_IDENTIFIER_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_]*", re.ASCII)
 
 
 class Reference:
@@ -56,7 +56,7 @@ class Reference:
         self._expression = expression
 
     def __getitem__(self, key: str | int) -> Reference:
-        return Reference(self._expression + step(key))
+        return Reference(self._expression + format_accessor(key))
 
     def __iter__(self) -> Any:  # without this, Python would iterate by __getitem__ for ever
         raise TypeError(f"{self} is known only when the task runs; it cannot be iterated")
@@ -74,65 +74,65 @@ class Reference:
         return hash(self._expression)
 
     def __eq__(self, other: object) -> Reference:  # type: ignore[override]
-        return self._compared("==", other)
+        return self._build_binary("==", other)
 
     def __ne__(self, other: object) -> Reference:  # type: ignore[override]
-        return self._compared("!=", other)
+        return self._build_binary("!=", other)
 
     def __lt__(self, other: Reference | Json) -> Reference:
-        return self._compared("<", other)
+        return self._build_binary("<", other)
 
     def __le__(self, other: Reference | Json) -> Reference:
-        return self._compared("<=", other)
+        return self._build_binary("<=", other)
 
     def __gt__(self, other: Reference | Json) -> Reference:
-        return self._compared(">", other)
+        return self._build_binary(">", other)
 
     def __ge__(self, other: Reference | Json) -> Reference:
-        return self._compared(">=", other)
+        return self._build_binary(">=", other)
 
     def __and__(self, other: Reference | bool) -> Reference:
-        return self._compared("and", other)
+        return self._build_binary("and", other)
 
     def __or__(self, other: Reference | bool) -> Reference:
-        return self._compared("or", other)
+        return self._build_binary("or", other)
 
     def __invert__(self) -> Reference:
         return Reference(f"(not {self._expression})")
 
-    def _compared(self, how: str, other: object) -> Reference:
-        return Reference(f"({self._expression} {how} {_written(other)})")
+    def _build_binary(self, operator: str, other: object) -> Reference:
+        return Reference(f"({self._expression} {operator} {_format_literal(other)})")
 
 
-def step(key: str | int) -> str:
+def format_accessor(key: str | int) -> str:
     """Write the way into a value."""
     if isinstance(key, int):
         return f"[{key}]"
-    return f".{key}" if _WORD.fullmatch(key) else f"[{_quoted(key)}]"
+    return f".{key}" if _IDENTIFIER_PATTERN.fullmatch(key) else f"[{_quote_string(key)}]"
 
 
-def _written(value: Any) -> str:
+def _format_literal(value: Any) -> str:
     """Write a value inside an expression."""
     if isinstance(value, Reference):
         return value._expression  # noqa: SLF001 - of the same class
     if isinstance(value, str):
-        return _quoted(value)
+        return _quote_string(value)
     if isinstance(value, (list, tuple)):
-        return f"[{', '.join(map(_written, value))}]"
+        return f"[{', '.join(map(_format_literal, value))}]"
     if value is None or isinstance(value, (bool, int, float)):
         return repr(value).lower()  # none, true, false, or a number
     raise TypeError(f"an expression cannot hold {value!r}; it knows text, numbers, true, false, null and lists")
 
 
-def _quoted(text: str) -> str:
-    return f"'{''.join(_ESCAPES.get(letter, letter) for letter in text)}'"
+def _quote_string(text: str) -> str:
+    return f"'{''.join(_ESCAPES.get(char, char) for char in text)}'"
 
 
 class Edge(NamedTuple):
     """A need with a condition: `needs=[fetch.failed]`."""
 
     task: Task
-    how: Mapping[str, Json]
+    condition: Mapping[str, Json]
 
 
 @dataclass(frozen=True, eq=False)
@@ -205,17 +205,17 @@ class Task:
     @property
     def output(self) -> Reference:
         """The task's output; using it in another task makes that task wait for this one."""
-        return Reference(f"tasks{step(self.name)}.output")
+        return Reference(f"tasks{format_accessor(self.name)}.output")
 
     @property
     def state(self) -> Reference:
         """The state in which the task ended, for tasks that name it in `needs`."""
-        return Reference(f"tasks{step(self.name)}.state")
+        return Reference(f"tasks{format_accessor(self.name)}.state")
 
     @property
     def states(self) -> Reference:
         """The states in which the items of a map ended, in their order."""
-        return Reference(f"tasks{step(self.name)}.states")
+        return Reference(f"tasks{format_accessor(self.name)}.states")
 
     @property
     def failed(self) -> Edge:
@@ -246,16 +246,16 @@ class Task:
         """Return a need that goes on only if this switch chooses one of these cases."""
         return Edge(self, {"case": names[0] if len(names) == 1 else list(names)})
 
-    def fields(self) -> dict[str, Json]:
+    def to_dict(self) -> dict[str, Json]:
         """Return the fields of the task as YAML has them under its name."""
-        said = {"class": self.task_class} | {name: getattr(self, name) for name in _FIELDS}
+        values = {"class": self.task_class} | {name: getattr(self, name) for name in _TASK_FIELDS}
         needs = self.needs if isinstance(self.needs, (str, Mapping)) else list(self.needs or ())
-        return {name: _json(value) for name, value in said.items() if value is not None} | (
-            {"needs": _json(needs)} if needs else {}
+        return {name: _to_json(value) for name, value in values.items() if value is not None} | (
+            {"needs": _to_json(needs)} if needs else {}
         )
 
 
-_FIELDS = (
+_TASK_FIELDS = (
     "description", "join", "when", "recovers", "allow_failure", "for_each", "delay", "approve", "adds", "repeat",
     "cleanup", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
     "expect", "retry", "on_lost", "on_site_lost", "limits", "site", "requires", "prefer", "spread", "together",
@@ -264,7 +264,7 @@ _FIELDS = (
 )  # fmt: skip
 
 
-class _References(Mapping[str, Reference]):
+class _ReferenceMap(Mapping[str, Reference]):
     """References by name: `params["year"]`."""
 
     def __init__(self, root: str, names: Iterable[str]) -> None:
@@ -273,7 +273,7 @@ class _References(Mapping[str, Reference]):
     def __getitem__(self, name: str) -> Reference:
         if name not in self._names:
             raise KeyError(f"{self._root} has no {name!r}; it has {', '.join(self._names) or 'nothing'}")
-        return Reference(self._root + step(name))
+        return Reference(self._root + format_accessor(name))
 
     def __iter__(self) -> Any:
         return iter(self._names)
@@ -310,23 +310,39 @@ class Workflow:
         calendars: Mapping[str, Any] | None = None,
     ) -> None:
         self.name = name
-        self.params = _References("params", params or {})
+        self.params = _ReferenceMap("params", params or {})
         """References to the parameters, by name."""
-        self.run = _References("run", ("id", "logical_time", "owner", "workflow", *SoFar._fields))
+        self.run = _ReferenceMap("run", ("id", "logical_time", "owner", "workflow", *InterimRunResult._fields))
         """References to the facts of a run."""
         self.item = Reference("item")
         """The item of a task with `for_each`, unless that gives it another name by `as`."""
         self.attempt = Reference("attempt")
         """The number of a task's attempt, from 1."""
-        self._top = {"workflow": name, "version": version, "description": description, "params": params, "site": site,
-                     "values": values, "values_for": values_for, "code": code, "notify": notify,
-                     "on_failure": on_failure, "max_parallel": max_parallel, "groups": groups, "class": task_class,
-                     "concurrency": concurrency, "schedule": schedule, "calendars": calendars, "on": on,
-                     "awaits": awaits, "datasets": datasets}  # fmt: skip
+        self._header = {
+            "workflow": name,
+            "version": version,
+            "description": description,
+            "params": params,
+            "site": site,
+            "values": values,
+            "values_for": values_for,
+            "code": code,
+            "notify": notify,
+            "on_failure": on_failure,
+            "max_parallel": max_parallel,
+            "groups": groups,
+            "class": task_class,
+            "concurrency": concurrency,
+            "schedule": schedule,
+            "calendars": calendars,
+            "on": on,
+            "awaits": awaits,
+            "datasets": datasets,
+        }
         self._defaults = defaults
         self._tasks: dict[str, Task] = {}
-        self._closing: list[Task] = []
-        self._read: Mapping[str, Any] = {}  # for its order, its empty fields, and the workflows within it
+        self._finally_tasks: list[Task] = []
+        self._loaded: Mapping[str, Any] = {}  # for its order, its empty fields, and the workflows within it
 
     def __repr__(self) -> str:
         """Show its name, and how many tasks it has."""
@@ -339,14 +355,18 @@ class Workflow:
         Written back, it has the same digest. The files that it names beside it become a part of it.
         """
         if isinstance(path_or_text, str) and "\n" not in path_or_text and path_or_text.endswith((".yaml", ".yml")):
-            raise InvalidWorkflow([f"a str is the text of a workflow; for a file, give Path({path_or_text[:200]!r})"])
-        read = read_workflow(path_or_text).definition
-        top = {name: value for name, value in read.items() if name not in ("workflow", "workflows", "tasks", "finally")}
-        workflow = cls(read["workflow"], **_as_keywords(top))
-        workflow._read = read
-        for name, fields in read["tasks"].items():
-            workflow.task(name, **_as_keywords(fields))
-        workflow.finally_(*(workflow.tasks[name] for name in read.get("finally", ())))
+            raise InvalidWorkflowError(
+                [f"a str is the text of a workflow; for a file, give Path({path_or_text[:200]!r})"]
+            )
+        loaded = load_workflow(path_or_text).definition
+        header = {
+            name: value for name, value in loaded.items() if name not in ("workflow", "workflows", "tasks", "finally")
+        }
+        workflow = cls(loaded["workflow"], **_to_keywords(header))
+        workflow._loaded = loaded
+        for name, fields in loaded["tasks"].items():
+            workflow.task(name, **_to_keywords(fields))
+        workflow.finally_(*(workflow.tasks[name] for name in loaded.get("finally", ())))
         return workflow
 
     @property
@@ -361,13 +381,13 @@ class Workflow:
     def add(self, task: Task) -> Task:
         """Add a task; raises InvalidWorkflow if the name is taken."""
         if task.name in self._tasks:
-            raise InvalidWorkflow([f"tasks.{task.name}: the workflow has a task of this name; choose another"])
+            raise InvalidWorkflowError([f"tasks.{task.name}: the workflow has a task of this name; choose another"])
         self._tasks[task.name] = task
         return task
 
     def finally_(self, *tasks: Task) -> None:
         """Let these tasks begin once all others have ended, whatever happened."""
-        self._closing.extend(tasks)
+        self._finally_tasks.extend(tasks)
 
     def call(
         self,
@@ -386,7 +406,9 @@ class Workflow:
         (`retry`, `timeout`, …). An argument named like one of these parameters needs `wf.task(…, call={…})`.
         """
         call = {"function": function} | ({"args": args} if args else {}) | ({"once": True} if once else {})
-        return self.task(name or self._free_name(function.rpartition(".")[2]), call=call, needs=needs, **(task or {}))
+        return self.task(
+            name or self._make_unique_name(function.rpartition(".")[2]), call=call, needs=needs, **(task or {})
+        )
 
     def switch(
         self, name: str, on: Reference | str | None = None, *, cases: Mapping[Any, str], default: str | None = None,
@@ -397,12 +419,14 @@ class Workflow:
         `cases` has the name of a case for each value of `on`; without `on`, for each condition, and the first true one
         is chosen. Tasks follow with `needs=[choice.case("large")]`.
         """
-        named = {_key(value): case for value, case in cases.items()}
-        said = {"on": on, "cases": named, "default": default}
-        return self.task(name, switch={field: value for field, value in said.items() if value is not None}, **fields)
+        named = {_format_case_key(value): case for value, case in cases.items()}
+        switch_fields = {"on": on, "cases": named, "default": default}
+        return self.task(
+            name, switch={field: value for field, value in switch_fields.items() if value is not None}, **fields
+        )
 
-    def _free_name(self, wanted: str) -> str:
-        base = wanted.strip("_") or "call"
+    def _make_unique_name(self, preferred: str) -> str:
+        base = preferred.strip("_") or "call"
         name, n = base, 1
         while name in self._tasks:
             n += 1
@@ -411,70 +435,77 @@ class Workflow:
 
     def definition(self) -> dict[str, Json]:
         """Return the definition, as YAML has it; raises InvalidWorkflow if two workflows within it share a name."""
-        return self._definition(())
+        return self._build_definition(())
 
-    def _definition(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
+    def _build_definition(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
         if self in outer:
-            raise InvalidWorkflow([f"workflows.{self.name}: runs itself in a circle; use repeat or for_each"])
-        top: dict[str, Json] = _json({**self._read, **{name: value for name, value in self._top.items() if value}})
+            raise InvalidWorkflowError([f"workflows.{self.name}: runs itself in a circle; use repeat or for_each"])
+        header: dict[str, Json] = _to_json(
+            {**self._loaded, **{name: value for name, value in self._header.items() if value}}
+        )
         if self._defaults:
-            top["defaults"] = _json(self._defaults)
-        if inner := self._inner_definitions((*outer, self)):
-            top["workflows"] = inner
-        if self._closing:
-            top["finally"] = _json(self._closing)
-        read = top.get("tasks", {})
-        return {**top, "tasks": {name: read.get(name, {}) | task.fields() for name, task in self._tasks.items()}}
+            header["defaults"] = _to_json(self._defaults)
+        if inner := self._build_sub_workflows((*outer, self)):
+            header["workflows"] = inner
+        if self._finally_tasks:
+            header["finally"] = _to_json(self._finally_tasks)
+        loaded_tasks = header.get("tasks", {})
+        return {
+            **header,
+            "tasks": {name: loaded_tasks.get(name, {}) | task.to_dict() for name, task in self._tasks.items()},
+        }
 
-    def _inner_definitions(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
+    def _build_sub_workflows(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
         """Return the workflows that the tasks run, and those that these run in turn."""
-        found: dict[str, Json] = _json(self._read.get("workflows", {}))
+        found: dict[str, Json] = _to_json(self._loaded.get("workflows", {}))
         children = (task.workflow for task in self._tasks.values() if isinstance(task.workflow, Workflow))
         for child in dict.fromkeys(children):
-            inner = child._definition(outer)  # noqa: SLF001 - of the same class
+            inner = child._build_definition(outer)  # noqa: SLF001 - of the same class
             for name, body in (*inner.pop("workflows", {}).items(), (inner.pop("workflow"), inner)):
                 if repr(found.setdefault(name, body)) != repr(body):  # order counts, and 1 is not true
-                    raise InvalidWorkflow([f"workflows.{name}: two different workflows have this name; rename one"])
+                    raise InvalidWorkflowError(
+                        [f"workflows.{name}: two different workflows have this name; rename one"]
+                    )
         return found
 
-    def parse(self) -> Definition:
+    def parse(self) -> WorkflowDefinition:
         """Check the workflow; raises InvalidWorkflow with all its problems."""
-        return Definition.parse(self.definition())
+        return WorkflowDefinition.parse(self.definition())
 
     def to_yaml(self) -> str:
         """Write the workflow as YAML."""
-        return as_yaml(self.definition())
+        return dump_yaml(self.definition())
 
 
-def _as_keywords(fields: Mapping[str, Any]) -> dict[str, Any]:
+def _to_keywords(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {"task_class" if name == "class" else name: value for name, value in fields.items()}
 
 
-def as_yaml(definition: Mapping[str, Json]) -> str:
+def dump_yaml(definition: Mapping[str, Json]) -> str:
     """Write a definition as YAML."""
     return yaml.dump(
         definition, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100, default_flow_style=False
     )
 
 
-def _key(value: Any) -> str:
+def _format_case_key(value: Any) -> str:
     """Write the value of a case as templates write it inside a text."""
     return str(value) if isinstance(value, (str, Reference)) else json.dumps(value)
 
 
-def _json(value: Any) -> Json:
+def _to_json(value: Any) -> Json:
     """Turn values of Python code into those of YAML: references become templates, tasks their names."""
     if isinstance(value, Reference):
         return str(value)
     if isinstance(value, (Task, Workflow, Edge)):
-        return {"task": value.task.name, **value.how} if isinstance(value, Edge) else value.name
+        return {"task": value.task.name, **value.condition} if isinstance(value, Edge) else value.name
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
         return int(seconds) if seconds.is_integer() else seconds
     if isinstance(value, Mapping):
-        return {str(key) if isinstance(key, Reference) else key: _json(item) for key, item in value.items()}
+        return {str(key) if isinstance(key, Reference) else key: _to_json(item) for key, item in value.items()}
     if isinstance(value, (list, tuple, set, frozenset)):
-        return [_json(item) for item in (sorted(value) if isinstance(value, (set, frozenset)) else value)]
+        return [_to_json(item) for item in (sorted(value) if isinstance(value, (set, frozenset)) else value)]
     return value
 
 
@@ -488,7 +519,7 @@ class _Dumper(yaml.SafeDumper):
 def _represent_text(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
     if "\n" in text and not any(line != line.rstrip() for line in text.split("\n")):
         return dumper.represent_scalar("tag:yaml.org,2002:str", text, style="|")
-    style = None if isinstance(plain_value(text), str) else '"'
+    style = None if isinstance(parse_plain_scalar(text), str) else '"'
     return dumper.represent_scalar("tag:yaml.org,2002:str", text, style=style)
 
 

@@ -34,15 +34,14 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.json_utils import Json, compact
-from warrener.core.validation import MAX_DEPTH, Problem, in_order, join, sentences
-from warrener.core.validation import Path as ValidationPath
-from warrener.fs.confined import Folder, Unreadable
-from warrener.fs.safe_io import read_text
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.spec.workflow import too_large
-from warrener.workflow.templates.compiler import OPEN
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.validation import MAX_DEPTH, JsonPath, Problem, format_path, format_problems, sort_problems
+from warrener.fs.confined import ConfinedDirectory, UnreadableFileError
+from warrener.fs.safe_io import read_text_limited
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.spec.workflow import get_size_error
+from warrener.workflow.templates.compiler import TEMPLATE_OPEN
 
 if TYPE_CHECKING:
     import yaml
@@ -52,60 +51,71 @@ if TYPE_CHECKING:
     from warrener.core.json_utils import Json
 
 
-LISTS = ("lines", "json_lines")
+ITEM_FILE_FIELDS = ("lines", "json_lines")
 """The fields of `for_each` that name a file."""
-Read = Callable[[str], Json]
+WorkflowLoader = Callable[[str], Json]
 
 
-def attached(definition: dict[str, Json], folder: Folder, read: Read, problems: list[Problem]) -> dict[str, Json]:
+def inline_files(
+    definition: dict[str, Json], directory: ConfinedDirectory, load: WorkflowLoader, problems: list[Problem]
+) -> dict[str, Json]:
     """Return a definition with the content of its files, all below `folder`; `read` reads a workflow."""
     workflows = definition.get("workflows")
-    if isinstance(workflows, dict) and any(isinstance(one, str) for one in workflows.values()):
-        definition = {**definition, "workflows": {
-            name: _workflow(one, folder, read, ("workflows", name), problems) if isinstance(one, str) else one
-            for name, one in workflows.items()
-        }}  # fmt: skip
-    lists = dict(_lists(definition.get("tasks"), folder, problems))
+    if isinstance(workflows, dict) and any(isinstance(body, str) for body in workflows.values()):
+        definition = {
+            **definition,
+            "workflows": {
+                name: _load_sub_workflow(body, directory, load, ("workflows", name), problems)
+                if isinstance(body, str)
+                else body
+                for name, body in workflows.items()
+            },
+        }
+    lists = dict(_inline_item_files(definition.get("tasks"), directory, problems))
     return definition if not lists else {**definition, "tasks": {**definition["tasks"], **lists}}
 
 
-def _workflow(name: str, folder: Folder, read: Read, path: ValidationPath, problems: list[Problem]) -> Json:
+def _load_sub_workflow(
+    name: str, directory: ConfinedDirectory, load: WorkflowLoader, path: JsonPath, problems: list[Problem]
+) -> Json:
     try:
-        found = read(name)
-    except Unreadable as error:
+        found = load(name)
+    except UnreadableFileError as error:
         problems.append(Problem(path, str(error)))
         return {}
     if not isinstance(found, dict):
         problems.append(Problem(path, f"{name}: a workflow is a mapping with tasks:"))
         return {}
-    return attached(found, folder, lambda inner: _too_deep(inner, path, problems), problems)
+    return inline_files(found, directory, lambda inner: _reject_nested_file(inner, path, problems), problems)
 
 
-def _too_deep(name: str, path: ValidationPath, problems: list[Problem]) -> Json:
+def _reject_nested_file(name: str, path: JsonPath, problems: list[Problem]) -> Json:
     problems.append(Problem(path, f"a workflow in a file of its own cannot name another one; name {name} beside it"))
     return {}
 
 
-def _lists(tasks: Any, folder: Folder, problems: list[Problem]) -> Iterator[tuple[str, Json]]:
+def _inline_item_files(tasks: Any, directory: ConfinedDirectory, problems: list[Problem]) -> Iterator[tuple[str, Json]]:
     """Yield the tasks whose items are in a file, with these items."""
     for name, task in tasks.items() if isinstance(tasks, dict) else ():
-        each = task.get("for_each") if isinstance(task, dict) else None
-        if not isinstance(each, dict) or "over" in each or "made_by" in each:
+        for_each = task.get("for_each") if isinstance(task, dict) else None
+        if not isinstance(for_each, dict) or "over" in for_each or "made_by" in for_each:
             continue
-        kind = next((kind for kind in LISTS if isinstance(each.get(kind), str)), None)
+        kind = next((kind for kind in ITEM_FILE_FIELDS if isinstance(for_each.get(kind), str)), None)
         if kind is None:
             continue
-        items = list(_items(folder, each[kind], kind, ("tasks", name, "for_each", kind), problems))
-        rest: Mapping[str, Json] = {field: value for field, value in each.items() if field != kind}
-        literal = {"literal": True} if OPEN in compact(items) else {}
+        items = list(_read_items(directory, for_each[kind], kind, ("tasks", name, "for_each", kind), problems))
+        rest: Mapping[str, Json] = {field: value for field, value in for_each.items() if field != kind}
+        literal = {"literal": True} if TEMPLATE_OPEN in dump_json(items) else {}
         yield name, {**task, "for_each": {**rest, "over": items, **literal}}
 
 
-def _items(folder: Folder, file: str, kind: str, path: ValidationPath, problems: list[Problem]) -> Iterator[Json]:
+def _read_items(
+    directory: ConfinedDirectory, file: str, kind: str, path: JsonPath, problems: list[Problem]
+) -> Iterator[Json]:
     """Yield the items of a file; lines without text are none."""
     try:
-        lines = folder.read(file).split("\n")
-    except Unreadable as error:
+        lines = directory.read(file).split("\n")
+    except UnreadableFileError as error:
         problems.append(Problem(path, str(error)))
         return
     for number, line in enumerate(lines, start=1):
@@ -118,36 +128,36 @@ def _items(folder: Folder, file: str, kind: str, path: ValidationPath, problems:
             return
 
 
-_TEMPLATE = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")
-_NEVER = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+_UNQUOTED_TEMPLATE_PATTERN = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")
+_FORBIDDEN_CHAR_PATTERN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """Characters that YAML takes only as escapes."""
 
 
-def line_of(mark: Any) -> int:
+def get_mark_line(mark: Any) -> int:
     """Return the line of a mark of the parser, from 1."""
     return int(mark.line) + 1 if mark else 1
 
 
-def unquoted_template(text: str, line: int) -> str | None:
+def explain_unquoted_template(text: str, line: int) -> str | None:
     """Explain the most frequent mistake: in YAML, `{{` without quotes begins a mapping."""
-    written = next(islice(StringIO(text), line - 1, None), "")
-    found = _TEMPLATE.search(written)
+    source_line = next(islice(StringIO(text), line - 1, None), "")
+    found = _UNQUOTED_TEMPLATE_PATTERN.search(source_line)
     if found is None:
         return None
     quote = "'" if '"' in found["inside"] else '"'
     return f"put the template in quotes: {quote}{{{{ {found['inside'].strip()} }}}}{quote}"
 
 
-def control_character(text: str) -> tuple[int, str]:
+def find_control_character(text: str) -> tuple[int, str]:
     """Return the line of the first character that YAML does not take, and a sentence."""
-    found = _NEVER.search(text)
+    found = _FORBIDDEN_CHAR_PATTERN.search(text)
     if found is None:
         return 1, "this is no YAML"
     code = ord(found[0])
     return text.count("\n", 0, found.start()) + 1, f"YAML takes no character U+{code:04X}; remove it"
 
 
-_FAULTS = (
+_YAML_ERROR_MESSAGES = (
     (r"expected ',' or '\]'", "a comma or the closing ] is missing in the list that begins on line {}"),
     (r"expected ',' or '\}'", "a comma or the closing }} is missing in the mapping that begins on line {}"),
     (r"unexpected .* quoted", "the text in quotes that begins on line {} has no closing quote"),
@@ -170,36 +180,39 @@ _FAULTS = (
     ),
 )
 """Words of the parsers (libyaml's and Python's) for mistakes of people, and our words for them."""
-_OTHERWISE = "a name or a value is expected here; text with signs in it needs quotes"
+_DEFAULT_YAML_ERROR = "a name or a value is expected here; text with signs in it needs quotes"
 
 
-def in_words(error: yaml.MarkedYAMLError) -> str:
+def format_yaml_error(error: yaml.MarkedYAMLError) -> str:
     """Say what the parser found wrong."""
-    said = f"{error.problem} {error.context}"
-    ours = next((ours for theirs, ours in _FAULTS if re.search(theirs, said)), _OTHERWISE)
-    return ours.format(line_of(error.context_mark))
+    parser_message = f"{error.problem} {error.context}"
+    message = next(
+        (message for pattern, message in _YAML_ERROR_MESSAGES if re.search(pattern, parser_message)),
+        _DEFAULT_YAML_ERROR,
+    )
+    return message.format(get_mark_line(error.context_mark))
 
 
-MAX_ALIASED = 16 * 1024 * 1024
+MAX_ALIAS_CHARS = 16 * 1024 * 1024
 """How many characters aliases may add to a file."""
 MAX_NODES = 2_000_000
 """How many values a file may hold, anchors counted as often as they are used."""
 
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-_INTEGER = re.compile(r"[-+]?(?:0|[1-9][0-9]{0,3999})")
-_FLOAT = re.compile(r"[-+]?(?:(?:0|[1-9][0-9]*)(?:\.[0-9]*|(?=[eE]))|\.[0-9]+)(?:[eE][-+]?[0-9]{1,4})?")
-_MAYBE_TEXT = re.compile(r"[0-9]+\.[0-9]+0|[0-9]+[eE][0-9]+")
+_INTEGER_PATTERN = re.compile(r"[-+]?(?:0|[1-9][0-9]{0,3999})")
+_FLOAT_PATTERN = re.compile(r"[-+]?(?:(?:0|[1-9][0-9]*)(?:\.[0-9]*|(?=[eE]))|\.[0-9]+)(?:[eE][-+]?[0-9]{1,4})?")
+_AMBIGUOUS_NUMBER_PATTERN = re.compile(r"[0-9]+\.[0-9]+0|[0-9]+[eE][0-9]+")
 """Numbers that may be versions or labels, and would lose their form: `1.10`, `1e3`."""
-_WORDS: dict[str, Json] = {"": None, "~": None, "null": None, "true": True, "false": False}
+_SCALAR_KEYWORDS: dict[str, Json] = {"": None, "~": None, "null": None, "true": True, "false": False}
 _STRING_TAGS = {"!", "tag:yaml.org,2002:str"}
 
 
-def read_workflow(
+def load_workflow(
     path_or_text: FilePath | str,
     source: str | None = None,
-    check: Callable[[Definition], Iterable[Problem]] = lambda _: (),
-    top: Mapping[str, Json] | None = None,
-) -> Definition:
+    check: Callable[[WorkflowDefinition], Iterable[Problem]] = lambda _: (),
+    overrides: Mapping[str, Json] | None = None,
+) -> WorkflowDefinition:
     """Read a workflow from a file (a Path) or from the text itself (a str).
 
     Raises InvalidWorkflow with all problems as `source:line: where: what`; `source` defaults to the path as
@@ -207,52 +220,52 @@ def read_workflow(
     """
     if isinstance(path_or_text, FilePath):
         name = source or str(path_or_text)
-        text = file_text(path_or_text, name)
+        text = read_source_file(path_or_text, name)
     else:
         name, text = source or "workflow", path_or_text
-    value, lines = read_yaml(text, name)
+    value, lines = parse_yaml(text, name)
     if value is None:
-        raise InvalidWorkflow([f"{name}: is empty; a workflow has workflow: and tasks:"])
+        raise InvalidWorkflowError([f"{name}: is empty; a workflow has workflow: and tasks:"])
     if not isinstance(value, dict):
-        raise InvalidWorkflow([f"{name}:1: a workflow is a mapping with workflow: and tasks:"])
-    place = places(name, lines)
+        raise InvalidWorkflowError([f"{name}:1: a workflow is a mapping with workflow: and tasks:"])
+    locate = build_locator(name, lines)
     if isinstance(path_or_text, FilePath):
         problems: list[Problem] = []
-        folder = Folder(path_or_text.parent)
-        value = attached(value, folder, lambda other: read_yaml(folder.read(other), other)[0], problems)
+        directory = ConfinedDirectory(path_or_text.parent)
+        value = inline_files(value, directory, lambda other: parse_yaml(directory.read(other), other)[0], problems)
         if problems:
-            raise InvalidWorkflow(sentences(problems, place))
-    definition = Definition.parse({**value, **(top or {})}, place=place)
+            raise InvalidWorkflowError(format_problems(problems, locate))
+    definition = WorkflowDefinition.parse({**value, **(overrides or {})}, locate=locate)
     if found := list(check(definition)):
-        raise InvalidWorkflow(sentences(in_order(found, value), place))
+        raise InvalidWorkflowError(format_problems(sort_problems(found, value), locate))
     return definition
 
 
-def file_text(path: FilePath, name: str) -> str:
+def read_source_file(path: FilePath, name: str) -> str:
     """Return the text of a file; raises InvalidWorkflow."""
     try:
-        return read_text(path)
+        return read_text_limited(path)
     except OSError as error:
         if "\n" in name:
-            several = "a text is the name of a file, and this one has several lines"
-            raise InvalidWorkflow([f"workflow: {several}; write it to a file, or give a mapping"]) from error
-        raise InvalidWorkflow([f"{name}: cannot be read: {error.strerror or error}"]) from error
+            reason = "a text is the name of a file, and this one has several lines"
+            raise InvalidWorkflowError([f"workflow: {reason}; write it to a file, or give a mapping"]) from error
+        raise InvalidWorkflowError([f"{name}: cannot be read: {error.strerror or error}"]) from error
     except UnicodeDecodeError as error:
-        raise InvalidWorkflow([f"{name}: is no text in UTF-8 (byte {error.start})"]) from error
+        raise InvalidWorkflowError([f"{name}: is no text in UTF-8 (byte {error.start})"]) from error
 
 
-def places(name: str, lines: dict[ValidationPath, int]) -> Callable[[ValidationPath], str]:
+def build_locator(name: str, lines: dict[JsonPath, int]) -> Callable[[JsonPath], str]:
     """Return what writes a place as `name:line: where`."""
 
-    def place(path: ValidationPath) -> str:
-        known = next((path[:end] for end in range(len(path), -1, -1) if path[:end] in lines), ())
-        where = f"{name}:{lines.get(known, 1)}"
-        return f"{where}: {join(path)}" if path else where
+    def locate(path: JsonPath) -> str:
+        nearest = next((path[:end] for end in range(len(path), -1, -1) if path[:end] in lines), ())
+        location = f"{name}:{lines.get(nearest, 1)}"
+        return f"{location}: {format_path(path)}" if path else location
 
-    return place
+    return locate
 
 
-def read_yaml(text: str, name: str, *, is_params: bool = False) -> tuple[Json, dict[ValidationPath, int]]:
+def parse_yaml(text: str, name: str, *, is_params: bool = False) -> tuple[Json, dict[JsonPath, int]]:
     """Parse a YAML document.
 
     Args:
@@ -267,25 +280,27 @@ def read_yaml(text: str, name: str, *, is_params: bool = False) -> tuple[Json, d
     Raises:
         InvalidWorkflow: The text is not plain YAML.
     """
-    if says := too_large(text):
-        raise InvalidWorkflow([f"{name}: {says}"])
-    tree = _Tree(_is_list_item if is_params else _is_parameter_or_item)
+    if message := get_size_error(text):
+        raise InvalidWorkflowError([f"{name}: {message}"])
+    builder = _YamlTreeBuilder(_is_list_item if is_params else _is_parameter_or_item)
     try:
-        for event in _events(text):
-            tree.take(event)
-    except _NotPlain as fault:
-        says = unquoted_template(text, fault.line) or str(fault)
-        raise InvalidWorkflow([f"{name}:{fault.line}: {says}"]) from fault
+        for event in _iter_yaml_events(text):
+            builder.handle_event(event)
+    except _UnsupportedYamlError as unsupported:
+        message = explain_unquoted_template(text, unsupported.line) or str(unsupported)
+        raise InvalidWorkflowError([f"{name}:{unsupported.line}: {message}"]) from unsupported
     except yaml.MarkedYAMLError as error:
-        line = line_of(error.problem_mark)
-        raise InvalidWorkflow([f"{name}:{line}: {unquoted_template(text, line) or in_words(error)}"]) from error
+        line = get_mark_line(error.problem_mark)
+        raise InvalidWorkflowError(
+            [f"{name}:{line}: {explain_unquoted_template(text, line) or format_yaml_error(error)}"]
+        ) from error
     except (yaml.YAMLError, ValueError) as error:
-        line, says = control_character(text)
-        raise InvalidWorkflow([f"{name}:{line}: {says}"]) from error
-    return tree.value, tree.lines
+        line, message = find_control_character(text)
+        raise InvalidWorkflowError([f"{name}:{line}: {message}"]) from error
+    return builder.value, builder.lines
 
 
-def _events(text: str) -> Iterator[yaml.Event]:
+def _iter_yaml_events(text: str) -> Iterator[yaml.Event]:
     loader = _LOADER(text)
     try:
         yield from iter(loader.get_event, None)
@@ -293,18 +308,18 @@ def _events(text: str) -> Iterator[yaml.Event]:
         loader.dispose()
 
 
-class _NotPlain(Exception):
+class _UnsupportedYamlError(Exception):
     def __init__(self, event: yaml.Event, message: str) -> None:
         super().__init__(message)
-        self.line = line_of(event.start_mark)
+        self.line = get_mark_line(event.start_mark)
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenContainer:
     """A mapping or list whose end has not come. `key` is the name that waits for its value."""
 
     value: dict[str, Json] | list[Json]
-    path: ValidationPath
+    path: JsonPath
     anchor: str | None
     first_node: int
     first_character: int
@@ -313,168 +328,176 @@ class _Open:
     merged: list[dict[str, Json]] = field(default_factory=list)
 
 
-_MERGE = "<<"
+_MERGE_KEY = "<<"
 
 
-class _Tree:
+class _YamlTreeBuilder:
     """Builds the value of one document from its events."""
 
-    def __init__(self, may_be_label: Callable[[ValidationPath], bool]) -> None:
+    def __init__(self, may_be_label: Callable[[JsonPath], bool]) -> None:
         self._may_be_label = may_be_label
         self.value: Json = None
-        self.lines: dict[ValidationPath, int] = {}
-        self._open: list[_Open] = []
+        self.lines: dict[JsonPath, int] = {}
+        self._stack: list[_OpenContainer] = []
         self._anchors: dict[str, tuple[Json, int, int]] = {}
         self._nodes = 0
         self._characters = 0
-        self._aliased = 0
+        self._alias_chars = 0
         self._documents = 0
 
-    def take(self, event: yaml.Event) -> None:
+    def handle_event(self, event: yaml.Event) -> None:
         if isinstance(event, yaml.ScalarEvent):
-            self._scalar(event)
+            self._handle_scalar(event)
         elif isinstance(event, (yaml.MappingStartEvent, yaml.SequenceStartEvent)):
-            self._begin(event)
+            self._handle_start(event)
         elif isinstance(event, (yaml.MappingEndEvent, yaml.SequenceEndEvent)):
-            self._end(event)
+            self._handle_end(event)
         elif isinstance(event, yaml.AliasEvent):
-            self._alias(event)
+            self._handle_alias(event)
         elif isinstance(event, yaml.DocumentStartEvent):
             self._documents += 1
             if self._documents > 1:
-                raise _NotPlain(event, "a second document begins here; keep one workflow in a file")
+                raise _UnsupportedYamlError(event, "a second document begins here; keep one workflow in a file")
 
-    def _scalar(self, event: yaml.ScalarEvent) -> None:
-        inside = self._open[-1] if self._open else None
-        self._count(event, 1)
+    def _handle_scalar(self, event: yaml.ScalarEvent) -> None:
+        container = self._stack[-1] if self._stack else None
+        self._count_nodes(event, 1)
         self._characters += len(event.value)
-        if inside and isinstance(inside.value, dict) and inside.key is None:
-            self._name(event, inside, inside.value)
+        if container and isinstance(container.value, dict) and container.key is None:
+            self._handle_key(event, container, container.value)
             return
-        value = self._scalar_value(event, self._place(event))
+        value = self._parse_scalar(event, self._record_path(event))
         if event.anchor:
             self._anchors[event.anchor] = (value, 1, len(event.value))
-        self._put(event, value)
+        self._store_value(event, value)
 
-    def _name(self, event: yaml.ScalarEvent, inside: _Open, mapping: dict[str, Json]) -> None:
+    def _handle_key(self, event: yaml.ScalarEvent, container: _OpenContainer, mapping: dict[str, Json]) -> None:
         key: str = event.value
         if event.anchor:
             self._anchors[event.anchor] = (key, 1, len(key))
         if key in mapping:
-            first = self.lines[(*inside.path, key)]
-            raise _NotPlain(event, f"'{key[:60]}' is here a second time (first on line {first}); remove one")
-        inside.key = key
-        inside.merging = key == _MERGE and event.implicit[0]
-        self.lines[(*inside.path, key)] = line_of(event.start_mark)
+            first = self.lines[(*container.path, key)]
+            raise _UnsupportedYamlError(
+                event, f"'{key[:60]}' is here a second time (first on line {first}); remove one"
+            )
+        container.key = key
+        container.merging = key == _MERGE_KEY and event.implicit[0]
+        self.lines[(*container.path, key)] = get_mark_line(event.start_mark)
 
-    def _scalar_value(self, event: yaml.ScalarEvent, path: ValidationPath) -> Json:
+    def _parse_scalar(self, event: yaml.ScalarEvent, path: JsonPath) -> Json:
         if event.tag is not None and event.tag not in _STRING_TAGS:
-            raise _NotPlain(event, f"the tag {event.tag[:60]} is not part of workflows; remove it")
+            raise _UnsupportedYamlError(event, f"the tag {event.tag[:60]} is not part of workflows; remove it")
         if event.tag is not None or not event.implicit[0]:
             return event.value
-        value = plain_value(event.value)
+        value = parse_plain_scalar(event.value)
         if isinstance(value, (int, float)) and not isinstance(value, bool):
-            if _is_text_of_a_command(path):
+            if _is_command_argument(path):
                 return event.value
-            if _MAYBE_TEXT.fullmatch(event.value) and self._may_be_label(path):
-                says = f"{event.value[:40]} would become {value}; put it in quotes if it is text, or write {value}"
-                raise _NotPlain(event, says)
+            if _AMBIGUOUS_NUMBER_PATTERN.fullmatch(event.value) and self._may_be_label(path):
+                message = f"{event.value[:40]} would become {value}; put it in quotes if it is text, or write {value}"
+                raise _UnsupportedYamlError(event, message)
         return value
 
-    def _begin(self, event: yaml.MappingStartEvent | yaml.SequenceStartEvent) -> None:
+    def _handle_start(self, event: yaml.MappingStartEvent | yaml.SequenceStartEvent) -> None:
         if event.tag is not None and not event.implicit:
-            raise _NotPlain(event, f"the tag {event.tag[:60]} is not part of workflows; remove it")
-        inside = self._open[-1] if self._open else None
-        if inside and isinstance(inside.value, dict) and inside.key is None:
-            raise _NotPlain(event, "a list or mapping cannot be a name; put names in quotes if they begin with { or [")
-        if len(self._open) >= MAX_DEPTH:
-            raise _NotPlain(event, f"nested deeper than {MAX_DEPTH}")
-        self._count(event, 1)
-        path = self._place(event)
+            raise _UnsupportedYamlError(event, f"the tag {event.tag[:60]} is not part of workflows; remove it")
+        container = self._stack[-1] if self._stack else None
+        if container and isinstance(container.value, dict) and container.key is None:
+            raise _UnsupportedYamlError(
+                event, "a list or mapping cannot be a name; put names in quotes if they begin with { or ["
+            )
+        if len(self._stack) >= MAX_DEPTH:
+            raise _UnsupportedYamlError(event, f"nested deeper than {MAX_DEPTH}")
+        self._count_nodes(event, 1)
+        path = self._record_path(event)
         value: dict[str, Json] | list[Json] = {} if isinstance(event, yaml.MappingStartEvent) else []
-        self._open.append(_Open(value, path, event.anchor, self._nodes, self._characters))
+        self._stack.append(_OpenContainer(value, path, event.anchor, self._nodes, self._characters))
 
-    def _end(self, event: yaml.Event) -> None:
-        done = self._open.pop()
-        if isinstance(done.value, dict):
-            for merged in done.merged:
+    def _handle_end(self, event: yaml.Event) -> None:
+        container = self._stack.pop()
+        if isinstance(container.value, dict):
+            for merged in container.merged:
                 for name, value in merged.items():
-                    done.value.setdefault(name, value)
-        if done.anchor:
-            size = self._nodes - done.first_node + 1, self._characters - done.first_character
-            self._anchors[done.anchor] = (done.value, *size)
-        self._put(event, done.value)
+                    container.value.setdefault(name, value)
+        if container.anchor:
+            size = self._nodes - container.first_node + 1, self._characters - container.first_character
+            self._anchors[container.anchor] = (container.value, *size)
+        self._store_value(event, container.value)
 
-    def _alias(self, event: yaml.AliasEvent) -> None:
+    def _handle_alias(self, event: yaml.AliasEvent) -> None:
         name = event.anchor or ""
         if name not in self._anchors:
-            raise _NotPlain(event, f"*{name[:60]}: there is no finished anchor &{name[:60]} before this line")
-        value, nodes, characters = self._anchors[name]
-        inside = self._open[-1] if self._open else None
-        if inside and isinstance(inside.value, dict) and inside.key is None:
-            raise _NotPlain(event, "an alias cannot be a name; write the name")
-        self._count(event, nodes)
-        self._characters += characters
-        self._aliased += characters
-        if self._aliased > MAX_ALIASED:
-            raise _NotPlain(
-                event, f"aliases such as *{name[:60]} add more than {MAX_ALIASED:,} characters to this file"
+            raise _UnsupportedYamlError(
+                event, f"*{name[:60]}: there is no finished anchor &{name[:60]} before this line"
             )
-        self._place(event)
-        self._put(event, value)
+        value, nodes, characters = self._anchors[name]
+        container = self._stack[-1] if self._stack else None
+        if container and isinstance(container.value, dict) and container.key is None:
+            raise _UnsupportedYamlError(event, "an alias cannot be a name; write the name")
+        self._count_nodes(event, nodes)
+        self._characters += characters
+        self._alias_chars += characters
+        if self._alias_chars > MAX_ALIAS_CHARS:
+            raise _UnsupportedYamlError(
+                event, f"aliases such as *{name[:60]} add more than {MAX_ALIAS_CHARS:,} characters to this file"
+            )
+        self._record_path(event)
+        self._store_value(event, value)
 
-    def _count(self, event: yaml.Event, nodes: int) -> None:
+    def _count_nodes(self, event: yaml.Event, nodes: int) -> None:
         self._nodes += nodes
         if self._nodes > MAX_NODES:
-            raise _NotPlain(event, f"more than {MAX_NODES} values, anchors counted as often as they are used")
+            raise _UnsupportedYamlError(
+                event, f"more than {MAX_NODES} values, anchors counted as often as they are used"
+            )
 
-    def _place(self, event: yaml.Event) -> ValidationPath:
+    def _record_path(self, event: yaml.Event) -> JsonPath:
         """Return the place of the value that begins now, and note its line."""
-        if not self._open:
-            path: ValidationPath = ()
+        if not self._stack:
+            path: JsonPath = ()
         else:
-            inside = self._open[-1]
-            step = inside.key if isinstance(inside.value, dict) else len(inside.value)
-            assert step is not None
-            path = (*inside.path, step)
-        self.lines.setdefault(path, line_of(event.start_mark))
+            container = self._stack[-1]
+            segment = container.key if isinstance(container.value, dict) else len(container.value)
+            assert segment is not None
+            path = (*container.path, segment)
+        self.lines.setdefault(path, get_mark_line(event.start_mark))
         return path
 
-    def _put(self, event: yaml.Event, value: Json) -> None:
-        if not self._open:
+    def _store_value(self, event: yaml.Event, value: Json) -> None:
+        if not self._stack:
             self.value = value
             return
-        inside = self._open[-1]
-        if isinstance(inside.value, list):
-            inside.value.append(value)
+        container = self._stack[-1]
+        if isinstance(container.value, list):
+            container.value.append(value)
             return
-        assert inside.key is not None
-        if inside.merging:
-            inside.merged.extend(_mappings(event, value))
+        assert container.key is not None
+        if container.merging:
+            container.merged.extend(_get_merge_sources(event, value))
         else:
-            inside.value[inside.key] = value
-        inside.key = None
+            container.value[container.key] = value
+        container.key = None
 
 
-def _within_workflow(path: ValidationPath) -> ValidationPath:
+def _within_workflow(path: JsonPath) -> JsonPath:
     """Return a path relative to the innermost workflow, so that sub-workflows are read by the same rules."""
     while path[:1] == ("workflows",):
         path = path[2:]
     return path
 
 
-def _is_text_of_a_command(path: ValidationPath) -> bool:
+def _is_command_argument(path: JsonPath) -> bool:
     match _within_workflow(path):
         case ("tasks", _, "job", "argv" | "args" | "env", _) | ("tasks", _, "job", "before" | "after", "argv", _):
             return True
     return False
 
 
-def _is_list_item(path: ValidationPath) -> bool:
+def _is_list_item(path: JsonPath) -> bool:
     return bool(path) and isinstance(path[-1], int)
 
 
-def _is_parameter_or_item(path: ValidationPath) -> bool:
+def _is_parameter_or_item(path: JsonPath) -> bool:
     """Return whether a number at this place of a workflow may be meant as text, and no declared type would tell."""
     match _within_workflow(path):
         case ("params", _) | ("params", _, "default" | "choices", *_):
@@ -484,27 +507,27 @@ def _is_parameter_or_item(path: ValidationPath) -> bool:
     return False
 
 
-def _mappings(event: yaml.Event, value: Json) -> list[dict[str, Json]]:
+def _get_merge_sources(event: yaml.Event, value: Json) -> list[dict[str, Json]]:
     found = value if isinstance(value, list) else [value]
     if not all(isinstance(item, dict) for item in found):
-        raise _NotPlain(event, "<<: takes a mapping, or a list of mappings")
+        raise _UnsupportedYamlError(event, "<<: takes a mapping, or a list of mappings")
     return found
 
 
-def plain_value(text: str) -> Json:
+def parse_plain_scalar(text: str) -> Json:
     """Return what a word without quotes means: null, true, false, a number, or text."""
-    if text in _WORDS:
-        return _WORDS[text]
-    if _INTEGER.fullmatch(text):
+    if text in _SCALAR_KEYWORDS:
+        return _SCALAR_KEYWORDS[text]
+    if _INTEGER_PATTERN.fullmatch(text):
         return int(text)
-    if _FLOAT.fullmatch(text):
+    if _FLOAT_PATTERN.fullmatch(text):
         return float(text)
     return text
 
 
-def read_admin_file(path: Path, check: Callable[[Json, Callable[[Any], str]], object]) -> dict[str, Json]:
+def load_config_file(path: Path, validate: Callable[[Json, Callable[[Any], str]], object]) -> dict[str, Json]:
     """Read a file and check it; raises InvalidWorkflow with all problems as `file:line: where: what`."""
     name = str(path)
-    value, lines = read_yaml(file_text(path, name), name)
-    check(value, places(name, lines))
+    value, lines = parse_yaml(read_source_file(path, name), name)
+    validate(value, build_locator(name, lines))
     return dict(value or {})

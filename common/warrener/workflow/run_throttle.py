@@ -12,33 +12,33 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from warrener.core.ids import RunId
-from warrener.core.kinds import Kind
-from warrener.core.task_states import IN_FLIGHT, State
+from warrener.core.kinds import TaskKind
+from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.spec.policy import is_said, policy_of
+from warrener.workflow.spec.policy import has_flag, parse_policy
 
-_GOING = IN_FLIGHT | {State.READY}
+_ACTIVE_STATES = IN_FLIGHT_STATES | {TaskState.READY}
 
 
-def works_within(row: TaskRow) -> bool:
+def has_active_child_run(row: TaskRow) -> bool:
     """Tell whether an inner run works for a task."""
-    return row.state is State.DEFERRED and row.kind == Kind.WORKFLOW and row.ordered_at is not None
+    return row.state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW and row.ordered_at is not None
 
 
-def is_going(row: TaskRow) -> bool:
+def is_active(row: TaskRow) -> bool:
     """Tell whether a task counts against a throttle. One with a run of its own does while that works.
 
     Of a map, the items count.
     """
-    return row.state in _GOING or works_within(row)
+    return row.state in _ACTIVE_STATES or has_active_child_run(row)
 
 
 @dataclass(slots=True)
-class Throttle:
+class RunThrottle:
     """The bounds of one run by group, and how many tasks go on. The group "" has every task of the run."""
 
-    bounds: Mapping[str, int]
-    going: Counter[str] = field(default_factory=Counter)
+    limits: Mapping[str, int]
+    active: Counter[str] = field(default_factory=Counter)
     """How many slots of each group are in use, including those that inner runs have borrowed."""
     parent: RunId | None = None
     """The run whose `max_parallel` this run shares."""
@@ -48,37 +48,37 @@ class Throttle:
     """The inner runs that may be waiting for a slot, in the order in which they asked."""
 
     @classmethod
-    def of(cls, bounds: Mapping[str, int], rows: Iterable[TaskRow]) -> Throttle:
+    def from_rows(cls, limits: Mapping[str, int], rows: Iterable[TaskRow]) -> RunThrottle:
         """Count the tasks of a run that go on."""
-        throttle = cls(bounds)
+        throttle = cls(limits)
         for row in rows:
-            if is_going(row):
-                throttle.count(row, 1)
+            if is_active(row):
+                throttle.add_active(row, 1)
         return throttle
 
-    def count(self, row: TaskRow, number: int) -> None:
-        for group in _groups(row):
-            self.going[group] += number
+    def add_active(self, row: TaskRow, delta: int) -> None:
+        for group in _get_groups(row):
+            self.active[group] += delta
 
-    def lend(self, run: RunId, inner: Throttle) -> int:
+    def update_lent(self, run: RunId, child: RunThrottle) -> int:
         """Record how many slots an inner run has borrowed by now; return the change."""
-        borrowed = max(0, inner.going[""] - 1)
+        borrowed = max(0, child.active[""] - 1)
         change = borrowed - self.lent.pop(run, 0)
         if borrowed:
             self.lent[run] = borrowed
-        self.going[""] += change
+        self.active[""] += change
         return change
 
-    def room(self, row: TaskRow) -> float:
+    def get_capacity(self, row: TaskRow) -> float:
         """Return how many more tasks like this one may go on."""
-        bounded = (self.bounds[group] - self.going[group] for group in _groups(row) if group in self.bounds)
+        bounded = (self.limits[group] - self.active[group] for group in _get_groups(row) if group in self.limits)
         return min(bounded, default=math.inf)
 
     @property
-    def full(self) -> list[str]:
+    def full_groups(self) -> list[str]:
         """The groups of which no further task may go on."""
-        return [group for group, most in self.bounds.items() if self.going[group] >= most]
+        return [group for group, limit in self.limits.items() if self.active[group] >= limit]
 
 
-def _groups(row: TaskRow) -> Sequence[str]:
-    return policy_of(row.policy).groups if is_said(row.policy, "groups") else ()  # a damaged one has none
+def _get_groups(row: TaskRow) -> Sequence[str]:
+    return parse_policy(row.policy).groups if has_flag(row.policy, "groups") else ()  # a damaged one has none

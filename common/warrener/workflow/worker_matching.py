@@ -7,137 +7,174 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from warrener.core.sizes import binary_size_text
-from warrener.core.task_queues import site_in
-from warrener.core.validation import meant, printable
+from warrener.core.sizes import format_binary_size
+from warrener.core.task_queues import parse_queue_site
+from warrener.core.validation import format_name, suggest_name
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.heartbeats import Attributes, Heartbeat
-from warrener.scheduling.limits import uses_of
-from warrener.scheduling.placement.costs import Attribute, Candidate, Place, misfit
-from warrener.scheduling.placement.resources import MIB, Amounts, need_of
+from warrener.messages.heartbeats import Heartbeat, HostAttributes
+from warrener.scheduling.limits import parse_limit_uses
+from warrener.scheduling.placement.costs import AttributeValue, PlacementCandidate, PlacementNode, explain_mismatch
+from warrener.scheduling.placement.resources import MIB, ResourceVector, get_required_resources
 from warrener.workflow.planning.plan import TaskPlan
-from warrener.workflow.spec.policy import Policy, policy_of
-from warrener.workflow.templates.requirements import BUILT_IN, SIZES, requirement
+from warrener.workflow.spec.policy import TaskPolicy, parse_policy
+from warrener.workflow.templates.requirements import BUILT_IN_ATTRIBUTES, SIZE_ATTRIBUTES, parse_requirement
 
-_TRUTHS = {"": True, "true": True, "false": False}
-_MOST_REASONS = 6
+_BOOLEAN_LABELS = {"": True, "true": True, "false": False}
+_MAX_REASONS = 6
 
 
 @dataclass(slots=True)
 class MatchBudget:
     """The `work` times workers that is left for the warnings of one moment: at first some 100 ms."""
 
-    left: int = 500_000
+    remaining: int = 500_000
 
-    def matches(self, one: Candidate, places: Iterable[Place]) -> bool | None:
+    def has_match(self, candidate: PlacementCandidate, workers: Iterable[PlacementNode]) -> bool | None:
         """Tell whether any of some workers could ever do a task; None if the budget ends before that is known."""
-        for place in places:
-            self.left -= one.work
-            if self.left < 0:
+        for worker in workers:
+            self.remaining -= candidate.evaluation_cost
+            if self.remaining < 0:
                 return None
-            if misfit(one, place) is None:
+            if explain_mismatch(candidate, worker) is None:
                 return True
         return False
 
 
-def attributes_of(beat: Heartbeat, has: Attributes | None, speed: float) -> dict[str, Attribute]:
+def get_worker_attributes(
+    heartbeat: Heartbeat, attributes: HostAttributes | None, speed: float
+) -> dict[str, AttributeValue]:
     """Return the attributes of a worker by their names. Those of its host are absent if its jobs run elsewhere."""
-    found: dict[str, Attribute] = {}
-    if has is not None:
-        found = {name: _TRUTHS.get(value, value) for name, value in has.labels.items()}
-        system, _, arch = has.platform.partition(" ")
-        said: dict[str, Attribute] = {"warrener": has.warrener, "build": has.build}
-        if not beat.outlives:
-            found |= {"gpu.count": has.gpus, "software": tuple(has.software)}
-            said |= {
-                "os": system.lower(), "arch": arch, "cpus": has.cores, "memory": has.memory_mib * MIB,
-                "disk": has.disk_mib * MIB, "gpu.model": has.gpu_model, "gpu.memory": has.gpu_memory_mib * MIB,
-                "python": has.python,
-            }  # fmt: skip
-        found |= {name: value for name, value in said.items() if value}
-    if beat.disk_free_mib is not None and not beat.outlives:
-        found["disk.free"] = beat.disk_free_mib * MIB
-    names = {"worker": beat.worker, "host": beat.host, "site": beat.site, "kind": beat.task_kind.value}
-    return {**found, **names, "slots": beat.slots, "speed": speed}
+    found: dict[str, AttributeValue] = {}
+    if attributes is not None:
+        found = {name: _BOOLEAN_LABELS.get(value, value) for name, value in attributes.labels.items()}
+        system, _, arch = attributes.platform.partition(" ")
+        built_in: dict[str, AttributeValue] = {"warrener": attributes.warrener, "build": attributes.build}
+        if not heartbeat.outlives:
+            found |= {"gpu.count": attributes.gpus, "software": tuple(attributes.software)}
+            built_in |= {
+                "os": system.lower(),
+                "arch": arch,
+                "cpus": attributes.cores,
+                "memory": attributes.memory_mib * MIB,
+                "disk": attributes.disk_mib * MIB,
+                "gpu.model": attributes.gpu_model,
+                "gpu.memory": attributes.gpu_memory_mib * MIB,
+                "python": attributes.python,
+            }
+        found |= {name: value for name, value in built_in.items() if value}
+    if heartbeat.disk_free_mib is not None and not heartbeat.outlives:
+        found["disk.free"] = heartbeat.disk_free_mib * MIB
+    names = {
+        "worker": heartbeat.worker,
+        "host": heartbeat.host,
+        "site": heartbeat.site,
+        "kind": heartbeat.task_kind.value,
+    }
+    return {**found, **names, "slots": heartbeat.slots, "speed": speed}
 
 
-def candidate_of(policy: Policy, need: Amounts, site: str | None, belongs: frozenset[str]) -> Candidate:
+def build_candidate(
+    policy: TaskPolicy, need: ResourceVector, site: str | None, selectors: frozenset[str]
+) -> PlacementCandidate:
     """Return a task as far as its place depends neither on time nor on other tasks."""
-    prefer = tuple([(requirement(one.condition), one.weight) for one in policy.prefer])
-    present = [f"{one.by} is defined" for one in (policy.spread,) if one is not None and one.max]
-    present += [f"{one.by} is defined" for one in (policy.together,) if one is not None and one.must]
-    return Candidate(need, site, tuple(map(requirement, (*policy.requires, *present))), prefer, belongs)
+    prefer = tuple([(parse_requirement(rule.condition), rule.weight) for rule in policy.prefer])
+    present = [f"{rule.by} is defined" for rule in (policy.spread,) if rule is not None and rule.max]
+    present += [f"{rule.by} is defined" for rule in (policy.together,) if rule is not None and rule.must]
+    return PlacementCandidate(
+        need, site, tuple(map(parse_requirement, (*policy.requires, *present))), prefer, selectors
+    )
 
 
-def planned_candidate(task: TaskPlan, run: RunRow) -> Candidate:
+def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:
     """Return a task of a plan; resources with templates of other tasks' ends are not known yet."""
-    belongs = belonging(task.policy.task_class, run.owner, run.project)
-    return candidate_of(task.policy, need_of(task.weight, task.section), site_in(task.lane) or None, belongs)
+    selectors = build_dedication_selectors(task.policy.task_class, run.owner, run.project)
+    return build_candidate(
+        task.policy,
+        get_required_resources(task.slots, task.section),
+        parse_queue_site(task.task_queue) or None,
+        selectors,
+    )
 
 
-def belonging(task_class: str, owner: str, project: str) -> frozenset[str]:
+def build_dedication_selectors(task_class: str, owner: str, project: str) -> frozenset[str]:
     """Return the words by which a worker can be dedicated to a task."""
     return frozenset((f"class={task_class}", f"owner={owner}", f"project={project}"))
 
 
-def workflows_of(row: TaskRow) -> tuple[str, ...]:
+def list_enclosing_workflows(row: TaskRow) -> tuple[str, ...]:
     """Return the name of a task's workflow, and the names of the workflows that enclose it."""
-    return row.workflow, *policy_of(row.policy).outer_workflows
+    return row.workflow, *parse_policy(row.policy).outer_workflows
 
 
-def names_of_task(row: TaskRow) -> list[tuple[str, str]]:
+def list_pause_selectors(row: TaskRow) -> list[tuple[str, str]]:
     """Return the names by which a task can be paused."""
     return [
-        *(("workflow", name) for name in workflows_of(row)),
-        ("class", policy_of(row.policy).task_class), ("kind", row.kind),
-        ("owner", row.owner), ("project", row.project), *(("limit", use.name) for use in uses_of(row.limits)),
+        *(("workflow", name) for name in list_enclosing_workflows(row)),
+        ("class", parse_policy(row.policy).task_class), ("kind", row.kind),
+        ("owner", row.owner), ("project", row.project), *(("limit", use.name) for use in parse_limit_uses(row.limits)),
     ]  # fmt: skip
 
 
-def census(one: Candidate, places: Sequence[Place]) -> tuple[list[str], list[Place]]:
+def count_mismatches(
+    candidate: PlacementCandidate, workers: Sequence[PlacementNode]
+) -> tuple[list[str], list[PlacementNode]]:
     """Count the workers that could never do a task by the first reason, as in `80 without …`; and return the others."""
-    judged = [(misfit(one, place), place) for place in places]
-    reasons = Counter(reason for reason, _ in judged if reason)
-    counted = [f"{number:,} {reason}" for reason, number in reasons.most_common(_MOST_REASONS)]
-    return counted, [place for reason, place in judged if not reason]
+    results = [(explain_mismatch(candidate, worker), worker) for worker in workers]
+    reasons = Counter(reason for reason, _ in results if reason)
+    counted = [f"{number:,} {reason}" for reason, number in reasons.most_common(_MAX_REASONS)]
+    return counted, [worker for reason, worker in results if not reason]
 
 
-def none_matches(one: Candidate, places: Sequence[Place]) -> str | None:
+def explain_no_match(candidate: PlacementCandidate, workers: Sequence[PlacementNode]) -> str | None:
     """Say why none of some workers could ever do a task; None if one could."""
-    if any(misfit(one, place) is None for place in places):
+    if any(explain_mismatch(candidate, worker) is None for worker in workers):
         return None
-    if not places:
+    if not workers:
         return "there is none of its kind"
-    counted, _ = census(one, places)
-    return f"{len(places):,} worker{'s' * (len(places) != 1)}: {', '.join(counted)}{_values(one, places)}"
+    counted, _ = count_mismatches(candidate, workers)
+    return (
+        f"{len(workers):,} worker{'s' * (len(workers) != 1)}: "
+        f"{', '.join(counted)}{_describe_unmet_requirement(candidate, workers)}"
+    )
 
 
-def _values(one: Candidate, places: Sequence[Place]) -> str:
+def _describe_unmet_requirement(candidate: PlacementCandidate, workers: Sequence[PlacementNode]) -> str:
     """Say of a requirement that no worker meets which attribute they lack, or the values that they have."""
-    known = {name for place in places for name in place.attributes}
-    for said in one.requires:
-        if said.names and not any(said.holds(place.attributes) for place in places):
-            for name in sorted(said.names - known):
-                near = "" if name in BUILT_IN else meant(name, sorted({*known, *BUILT_IN}))
-                return f" (no worker has the attribute {printable(name)}{near or _hint(name, said.text)})"
-            name = min(said.names)
-            values = sorted({shown_value(name, place.attributes[name]) for place in places if name in place.attributes})
+    known = {name for worker in workers for name in worker.attributes}
+    for requirement in candidate.requires:
+        if requirement.names and not any(requirement.matches(worker.attributes) for worker in workers):
+            for name in sorted(requirement.names - known):
+                suggestion = (
+                    "" if name in BUILT_IN_ATTRIBUTES else suggest_name(name, sorted({*known, *BUILT_IN_ATTRIBUTES}))
+                )
+                return (
+                    " (no worker has the attribute "
+                    f"{format_name(name)}{suggestion or _format_attribute_hint(name, requirement.text)})"
+                )
+            name = min(requirement.names)
+            values = sorted(
+                {
+                    format_attribute_value(name, worker.attributes[name])
+                    for worker in workers
+                    if name in worker.attributes
+                }
+            )
             return f" (their {name}: {', '.join(values[:4])}{', …' * bool(values[4:])})"
     return ""
 
 
-def _hint(name: str, text: str) -> str:
+def _format_attribute_hint(name: str, text: str) -> str:
     """Say how to write what was probably meant by an attribute that nobody has."""
     if re.search(rf"\bnot\s+{re.escape(name)}\b", text):
         return f"; `not {name} | default(false)` takes those without it"
     return f"; text stands in quotes: '{name}'" if re.search(rf"[=!]=\s*{re.escape(name)}\b", text) else ""
 
 
-def shown_value(name: str, value: Attribute) -> str:
+def format_attribute_value(name: str, value: AttributeValue) -> str:
     """Write the value of an attribute for people."""
-    if isinstance(value, int) and name in SIZES:
-        return binary_size_text(value)
-    return printable(
+    if isinstance(value, int) and name in SIZE_ATTRIBUTES:
+        return format_binary_size(value)
+    return format_name(
         " ".join(value) if isinstance(value, tuple) else str(value).lower() if isinstance(value, bool) else value
     )

@@ -8,8 +8,8 @@ import sys
 import structlog
 
 from warrener.config.settings import Settings
-from warrener.membership.serf.agent_config import PORT
-from warrener.runtime.service import serve_program
+from warrener.membership.serf.agent_config import DEFAULT_GOSSIP_PORT
+from warrener.runtime.service import run_service
 
 log = structlog.get_logger("warrener.agent")
 
@@ -20,11 +20,13 @@ async def run(settings: Settings) -> None:
     await asyncio.get_running_loop().create_future()
 
 
-def prepared(settings: Settings) -> Settings:
+def prepare_settings(settings: Settings) -> Settings:
     """Have the agent gossip on every address unless a setting names one; WARRENER_GOSSIP is for other programs."""
-    nothing = Settings.model_fields["gossip"].default
-    return settings.model_copy(update={"gossip": nothing, "agent": settings.agent or f"0.0.0.0:{PORT}"})
+    default_url = Settings.model_fields["gossip"].default
+    return settings.model_copy(
+        update={"gossip": default_url, "agent": settings.agent or f"0.0.0.0:{DEFAULT_GOSSIP_PORT}"}
+    )
 
 
 if __name__ == "__main__":
-    sys.exit(serve_program(run, name="agent", prepared=prepared))
+    sys.exit(run_service(run, name="agent", prepare_settings=prepare_settings))

@@ -10,29 +10,28 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, model_validator
 
-from warrener.core.errors import InvalidSettings, InvalidWorkflow
-from warrener.core.ids import is_name
+from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
+from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
-from warrener.core.kinds import PROGRAMS
-from warrener.core.validation import Path as Place
-from warrener.core.validation import Problem, findings, join, sentences
+from warrener.core.kinds import SERVICE_BY_KIND
+from warrener.core.validation import JsonPath, Problem, convert_validation_error, format_path, format_problems
 from warrener.scheduling.retries import Duration, PositiveDuration
-from warrener.workflow.loader import read_yaml
-from warrener_services.autoscaler.policy import PoolRule
+from warrener.workflow.loader import parse_yaml
+from warrener_services.autoscaler.policy import ScalingPolicy
 
-_APP = re.compile(r"call\.([a-z0-9-]+)")
-_HOW_LANES = 'write env, stage, job, or call.APP for the functions of Worker("APP")'
+_APP_QUEUE_PATTERN = re.compile(r"call\.([a-z0-9-]+)")
+_QUEUE_HINT = 'write env, stage, job, or call.APP for the functions of Worker("APP")'
 
 
-class _Written(BaseModel):
+class _StrictModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
-def _listed(value: object) -> object:
+def _wrap_in_list(value: object) -> object:
     return [value] if isinstance(value, str) else value
 
 
-class Processes(_Written):
+class ProcessDriverConfig(_StrictModel):
     """Processes of this host, each running a program of its own; they live on when `elastic` ends."""
 
     argv: tuple[str, ...] = ()
@@ -42,7 +41,7 @@ class Processes(_Written):
     """Settings and other variables, added to those of `elastic` itself."""
 
 
-class Compose(_Written):
+class ComposeDriverConfig(_StrictModel):
     """Containers of one service of docker compose."""
 
     service: str = Field(min_length=1)
@@ -53,7 +52,7 @@ class Compose(_Written):
     docker: tuple[str, ...] = Field(default=("docker",), min_length=1)
 
 
-class Command(_Written):
+class CommandDriverConfig(_StrictModel):
     """A user's command, which gets the wanted number of workers."""
 
     argv: tuple[str, ...] = Field(min_length=1)
@@ -65,7 +64,7 @@ class Command(_Written):
     """How long either command may take; then it is killed, with all its processes."""
 
     @model_validator(mode="after")
-    def _counts(self) -> Self:
+    def _require_count_command(self) -> Self:
         if not self.count:
             raise ValueError(
                 "count is missing: name a command that prints how many workers there are, for example"
@@ -74,10 +73,10 @@ class Command(_Written):
         return self
 
 
-class Pool(_Written):
+class PoolConfig(_StrictModel):
     """The rule of one pool."""
 
-    serves: Annotated[tuple[str, ...], BeforeValidator(_listed)] = Field(min_length=1)
+    serves: Annotated[tuple[str, ...], BeforeValidator(_wrap_in_list)] = Field(min_length=1)
     """The lanes whose backlog counts: `env`, `stage`, `job`, `call.APP`."""
     site: str | None = None
     """The site of its workers; work that is bound to another site does not count. Default: WARRENER_SITE."""
@@ -95,27 +94,27 @@ class Pool(_Written):
     """How long fewer workers must have sufficed before the pool shrinks. Longer: calmer, and dearer."""
     patience: PositiveDuration = timedelta(hours=1)
     """How long a draining worker may take; then it is stopped, and its attempts are placed anew."""
-    processes: Processes | None = None
-    compose: Compose | None = None
-    command: Command | None = None
+    processes: ProcessDriverConfig | None = None
+    compose: ComposeDriverConfig | None = None
+    command: CommandDriverConfig | None = None
 
     @model_validator(mode="before")
     @classmethod
-    def _empty_driver(cls, value: object) -> object:
+    def _default_empty_driver(cls, value: object) -> object:
         """Let `processes:` with nothing behind it be all defaults."""
         if isinstance(value, dict) and "processes" in value and value["processes"] is None:
             return {**value, "processes": {}}
         return value
 
     @model_validator(mode="after")
-    def _sound(self) -> Self:
-        for number, lane in enumerate(self.serves):
-            if lane in self.serves[:number]:
-                raise ValueError(f"serves: {lane[:40]} is there twice; write it once")
-            app = _APP.fullmatch(lane)
-            if lane not in PROGRAMS and not (app and is_name(app[1])):
-                raise ValueError(f"serves: there is no lane {lane[:40]!r}; {_HOW_LANES}")
-        if self.site is not None and not is_name(self.site):
+    def _validate_pool(self) -> Self:
+        for number, task_queue in enumerate(self.serves):
+            if task_queue in self.serves[:number]:
+                raise ValueError(f"serves: {task_queue[:40]} is there twice; write it once")
+            app = _APP_QUEUE_PATTERN.fullmatch(task_queue)
+            if task_queue not in SERVICE_BY_KIND and not (app and is_valid_name(app[1])):
+                raise ValueError(f"serves: there is no lane {task_queue[:40]!r}; {_QUEUE_HINT}")
+        if self.site is not None and not is_valid_name(self.site):
             raise ValueError(f"site: {self.site[:40]!r} is no name of a site: 1 to 64 of a-z, 0-9 and -")
         if self.minimum > self.maximum:
             raise ValueError(f"minimum {self.minimum} is more than maximum {self.maximum}; swap them")
@@ -123,98 +122,105 @@ class Pool(_Written):
         if len(drivers) != 1:
             found = f"it has {' and '.join(drivers)}" if drivers else "it has none"
             raise ValueError(f"a pool has one of processes, compose and command to start its workers; {found}")
-        if self.processes is not None and not self.processes.argv and any(lane not in PROGRAMS for lane in self.serves):
+        if (
+            self.processes is not None
+            and not self.processes.argv
+            and any(task_queue not in SERVICE_BY_KIND for task_queue in self.serves)
+        ):
             raise ValueError("processes: a pool that serves calls needs argv, for example [python, images.py]")
         return self
 
-    def rule(self, slots: int) -> PoolRule:
+    def build_policy(self, slots: int) -> ScalingPolicy:
         """Return the rule, with the deployment's slots of a worker if the file has none."""
-        return PoolRule(
+        return ScalingPolicy(
             minimum=self.minimum, maximum=self.maximum, slots=self.slots or slots,
             drain_within_s=self.drain_within.total_seconds(),
-            wait_at_most_s=None if self.wait_at_most is None else self.wait_at_most.total_seconds(),
+            max_wait_s=None if self.wait_at_most is None else self.wait_at_most.total_seconds(),
             up_after_s=self.up_after.total_seconds(), down_after_s=self.down_after.total_seconds(),
         )  # fmt: skip
 
 
-class Rules(_Written):
+class AutoscalerConfig(_StrictModel):
     """A file of rules."""
 
     elastic: Literal[1] = 1
     """The version of the file."""
     every: PositiveDuration = timedelta(seconds=1)
     """How often the pools are checked. Shorter: bursts are answered sooner."""
-    pools: dict[str, Pool] = Field(min_length=1)
+    pools: dict[str, PoolConfig] = Field(min_length=1)
 
 
-def read_rules(path: Path) -> Rules:
+def read_autoscaler_config(path: Path) -> AutoscalerConfig:
     """Read a file of rules; raises InvalidSettings with every problem, each with its line."""
     try:
         text = path.read_text(encoding="utf-8-sig")
     except OSError as error:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             f"{path}: cannot be read: {error.strerror or error}; WARRENER_ELASTIC names it"
         ) from error
     except UnicodeDecodeError as error:
-        raise InvalidSettings(f"{path}: is no text in UTF-8 (byte {error.start})") from error
+        raise InvalidSettingsError(f"{path}: is no text in UTF-8 (byte {error.start})") from error
     try:
-        value, lines = read_yaml(text, str(path))
-    except InvalidWorkflow as error:
-        raise InvalidSettings(str(error)) from error
+        value, lines = parse_yaml(text, str(path))
+    except InvalidWorkflowError as error:
+        raise InvalidSettingsError(str(error)) from error
     if not isinstance(value, dict):
-        raise InvalidSettings(f"{path}: a file of rules is a mapping with pools:")
-    place = _places(path, lines)
-    rules, problems = _checked(value)
-    if rules is None or problems:
-        raise InvalidSettings("\n".join(sentences(problems, place)))
-    return rules
+        raise InvalidSettingsError(f"{path}: a file of rules is a mapping with pools:")
+    locate = _build_locator(path, lines)
+    config, problems = _validate_config(value)
+    if config is None or problems:
+        raise InvalidSettingsError("\n".join(format_problems(problems, locate)))
+    return config
 
 
-def _checked(value: dict[str, Json]) -> tuple[Rules | None, list[Problem]]:
+def _validate_config(value: dict[str, Json]) -> tuple[AutoscalerConfig | None, list[Problem]]:
     """Check pool by pool, so that the known fields of each problem's place are at hand."""
-    written = value.get("pools")
-    pools: dict[str, Pool] = {}
+    raw_pools = value.get("pools")
+    pools: dict[str, PoolConfig] = {}
     problems: list[Problem] = []
-    for name, pool in written.items() if isinstance(written, dict) else ():
+    for name, pool in raw_pools.items() if isinstance(raw_pools, dict) else ():
         try:
-            pools[str(name)] = Pool.model_validate(pool)
+            pools[str(name)] = PoolConfig.model_validate(pool)
         except ValidationError as error:
-            problems += [problem for problem, _ in findings(error, Pool, ("pools", str(name)))]
+            problems += [problem for problem, _ in convert_validation_error(error, PoolConfig, ("pools", str(name)))]
     try:
-        rules = Rules.model_validate({**value, "pools": pools} if pools else value)
+        config = AutoscalerConfig.model_validate({**value, "pools": pools} if pools else value)
     except ValidationError as error:
         problems += [
-            problem for problem, _ in findings(error, Rules, ()) if problem.path[:1] != ("pools",) or not problems
+            problem
+            for problem, _ in convert_validation_error(error, AutoscalerConfig, ())
+            if problem.path[:1] != ("pools",) or not problems
         ]
         return None, problems
-    return rules, [*problems, *_across(rules)]
+    return config, [*problems, *_check_across_pools(config)]
 
 
-def _places(path: Path, lines: dict[Place, int]) -> Callable[[Place], str]:
-    def place(at: Place) -> str:
+def _build_locator(path: Path, lines: dict[JsonPath, int]) -> Callable[[JsonPath], str]:
+    def locate(at: JsonPath) -> str:
         known = next((at[:end] for end in range(len(at), -1, -1) if at[:end] in lines), ())
         where = f"{path}:{lines.get(known, 1)}"
-        return f"{where}: {join(at)}" if at else where
+        return f"{where}: {format_path(at)}" if at else where
 
-    return place
+    return locate
 
 
-def _across(rules: Rules) -> Iterator[Problem]:
+def _check_across_pools(config: AutoscalerConfig) -> Iterator[Problem]:
     """Yield the problems between pools, and those of their names."""
     served: dict[tuple[str, str | None], str] = {}
-    for name, pool in rules.pools.items():
-        if not is_name(name) or len(name) > _LONGEST_NAME:
+    for name, pool in config.pools.items():
+        if not is_valid_name(name) or len(name) > _MAX_POOL_NAME_CHARS:
             yield Problem(
-                ("pools", name), f"a pool's name has 1 to {_LONGEST_NAME} of a-z, 0-9 and -, and no - at its ends"
+                ("pools", name),
+                f"a pool's name has 1 to {_MAX_POOL_NAME_CHARS} of a-z, 0-9 and -, and no - at its ends",
             )
-        for lane in pool.serves:
-            other = served.setdefault((lane, pool.site), name)
+        for task_queue in pool.serves:
+            other = served.setdefault((task_queue, pool.site), name)
             if other != name:
                 yield Problem(
                     ("pools", name, "serves"),
-                    f"the pool {other} serves {lane} at the same site already; two would answer the same backlog",
+                    f"the pool {other} serves {task_queue} at the same site already; two would answer the same backlog",
                 )
 
 
-_LONGEST_NAME = 24
+_MAX_POOL_NAME_CHARS = 24
 """The longest name: those of its workers, which have 64 letters, begin with it."""

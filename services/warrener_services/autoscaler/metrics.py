@@ -6,107 +6,118 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from warrener.core.task_queues import of_kind
-from warrener.messages.control import DEMAND_BELIEVED_S, Demand, LaneDemand
-from warrener.messages.heartbeats import HEARD_FOR, Heartbeat
-from warrener_services.autoscaler.drivers.base import Crew
-from warrener_services.autoscaler.policy import LanesSeen
+from warrener.core.task_queues import get_kind_queues
+from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
+from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat
+from warrener_services.autoscaler.drivers.base import PoolMembers
+from warrener_services.autoscaler.policy import PoolMetrics
 
-HEARD_S = HEARD_FOR.total_seconds()
+HEARTBEAT_TTL_S = HEARTBEAT_TTL.total_seconds()
 
-MOST_SCHEDULERS = 100
-MOST_WORKERS = 5_000
+MAX_SCHEDULERS = 100
+MAX_WORKERS = 5_000
 """The most senders that are remembered: any program that may write to the broker can invent some."""
 
 
-class _Heard(NamedTuple):
+class _HeartbeatRecord(NamedTuple):
     """A heartbeat without its lists."""
 
     at_s: float
-    beat: Heartbeat
+    heartbeat: Heartbeat
     held: int
 
 
-class FleetSeen:
+class DemandTracker:
     """The last message of every scheduler and every worker."""
 
-    def __init__(self, began_s: float) -> None:
-        self._began_s = began_s
-        self._words: dict[str, tuple[float, Demand]] = {}
-        self._beats: dict[str, _Heard] = {}
+    def __init__(self, started_s: float) -> None:
+        self._started_s = started_s
+        self._demands: dict[str, tuple[float, SchedulerDemand]] = {}
+        self._heartbeats: dict[str, _HeartbeatRecord] = {}
 
-    def hear_demand(self, word: Demand, now_s: float) -> None:
-        if word.scheduler in self._words or len(self._words) < MOST_SCHEDULERS:
-            self._words[word.scheduler] = now_s, word
+    def record_demand(self, report: SchedulerDemand, now_s: float) -> None:
+        if report.scheduler in self._demands or len(self._demands) < MAX_SCHEDULERS:
+            self._demands[report.scheduler] = now_s, report
 
-    def hear_beat(self, beat: Heartbeat, now_s: float) -> None:
-        if beat.state == "leaving":
-            self._beats.pop(beat.worker, None)
-        elif beat.worker in self._beats or len(self._beats) < MOST_WORKERS:
-            self._beats[beat.worker] = _Heard(now_s, beat.brief(), beat.holds)
+    def record_heartbeat(self, heartbeat: Heartbeat, now_s: float) -> None:
+        if heartbeat.state == "leaving":
+            self._heartbeats.pop(heartbeat.worker, None)
+        elif heartbeat.worker in self._heartbeats or len(self._heartbeats) < MAX_WORKERS:
+            self._heartbeats[heartbeat.worker] = _HeartbeatRecord(
+                now_s, heartbeat.to_summary(), heartbeat.attempt_count
+            )
 
-    def forget(self, now_s: float) -> None:
+    def expire(self, now_s: float) -> None:
         """Forget senders that have been silent for long."""
-        self._words = {name: kept for name, kept in self._words.items() if now_s - kept[0] < DEMAND_BELIEVED_S}
-        self._beats = {name: kept for name, kept in self._beats.items() if now_s - kept.at_s < HEARD_S}
+        self._demands = {name: entry for name, entry in self._demands.items() if now_s - entry[0] < DEMAND_TTL_S}
+        self._heartbeats = {
+            name: entry for name, entry in self._heartbeats.items() if now_s - entry.at_s < HEARTBEAT_TTL_S
+        }
 
-    def seen(self, lanes: Sequence[str], site: str, crew: Crew, now_s: float) -> LanesSeen:
+    def get_pool_metrics(
+        self, task_queues: Sequence[str], site: str, members: PoolMembers, now_s: float
+    ) -> PoolMetrics:
         """Return the lanes of a pool that serves them at a site."""
-        self.forget(now_s)
-        if not self._words:
-            heard_s = self._heard_s if self._heard_s is not None else self._began_s
-            return LanesSeen(silent_s=now_s - heard_s)
-        self._heard_s = max(at_s for at_s, _ in self._words.values())
-        demands = [word.lanes[lane] for _, word in self._words.values() for lane in lanes if lane in word.lanes]
+        self.expire(now_s)
+        if not self._demands:
+            last_demand_s = self._last_demand_s if self._last_demand_s is not None else self._started_s
+            return PoolMetrics(silent_s=now_s - last_demand_s)
+        self._last_demand_s = max(at_s for at_s, _ in self._demands.values())
+        demands = [
+            report.lanes[task_queue]
+            for _, report in self._demands.values()
+            for task_queue in task_queues
+            if task_queue in report.lanes
+        ]
         own_slots = own_held = others = others_held = gone_held = 0
-        for _, beat, held in self._of_lanes(lanes):
-            member = crew.member_of(beat)
-            if member in crew.leaving:
+        for _, heartbeat, held in self._filter_by_queues(task_queues):
+            member = members.find_member(heartbeat)
+            if member in members.draining:
                 gone_held += held
-            elif member is not None or (crew.whole_lane and beat.site == site):
-                own_slots, own_held = own_slots + beat.slots, own_held + held
-            elif beat.state == "up" and beat.site == site:
-                others, others_held = others + _may_fill(beat), others_held + held
-        in_flight = max(0, sum(one.in_flight for one in demands) - gone_held)
-        return LanesSeen(
-            queued=sum(_usable(one, site) for one in demands),
+            elif member is not None or (members.owns_all_workers and heartbeat.site == site):
+                own_slots, own_held = own_slots + heartbeat.slots, own_held + held
+            elif heartbeat.state == "up" and heartbeat.site == site:
+                others, others_held = others + _count_usable_slots(heartbeat), others_held + held
+        in_flight = max(0, sum(demand.in_flight for demand in demands) - gone_held)
+        return PoolMetrics(
+            queued=sum(_count_queued_at_site(demand, site) for demand in demands),
             in_flight=in_flight,
-            others=others,
+            other_slots=others,
             busy=min(own_slots, max(own_held, in_flight - others_held)),
-            mean_s=_mean_s(demands),
-            oldest_s=max((one.oldest_s for one in demands if one.ready or one.queued), default=0.0),
+            mean_s=_compute_mean_duration_s(demands),
+            oldest_s=max((demand.oldest_s for demand in demands if demand.ready or demand.queued), default=0.0),
         )
 
-    _heard_s: float | None = None
+    _last_demand_s: float | None = None
 
-    def load(self, crew: Crew) -> dict[str, int]:
+    def get_member_load(self, members: PoolMembers) -> dict[str, int]:
         """Return how many attempts each member holds."""
         load: Counter[str] = Counter()
-        for _, beat, held in self._beats.values():
-            if (member := crew.member_of(beat)) is not None:
+        for _, heartbeat, held in self._heartbeats.values():
+            if (member := members.find_member(heartbeat)) is not None:
                 load[member] += held
         return dict(load)
 
-    def _of_lanes(self, lanes: Sequence[str]) -> Iterator[_Heard]:
-        for heard in self._beats.values():
-            beat = heard.beat
-            if not set(of_kind(beat.task_kind, beat.apps)).isdisjoint(lanes):
-                yield heard
+    def _filter_by_queues(self, task_queues: Sequence[str]) -> Iterator[_HeartbeatRecord]:
+        for record in self._heartbeats.values():
+            heartbeat = record.heartbeat
+            if not set(get_kind_queues(heartbeat.task_kind, heartbeat.apps)).isdisjoint(task_queues):
+                yield record
 
 
-def _may_fill(beat: Heartbeat) -> int:
+def _count_usable_slots(heartbeat: Heartbeat) -> int:
     """Return how many slots a worker may fill; a drained one has none."""
-    return beat.slots if beat.limit is None else min(beat.slots, beat.limit)
+    return heartbeat.slots if heartbeat.limit is None else min(heartbeat.slots, heartbeat.limit)
 
 
-def _usable(demand: LaneDemand, site: str) -> int:
+def _count_queued_at_site(demand: QueueDemand, site: str) -> int:
     """Return how many queued slots may run at this site."""
-    return max(0, demand.queued - demand.elsewhere(site))
+    return max(0, demand.queued - demand.count_pinned_to_other_sites(site))
 
 
-def _mean_s(demands: Sequence[LaneDemand]) -> float:
+def _compute_mean_duration_s(demands: Sequence[QueueDemand]) -> float:
     """Return how long tasks run, weighed by the amount of each lane; 0 if it is unknown for any of them."""
-    work = [(one.in_flight + one.queued, one.mean_s) for one in demands if one.in_flight + one.queued]
+    work = [(demand.in_flight + demand.queued, demand.mean_s) for demand in demands if demand.in_flight + demand.queued]
     if not work or any(not mean_s for _, mean_s in work):
         return 0.0
     return sum(slots * mean_s for slots, mean_s in work) / sum(slots for slots, _ in work)

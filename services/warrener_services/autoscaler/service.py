@@ -19,258 +19,305 @@ import structlog
 
 from warrener.broker.base import Broker, Delivery, Message
 from warrener.config.settings import Settings
-from warrener.core.backoff import backoff_s
+from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
-from warrener.core.errors import BrokerUnavailable
+from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
-from warrener.messages.base import Body, encode
-from warrener.messages.control import Demand, Elastic
-from warrener.messages.heartbeats import Heartbeat, RollCall
-from warrener.messages.topology import CONTROL, control
-from warrener.runtime.messaging import listen, read, send_alert
-from warrener.runtime.supervision import lasting
+from warrener.messages.base import MessageBody, encode
+from warrener.messages.control import AutoscalerStatus, SchedulerDemand
+from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
+from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
+from warrener.runtime.messaging import consume_forever, decode_deliveries, send_alert
+from warrener.runtime.supervision import run_with_restarts
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.autoscaler.config import Pool, Rules
-from warrener_services.autoscaler.drivers.base import Crew, Driver, DriverFailed
-from warrener_services.autoscaler.metrics import FleetSeen
-from warrener_services.autoscaler.policy import Decision, PoolMemory, acted, decide
+from warrener_services.autoscaler.config import AutoscalerConfig, PoolConfig
+from warrener_services.autoscaler.drivers.base import PoolDriver, PoolDriverError, PoolMembers
+from warrener_services.autoscaler.metrics import DemandTracker
+from warrener_services.autoscaler.policy import ScalingDecision, ScalingHistory, decide_scaling, record_scaling
 
-HEARD_S = 5.0
+LEADERSHIP_TTL_S = 5.0
 """How long a report that came back counts."""
 
 log = structlog.get_logger(__name__)
 
 
-class PoolTurn:
+class PoolLeaderLock:
     """The turn for one pool. `who` must be new for every process."""
 
-    def __init__(self, turn: str, who: str, broker: Broker, now_s: Callable[[], float], rng: Random) -> None:
-        self._turn, self._who, self._broker, self._now_s, self._rng = turn, who, broker, now_s, rng
-        self._heard_s = float("-inf")
-        self._said = ""
-        self.open = asyncio.Event()
+    def __init__(
+        self, lock_name: str, instance_name: str, broker: Broker, now_s: Callable[[], float], rng: Random
+    ) -> None:
+        self._lock_name, self._instance_name, self._broker, self._now_s, self._rng = (
+            lock_name,
+            instance_name,
+            broker,
+            now_s,
+            rng,
+        )
+        self._confirmed_s = float("-inf")
+        self._last_status = ""
+        self.subscribed = asyncio.Event()
         """Set while reports make sense: the queue is ours, or was a moment ago."""
 
     @property
-    def ours(self) -> bool:
+    def is_leader(self) -> bool:
         """Tell whether this program may act now."""
-        return self._now_s() - self._heard_s < HEARD_S
+        return self._now_s() - self._confirmed_s < LEADERSHIP_TTL_S
 
     async def hold(self) -> None:
         """Try to have the turn, for ever."""
-        queue = control(f"elastic.{self._turn}", "elastic")
+        queue = get_control_queue(f"elastic.{self._lock_name}", "elastic")
 
-        async def begun() -> None:
-            self.open.set()
+        async def on_subscribed() -> None:
+            self.subscribed.set()
 
-        def away(error: BrokerUnavailable) -> None:
-            self.open.clear()
-            self._tell(f"it is another program's turn, or the broker is away: {error}")
+        def on_unavailable(error: BrokerUnavailableError) -> None:
+            self.subscribed.clear()
+            self._log_status(f"it is another program's turn, or the broker is away: {error}")
 
-        await listen(self._broker, [queue], self._hear, rng=self._rng, begun=begun, away=away)
+        await consume_forever(
+            self._broker,
+            [queue],
+            self._handle_reports,
+            rng=self._rng,
+            on_subscribed=on_subscribed,
+            on_unavailable=on_unavailable,
+        )
 
-    async def _hear(self, deliveries: Sequence[Delivery]) -> None:
-        for word in read(deliveries, Elastic):
-            if (word.who, word.turn) == (self._who, self._turn):
-                if not self.ours:
-                    self._tell("it is this program's turn")
-                self._heard_s = self._now_s()
+    async def _handle_reports(self, deliveries: Sequence[Delivery]) -> None:
+        for report in decode_deliveries(deliveries, AutoscalerStatus):
+            if (report.who, report.turn) == (self._instance_name, self._lock_name):
+                if not self.is_leader:
+                    self._log_status("it is this program's turn")
+                self._confirmed_s = self._now_s()
 
-    def _tell(self, what: str) -> None:
-        if what != self._said:
-            self._said = what
-            log.info("whose turn a pool is", turn=self._turn, what=what)
+    def _log_status(self, status: str) -> None:
+        if status != self._last_status:
+            self._last_status = status
+            log.info("whose turn a pool is", turn=self._lock_name, what=status)
 
 
 _PREFETCH = 500
-_TALK_EVERY_S, _TALK_WITHIN_S = 1.0, 5.0
-_FIRST_REST_S, _LONGEST_REST_S = 5.0, 60.0
+_REPORT_INTERVAL_S, _REPORT_TIMEOUT_S = 1.0, 5.0
+_FIRST_BACKOFF_S, _MAX_BACKOFF_S = 5.0, 60.0
 """How long a pool rests after trouble."""
-_WELL_AFTER_S = 30.0
+_HEALTHY_AFTER_S = 30.0
 """How long a pool must be free of trouble: workers that die at their start look well in between, too."""
 
 
-class ElasticService:
+class AutoscalerService:
     """Keeps the pools of some rules as large as their work requires. `who` must be new for every process."""
 
     def __init__(
         self,
-        rules: Rules,
-        drivers: Mapping[str, Driver],
+        config: AutoscalerConfig,
+        drivers: Mapping[str, PoolDriver],
         *,
         broker: Broker,
         clock: Clock,
         settings: Settings,
-        who: str,
+        instance_name: str,
         rng: Random,
     ) -> None:
-        self._rules, self._broker, self._clock, self._who, self._rng = rules, broker, clock, who, rng
-        self._picture = FleetSeen(self._now_s())
-        self._news = {name: asyncio.Event() for name in rules.pools}
+        self._config, self._broker, self._clock, self._instance_name, self._rng = (
+            config,
+            broker,
+            clock,
+            instance_name,
+            rng,
+        )
+        self._tracker = DemandTracker(self._now_s())
+        self._wakeups = {name: asyncio.Event() for name in config.pools}
         self._pools = [
-            _KeptPool(name, pool, drivers[name], settings, clock=clock, picture=self._picture, rng=rng,
-                    turn=PoolTurn(drivers[name].exclusive_to, who, broker, self._now_s, rng))
-            for name, pool in rules.pools.items()
+            _PoolController(name, pool, drivers[name], settings, clock=clock, tracker=self._tracker, rng=rng,
+                    leader_lock=PoolLeaderLock(drivers[name].lock_name, instance_name, broker, self._now_s, rng))
+            for name, pool in config.pools.items()
         ]  # fmt: skip
 
     def _now_s(self) -> float:
-        return self._clock.boot_s()
+        return self._clock.uptime_s()
 
     async def run(self) -> None:
         """Run until cancelled; started workers go on."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(lasting("hearing schedulers and workers", self._hear))
-            for kept in self._pools:
-                tasks.create_task(lasting(f"the turn of {kept.name}", kept.turn.hold))
-                tasks.create_task(lasting(f"talking of {kept.name}", partial(self._talk, kept)))
-                tasks.create_task(lasting(f"keeping {kept.name}", partial(self._keep, kept)))
+            tasks.create_task(run_with_restarts("hearing schedulers and workers", self._consume_updates))
+            for controller in self._pools:
+                tasks.create_task(run_with_restarts(f"the turn of {controller.name}", controller.leader_lock.hold))
+                tasks.create_task(
+                    run_with_restarts(f"talking of {controller.name}", partial(self._report_forever, controller))
+                )
+                tasks.create_task(
+                    run_with_restarts(f"keeping {controller.name}", partial(self._reconcile_forever, controller))
+                )
 
-    async def _keep(self, kept: _KeptPool) -> None:
-        news = self._news[kept.name]
+    async def _reconcile_forever(self, controller: _PoolController) -> None:
+        wakeup = self._wakeups[controller.name]
         while True:
-            news.clear()
-            await kept.look(self._now_s())
+            wakeup.clear()
+            await controller.reconcile(self._now_s())
             try:
-                async with asyncio.timeout(self._rules.every.total_seconds()):
-                    await news.wait()
+                async with asyncio.timeout(self._config.every.total_seconds()):
+                    await wakeup.wait()
             except TimeoutError:
                 pass
 
-    async def _talk(self, kept: _KeptPool) -> None:
+    async def _report_forever(self, controller: _PoolController) -> None:
         """Report the state of a pool every second, however slowly it is checked: the turn needs it."""
         while True:
-            await self._say(kept)
-            await asyncio.sleep(_TALK_EVERY_S)
+            await self._send_report(controller)
+            await asyncio.sleep(_REPORT_INTERVAL_S)
 
-    async def _say(self, kept: _KeptPool) -> None:
+    async def _send_report(self, controller: _PoolController) -> None:
         """Send the report about a pool through the queue that only one program has, and alert admins to trouble."""
-        if not kept.turn.open.is_set():
+        if not controller.leader_lock.subscribed.is_set():
             return
-        word = kept.word(self._who)
+        report = controller.build_report(self._instance_name)
         try:
-            async with asyncio.timeout(_TALK_WITHIN_S):
-                await self._broker.publish(_hint("elastic", word.KIND, encode(word), self._rng))
-                if kept.turn.ours and (alert := kept.alert()) is not None:
+            async with asyncio.timeout(_REPORT_TIMEOUT_S):
+                await self._broker.publish(_build_control_message("elastic", report.KIND, encode(report), self._rng))
+                if controller.leader_lock.is_leader and (alert := controller.get_pending_alert()) is not None:
                     await send_alert(self._broker, alert, self._clock.now(), self._rng)
-                    kept.alerted(alert)
-        except (BrokerUnavailable, TimeoutError) as error:
-            log.debug("could not send the report on a pool", pool=kept.name, reason=str(error))
+                    controller.mark_alerted(alert)
+        except (BrokerUnavailableError, TimeoutError) as error:
+            log.debug("could not send the report on a pool", pool=controller.name, reason=str(error))
 
-    async def _hear(self) -> None:
+    async def _consume_updates(self) -> None:
         """Hear schedulers and workers, for ever."""
 
-        async def heed(deliveries: Sequence[Delivery]) -> None:
-            for body in read(deliveries, Heartbeat, Demand):
-                self._take(body)
+        async def handle_batch(deliveries: Sequence[Delivery]) -> None:
+            for body in decode_deliveries(deliveries, Heartbeat, SchedulerDemand):
+                self._handle_update(body)
 
-        async def begun() -> None:
-            await self._broker.publish(_hint("rollcall", RollCall.KIND, encode(RollCall()), self._rng))
+        async def on_subscribed() -> None:
+            await self._broker.publish(
+                _build_control_message("rollcall", HeartbeatRequest.KIND, encode(HeartbeatRequest()), self._rng)
+            )
 
-        queue = control(f"elastic.{self._who}", "demand", "heartbeat")
-        await listen(self._broker, [queue], heed, rng=self._rng, prefetch=_PREFETCH, begun=begun)
+        queue = get_control_queue(f"elastic.{self._instance_name}", "demand", "heartbeat")
+        await consume_forever(
+            self._broker, [queue], handle_batch, rng=self._rng, prefetch=_PREFETCH, on_subscribed=on_subscribed
+        )
 
-    def _take(self, body: Body) -> None:
+    def _handle_update(self, body: MessageBody) -> None:
         if isinstance(body, Heartbeat):
-            self._picture.hear_beat(body, self._now_s())
-        if not isinstance(body, Demand):
+            self._tracker.record_heartbeat(body, self._now_s())
+        if not isinstance(body, SchedulerDemand):
             return
-        self._picture.hear_demand(body, self._now_s())
-        for kept in self._pools:
+        self._tracker.record_demand(body, self._now_s())
+        for controller in self._pools:
             if any(
-                body.lanes[lane].queued or body.lanes[lane].ready for lane in kept.pool.serves if lane in body.lanes
+                body.lanes[task_queue].queued or body.lanes[task_queue].ready
+                for task_queue in controller.pool.serves
+                if task_queue in body.lanes
             ):
-                self._news[kept.name].set()
+                self._wakeups[controller.name].set()
 
 
-class _KeptPool:
+class _PoolController:
     """One pool: its known state, and its last action."""
 
     def __init__(
         self,
         name: str,
-        pool: Pool,
-        driver: Driver,
+        pool: PoolConfig,
+        driver: PoolDriver,
         settings: Settings,
         *,
         clock: Clock,
-        picture: FleetSeen,
-        turn: PoolTurn,
+        tracker: DemandTracker,
+        leader_lock: PoolLeaderLock,
         rng: Random,
     ) -> None:
-        self.name, self.pool, self.turn = name, pool, turn
-        self._driver, self._clock, self._picture, self._rng = driver, clock, picture, rng
+        self.name, self.pool, self.leader_lock = name, pool, leader_lock
+        self._driver, self._clock, self._tracker, self._rng = driver, clock, tracker, rng
         self._host, self._site = settings.host, pool.site or settings.site
-        self._rule = pool.rule(settings.slots)
-        self._past: PoolMemory | None = None
-        self._crew = Crew()
-        self._decision = Decision(0, 0, "it has not looked yet")
+        self._policy = pool.build_policy(settings.slots)
+        self._history: ScalingHistory | None = None
+        self._members = PoolMembers()
+        self._decision = ScalingDecision(0, 0, "it has not looked yet")
         self._action = ""
         self._action_at: datetime | None = None
-        self._trouble = ""
-        self._told_trouble = False
-        self._rests_until_s = float("-inf")
+        self._error = ""
+        self._has_open_alert = False
+        self._backoff_until_s = float("-inf")
         self._failures = 0
 
-    async def look(self, now_s: float) -> None:
+    async def reconcile(self, now_s: float) -> None:
         """Look, decide, and act if it is our turn; rest after trouble."""
-        if now_s < self._rests_until_s:
+        if now_s < self._backoff_until_s:
             return
         try:
-            self._crew = await self._driver.look()
-            seen = self._picture.seen(self.pool.serves, self._site, self._crew, now_s)
-            past = self._past or PoolMemory(now_s)
-            self._decision, self._past = decide(self._rule, seen, self._crew.count, past, now_s)
-            if self._decision.count != self._crew.count and self.turn.ours:
-                await self._act(self._past, now_s)
+            self._members = await self._driver.list_members()
+            metrics = self._tracker.get_pool_metrics(self.pool.serves, self._site, self._members, now_s)
+            history = self._history or ScalingHistory(now_s)
+            self._decision, self._history = decide_scaling(self._policy, metrics, self._members.count, history, now_s)
+            if self._decision.count != self._members.count and self.leader_lock.is_leader:
+                await self._scale(self._history, now_s)
         except Exception as error:
-            if not isinstance(error, DriverFailed):
+            if not isinstance(error, PoolDriverError):
                 log.error("the pool cannot be looked at", pool=self.name, exc_info=error)
             self._failures += 1
-            rest_s = backoff_s(self._failures, self._rng, first_s=_FIRST_REST_S, longest_s=_LONGEST_REST_S)
-            self._rests_until_s = now_s + rest_s
-            self._complain(str(error))
+            delay_s = compute_backoff_s(self._failures, self._rng, initial_s=_FIRST_BACKOFF_S, max_s=_MAX_BACKOFF_S)
+            self._backoff_until_s = now_s + delay_s
+            self._set_error(str(error))
         else:
-            if now_s - self._rests_until_s >= _WELL_AFTER_S:
+            if now_s - self._backoff_until_s >= _HEALTHY_AFTER_S:
                 self._failures = 0
-                self._complain("")
+                self._set_error("")
 
-    async def _act(self, past: PoolMemory, now_s: float) -> None:
-        before, count, why = self._crew.count, self._decision.count, self._decision.why
-        log.info("the pool changes", pool=self.name, before=before, after=count, why=why)
-        await self._driver.scale(count, self._picture.load(self._crew))
-        self._past = acted(past, before, count, now_s)
-        self._action, self._action_at = f"{before} → {count}: {why}", self._clock.now()
-        self._crew = await self._driver.look()
+    async def _scale(self, history: ScalingHistory, now_s: float) -> None:
+        before, count, reason = self._members.count, self._decision.count, self._decision.reason
+        log.info("the pool changes", pool=self.name, before=before, after=count, why=reason)
+        await self._driver.scale(count, self._tracker.get_member_load(self._members))
+        self._history = record_scaling(history, before, count, now_s)
+        self._action, self._action_at = f"{before} → {count}: {reason}", self._clock.now()
+        self._members = await self._driver.list_members()
 
-    def _complain(self, trouble: str) -> None:
-        if trouble and trouble != self._trouble:
-            log.error("the pool cannot be kept; trying again", pool=self.name, reason=trouble)
-        elif self._trouble and not trouble:
+    def _set_error(self, error: str) -> None:
+        if error and error != self._error:
+            log.error("the pool cannot be kept; trying again", pool=self.name, reason=error)
+        elif self._error and not error:
             log.info("the pool can be kept again", pool=self.name)
-        self._trouble = trouble
+        self._error = error
 
-    def alert(self) -> Alert | None:
+    def get_pending_alert(self) -> Alert | None:
         """Return the alerts that admins have not got yet."""
-        if bool(self._trouble) == self._told_trouble:
+        if bool(self._error) == self._has_open_alert:
             return None
-        text = self._trouble or f"the workers of the pool {self.name} can be started and stopped again"
+        text = self._error or f"the workers of the pool {self.name} can be started and stopped again"
         return Alert(
-            AlertKind.WORKERS_TROUBLE, f"{self.name} on {self._host}", text, site=self._site, look="warrener elastic",
-            over=not self._trouble,
-        )  # fmt: skip
+            AlertKind.AUTOSCALER_ERROR,
+            f"{self.name} on {self._host}",
+            text,
+            site=self._site,
+            suggested_command="warrener elastic",
+            resolved=not self._error,
+        )
 
-    def alerted(self, alert: Alert) -> None:
-        self._told_trouble = not alert.over
+    def mark_alerted(self, alert: Alert) -> None:
+        self._has_open_alert = not alert.resolved
 
-    def word(self, who: str) -> Elastic:
+    def build_report(self, instance_name: str) -> AutoscalerStatus:
         """Return the report of the pool."""
-        return Elastic(
-            who=who, host=self._host, pool=self.name, turn=self._driver.exclusive_to, acting=self.turn.ours,
-            lanes=list(self.pool.serves), site=self._site, minimum=self._rule.minimum, maximum=self._rule.maximum,
-            wanted=self._decision.count, running=self._crew.count, leaving=len(self._crew.leaving),
-            why=self._decision.why, action=self._action, action_at=self._action_at, trouble=self._trouble,
-        )  # fmt: skip
+        return AutoscalerStatus(
+            who=instance_name,
+            host=self._host,
+            pool=self.name,
+            turn=self._driver.lock_name,
+            acting=self.leader_lock.is_leader,
+            lanes=list(self.pool.serves),
+            site=self._site,
+            minimum=self._policy.minimum,
+            maximum=self._policy.maximum,
+            wanted=self._decision.count,
+            running=self._members.count,
+            leaving=len(self._members.draining),
+            why=self._decision.reason,
+            action=self._action,
+            action_at=self._action_at,
+            trouble=self._error,
+        )
 
 
-def _hint(topic: str, kind: str, body: bytes, rng: Random) -> Message:
-    return Message(CONTROL, topic, kind, body, new_token(rng), durable=False, mandatory=False)
+def _build_control_message(topic: str, kind: str, body: bytes, rng: Random) -> Message:
+    return Message(CONTROL_EXCHANGE, topic, kind, body, new_token(rng), durable=False, mandatory=False)

@@ -15,7 +15,7 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
-from warrener.core.errors import Refused, WarrenerError
+from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener_services.cli.commands import (
     alerts,
     archive,
@@ -65,7 +65,7 @@ _EPILOG = """\
 """
 
 
-class _Commands(TyperGroup):
+class _RootCommandGroup(TyperGroup):
     """The commands. An invalid value is explained in our own words: typer would pass on those of pydantic."""
 
     def invoke(self, ctx: Any) -> Any:
@@ -74,16 +74,16 @@ class _Commands(TyperGroup):
         except typer.BadParameter as error:
             from pydantic import ValidationError
 
-            from warrener.core.validation import in_words
+            from warrener.core.validation import format_error_detail
 
             if isinstance(error.__cause__, ValidationError):
-                error.message = in_words(error.__cause__.errors(include_url=False)[0])
+                error.message = format_error_detail(error.__cause__.errors(include_url=False)[0])
             raise
 
 
 app = typer.Typer(
     name="warrener",
-    cls=_Commands,
+    cls=_RootCommandGroup,
     help="Run workflows of tasks on machines that have room.",
     epilog=_EPILOG,
     no_args_is_help=True,
@@ -93,8 +93,8 @@ app = typer.Typer(
 )
 
 
-def _say_version(wanted: bool) -> None:  # noqa: FBT001 - typer's callback
-    if wanted:
+def _print_version(requested: bool) -> None:  # noqa: FBT001 - typer's callback
+    if requested:
         from importlib.metadata import version
 
         typer.echo(f"warrener {version('warrener')}")
@@ -105,7 +105,7 @@ def _say_version(wanted: bool) -> None:  # noqa: FBT001 - typer's callback
 def _top(
     *,
     version: Annotated[
-        bool, typer.Option("--version", help="Say the version.", callback=_say_version, is_eager=True)
+        bool, typer.Option("--version", help="Say the version.", callback=_print_version, is_eager=True)
     ] = False,
 ) -> None:
     pass
@@ -130,8 +130,8 @@ def main() -> None:
     try:
         app()
     except WarrenerError as error:
-        _say_error(error)
-        sys.exit(2 if isinstance(error, Refused) else 1)
+        _print_error(error)
+        sys.exit(2 if isinstance(error, InvalidRequestError) else 1)
     except OSError as error:
         if error.errno != errno.ENOSPC:
             raise
@@ -139,16 +139,16 @@ def main() -> None:
         sys.exit(f"warrener: the output cannot be written: {error.strerror}")
 
 
-def _say_error(error: WarrenerError) -> None:
-    from warrener_services.cli.formatting.terminal import say_aside
+def _print_error(error: WarrenerError) -> None:
+    from warrener_services.cli.formatting.terminal import print_stderr
 
-    first, *more = str(error).splitlines() or [type(error).__name__]
-    if not more:
-        say_aside(f"warrener: {first}")
+    first, *rest = str(error).splitlines() or [type(error).__name__]
+    if not rest:
+        print_stderr(f"warrener: {first}")
         return
-    say_aside(f"warrener: {len(more) + 1} problems")
-    for line in (first, *more):
-        say_aside(f"  {line}")
+    print_stderr(f"warrener: {len(rest) + 1} problems")
+    for line in (first, *rest):
+        print_stderr(f"  {line}")
 
 
 if __name__ == "__main__":

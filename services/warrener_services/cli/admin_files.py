@@ -4,25 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from warrener.api.admin import FileView
+from warrener.api.admin import AdminFileView
 from warrener.core.json_utils import Json
-from warrener.workflow.targets_config import changes
-from warrener_services.cli.formatting.terminal import say, say_json
+from warrener.workflow.targets_config import diff_configs
+from warrener_services.cli.formatting.terminal import print_json, print_line
 
 
-def apply_file(
-    wanted: Mapping[str, Json], present: FileView, apply: Callable[..., FileView] | None, *, as_json: bool
+def apply_admin_file(
+    desired: Mapping[str, Json], current: AdminFileView, apply: Callable[..., AdminFileView] | None, *, as_json: bool
 ) -> None:
     """Let a checked file follow the present one; without `apply`, only show what would change."""
-    lines = changes(present.file, wanted)
+    lines = diff_configs(current.file, desired)
     if lines and apply is not None:
-        present = apply(wanted, after=present.version)
+        current = apply(desired, after=current.version)
     if as_json:
-        say_json({"changes": lines, "version": present.version, "applied": bool(lines) and apply is not None})
+        print_json({"changes": lines, "version": current.version, "applied": bool(lines) and apply is not None})
         return
     for line in lines:
-        say(line)
+        print_line(line)
     if not lines:
-        say("Nothing changes.")
+        print_line("Nothing changes.")
     elif apply is not None:
-        say(f"Version {present.version} holds for runs that are planned from now on.")
+        print_line(f"Version {current.version} holds for runs that are planned from now on.")

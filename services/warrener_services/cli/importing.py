@@ -13,24 +13,24 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.core.errors import Refused
-from warrener.fs.confined import Folder
-from warrener.workflow.importers.base import Answer, Imported, LineVerdict, task_names
-from warrener.workflow.importers.dagman.graph import write_rescue
-from warrener.workflow.importers.dagman.translator import ImportedDag, import_dag
+from warrener.core.errors import InvalidRequestError
+from warrener.fs.confined import ConfinedDirectory
+from warrener.workflow.importers.base import ImportResult, ImportStatus, LineResult, build_task_names
+from warrener.workflow.importers.dagman.graph import format_rescue_file
+from warrener.workflow.importers.dagman.translator import DagImportResult, import_dag
 from warrener.workflow.importers.oozie.coordinator import import_application
-from warrener.workflow.importers.oozie.properties import read_config
-from warrener.workflow.importers.wfformat import Execution, read_execution, replay
-from warrener.workflow.loader import file_text
-from warrener_services.cli.parsing import stdin_text
+from warrener.workflow.importers.oozie.properties import load_config
+from warrener.workflow.importers.wfformat import RecordedExecution, build_replay_workflow, parse_execution
+from warrener.workflow.loader import read_source_file
+from warrener_services.cli.parsing import read_stdin
 
 if TYPE_CHECKING:
     from warrener.core.json_utils import Json
 
 
-_MOST_NOTES = 1000
-_LOST = (Answer.PARTLY, Answer.NO)
-_COUNTED = {
+_MAX_HEADER_COMMENTS = 1000
+_LOSSY_RESULTS = (ImportStatus.PARTIAL, ImportStatus.UNSUPPORTED)
+_SINGULAR_NOUNS = {
     "coordinators": "coordinator", "inputs": "input", "outputs": "output",
     "nodes": "node", "actions": "action", "transitions": "transition", "edges": "edge", "retries": "retry",
 }  # fmt: skip
@@ -38,160 +38,174 @@ _COUNTED = {
 
 
 @dataclass(frozen=True, slots=True)
-class Foreign:
+class WorkflowImportReport:
     """A workflow of another system that was read, with what this version can say of it."""
 
     file: str
-    imported: Imported
+    imported: ImportResult
 
     @property
     def definition(self) -> dict[str, Json]:
         return self.imported.definition
 
-    def lost(self, *answers: Answer) -> list[LineVerdict]:
+    def list_lossy_lines(self, *results: ImportStatus) -> list[LineResult]:
         """Return the verdicts of lines that were not carried over whole."""
-        return [verdict for verdict in self.imported.verdicts if verdict.answer in (answers or _LOST)]
+        return [verdict for verdict in self.imported.report if verdict.status in (results or _LOSSY_RESULTS)]
 
-    def notes(self) -> str:
+    def format_header_comments(self) -> str:
         """Return the verdicts of what is lost as comments at the top of the workflow."""
-        lost = self.lost()
-        more = [f"… and {len(lost) - _MOST_NOTES} more lines"] if len(lost) > _MOST_NOTES else []
+        lost = self.list_lossy_lines()
+        more = [f"… and {len(lost) - _MAX_HEADER_COMMENTS} more lines"] if len(lost) > _MAX_HEADER_COMMENTS else []
         lines = [f"Made of {Path(self.file).name}. Not carried over whole:"] if lost else []
-        return "".join(f"# {line}\n" for line in (*lines, *map(str, lost[:_MOST_NOTES]), *more))
+        return "".join(f"# {line}\n" for line in (*lines, *map(str, lost[:_MAX_HEADER_COMMENTS]), *more))
 
-    def tell(self, output: Path | None) -> None:
+    def print_summary(self, output: Path | None) -> None:
         """Say what was written, and what is lost."""
-        from warrener_services.cli.formatting.terminal import say, say_aside
+        from warrener_services.cli.formatting.terminal import print_line, print_stderr
 
         if output is not None:
-            say(f"{output} has {self._counted()}.")
-        if lost := len(self.lost()):
+            print_line(f"{output} has {self._format_counts()}.")
+        if lost := len(self.list_lossy_lines()):
             lines = "1 line was" if lost == 1 else f"{lost} lines were"
-            say_aside(f"{lines} not carried over whole: warrener import {self.file} --check")
+            print_stderr(f"{lines} not carried over whole: warrener import {self.file} --check")
 
-    def show(self, *, as_json: bool) -> int:
+    def print_report(self, *, as_json: bool) -> int:
         """Show the verdict of each line; return the exit code, which is 1 if something is lost."""
-        from warrener_services.cli.formatting.terminal import say, say_aside, say_json
+        from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
         if as_json:
-            say_json(self.as_json())
+            print_json(self.to_json())
         else:
-            for verdict in self.imported.verdicts:
-                say(str(verdict))
-            found = Counter(verdict.answer for verdict in self.imported.verdicts)
-            say_aside(f"{self._counted()}. {', '.join(f'{found[a]} {a}' for a in Answer if found[a])}.")
-        return 1 if self.lost(Answer.NO) else 0
+            for verdict in self.imported.report:
+                print_line(str(verdict))
+            found = Counter(verdict.status for verdict in self.imported.report)
+            print_stderr(f"{self._format_counts()}. {', '.join(f'{found[a]} {a}' for a in ImportStatus if found[a])}.")
+        return 1 if self.list_lossy_lines(ImportStatus.UNSUPPORTED) else 0
 
-    def _counted(self) -> str:
+    def _format_counts(self) -> str:
         counts = self.imported.counts
         parts = [
-            f"{counts[many]} {one if counts[many] == 1 else many}" for many, one in _COUNTED.items() if many in counts
+            f"{counts[plural]} {singular if counts[plural] == 1 else plural}"
+            for plural, singular in _SINGULAR_NOUNS.items()
+            if plural in counts
         ]
         return ", ".join([*parts, f"{counts['done']} done"] if counts.get("done") else parts)
 
-    def as_json(self) -> dict[str, Json]:
+    def to_json(self) -> dict[str, Json]:
         """Return the counts and the verdict of each line."""
         verdicts = [
             {
-                "file": verdict.line.file, "line": verdict.line.number, "says": verdict.says,
-                "verdict": verdict.answer.value, "reasons": verdict.reasons,
+                "file": verdict.line.file, "line": verdict.line.number, "says": verdict.excerpt,
+                "verdict": verdict.status.value, "reasons": verdict.reasons,
             }
-            for verdict in self.imported.verdicts
+            for verdict in self.imported.report
         ]  # fmt: skip
         return {**self.imported.counts, "verdicts": verdicts}
 
-    def check_whole(self) -> None:
+    def require_lossless(self) -> None:
         """Raise Refused if a run of this workflow would do something else than the original."""
         if "schedule" in self.definition:
-            raise Refused(f"{self.file} starts runs by the clock: write it with --output, then `warrener deploy` that")
-        lost = self.lost(Answer.NO)
+            raise InvalidRequestError(
+                f"{self.file} starts runs by the clock: write it with --output, then `warrener deploy` that"
+            )
+        lost = self.list_lossy_lines(ImportStatus.UNSUPPORTED)
         if lost:
             first = f"{len(lost)} of its lines would be missing, the first is {lost[0]}"
-            raise Refused(f"{self.file}: {first}. Write it with --output, look at it, and submit that file")
+            raise InvalidRequestError(f"{self.file}: {first}. Write it with --output, look at it, and submit that file")
 
 
-def read_oozie(file: str, folder: Path | None, name: str | None, properties: list[str], config: Path | None) -> Foreign:
+def import_oozie_file(
+    file: str, directory: Path | None, name: str | None, properties: list[str], config: Path | None
+) -> WorkflowImportReport:
     """Read a file of Oozie and all that it runs below the folder; raises InvalidWorkflow."""
-    root = folder or Path(file).parent
-    if any("=" not in one for one in properties):
-        raise Refused("--property: write NAME=VALUE")
-    given, below = dict(one.split("=", 1) for one in properties), Folder(root, typed=str(root))
+    root = directory or Path(file).parent
+    if any("=" not in pair for pair in properties):
+        raise InvalidRequestError("--property: write NAME=VALUE")
+    given, root_dir = dict(pair.split("=", 1) for pair in properties), ConfinedDirectory(root, display_path=str(root))
     known = (
         None
         if config is None
-        else read_config(config.name, Folder(config.parent, typed=str(config.parent)), required=True)
+        else load_config(config.name, ConfinedDirectory(config.parent, display_path=str(config.parent)), required=True)
     )
-    return Foreign(file, import_application(os.path.relpath(file, root), below, name=name, given=given, config=known))
+    return WorkflowImportReport(
+        file, import_application(os.path.relpath(file, root), root_dir, name=name, given=given, config=known)
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class ForeignDag(Foreign):
+class DagImportReport(WorkflowImportReport):
     """A DAG that was read."""
 
-    imported: ImportedDag
+    imported: DagImportResult
 
 
-def read_dag(file: str, folder: Path | None, rescue: Path | None, name: str | None) -> ForeignDag:
+def import_dag_file(file: str, directory: Path | None, rescue: Path | None, name: str | None) -> DagImportReport:
     """Read a DAG and all that it names below the folder; raises InvalidWorkflow."""
-    root = folder or Path(file).parent
+    root = directory or Path(file).parent
     inner = None if rescue is None else os.path.relpath(rescue, root)
-    imported = import_dag(os.path.relpath(file, root), Folder(root, typed=str(root)), name=name, rescue=inner)
-    return ForeignDag(file, imported)
+    imported = import_dag(
+        os.path.relpath(file, root), ConfinedDirectory(root, display_path=str(root)), name=name, rescue=inner
+    )
+    return DagImportReport(file, imported)
 
 
-def rescue_file(dag: ForeignDag, run: str) -> str:
+def build_dagman_rescue_file(dag: DagImportReport, run: str) -> str:
     """Write a rescue file for DAGMan: it goes on where a run of this DAG ended."""
     from warrener.client.sync_client import Client
-    from warrener.core.task_states import State
+    from warrener.core.task_states import TaskState
 
     with Client() as client:
-        tasks = {task.name: task for task in client.status(run).tasks}
+        tasks = {task.name: task for task in client.get_status(run).tasks}
     nodes = [node for node in dag.imported.graph.nodes if not node.name.startswith("+")]
-    names = task_names(node.name for node in dag.imported.graph.nodes)
+    names = build_task_names(node.name for node in dag.imported.graph.nodes)
     if unknown := tasks.keys() - {*names.values()}:
-        raise Refused(f"{run} is no run of {dag.file}: the DAG has no node for its task {min(unknown)}")
+        raise InvalidRequestError(f"{run} is no run of {dag.file}: the DAG has no node for its task {min(unknown)}")
     states = {node.name: tasks[names[node.name]].state for node in nodes if names[node.name] in tasks}
-    left = {}
+    retries_left = {}
     for node in nodes:
-        said, task = node.retries(), tasks.get(names[node.name])
-        left[node.name] = max(0, said[1].times - (task.tries if task else 0)) if said else 0
-    done = {node.name for node in nodes if node.done or states.get(node.name) == State.SUCCEEDED}
-    return write_rescue(Path(dag.file).name, left, done, [n for n, state in states.items() if state == State.FAILED])
+        retry_line, task = node.get_retries(), tasks.get(names[node.name])
+        retries_left[node.name] = max(0, retry_line[1].times - (task.tries if task else 0)) if retry_line else 0
+    done = {node.name for node in nodes if node.done or states.get(node.name) == TaskState.SUCCEEDED}
+    return format_rescue_file(
+        Path(dag.file).name, retries_left, done, [n for n, state in states.items() if state == TaskState.FAILED]
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class Replay:
+class ReplayImportReport:
     """The workflow of a replay; its tasks take `work_s` seconds together."""
 
     definition: dict[str, Json]
     work_s: float
     real: bool
 
-    def notes(self) -> str:
+    def format_header_comments(self) -> str:
         return ""
 
-    def tell(self, output: Path | None) -> None:
+    def print_summary(self, output: Path | None) -> None:
         """Say which file was written, and what its workflow needs."""
-        from warrener_services.cli.formatting.terminal import say, say_aside
+        from warrener_services.cli.formatting.terminal import print_line, print_stderr
 
         if output is None:
             return
         count = len(self.definition["tasks"])
-        say(f"{output} has {count} task{'' if count == 1 else 's'} of {self.work_s:.6g} s together.")
+        print_line(f"{output} has {count} task{'' if count == 1 else 's'} of {self.work_s:.6g} s together.")
         if not self.real:
-            say_aside("Its tasks wait in a worker of the app replay: warrener up --app warrener.replay --slots 32")
+            print_stderr("Its tasks wait in a worker of the app replay: warrener up --app warrener.replay --slots 32")
 
 
-def read_execution_file(file: str, time_scale: float, *, real: bool, name: str | None) -> Replay:
+def import_execution_file(file: str, time_scale: float, *, real: bool, name: str | None) -> ReplayImportReport:
     """Read an execution and make its replay; raises Refused."""
     if not 0 < time_scale <= 1e9:  # noqa: PLR2004 - a billion times longer is a typing error
-        raise Refused(f"--time-scale {time_scale:g}: run times are multiplied by it; give a number above 0")
-    execution = _read(file)
-    workflow = replay(execution, time_scale=time_scale, real=real, name=name)
-    return Replay(workflow.definition(), sum(task.seconds for task in execution.tasks) * time_scale, real)
+        raise InvalidRequestError(f"--time-scale {time_scale:g}: run times are multiplied by it; give a number above 0")
+    execution = _read_execution_source(file)
+    workflow = build_replay_workflow(execution, time_scale=time_scale, real=real, name=name)
+    return ReplayImportReport(
+        workflow.definition(), sum(task.duration_s for task in execution.tasks) * time_scale, real
+    )
 
 
-def _read(file: str) -> Execution:
+def _read_execution_source(file: str) -> RecordedExecution:
     if file == "-":
-        return read_execution(stdin_text(), "stdin")
-    return read_execution(file_text(Path(file), file), file)
+        return parse_execution(read_stdin(), "stdin")
+    return parse_execution(read_source_file(Path(file), file), file)

@@ -9,157 +9,159 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.client.endpoints.code_packages import Luggage, luggage_of
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener.core.field_types import in_utc
+from warrener.client.endpoints.code_packages import SubmitAttachments, prepare_attachments
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.core.field_types import to_utc
 from warrener.core.json_utils import Json
-from warrener.fs.safe_io import read_text
-from warrener.scheduling.retries import read_duration
-from warrener.workflow.loader import read_workflow, read_yaml
-from warrener.workflow.spec.params import TEXTS
+from warrener.fs.safe_io import read_text_limited
+from warrener.scheduling.retries import parse_duration
+from warrener.workflow.loader import load_workflow, parse_yaml
+from warrener.workflow.spec.params import STRING_PARAM_TYPES
 
 if TYPE_CHECKING:
     from warrener.core.validation import Problem
-    from warrener.workflow.planning.definition import Definition
+    from warrener.workflow.planning.definition import WorkflowDefinition
 
 MAX_FILE_BYTES = 1024 * 1024
 
 
 def read_definition(
-    file: str, check: Callable[[Definition], Iterable[Problem]] = lambda _: (), luggage: Luggage | None = None
-) -> Definition:
+    file: str,
+    check: Callable[[WorkflowDefinition], Iterable[Problem]] = lambda _: (),
+    attachments: SubmitAttachments | None = None,
+) -> WorkflowDefinition:
     """Read a workflow from a file, or from stdin for `-`; `check` may find further problems."""
-    luggage = luggage or Luggage()
+    attachments = attachments or SubmitAttachments()
     if file == "-":
-        return read_workflow(stdin_text(), "stdin", check, luggage.top)
-    path = luggage.path_of(file)
+        return load_workflow(read_stdin(), "stdin", check, attachments.workflow_fields)
+    path = attachments.resolve_path(file)
     if path.is_dir():
-        raise InvalidWorkflow([f"{file}: is a folder; give the file of a workflow"])
-    return read_workflow(path, str(Path(file)), check, luggage.top)
+        raise InvalidWorkflowError([f"{file}: is a folder; give the file of a workflow"])
+    return load_workflow(path, str(Path(file)), check, attachments.workflow_fields)
 
 
-def read_and_send(file: str, folder: Path | None, env: str | None) -> Definition:
+def read_and_upload(file: str, directory: Path | None, env: str | None) -> WorkflowDefinition:
     """Read a workflow with the values of `env`, and let the gateway keep a folder as its code."""
     from warrener.client.sync_client import Client
 
-    with luggage_of(folder, env) as luggage:
-        definition = read_definition(file, luggage=luggage)
-    if luggage.pack is not None:
+    with prepare_attachments(directory, env) as attachments:
+        definition = read_definition(file, attachments=attachments)
+    if attachments.package is not None:
         with Client() as client:
-            client.send_pack(luggage.pack)
+            client.upload_package(attachments.package)
     return definition
 
 
-def stdin_text() -> str:
+def read_stdin() -> str:
     """Read stdin as a file is read, without a byte order mark; raises InvalidWorkflow."""
     if sys.stdin is None:
-        raise InvalidWorkflow(["stdin: cannot be read: it is closed"])
+        raise InvalidWorkflowError(["stdin: cannot be read: it is closed"])
     try:
-        return read_text(sys.stdin.buffer)
+        return read_text_limited(sys.stdin.buffer)
     except OSError as error:
-        raise InvalidWorkflow([f"stdin: cannot be read: {error.strerror}"]) from error
+        raise InvalidWorkflowError([f"stdin: cannot be read: {error.strerror}"]) from error
     except UnicodeDecodeError as error:
-        raise InvalidWorkflow([f"stdin: is no text in UTF-8 (byte {error.start})"]) from error
+        raise InvalidWorkflowError([f"stdin: is no text in UTF-8 (byte {error.start})"]) from error
 
 
-def read_moment(text: str) -> datetime:
+def parse_datetime(text: str) -> datetime:
     """Read a moment in UTC; raises Refused."""
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
-        raise Refused(f"{text!r} is no moment; write it as in 2026-12-23T06:00Z") from None
+        raise InvalidRequestError(f"{text!r} is no moment; write it as in 2026-12-23T06:00Z") from None
     try:
         if moment.tzinfo is not None:
-            return in_utc(moment)
-        why = "its offset from UTC is missing"
+            return to_utc(moment)
+        reason = "its offset from UTC is missing"
     except ValueError as error:
-        why = str(error)
-    raise Refused(f"{text!r} is no moment: {why}; write it as in 2026-12-23T06:00Z")
+        reason = str(error)
+    raise InvalidRequestError(f"{text!r} is no moment: {reason}; write it as in 2026-12-23T06:00Z")
 
 
-def read_start(at: str | None, delay: str | None, expires: str | None) -> dict[str, datetime | None]:
+def parse_start_options(at: str | None, delay: str | None, expires: str | None) -> dict[str, datetime | None]:
     """Read when a run may begin, and when it expires: at a moment, or so long after that. Raises Refused."""
     if at is not None and delay is not None:
-        raise Refused("give either --at or --in")
+        raise InvalidRequestError("give either --at or --in")
     now = datetime.now(UTC)
-    not_before = read_moment(at) if at is not None else None if delay is None else _after(now, delay, "--in")
+    not_before = parse_datetime(at) if at is not None else None if delay is None else _add_duration(now, delay, "--in")
     if expires is None:
         return {"not_before": not_before}
-    ends_at = read_moment(expires) if "-" in expires else _after(not_before or now, expires, "--expires")
+    ends_at = parse_datetime(expires) if "-" in expires else _add_duration(not_before or now, expires, "--expires")
     return {"not_before": not_before, "expires": ends_at}
 
 
-def _after(moment: datetime, duration: str, option: str) -> datetime:
+def _add_duration(moment: datetime, duration: str, option: str) -> datetime:
     try:
-        return moment + read_duration(duration)
+        return moment + parse_duration(duration)
     except (ValueError, OverflowError) as error:
-        raise Refused(f"{option}: {error}") from None
+        raise InvalidRequestError(f"{option}: {error}") from None
 
 
-def read_params(definition: Definition, pairs: Sequence[str], file: Path | None) -> dict[str, Json]:
+def read_params(definition: WorkflowDefinition, pairs: Sequence[str], file: Path | None) -> dict[str, Json]:
     """Read parameters from a file and from `name=value`, which wins; raises Refused."""
-    params: dict[str, Json] = {} if file is None else _params_file(file)
+    params: dict[str, Json] = {} if file is None else _read_params_file(file)
     typed: set[str] = set()
     for pair in pairs:
         name, equals, text = pair.partition("=")
         if not equals or not name:
-            raise Refused(f"-p {pair!r}: write a parameter as name=value")
+            raise InvalidRequestError(f"-p {pair!r}: write a parameter as name=value")
         if name in typed:
-            raise Refused(f"-p {pair!r}: {name} was given before; give each parameter once")
+            raise InvalidRequestError(f"-p {pair!r}: {name} was given before; give each parameter once")
         typed.add(name)
-        params[name] = _value(definition, name, text)
+        params[name] = _parse_param_value(definition, name, text)
     return params
 
 
-def read_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
+def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
     """Read `name=value` with values of YAML; raises Refused, which names the option."""
     found: dict[str, Json] = {}
     for pair in pairs:
         name, equals, text = pair.partition("=")
         if not equals or not name or name in found:
-            raise Refused(f"{option} {pair!r}: write each value once, as name=value")
-        found[name] = read_yaml(text, f"{option} {name}")[0]
+            raise InvalidRequestError(f"{option} {pair!r}: write each value once, as name=value")
+        found[name] = parse_yaml(text, f"{option} {name}")[0]
     return found
 
 
-def _params_file(file: Path) -> dict[str, Json]:
+def _read_params_file(file: Path) -> dict[str, Json]:
     return read_mapping(str(file), f"--params {file}", is_params=True)
 
 
 def read_mapping(
-    file: str, named: str | None = None, *, is_json: bool = False, is_params: bool = False
+    file: str, label: str | None = None, *, is_json: bool = False, is_params: bool = False
 ) -> dict[str, Json]:
     """Read a mapping from a file, or from stdin for `-`; raises Refused, which names it.
 
     `is_json`: a program wrote it, so JSON is tried first. YAML changes some characters of JSON, and refuses others.
-    `is_params`: the file holds parameter values; see `read_yaml`.
+    `is_params`: the file holds parameter values; see `parse_yaml`.
     """
-    named = named or file
+    label = label or file
     try:
-        text = stdin_text() if file == "-" else read_text(Path(file))
+        text = read_stdin() if file == "-" else read_text_limited(Path(file))
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is no text in UTF-8"
-        raise Refused(f"{named}: cannot be read: {reason}") from error
-    value = _json_or_yaml(text, file) if is_json else read_yaml(text, file, is_params=is_params)[0]
+        raise InvalidRequestError(f"{label}: cannot be read: {reason}") from error
+    value = _parse_json_or_yaml(text, file) if is_json else parse_yaml(text, file, is_params=is_params)[0]
     if not isinstance(value, Mapping):
-        raise Refused(f"{named}: expected a mapping of names to values")
+        raise InvalidRequestError(f"{label}: expected a mapping of names to values")
     return dict(value)
 
 
-def _json_or_yaml(text: str, file: str) -> Json:
+def _parse_json_or_yaml(text: str, file: str) -> Json:
     try:
         return json.loads(text)
     except (ValueError, RecursionError):
-        return read_yaml(text, file)[0]
+        return parse_yaml(text, file)[0]
 
 
-def _value(definition: Definition, name: str, text: str) -> Json:
+def _parse_param_value(definition: WorkflowDefinition, name: str, text: str) -> Json:
     """Read a value by the parameter's type: text stays text, all else is YAML."""
     param = definition.params.get(name)
-    if param is not None and param.type in TEXTS:
+    if param is not None and param.type in STRING_PARAM_TYPES:
         return text
     try:
-        return read_yaml(text, f"-p {name}", is_params=True)[0]
-    except InvalidWorkflow as error:
-        why = "; ".join(problem.partition(": ")[2] for problem in error.problems)
-        raise Refused(f"-p {name}={text!r}: this is no YAML value: {why}") from error
+        return parse_yaml(text, f"-p {name}", is_params=True)[0]
+    except InvalidWorkflowError as error:
+        reason = "; ".join(problem.partition(": ")[2] for problem in error.problems)
+        raise InvalidRequestError(f"-p {name}={text!r}: this is no YAML value: {reason}") from error

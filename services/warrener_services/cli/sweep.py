@@ -20,23 +20,23 @@ from datetime import datetime
 from pathlib import Path
 from typing import TextIO
 
-from warrener.api.base import LIMIT
-from warrener.api.runs import RunAsked
-from warrener.client.address import default_owner
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.runs import RunRequest
+from warrener.client.address import get_default_owner
 from warrener.client.sync_client import Client, Run
-from warrener.core.errors import InvalidWorkflow, Refused, WarrenerError
-from warrener.core.json_utils import Json, compact
-from warrener.core.validation import meant, printable, show
-from warrener.workflow.loader import plain_value, read_yaml
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts
-from warrener.workflow.spec.params import TEXTS, Param
-from warrener.workflow.templates.filters import Effort
-from warrener_services.cli.formatting.terminal import Busy, as_json, say, say_aside
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.validation import describe_value, format_name, suggest_name
+from warrener.workflow.loader import parse_plain_scalar, parse_yaml
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.spec.params import STRING_PARAM_TYPES, ParamSpec
+from warrener.workflow.templates.filters import EvaluationBudget
+from warrener_services.cli.formatting.terminal import OverloadReporter, format_json, print_line, print_stderr
 
-MAX_LINE = 1024 * 1024
+MAX_LINE_CHARS = 1024 * 1024
 """The longest line, in characters."""
-_PLAIN = ("integer", "number", "boolean")
+_SCALAR_TYPES = ("integer", "number", "boolean")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,38 +48,38 @@ class ParamRow:
     problems: list[str] = field(default_factory=list)
 
 
-def read_rows(file: Path, specs: Mapping[str, Param]) -> Iterator[ParamRow]:
+def read_param_rows(file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[ParamRow]:
     """Yield the rows of a file; blank lines count for none.
 
     Raises Refused for a file that cannot be read, and InvalidWorkflow for one that cannot be read any further.
     """
-    reader = {".csv": _csv_rows, ".jsonl": _json_rows, ".ndjson": _json_rows}.get(file.suffix.lower())
+    reader = {".csv": _read_csv_rows, ".jsonl": _read_json_rows, ".ndjson": _read_json_rows}.get(file.suffix.lower())
     if reader is None:
-        raise Refused(f"--param-file {file}: name it .csv (a table) or .jsonl (a mapping on each line)")
+        raise InvalidRequestError(f"--param-file {file}: name it .csv (a table) or .jsonl (a mapping on each line)")
     try:
         with file.open(encoding="utf-8-sig", newline="") as text:
             yield from reader(text, file, specs)
     except OSError as error:
-        raise Refused(f"--param-file {file}: cannot be read: {error.strerror}") from error
+        raise InvalidRequestError(f"--param-file {file}: cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
-        raise Refused(f"--param-file {file}: it is no text in UTF-8") from error
+        raise InvalidRequestError(f"--param-file {file}: it is no text in UTF-8") from error
 
 
-def _lines(text: TextIO, file: Path) -> Iterator[str]:
+def _read_lines(text: TextIO, file: Path) -> Iterator[str]:
     number = 0
-    while line := text.readline(MAX_LINE + 1):
+    while line := text.readline(MAX_LINE_CHARS + 1):
         number += 1
-        if len(line) > MAX_LINE:
-            raise InvalidWorkflow([f"{file}:{number}: the line is longer than {MAX_LINE:,} characters"])
+        if len(line) > MAX_LINE_CHARS:
+            raise InvalidWorkflowError([f"{file}:{number}: the line is longer than {MAX_LINE_CHARS:,} characters"])
         yield line.removeprefix("\ufeff")  # files that were joined have a byte order mark each
 
 
 # ── lines of JSON ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _json_rows(text: TextIO, file: Path, specs: Mapping[str, Param]) -> Iterator[ParamRow]:
+def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[ParamRow]:
     del specs  # the values have their types
-    for number, line in enumerate(_lines(text, file), start=1):
+    for number, line in enumerate(_read_lines(text, file), start=1):
         if not line.strip():
             continue
         try:
@@ -90,162 +90,167 @@ def _json_rows(text: TextIO, file: Path, specs: Mapping[str, Param]) -> Iterator
         if isinstance(value, dict):
             yield ParamRow(number, value)
         else:
-            yield ParamRow(number, {}, [f'expected a mapping, as {{"year": 2012}}, got {show(value)}'])
+            yield ParamRow(number, {}, [f'expected a mapping, as {{"year": 2012}}, got {describe_value(value)}'])
 
 
 # ── tables ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _csv_rows(text: TextIO, file: Path, specs: Mapping[str, Param]) -> Iterator[ParamRow]:
+def _read_csv_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[ParamRow]:
     """Read a table whose first line names the parameters. An empty cell leaves its parameter out."""
-    table = csv.reader(_lines(text, file), strict=True)
+    table = csv.reader(_read_lines(text, file), strict=True)
     names: list[str] = []
     line = 1
     while True:
         try:
             cells = next(table, None)
         except csv.Error as error:
-            raise InvalidWorkflow([f"{file}:{line}: this row is no CSV ({error}); quotes may be missing"]) from None
+            raise InvalidWorkflowError(
+                [f"{file}:{line}: this row is no CSV ({error}); quotes may be missing"]
+            ) from None
         if cells is None:
             return
         if cells and not names:
-            names = _heading(cells, f"{file}:{line}", specs)
+            names = _parse_csv_header(cells, f"{file}:{line}", specs)
         elif cells:
-            yield _table_row(line, names, cells, specs)
+            yield _parse_csv_row(line, names, cells, specs)
         line = table.line_num + 1
 
 
-def _heading(cells: list[str], place: str, specs: Mapping[str, Param]) -> list[str]:
+def _parse_csv_header(cells: list[str], location: str, specs: Mapping[str, ParamSpec]) -> list[str]:
     names = [cell.strip() for cell in cells]
     problems = [
-        f"{place}: the first line names parameters, and the workflow has no {printable(name)!r}{meant(name, specs)}"
+        f"{location}: the first line names parameters, "
+        f"and the workflow has no {format_name(name)!r}{suggest_name(name, specs)}"
         for name in names
         if name not in specs
     ]
-    problems += [f"{place}: {name} is there twice" for name in dict.fromkeys(names) if names.count(name) > 1]
+    problems += [f"{location}: {name} is there twice" for name in dict.fromkeys(names) if names.count(name) > 1]
     if problems:
-        raise InvalidWorkflow(problems)
+        raise InvalidWorkflowError(problems)
     return names
 
 
-def _table_row(line: int, names: list[str], cells: list[str], specs: Mapping[str, Param]) -> ParamRow:
+def _parse_csv_row(line: int, names: list[str], cells: list[str], specs: Mapping[str, ParamSpec]) -> ParamRow:
     if len(cells) != len(names):
         return ParamRow(line, {}, [f"it has {len(cells)} cells, and the first line has {len(names)}"])
     row = ParamRow(line, {})
     for name, cell in zip(names, cells, strict=True):
         if cell:
             try:
-                row.params[name] = _value(specs[name], cell)
-            except InvalidWorkflow:
-                row.problems.append(f"params.{name}: {show(cell)} is no YAML value")
+                row.params[name] = _parse_cell(specs[name], cell)
+            except InvalidWorkflowError:
+                row.problems.append(f"params.{name}: {describe_value(cell)} is no YAML value")
     return row
 
 
-def _value(spec: Param, cell: str) -> Json:
+def _parse_cell(spec: ParamSpec, cell: str) -> Json:
     """Read a cell by the type of its parameter: text stays text."""
-    if spec.type in TEXTS:
+    if spec.type in STRING_PARAM_TYPES:
         return cell
-    return plain_value(cell.strip()) if spec.type in _PLAIN else read_yaml(cell, "cell")[0]
+    return parse_plain_scalar(cell.strip()) if spec.type in _SCALAR_TYPES else parse_yaml(cell, "cell")[0]
 
 
-_MOST_CHARACTERS = 256 * 1024
+_MAX_BATCH_CHARS = 256 * 1024
 """The longest parameters of one request, all of its runs together."""
-_MOST_WORK = 1_000_000_000
+_MAX_BATCH_COST = 1_000_000_000
 """The most work of planning in one request: a third of what the gateway allows."""
-_TELL_EVERY_S = 5.0
+_PROGRESS_INTERVAL_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class Sweep:
+class ParameterSweep:
     """Runs of one workflow that differ in their parameters. `run` has what they share; its key begins all of theirs."""
 
-    definition: Definition
+    definition: WorkflowDefinition
     file: Path
-    run: RunAsked
-    owner: str = field(default_factory=default_owner)
+    run: RunRequest
+    owner: str = field(default_factory=get_default_owner)
 
     def submit(self, *, json_wanted: bool = False) -> None:
         """Check every row, then submit their runs; raises Refused if a row is faulty, and nothing is submitted then."""
-        rows, at_once = self._check()
-        told = _Told(json_wanted=json_wanted)
-        progress = _Progress(f"submitted {{:,}} of {rows:,} rows")
+        rows, batch_size = self._validate_rows()
+        summary = _SweepSummary(json_wanted=json_wanted)
+        progress = _ProgressReporter(f"submitted {{:,}} of {rows:,} rows")
         try:
-            with Client(on_busy=Busy()) as client:
-                for batch in self._batches(at_once):
-                    told.add(client.submit_many(self.definition.definition, batch, owner=self.owner))
-                    progress.tell(told.runs)
+            with Client(on_busy=OverloadReporter()) as client:
+                for batch in self._build_batches(batch_size):
+                    summary.add(client.submit_many(self.definition.definition, batch, owner=self.owner))
+                    progress.report(summary.runs)
         except (WarrenerError, KeyboardInterrupt):
-            say_aside(f"{told.runs:,} of {rows:,} rows were submitted; the same command goes on with the others.")
+            print_stderr(f"{summary.runs:,} of {rows:,} rows were submitted; the same command goes on with the others.")
             raise
-        told.end()
+        summary.finish()
 
-    def _check(self) -> tuple[int, int]:
+    def _validate_rows(self) -> tuple[int, int]:
         """Return the number of rows, and how many of them one request may have."""
-        rows = faulty = 0
-        hardest = 1
-        progress = _Progress("checked {:,} rows")
-        for row in self._rows():
+        rows = invalid = 0
+        max_cost = 1
+        progress = _ProgressReporter("checked {:,} rows")
+        for row in self._read_rows():
             rows += 1
-            work = Effort()
-            if problems := row.problems or self._problems(row.params, work):
-                faulty += 1
+            budget = EvaluationBudget()
+            if problems := row.problems or self._validate_params(row.params, budget):
+                invalid += 1
                 for problem in problems:
-                    say_aside(f"{self.file}:{row.line}: {problem}")
-            hardest = max(hardest, work.done)
-            progress.tell(rows)
-        if faulty:
-            raise Refused(f"{faulty:,} of {rows:,} rows of {self.file} are faulty, and nothing was submitted")
+                    print_stderr(f"{self.file}:{row.line}: {problem}")
+            max_cost = max(max_cost, budget.cost)
+            progress.report(rows)
+        if invalid:
+            raise InvalidRequestError(
+                f"{invalid:,} of {rows:,} rows of {self.file} are faulty, and nothing was submitted"
+            )
         if not rows:
-            raise Refused(f"{self.file} has no rows, so there is nothing to submit")
-        return rows, max(1, min(LIMIT, _MOST_WORK // hardest))
+            raise InvalidRequestError(f"{self.file} has no rows, so there is nothing to submit")
+        return rows, max(1, min(MAX_PAGE_SIZE, _MAX_BATCH_COST // max_cost))
 
-    def _rows(self) -> Iterator[ParamRow]:
+    def _read_rows(self) -> Iterator[ParamRow]:
         """Yield the rows with the parameters that all runs share; those of a row win."""
-        for row in read_rows(self.file, self.definition.params):
+        for row in read_param_rows(self.file, self.definition.params):
             yield replace(row, params={**self.run.params, **row.params})
 
-    def _problems(self, params: Mapping[str, Json], work: Effort) -> list[str]:
-        facts = RunFacts("0" * 16, self.owner, self.run.logical_time, self.run.priority)
+    def _validate_params(self, params: Mapping[str, Json], budget: EvaluationBudget) -> list[str]:
+        facts = RunContext("0" * 16, self.owner, self.run.logical_time, self.run.priority)
         try:
-            self.definition.plan(params, run=facts, work=work)
-        except InvalidWorkflow as error:
+            self.definition.plan(params, run=facts, eval_budget=budget)
+        except InvalidWorkflowError as error:
             return list(error.problems)
         return []
 
-    def _batches(self, at_once: int) -> Iterator[list[RunAsked]]:
-        batch: list[RunAsked] = []
+    def _build_batches(self, batch_size: int) -> Iterator[list[RunRequest]]:
+        batch: list[RunRequest] = []
         characters = 0
-        for row in self._rows():
-            characters += len(compact(row.params))
-            if batch and (len(batch) == at_once or characters > _MOST_CHARACTERS):
+        for row in self._read_rows():
+            characters += len(dump_json(row.params))
+            if batch and (len(batch) == batch_size or characters > _MAX_BATCH_CHARS):
                 yield batch
-                batch, characters = [], len(compact(row.params))
-            batch.append(self.run.model_copy(update={"params": row.params, "key": self._key(row.params)}))
+                batch, characters = [], len(dump_json(row.params))
+            batch.append(self.run.model_copy(update={"params": row.params, "key": self._build_run_key(row.params)}))
         if batch:
             yield batch
 
-    def _key(self, params: Mapping[str, Json]) -> str:
+    def _build_run_key(self, params: Mapping[str, Json]) -> str:
         """Name a run by what makes it what it is. Equal rows are one run."""
         moment: datetime | None = self.run.logical_time
         text = json.dumps([self.definition.digest, params, moment and moment.isoformat()], sort_keys=True)
         return f"{self.run.key or 'row'}-{hashlib.blake2b(text.encode(), digest_size=10).hexdigest()}"
 
 
-class _Progress:
+class _ProgressReporter:
     """Says now and then how far a long work has come."""
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._next_s = time.monotonic() + _TELL_EVERY_S
+        self._next_s = time.monotonic() + _PROGRESS_INTERVAL_S
 
-    def tell(self, number: int) -> None:
+    def report(self, number: int) -> None:
         if time.monotonic() >= self._next_s:
-            say_aside(self._text.format(number))
-            self._next_s = time.monotonic() + _TELL_EVERY_S
+            print_stderr(self._text.format(number))
+            self._next_s = time.monotonic() + _PROGRESS_INTERVAL_S
 
 
 @dataclass(slots=True)
-class _Told:
+class _SweepSummary:
     """The runs of the rows: in numbers, or as a list in JSON that is written while it grows."""
 
     json_wanted: bool
@@ -255,19 +260,19 @@ class _Told:
     def add(self, runs: list[Run]) -> None:
         for run in runs:
             if self.json_wanted:
-                shown = as_json({"id": run.id, "key": run.key, "new": run.new, "note": run.note})
-                sys.stdout.write((",\n " if self.runs else "[") + shown)
+                text = format_json({"id": run.id, "key": run.key, "new": run.new, "note": run.note})
+                sys.stdout.write((",\n " if self.runs else "[") + text)
             self.runs += 1
             self.new += run.new
 
-    def end(self) -> None:
+    def finish(self) -> None:
         if self.json_wanted:
             sys.stdout.write("]\n")
             return
         known = self.runs - self.new
         before = f" and {known:,} known (--key NAME starts all anew)" if known else ""
-        say(f"{_number(self.runs, 'row')}: {_number(self.new, 'new run')}{before}.")
+        print_line(f"{_format_count(self.runs, 'row')}: {_format_count(self.new, 'new run')}{before}.")
 
 
-def _number(number: int, what: str) -> str:
-    return f"{number:,} {what}{'' if number == 1 else 's'}"
+def _format_count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -6,34 +6,36 @@ import sys
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
-from warrener.runtime.service import serve_program
-from warrener.ssh.connections import SshHosts
+from warrener.runtime.service import run_service
+from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.factory import open_transfers
-from warrener.transfers.input_cache import KeptInputs
+from warrener.transfers.input_cache import InputCache
 from warrener.transfers.paths import require_directories
-from warrener.worker.multi_kind import Several
-from warrener.worker.startup import run_worker, site_of
-from warrener_services.data_staging.executor import StagePerformer
+from warrener.worker.multi_kind import MultiKindWorker
+from warrener.worker.startup import get_site, run_worker
+from warrener_services.data_staging.executor import StageExecutor
 
 
-async def run(settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:
+async def run(settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None) -> None:
     """Run until cancelled; one of `several` kinds shares their slots."""
     require_directories(settings.stage_roots)
-    closed = (
-        settings.state, settings.site_folder, settings.keys_folder, settings.secrets_folder, settings.ssh_folder,
+    forbidden = (
+        settings.state, settings.site_dir, settings.keys_dir, settings.secrets_dir, settings.ssh_dir,
     )  # fmt: skip
-    ssh = SshHosts(settings.ssh_folder, key=settings.ssh_key_file)
+    ssh = SshConnectionPool(settings.ssh_dir, key=settings.ssh_key_file)
     transfers = open_transfers(
-        site_of(settings), roots=settings.stage_roots, closed=closed, hosts=settings.stage_hosts,
+        get_site(settings), roots=settings.stage_roots, closed=forbidden, hosts=settings.stage_hosts,
         sftp=settings.stage_sftp, direct=settings.stage_direct, ssh=ssh,
     )  # fmt: skip
     try:
-        kept = None if settings.keep_inputs is None else KeptInputs(site_of(settings), settings.keep_inputs)
-        await run_worker(settings, broker, StagePerformer(transfers, kept, settings.stage_hosts), several=several)
+        input_cache = None if settings.keep_inputs is None else InputCache(get_site(settings), settings.keep_inputs)
+        await run_worker(
+            settings, broker, StageExecutor(transfers, input_cache, settings.stage_hosts), multi_worker=multi_worker
+        )
     finally:
         for transfer in set(transfers.values()):
             await transfer.close()
 
 
 if __name__ == "__main__":
-    sys.exit(serve_program(run, name="data_staging"))
+    sys.exit(run_service(run, name="data_staging"))

@@ -16,30 +16,30 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.kinds import MAX_OUTPUT_BYTES, Kind
+from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.posix import normalize_path
-from warrener.core.sizes import size_text
-from warrener.core.validation import printable
-from warrener.fs.work_directory import OwnFolder
-from warrener.messages.sensors import LookAt, Sighting
-from warrener.scheduling.progress import reach
-from warrener.transfers.base import Destinations, Folders, Source, Transfer, Transferred
-from warrener.transfers.directories import bring_folder, joined
-from warrener.transfers.http import GuardedHttp
-from warrener.transfers.input_cache import KeptInputs
-from warrener.transfers.local import FileTransfer, RunFiles
+from warrener.core.sizes import format_size
+from warrener.core.validation import format_name
+from warrener.fs.work_directory import AttemptWorkDirectory
+from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.scheduling.progress import update_progress
+from warrener.transfers.base import DirectoryStore, FileWriter, SourceFile, Transfer, TransferredFile
+from warrener.transfers.directories import join_location, transfer_directory
+from warrener.transfers.http import RestrictedHttpClient
+from warrener.transfers.input_cache import InputCache
+from warrener.transfers.local import FileTransfer, RunFileStore
 from warrener.transfers.paths import open_source
 from warrener.worker.executor import Assignment
-from warrener.workflow.planning.map_items import ReadSection, read_page
-from warrener.workflow.spec.kinds import StageItem, StageSection, has_scheme
-from warrener_services.data_staging.sensors import look_at_file, look_at_url
+from warrener.workflow.planning.map_items import ReadItemsSpec, read_item_page
+from warrener.workflow.spec.kinds import StageItemSpec, StageSpec, has_scheme
+from warrener_services.data_staging.sensors import check_file_sensor, check_url_sensor
 
-_EVERY_S: Final = 1.0
+_PROGRESS_INTERVAL_S: Final = 1.0
 
 
-class StageProgress:
+class StageProgressTracker:
     """Counts the bytes of all items of a task, and notes in the assignment how far it is.
 
     There is a share once every item has said how many bytes it has.
@@ -47,236 +47,261 @@ class StageProgress:
 
     def __init__(self, assignment: Assignment, items: int) -> None:
         self._assignment = assignment
-        self._silent = items
-        self._whole_bytes = self._came_bytes = 0
-        self._next_s = time.monotonic() + _EVERY_S
+        self._unsized_items = items
+        self._total_bytes = self._transferred_bytes = 0
+        self._next_s = time.monotonic() + _PROGRESS_INTERVAL_S
 
     def expect(self, size_bytes: int) -> None:
         """Note how many bytes an item has."""
-        self._silent -= 1
-        self._whole_bytes += size_bytes
+        self._unsized_items -= 1
+        self._total_bytes += size_bytes
 
-    def of_file(self, source: Source) -> Source:
+    def observe_single_file(self, source: SourceFile) -> SourceFile:
         """Watch the one file of an item."""
         if source.size_bytes is not None:
             self.expect(source.size_bytes)
-        return self.along(source)
+        return self.observe(source)
 
-    def along(self, source: Source) -> Source:
+    def observe(self, source: SourceFile) -> SourceFile:
         """Count the bytes of a source that pass."""
 
         async def read(start: int) -> AsyncIterator[bytes]:
-            self._count(start)
-            async for piece in source.read(start):
-                self._count(len(piece))
-                yield piece
+            self._add_bytes(start)
+            async for chunk in source.read(start):
+                self._add_bytes(len(chunk))
+                yield chunk
 
         return replace(source, read=read)
 
-    def _count(self, size_bytes: int) -> None:
-        self._came_bytes += size_bytes
+    def _add_bytes(self, size_bytes: int) -> None:
+        self._transferred_bytes += size_bytes
         now_s = time.monotonic()
         if now_s >= self._next_s:
-            self._next_s = now_s + _EVERY_S
-            self._tell(now_s)
+            self._next_s = now_s + _PROGRESS_INTERVAL_S
+            self._report(now_s)
 
-    def end(self) -> None:
+    def finish(self) -> None:
         """Say that all has come, if people were told before that it had not."""
         if self._assignment.progress is not None:
-            self._tell(time.monotonic())
+            self._report(time.monotonic())
 
-    def _tell(self, now_s: float) -> None:
-        came, share = size_text(self._came_bytes), None
-        if self._silent <= 0 and self._whole_bytes:
-            share = min(1.0, self._came_bytes / self._whole_bytes)
-            came += f" of {size_text(self._whole_bytes)}"
-        self._assignment.progress = reach(self._assignment.progress, share, came, now_s)
+    def _report(self, now_s: float) -> None:
+        text, fraction = format_size(self._transferred_bytes), None
+        if self._unsized_items <= 0 and self._total_bytes:
+            fraction = min(1.0, self._transferred_bytes / self._total_bytes)
+            text += f" of {format_size(self._total_bytes)}"
+        self._assignment.progress = update_progress(self._assignment.progress, fraction, text, now_s)
 
 
-AT_ONCE = 4
+MAX_CONCURRENT_ITEMS = 4
 """How many items of one task travel at the same time."""
 _SSH_PORT = 22
 
 
-class StagePerformer:
+class StageExecutor:
     """Performs stage tasks with the transfers given, by the scheme of their URLs, and with the kept inputs of its site.
 
     Repeating is harmless: an arriving file replaces an older one in one step.
     """
 
-    kind = Kind.STAGE
+    kind = TaskKind.STAGE
 
     def __init__(
-        self, transfers: Mapping[str, Transfer], kept: KeptInputs | None = None, hosts: Sequence[str] = ()
+        self, transfers: Mapping[str, Transfer], input_cache: InputCache | None = None, hosts: Sequence[str] = ()
     ) -> None:
         """`hosts`: those with private addresses that sensors may ask."""
-        self._transfers, self._kept, self._http = transfers, kept, GuardedHttp(hosts)
+        self._transfers, self._input_cache, self._http = transfers, input_cache, RestrictedHttpClient(hosts)
 
-    async def look(self, look: LookAt) -> Sighting:
-        return await (look_at_url(self._http, look.at) if look.what == "http" else look_at_file(self._transfers, look))
-
-    async def perform(self, assignment: Assignment) -> Json:
-        assignment.remark = assignment.site.remark(assignment.order.run)
-        folder = assignment.site.run_folder(assignment.order.run, assignment.order.project)
-        run = RunFiles(assignment.site.runs, folder)
-        if "read" in assignment.order.body:
-            return await asyncio.to_thread(_page, assignment.section(ReadSection), run)
-        items = assignment.section(StageSection).items
-        destinations = await asyncio.to_thread(lambda: [self._destination_of(item) for item in items])
-        _check_distinct(items, destinations)
-        arrived = await self._bring_all(items, run, assignment)
-        _check_nothing_overwritten(items, destinations, arrived)
-        order, own = assignment.order, OwnFolder(assignment.site.work, assignment.order.ref)
-        await asyncio.to_thread(lambda: own.record_staged(_incoming_paths(items, arrived), folder, order.iteration))
-        return _output(
-            [_described(item, file) for item, files in zip(items, arrived, strict=True) for file in files], folder
+    async def check_sensor(self, request: SensorCheck) -> SensorResult:
+        return await (
+            check_url_sensor(self._http, request.at)
+            if request.what == "http"
+            else check_file_sensor(self._transfers, request)
         )
 
-    def _destination_of(self, item: StageItem) -> str:
+    async def execute(self, assignment: Assignment) -> Json:
+        assignment.failure_note = assignment.site.get_removal_hint(assignment.dispatch.run)
+        directory = assignment.site.get_run_dir(assignment.dispatch.run, assignment.dispatch.project)
+        run = RunFileStore(assignment.site.runs_dir, directory)
+        if "read" in assignment.dispatch.body:
+            return await asyncio.to_thread(_read_items_page, assignment.parse_spec(ReadItemsSpec), run)
+        items = assignment.parse_spec(StageSpec).items
+        destinations = await asyncio.to_thread(lambda: [self._normalize_destination(item) for item in items])
+        _check_distinct(items, destinations)
+        arrived = await self._transfer_all(items, run, assignment)
+        _check_nothing_overwritten(items, destinations, arrived)
+        order, own = assignment.dispatch, AttemptWorkDirectory(assignment.site.work_dir, assignment.dispatch.ref)
+        await asyncio.to_thread(lambda: own.record_staged(_incoming_paths(items, arrived), directory, order.iteration))
+        return _build_output(
+            [_describe_file(item, file) for item, files in zip(items, arrived, strict=True) for file in files],
+            directory,
+        )
+
+    def _normalize_destination(self, item: StageItemSpec) -> str:
         """Return a text that is the same for all spellings of an item's destination."""
-        if item.incoming:
+        if item.is_incoming:
             return normalize_path(item.to)
-        with suppress(TaskFailed, ValueError):  # the transfer itself reports a URL that is wrong
-            if isinstance(side := self._transfer(item.to), FileTransfer):
-                file = side.find(joined(item.to, "any") if item.is_folder else item.to, writing=True)
-                return f"file:{file.root.resolve().joinpath(*file.names[: -1 if item.is_folder else None])}"
+        with suppress(TaskFailedError, ValueError):  # the transfer itself reports a URL that is wrong
+            if isinstance(backend := self._get_transfer(item.to), FileTransfer):
+                file = backend.resolve(join_location(item.to, "any") if item.is_directory else item.to, writing=True)
+                return f"file:{file.root.resolve().joinpath(*file.names[: -1 if item.is_directory else None])}"
             url = urlsplit(item.to)
             return f"ssh://{url.hostname}:{url.port or _SSH_PORT}{normalize_path(unquote(url.path))}"
         return item.to
 
-    async def _bring_all(
-        self, items: Sequence[StageItem], run: RunFiles, assignment: Assignment
-    ) -> Sequence[Sequence[Transferred]]:
+    async def _transfer_all(
+        self, items: Sequence[StageItemSpec], run: RunFileStore, assignment: Assignment
+    ) -> Sequence[Sequence[TransferredFile]]:
         """Bring all items, several at once; the first failure stops the others and is raised."""
-        turns = asyncio.Semaphore(AT_ONCE)
-        progress = StageProgress(assignment, len(items))
+        semaphore = asyncio.Semaphore(MAX_CONCURRENT_ITEMS)
+        progress = StageProgressTracker(assignment, len(items))
 
-        async def in_turn(item: StageItem) -> Sequence[Transferred]:
-            async with turns:
-                arrived = await self._bring(item, run, progress)
-            assignment.log("stdout", f"staged {_shown(item.source)} to {item.to}: {_summary(item, arrived)}\n")
+        async def transfer_item(item: StageItemSpec) -> Sequence[TransferredFile]:
+            async with semaphore:
+                arrived = await self._transfer_item(item, run, progress)
+            assignment.log(
+                "stdout", f"staged {_redact_location(item.source)} to {item.to}: {_format_summary(item, arrived)}\n"
+            )
             return arrived
 
         try:
             async with asyncio.TaskGroup() as group:
-                bringing = [group.create_task(in_turn(item)) for item in items]
+                tasks = [group.create_task(transfer_item(item)) for item in items]
         except BaseExceptionGroup as failures:
             raise failures.exceptions[0] from failures.exceptions[0].__cause__
-        progress.end()
-        return [one.result() for one in bringing]
+        progress.finish()
+        return [task.result() for task in tasks]
 
-    async def _bring(self, item: StageItem, run: RunFiles, progress: StageProgress) -> Sequence[Transferred]:
-        if item.is_folder:
-            start, end = (self._folders(place, run) for place in (item.source, item.to))
-            return await bring_folder(
-                start, item.source, end, item.to, owner=str(run.folder), expect=progress.expect, along=progress.along
+    async def _transfer_item(
+        self, item: StageItemSpec, run: RunFileStore, progress: StageProgressTracker
+    ) -> Sequence[TransferredFile]:
+        if item.is_directory:
+            source_store, destination_store = (
+                self._get_directory_store(location, run) for location in (item.source, item.to)
             )
-        if item.incoming:
-            there = await self._fetch(item, run.folder / item.to, progress)
+            return await transfer_directory(
+                source_store,
+                item.source,
+                destination_store,
+                item.to,
+                owner=str(run.directory),
+                expect=progress.expect,
+                observer=progress.observe,
+            )
+        if item.is_incoming:
+            transferred = await self._fetch(item, run.directory / item.to, progress)
         elif has_scheme(item.source):
-            async with self._transfer(item.source).opened(item.source) as source:
+            async with self._get_transfer(item.source).open(item.source) as source:
                 known = replace(source, sha256=item.sha256)
-                there = await self._destinations(item.to).store(progress.of_file(known), item.to)
+                transferred = await self._get_writer(item.to).store(progress.observe_single_file(known), item.to)
         else:
-            there = await self._transfer(item.to).deliver(run.folder / item.source, item.to, along=progress.of_file)
-        return [there]
+            transferred = await self._get_transfer(item.to).deliver(
+                run.directory / item.source, item.to, observer=progress.observe_single_file
+            )
+        return [transferred]
 
-    async def _fetch(self, item: StageItem, to: Path, progress: StageProgress) -> Transferred:
-        transfer = self._transfer(item.source)
-        if self._kept is None or item.sha256 is None or item.source.startswith("file:"):
-            return await transfer.fetch(item.source, to, sha256=item.sha256, along=progress.of_file)
-        return await self._kept.fetch(transfer, item.source, to, sha256=item.sha256, along=progress.of_file)
+    async def _fetch(self, item: StageItemSpec, to: Path, progress: StageProgressTracker) -> TransferredFile:
+        transfer = self._get_transfer(item.source)
+        if self._input_cache is None or item.sha256 is None or item.source.startswith("file:"):
+            return await transfer.fetch(item.source, to, sha256=item.sha256, observer=progress.observe_single_file)
+        return await self._input_cache.fetch(
+            transfer, item.source, to, sha256=item.sha256, observer=progress.observe_single_file
+        )
 
-    def _transfer(self, url: str) -> Transfer:
+    def _get_transfer(self, url: str) -> Transfer:
         scheme = url.partition(":")[0]
         transfer = self._transfers.get(scheme)
         if transfer is None:
             known = ", ".join(f"{name}:" for name in sorted(self._transfers))
-            raise TaskFailed(Cause.REFUSED, f"this worker knows {known}, not {scheme}:")
+            raise TaskFailedError(FailureCause.REFUSED, f"this worker knows {known}, not {scheme}:")
         return transfer
 
-    def _destinations(self, url: str) -> Destinations:
-        side = self._transfer(url)
-        if not isinstance(side, Destinations):
-            raise TaskFailed(Cause.REFUSED, f"cannot stage to {_shown(url)}: its scheme only fetches")
-        return side
+    def _get_writer(self, url: str) -> FileWriter:
+        backend = self._get_transfer(url)
+        if not isinstance(backend, FileWriter):
+            raise TaskFailedError(
+                FailureCause.REFUSED, f"cannot stage to {_redact_location(url)}: its scheme only fetches"
+            )
+        return backend
 
-    def _folders(self, place: str, run: RunFiles) -> Folders:
+    def _get_directory_store(self, location: str, run: RunFileStore) -> DirectoryStore:
         """Return the side of a transfer that a place belongs to."""
-        side = self._transfer(place) if has_scheme(place) else run
-        if not isinstance(side, Folders):
-            raise TaskFailed(Cause.REFUSED, f"cannot stage {_shown(place)}: its scheme only has single files")
-        return side
+        backend = self._get_transfer(location) if has_scheme(location) else run
+        if not isinstance(backend, DirectoryStore):
+            raise TaskFailedError(
+                FailureCause.REFUSED, f"cannot stage {_redact_location(location)}: its scheme only has single files"
+            )
+        return backend
 
 
-def _page(order: ReadSection, run: RunFiles) -> Json:
+def _read_items_page(spec: ReadItemsSpec, run: RunFileStore) -> Json:
     """Read a page of the file that has the items of a map."""
     try:
-        with os.fdopen(open_source(run.find(order.read)), "rb") as file:
-            return read_page(file, order.at, is_json=order.is_json).model_dump()
+        with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
+            return read_item_page(file, spec.at, is_json=spec.is_json).model_dump()
     except OSError as error:
-        how = f"let the task of made_by leave this file in {run.folder}"
-        raise TaskFailed(Cause.ERROR, f"{printable(order.read)}: {error.strerror}; {how}") from error
+        hint = f"let the task of made_by leave this file in {run.directory}"
+        raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error.strerror}; {hint}") from error
     except ValueError as error:
-        raise TaskFailed(Cause.ERROR, f"{printable(order.read)}: {error}") from error
+        raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error}") from error
 
 
-def _shown(place: str) -> str:
+def _redact_location(location: str) -> str:
     """Write a source for people; the text behind a `?` on the web may be a signature."""
-    return place.partition("?")[0] if place.startswith("http") else place
+    return location.partition("?")[0] if location.startswith("http") else location
 
 
-def _summary(item: StageItem, arrived: Sequence[Transferred]) -> str:
-    size = size_text(sum(file.size_bytes for file in arrived))
-    return f"{len(arrived):,} files, {size}" if item.is_folder else f"{size}, sha256 {arrived[0].sha256}"
+def _format_summary(item: StageItemSpec, arrived: Sequence[TransferredFile]) -> str:
+    size = format_size(sum(file.size_bytes for file in arrived))
+    return f"{len(arrived):,} files, {size}" if item.is_directory else f"{size}, sha256 {arrived[0].sha256}"
 
 
-def _check_distinct(items: Sequence[StageItem], destinations: Sequence[str]) -> None:
+def _check_distinct(items: Sequence[StageItemSpec], destinations: Sequence[str]) -> None:
     seen: set[str] = set()
     for item, destination in zip(items, destinations, strict=True):
         if destination in seen:
-            raise _collision(item.to)
+            raise _build_collision_error(item.to)
         seen.add(destination)
 
 
 def _check_nothing_overwritten(
-    items: Sequence[StageItem], destinations: Sequence[str], arrived: Sequence[Sequence[Transferred]]
+    items: Sequence[StageItemSpec], destinations: Sequence[str], arrived: Sequence[Sequence[TransferredFile]]
 ) -> None:
     """Fail if different files got the same path. That is known only once directories and wildcards are expanded."""
     checksums: dict[str, str] = {}
     for item, destination, files in zip(items, destinations, arrived, strict=True):
         for file in files:
-            path = f"{destination}/{file.path}" if item.is_folder else destination
+            path = f"{destination}/{file.path}" if item.is_directory else destination
             if checksums.setdefault(path, file.sha256) != file.sha256:
-                raise _collision(joined(item.to, file.path) if item.is_folder else item.to)
+                raise _build_collision_error(join_location(item.to, file.path) if item.is_directory else item.to)
 
 
-def _incoming_paths(items: Sequence[StageItem], arrived: Sequence[Sequence[Transferred]]) -> list[str]:
+def _incoming_paths(items: Sequence[StageItemSpec], arrived: Sequence[Sequence[TransferredFile]]) -> list[str]:
     paths = (
-        normalize_path(f"{item.to}{file.path}" if item.is_folder else item.to)
+        normalize_path(f"{item.to}{file.path}" if item.is_directory else item.to)
         for item, files in zip(items, arrived, strict=True)
-        if item.incoming
+        if item.is_incoming
         for file in files
     )
     return [*dict.fromkeys(paths)]
 
 
-def _collision(place: str) -> TaskFailed:
-    return TaskFailed(Cause.REFUSED, f"two items go to {place}: give each a name of its own")
+def _build_collision_error(location: str) -> TaskFailedError:
+    return TaskFailedError(FailureCause.REFUSED, f"two items go to {location}: give each a name of its own")
 
 
-def _described(item: StageItem, file: Transferred) -> Json:
-    place = joined(item.to, file.path) if item.is_folder else item.to
-    return {"path" if item.incoming else "url": place, "size_bytes": file.size_bytes, "sha256": file.sha256}
+def _describe_file(item: StageItemSpec, file: TransferredFile) -> Json:
+    location = join_location(item.to, file.path) if item.is_directory else item.to
+    return {"path" if item.is_incoming else "url": location, "size_bytes": file.size_bytes, "sha256": file.sha256}
 
 
-def _output(arrived: Sequence[Json], folder: Path) -> Json:
+def _build_output(arrived: Sequence[Json], directory: Path) -> Json:
     """Describe the arrived files; of very many, as many as an output holds, and the number of the rest."""
     files: list[Json] = []
-    room_bytes = MAX_OUTPUT_BYTES - 8192
+    remaining_bytes = MAX_OUTPUT_BYTES - 8192
     for file in arrived:
-        room_bytes -= len(json.dumps(file)) + 2
-        if room_bytes < 0:
-            return {"files": files, "omitted": len(arrived) - len(files), "folder": str(folder)}
+        remaining_bytes -= len(json.dumps(file)) + 2
+        if remaining_bytes < 0:
+            return {"files": files, "omitted": len(arrived) - len(files), "folder": str(directory)}
         files.append(file)
-    return {"files": files, "folder": str(folder)}
+    return {"files": files, "folder": str(directory)}

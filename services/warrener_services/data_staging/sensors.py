@@ -8,48 +8,52 @@ import stat
 from collections.abc import Mapping
 from http import HTTPStatus
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.messages.sensors import LookAt, Sighting
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.transfers.base import Transfer
-from warrener.transfers.http import GuardedHttp
+from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.local import FileTransfer
-from warrener.transfers.paths import open_folder
+from warrener.transfers.paths import open_parent_dir
 from warrener.workflow.spec.kinds import has_scheme
 
 
-async def look_at_url(http: GuardedHttp, url: str) -> Sighting:
+async def check_url_sensor(http: RestrictedHttpClient, url: str) -> SensorResult:
     """Look whether a URL answers with 200; its body is not read."""
-    answer = await http.request("GET", url)
-    if answer.status != HTTPStatus.OK:
-        return Sighting(state="absent", says=f"HTTP {answer.status}")
-    facts = {
-        name.replace("-", "_"): answer.headers.get(name, "")[:200]
+    response = await http.request("GET", url)
+    if response.status != HTTPStatus.OK:
+        return SensorResult(state="absent", says=f"HTTP {response.status}")
+    headers = {
+        name.replace("-", "_"): response.headers.get(name, "")[:200]
         for name in ("content-length", "etag", "last-modified")
     }
-    return Sighting(state="there", mark=" ".join(facts.values()), output={"url": url, **facts})
+    return SensorResult(state="there", mark=" ".join(headers.values()), output={"url": url, **headers})
 
 
-async def look_at_file(transfers: Mapping[str, Transfer], look: LookAt) -> Sighting:
+async def check_file_sensor(transfers: Mapping[str, Transfer], check: SensorCheck) -> SensorResult:
     """Look at a file or a folder below the roots of staging. A done-mark lies in the folder, or beside the file."""
-    files, place = transfers.get("file"), (look.at if has_scheme(look.at) else f"file:{look.at}").rstrip("/")
-    if not isinstance(files, FileTransfer) or not place.startswith("file:"):
-        raise TaskFailed(Cause.REFUSED, "a sensor of files takes a path, or a file: URL; for the web there is http:")
-    if (found := await asyncio.to_thread(_stat, files, place)) is None:
-        return Sighting(state="absent")
-    is_folder = stat.S_ISDIR(found.st_mode)
-    folder = f"{place}/" if is_folder else place[: max(place.rfind("/") + 1, len("file:"))]
-    if look.done and await asyncio.to_thread(_stat, files, folder + look.done) is None:
-        return Sighting(state="absent", says=f"its done-mark {look.done} is missing")
-    size_bytes = sum(one.size_bytes for one in (await files.manifest(folder)).files) if is_folder else found.st_size
-    return Sighting(
-        state="there", mark=f"{size_bytes} {found.st_mtime_ns}", output={"url": place, "size_bytes": size_bytes}
+    files, location = transfers.get("file"), (check.at if has_scheme(check.at) else f"file:{check.at}").rstrip("/")
+    if not isinstance(files, FileTransfer) or not location.startswith("file:"):
+        raise TaskFailedError(
+            FailureCause.REFUSED, "a sensor of files takes a path, or a file: URL; for the web there is http:"
+        )
+    if (found := await asyncio.to_thread(_stat, files, location)) is None:
+        return SensorResult(state="absent")
+    is_dir = stat.S_ISDIR(found.st_mode)
+    directory = f"{location}/" if is_dir else location[: max(location.rfind("/") + 1, len("file:"))]
+    if check.done and await asyncio.to_thread(_stat, files, directory + check.done) is None:
+        return SensorResult(state="absent", says=f"its done-mark {check.done} is missing")
+    size_bytes = (
+        sum(entry.size_bytes for entry in (await files.build_manifest(directory)).files) if is_dir else found.st_size
+    )
+    return SensorResult(
+        state="there", mark=f"{size_bytes} {found.st_mtime_ns}", output={"url": location, "size_bytes": size_bytes}
     )
 
 
-def _stat(files: FileTransfer, place: str) -> os.stat_result | None:
-    file = files.find(place)
+def _stat(files: FileTransfer, location: str) -> os.stat_result | None:
+    file = files.resolve(location)
     try:
-        with open_folder(file) as folder:
-            return os.stat(file.names[-1], dir_fd=folder, follow_symlinks=False)
+        with open_parent_dir(file) as directory:
+            return os.stat(file.names[-1], dir_fd=directory, follow_symlinks=False)
     except (FileNotFoundError, NotADirectoryError):
         return None

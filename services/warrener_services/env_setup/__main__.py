@@ -8,17 +8,17 @@ import sys
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.environments.factory import open_environments
-from warrener.runtime.service import serve_program
-from warrener.worker.multi_kind import Several
-from warrener.worker.startup import run_worker, site_of
-from warrener_services.env_setup.executor import EnvPerformer
+from warrener.runtime.service import run_service
+from warrener.worker.multi_kind import MultiKindWorker
+from warrener.worker.startup import get_site, run_worker
+from warrener_services.env_setup.executor import EnvExecutor
 
 
-async def run(settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:
+async def run(settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None) -> None:
     """Run until cancelled; one of `several` kinds shares their slots."""
-    environments = open_environments(site_of(settings), environ=os.environ)
-    await run_worker(settings, broker, EnvPerformer(environments), several=several)
+    environments = open_environments(get_site(settings), environ=os.environ)
+    await run_worker(settings, broker, EnvExecutor(environments), multi_worker=multi_worker)
 
 
 if __name__ == "__main__":
-    sys.exit(serve_program(run, name="env_setup"))
+    sys.exit(run_service(run, name="env_setup"))

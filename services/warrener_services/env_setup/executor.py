@@ -5,35 +5,37 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.environments.base import Environment
-from warrener.scheduling.placement.resources import cache_keys
+from warrener.core.kinds import TaskKind
+from warrener.environments.base import EnvironmentBuilder
+from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.worker.executor import Assignment
-from warrener.worker.host.site_inventory import note_environment
-from warrener.workflow.spec.kinds import EnvSection
+from warrener.worker.host.site_inventory import register_environment
+from warrener.workflow.spec.kinds import EnvSpec
 
 
-class EnvPerformer:
+class EnvExecutor:
     """Performs env tasks with the environments given, by the name of their manager."""
 
-    kind = Kind.ENV
+    kind = TaskKind.ENV
 
-    def __init__(self, environments: Mapping[str, Environment]) -> None:
+    def __init__(self, environments: Mapping[str, EnvironmentBuilder]) -> None:
         self._environments = environments
 
-    async def perform(self, assignment: Assignment) -> Json:
-        section = assignment.section(EnvSection)
-        manager = section.manager
+    async def execute(self, assignment: Assignment) -> Json:
+        spec = assignment.parse_spec(EnvSpec)
+        manager = spec.manager
         environment = self._environments.get(manager)
         if environment is None:
             known = ", ".join(sorted(self._environments))
-            raise TaskFailed(Cause.REFUSED, f"this worker has no environments of {manager!r}, only of: {known}")
-        built = await environment.build(section, log=assignment.log, run=assignment.order.run)
-        (key,) = cache_keys(self.kind, assignment.order.body)
-        await asyncio.to_thread(note_environment, assignment.site, key, built.path)
-        how = "reused" if built.reused else f"built in {built.seconds:.1f} s:"
+            raise TaskFailedError(
+                FailureCause.REFUSED, f"this worker has no environments of {manager!r}, only of: {known}"
+            )
+        built = await environment.build(spec, log=assignment.log, run=assignment.dispatch.run)
+        (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
+        await asyncio.to_thread(register_environment, assignment.site, key, built.path)
+        how = "reused" if built.reused else f"built in {built.duration_s:.1f} s:"
         assignment.log("stdout", f"{how} {built.path}\n")
         return {
             "path": str(built.path),

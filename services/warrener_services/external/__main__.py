@@ -6,31 +6,33 @@ import asyncio
 import sys
 
 from warrener.broker.base import Broker
-from warrener.broker.factory import lent_or_own
+from warrener.broker.factory import use_or_open_broker
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 from warrener.runtime.health import OFF
-from warrener.runtime.service import serve_program
-from warrener.runtime.watchdog import watched
+from warrener.runtime.service import run_service
+from warrener.runtime.watchdog import monitor_service
 from warrener.worker.startup import run_worker
-from warrener_services.external.executor import load_frameworks
+from warrener_services.external.executor import load_external_executors
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:
     """Run until cancelled."""
-    if not (performers := load_frameworks(settings)):
-        raise InvalidSettings("WARRENER_FRAMEWORKS is not set: name the file with the frameworks to serve")
+    if not (executors := load_external_executors(settings)):
+        raise InvalidSettingsError("WARRENER_FRAMEWORKS is not set: name the file with the frameworks to serve")
     name = settings.worker or f"frameworks-{settings.host}"[:64].strip("-")
     async with (
-        lent_or_own(broker, settings.broker, name=name) as connection,
-        watched(settings, "frameworks", name, broker=connection),
+        use_or_open_broker(broker, settings.broker, name=name) as connection,
+        monitor_service(settings, "frameworks", name, broker=connection),
         asyncio.TaskGroup() as workers,
     ):
-        for one in performers:
-            worker = settings.worker and f"{one.name}-{settings.worker}"[:64].strip("-")
-            its = settings.model_copy(update={"health": OFF, "worker": worker})
-            workers.create_task(run_worker(its, broker, one, apps=(one.name,)), name=one.name)
+        for executor in executors:
+            worker = settings.worker and f"{executor.name}-{settings.worker}"[:64].strip("-")
+            worker_settings = settings.model_copy(update={"health": OFF, "worker": worker})
+            workers.create_task(
+                run_worker(worker_settings, broker, executor, apps=(executor.name,)), name=executor.name
+            )
 
 
 if __name__ == "__main__":
-    sys.exit(serve_program(run, name="frameworks"))
+    sys.exit(run_service(run, name="frameworks"))

@@ -13,40 +13,46 @@ from typing import Any
 from pydantic import Field
 
 from warrener.config.settings import Settings
-from warrener.core.errors import Cause, InvalidSettings, InvalidWorkflow, TargetDown, TaskFailed
+from warrener.core.errors import (
+    FailureCause,
+    InvalidSettingsError,
+    InvalidWorkflowError,
+    TargetDownError,
+    TaskFailedError,
+)
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.core.validation import Path, Problem, sentences
-from warrener.external.base import Adapter, JobRequest, LaunchedJob, check_output
-from warrener.external.registry import adapter_of, blaming
+from warrener.core.kinds import TaskKind
+from warrener.core.validation import JsonPath, Problem, format_problems
+from warrener.external.base import ExternalAdapter, ExternalJobRequest, LaunchedJob, validate_output
+from warrener.external.registry import get_adapter, wrap_plugin_errors
 from warrener.messages.base import NameText
-from warrener.messages.sensors import LookAt, Sighting
+from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.worker.executor import Assignment
-from warrener.workflow.loader import read_admin_file
-from warrener.workflow.spec.base import Written
-from warrener.workflow.spec.data import checked
-from warrener.workflow.spec.external import LAUNCH, TOKEN_ARGUMENT
-from warrener.workflow.spec.kinds import CallSection
+from warrener.workflow.loader import load_config_file
+from warrener.workflow.spec.base import SpecModel
+from warrener.workflow.spec.data import validate_to_dict
+from warrener.workflow.spec.external import LAUNCH_FUNCTION, TOKEN_ARGUMENT
+from warrener.workflow.spec.kinds import CallSpec
 
-LAUNCH_WITHIN_S = 120.0
+LAUNCH_TIMEOUT_S = 120.0
 
 
-class FrameworkPerformer:
+class ExternalJobExecutor:
     """`gateway`: the address at which jobs call back; empty for none."""
 
-    kind = Kind.CALL
+    kind = TaskKind.CALL
 
-    def __init__(self, name: str, adapter: Adapter, gateway: str) -> None:
+    def __init__(self, name: str, adapter: ExternalAdapter, gateway: str) -> None:
         self.name, self._adapter, self._gateway = name, adapter, gateway.rstrip("/")
 
-    async def perform(self, assignment: Assignment) -> Json:
+    async def execute(self, assignment: Assignment) -> Json:
         """Launch a job. A stop waits for its id: with that, the dispatcher has it killed until it is seen gone."""
-        launching = asyncio.create_task(self._launch(self._request(assignment)))
+        launching = asyncio.create_task(self._launch(self._build_request(assignment)))
         while not launching.done():
             try:
                 await asyncio.wait({launching})
             except asyncio.CancelledError:
-                if assignment.stop is None:  # the worker ends, and the next attempt has the same key
+                if assignment.stop_reason is None:  # the worker ends, and the next attempt has the same key
                     launching.cancel()
                     await asyncio.gather(launching, return_exceptions=True)
                     raise
@@ -55,65 +61,73 @@ class FrameworkPerformer:
         assignment.log("stdout", f"launched the job {job.id} of {self.name}\n")
         return {"deferred": True, "id": job.id, "job": job.note}
 
-    async def look(self, look: LookAt) -> Sighting:
-        job, refusal = LaunchedJob(id=look.at, note=look.job), ""
-        if look.what == "end":
+    async def check_sensor(self, request: SensorCheck) -> SensorResult:
+        job, cancel_error = LaunchedJob(id=request.at, note=request.job), ""
+        if request.what == "end":
             try:
-                with blaming("end"):
-                    await self._adapter.end(job)
-            except TaskFailed as error:  # many frameworks refuse to kill a job that is over
-                refusal = f"it could not be ended: {error}"
-        with blaming("look"):
-            seen = Sighting.model_validate(await self._adapter.look(job))
+                with wrap_plugin_errors("end"):
+                    await self._adapter.cancel(job)
+            except TaskFailedError as error:  # many frameworks refuse to kill a job that is over
+                cancel_error = f"it could not be ended: {error}"
+        with wrap_plugin_errors("look"):
+            result = SensorResult.model_validate(await self._adapter.poll(job))
         try:
-            check_output(seen.output)
+            validate_output(result.output)
         except ValueError as error:
-            return Sighting(state="failed", says=f"its output: {error}")
-        return Sighting(state="running", says=refusal) if refusal and seen.state == "running" else seen
+            return SensorResult(state="failed", says=f"its output: {error}")
+        return (
+            SensorResult(state="running", says=cancel_error) if cancel_error and result.state == "running" else result
+        )
 
-    def _request(self, assignment: Assignment) -> JobRequest:
-        section = assignment.section(CallSection)
-        args = dict(section.args)
+    def _build_request(self, assignment: Assignment) -> ExternalJobRequest:
+        spec = assignment.parse_spec(CallSpec)
+        args = dict(spec.args)
         token = args.pop(TOKEN_ARGUMENT, None)
-        if section.function != f"{self.name}.{LAUNCH}" or not str(token).startswith(f"{assignment.order.run}."):
-            raise TaskFailed(Cause.REFUSED, f"{self.name} has no functions; write framework: {{name: {self.name}}}")
+        if spec.function != f"{self.name}.{LAUNCH_FUNCTION}" or not str(token).startswith(
+            f"{assignment.dispatch.run}."
+        ):
+            raise TaskFailedError(
+                FailureCause.REFUSED, f"{self.name} has no functions; write framework: {{name: {self.name}}}"
+            )
         key = hashlib.sha256(f"launch {token}".encode()).hexdigest()[:32]
         callback = self._gateway and f"{self._gateway}/callbacks/{token}"
-        return JobRequest(key, assignment.order.project, args, str(token), callback)
+        return ExternalJobRequest(key, assignment.dispatch.project, args, str(token), callback)
 
-    async def _launch(self, request: JobRequest) -> LaunchedJob | None:
-        with blaming(f"the launch at {self.name}"):
+    async def _launch(self, request: ExternalJobRequest) -> LaunchedJob | None:
+        with wrap_plugin_errors(f"the launch at {self.name}"):
             try:
-                async with asyncio.timeout(LAUNCH_WITHIN_S):
+                async with asyncio.timeout(LAUNCH_TIMEOUT_S):
                     job = await self._adapter.launch(request)
             except TimeoutError as error:
-                raise TargetDown(f"{self.name} has not answered the launch in time") from error
+                raise TargetDownError(f"{self.name} has not answered the launch in time") from error
             return None if job is None else LaunchedJob.model_validate(job)
 
 
-class _FrameworksFile(Written):
+class _ExternalSystemsSpec(SpecModel):
     frameworks: dict[NameText, dict[str, Any]] = Field(min_length=1, max_length=100)
 
 
-def load_frameworks(settings: Settings) -> list[FrameworkPerformer]:
+def load_external_executors(settings: Settings) -> list[ExternalJobExecutor]:
     """Make a performer for each framework; none without the file. Raises InvalidSettings with all problems."""
-    found: list[FrameworkPerformer] = []
+    found: list[ExternalJobExecutor] = []
     gateway = settings.gateway_url if settings.gateway_url.startswith(("http:", "https:")) else ""
 
-    def make(file: Json, place: Callable[[Path], str]) -> None:
+    def build_executors(file: Json, locate: Callable[[JsonPath], str]) -> None:
         problems: list[Problem] = []
-        for name, options in checked(_FrameworksFile, file, (), problems).get("frameworks", {}).items():
+        for name, options in validate_to_dict(_ExternalSystemsSpec, file, (), problems).get("frameworks", {}).items():
             try:
-                with blaming("its options"):
-                    found.append(FrameworkPerformer(name, adapter_of(name)(options, settings), gateway))
-            except TaskFailed as error:
+                with wrap_plugin_errors("its options"):
+                    found.append(ExternalJobExecutor(name, get_adapter(name)(options, settings), gateway))
+            except TaskFailedError as error:
                 problems.append(Problem(("frameworks", name), str(error)))
         if problems:
-            raise InvalidWorkflow(sentences(problems, place))
+            raise InvalidWorkflowError(format_problems(problems, locate))
 
     if settings.frameworks is not None:
         try:
-            read_admin_file(settings.frameworks, make)
-        except InvalidWorkflow as error:
-            raise InvalidSettings("\n".join(f"WARRENER_FRAMEWORKS: {one}" for one in error.problems)) from error
+            load_config_file(settings.frameworks, build_executors)
+        except InvalidWorkflowError as error:
+            raise InvalidSettingsError(
+                "\n".join(f"WARRENER_FRAMEWORKS: {problem}" for problem in error.problems)
+            ) from error
     return found

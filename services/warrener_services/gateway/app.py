@@ -21,23 +21,23 @@ from pydantic import BaseModel
 from starlette.exceptions import HTTPException
 from starlette.routing import Match
 
-from warrener.api.alerts import AckAsked
-from warrener.api.runs import Submission
+from warrener.api.alerts import AckAlertRequest
+from warrener.api.runs import SubmitRequest
 from warrener.core.errors import (
-    Conflict,
-    Forged,
-    InvalidWorkflow,
-    NotFound,
-    Overloaded,
-    Refused,
-    Unavailable,
+    ConflictError,
+    ForgedMessageError,
+    InvalidRequestError,
+    InvalidWorkflowError,
+    NotFoundError,
+    OverloadedError,
+    UnavailableError,
     WarrenerError,
 )
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.middleware.admission_control import Refusals
-from warrener_services.gateway.middleware.auth import Tokens
-from warrener_services.gateway.middleware.request_guard import App, Guard, Receive, Scope, Send
-from warrener_services.gateway.request_errors import UnreadableRequest, unreadable
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.admission_control import RejectionLogger
+from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.request_guard import AsgiApp, Receive, RequestGuardMiddleware, Scope, Send
+from warrener_services.gateway.request_errors import MalformedRequestError, build_request_error
 from warrener_services.gateway.routes import (
     alerts,
     cache,
@@ -62,11 +62,11 @@ from warrener_services.gateway.routes import (
     task_lists,
     tasks,
 )
-from warrener_services.gateway.routes.alerts import AlertsAsked
-from warrener_services.gateway.routes.dependencies import caller_of
-from warrener_services.gateway.routes.runs import RunsAsked
-from warrener_services.gateway.routes.task_lists import TasksAsked
-from warrener_services.gateway.submissions.admission import accept
+from warrener_services.gateway.routes.alerts import ListAlertsRequest
+from warrener_services.gateway.routes.dependencies import get_caller
+from warrener_services.gateway.routes.runs import ListRunsRequest
+from warrener_services.gateway.routes.task_lists import ListTasksRequest
+from warrener_services.gateway.submissions.admission import accept_submission
 
 log = structlog.get_logger(__name__)
 
@@ -85,33 +85,36 @@ intent is stored, so do not repeat it. Its `ticket` will stand among the `interv
 _RETRY_AFTER_S = "2"
 
 
-class Problems(BaseModel):
+class ErrorResponse(BaseModel):
     """The reasons of a refusal: a sentence for each problem."""
 
     problems: list[str]
 
 
-_REFUSALS: dict[int | str, dict[str, Any]] = {
-    400: {"model": Problems, "description": "The body is no JSON, or the request is no HTTP."},
-    401: {"model": Problems, "description": "On TCP: the token is missing or wrong."},
-    404: {"model": Problems, "description": "There is no such thing."},
-    408: {"model": Problems, "description": "The body did not arrive in time; nothing was done."},
-    409: {"model": Problems, "description": "Its state does not allow this."},
-    413: {"model": Problems, "description": "The body is too large."},
-    415: {"model": Problems, "description": "The body is not sent as `application/json`."},
-    429: {"model": Problems, "description": "More than is taken now; nothing was done. Repeat after `Retry-After`."},
-    422: {"model": Problems, "description": "The input is wrong; every problem is named."},
-    503: {"model": Problems, "description": "The store or the broker is away; repeat after `Retry-After`."},
+_ERROR_RESPONSES: dict[int | str, dict[str, Any]] = {
+    400: {"model": ErrorResponse, "description": "The body is no JSON, or the request is no HTTP."},
+    401: {"model": ErrorResponse, "description": "On TCP: the token is missing or wrong."},
+    404: {"model": ErrorResponse, "description": "There is no such thing."},
+    408: {"model": ErrorResponse, "description": "The body did not arrive in time; nothing was done."},
+    409: {"model": ErrorResponse, "description": "Its state does not allow this."},
+    413: {"model": ErrorResponse, "description": "The body is too large."},
+    415: {"model": ErrorResponse, "description": "The body is not sent as `application/json`."},
+    429: {
+        "model": ErrorResponse,
+        "description": "More than is taken now; nothing was done. Repeat after `Retry-After`.",
+    },
+    422: {"model": ErrorResponse, "description": "The input is wrong; every problem is named."},
+    503: {"model": ErrorResponse, "description": "The store or the broker is away; repeat after `Retry-After`."},
 }
 
 
-_BODY_FIELDS = [*Submission.model_fields, *AckAsked.model_fields]
-_QUERY_FIELDS = [*RunsAsked.model_fields, *AlertsAsked.model_fields, *TasksAsked.model_fields]
+_BODY_FIELDS = [*SubmitRequest.model_fields, *AckAlertRequest.model_fields]
+_QUERY_FIELDS = [*ListRunsRequest.model_fields, *ListAlertsRequest.model_fields, *ListTasksRequest.model_fields]
 
-_STATUS: Mapping[type[Exception], int] = {Forged: 401, NotFound: 404, Conflict: 409}
+_ERROR_STATUS: Mapping[type[Exception], int] = {ForgedMessageError: 401, NotFoundError: 404, ConflictError: 409}
 
 
-class _App(FastAPI):
+class _GatewayApp(FastAPI):
     """FastAPI's description, and the facts that the guard before the routes needs."""
 
     def openapi(self) -> dict[str, Any]:
@@ -124,39 +127,61 @@ class _App(FastAPI):
         return cast("dict[str, Any]", self.openapi_schema)
 
 
-def make_app(gateway: Gateway, *, tokens: Tokens, refusals: Refusals) -> App:
+def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejections: RejectionLogger) -> AsgiApp:
     """Make the app, with its guard before it."""
-    app = _App(
+    app = _GatewayApp(
         title="Warrener",
         version=version("warrener"),
         description=_DESCRIPTION,
         docs_url=None,  # its pages load scripts from other servers
         redoc_url=None,
         redirect_slashes=False,
-        responses=_REFUSALS,
+        responses=_ERROR_RESPONSES,
         generate_unique_id_function=lambda route: route.name,
     )
     app.state.gateway = gateway
-    parts = (
-        runs, run_commands, revisions, task_lists, tasks, dead_letters, alerts, system, drains, limits, config,
-        scheduling_policy, targets, schedules, code_packages, mailboxes, datasets, events, cache, circuits, subscriptions, provenance,
-    )  # fmt: skip
-    for part in parts:
-        app.include_router(part.router, dependencies=[Depends(caller_of)])
-    app.include_router(events.open_router)
-    app.include_router(code_packages.open_router)
-    app.add_exception_handler(WarrenerError, _refused)
-    app.add_exception_handler(RequestValidationError, _unreadable)
-    app.add_exception_handler(HTTPException, _no_route)
-    app.add_exception_handler(Exception, _broken)
-    open_routes = [*events.open_router.routes, *code_packages.open_router.routes]
-    return Guard(_Submissions(cast("App", app), gateway), tokens=tokens, refusals=refusals, open_routes=open_routes)
+    modules = (
+        runs,
+        run_commands,
+        revisions,
+        task_lists,
+        tasks,
+        dead_letters,
+        alerts,
+        system,
+        drains,
+        limits,
+        config,
+        scheduling_policy,
+        targets,
+        schedules,
+        code_packages,
+        mailboxes,
+        datasets,
+        events,
+        cache,
+        circuits,
+        subscriptions,
+        provenance,
+    )
+    for module in modules:
+        app.include_router(module.router, dependencies=[Depends(get_caller)])
+    app.include_router(events.public_router)
+    app.include_router(code_packages.public_router)
+    app.add_exception_handler(WarrenerError, _handle_known_error)
+    app.add_exception_handler(RequestValidationError, _handle_validation_error)
+    app.add_exception_handler(HTTPException, _handle_http_error)
+    app.add_exception_handler(Exception, _handle_unexpected_error)
+    open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
+    return RequestGuardMiddleware(
+        _SubmitFastPath(cast("AsgiApp", app), gateway), tokens=tokens, rejections=rejections, open_routes=open_routes
+    )
 
 
-class _Submissions:
+class _SubmitFastPath:
     """Answers `POST /runs`, and leaves everything else to the app."""
 
-    def __init__(self, app: App, gateway: Gateway) -> None:
+    def __init__(self, app: AsgiApp, gateway: GatewayContext) -> None:
         self._app, self._gateway = app, gateway
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -164,51 +189,58 @@ class _Submissions:
             await self._app(scope, receive, send)
             return
         body = (await receive()).get("body", b"")
-        answer: Response
+        response: Response
         try:
-            submitted = await accept(self._gateway, await caller_of(Request(scope)), body)
+            submitted = await accept_submission(self._gateway, await get_caller(Request(scope)), body)
         except Exception as error:  # noqa: BLE001 - as the app does
-            answer = refusal(error, scope["path"])
+            response = build_error_response(error, scope["path"])
         else:
-            answer = Response(submitted.__pydantic_serializer__.to_json(submitted), 202, media_type="application/json")
-        await answer(scope, cast("Any", receive), cast("Any", send))
+            response = Response(
+                submitted.__pydantic_serializer__.to_json(submitted), 202, media_type="application/json"
+            )
+        await response(scope, cast("Any", receive), cast("Any", send))
 
 
-def _answer(status: int, problems: Sequence[str], headers: Mapping[str, str] | None = None) -> JSONResponse:
+def _build_problem_response(
+    status: int, problems: Sequence[str], headers: Mapping[str, str] | None = None
+) -> JSONResponse:
     return JSONResponse({"problems": list(problems)}, status, headers=headers)
 
 
-def refusal(error: Exception, path: str) -> JSONResponse:
+def build_error_response(error: Exception, path: str) -> JSONResponse:
     """Return the answer for an error."""
     match error:
-        case InvalidWorkflow():
-            return _answer(422, error.problems)
-        case UnreadableRequest():
-            return _answer(error.status, error.problems)
-        case Refused():
-            return _answer(_STATUS.get(type(error), 422), [str(error)])
-        case Overloaded():
-            return _answer(429, [str(error)], {"Retry-After": str(math.ceil(error.retry_after_s))})
-        case Unavailable():
-            return _answer(503, [str(error)], {"Retry-After": _RETRY_AFTER_S})
+        case InvalidWorkflowError():
+            return _build_problem_response(422, error.problems)
+        case MalformedRequestError():
+            return _build_problem_response(error.status, error.problems)
+        case InvalidRequestError():
+            return _build_problem_response(_ERROR_STATUS.get(type(error), 422), [str(error)])
+        case OverloadedError():
+            return _build_problem_response(429, [str(error)], {"Retry-After": str(math.ceil(error.retry_after_s))})
+        case UnavailableError():
+            return _build_problem_response(503, [str(error)], {"Retry-After": _RETRY_AFTER_S})
         case _:
             log.error("a request broke the gateway", path=path, exc_info=error)
-            return _answer(500, ["the gateway failed at this; its log says why"])
+            return _build_problem_response(500, ["the gateway failed at this; its log says why"])
 
 
-async def _refused(request: Request, error: Exception) -> JSONResponse:
-    return refusal(error, request.url.path)
+async def _handle_known_error(request: Request, error: Exception) -> JSONResponse:
+    return build_error_response(error, request.url.path)
 
 
-async def _unreadable(request: Request, error: Exception) -> JSONResponse:
+async def _handle_validation_error(request: Request, error: Exception) -> JSONResponse:
     assert isinstance(error, RequestValidationError)
     source = error.errors()[0]["loc"][0]
-    found = [{**one, "loc": () if one["type"] == "json_invalid" else one["loc"][1:]} for one in error.errors()]
+    found = [
+        {**problem, "loc": () if problem["type"] == "json_invalid" else problem["loc"][1:]}
+        for problem in error.errors()
+    ]
     known = _BODY_FIELDS if source == "body" else _QUERY_FIELDS
-    return refusal(unreadable(found, str(source), known), request.url.path)
+    return build_error_response(build_request_error(found, str(source), known), request.url.path)
 
 
-def _allowed_methods(request: Request) -> list[str]:
+def _list_allowed_methods(request: Request) -> list[str]:
     """Return every method that some route accepts at the request's path."""
     accepted = [
         method
@@ -218,20 +250,22 @@ def _allowed_methods(request: Request) -> list[str]:
     return [*accepted, "HEAD"] if "GET" in accepted else accepted
 
 
-async def _no_route(request: Request, error: Exception) -> JSONResponse:
+async def _handle_http_error(request: Request, error: Exception) -> JSONResponse:
     assert isinstance(error, HTTPException)
     match error.status_code:
         case HTTPStatus.NOT_FOUND:
-            says = "there is nothing at this path; GET /openapi.json describes what there is"
+            message = "there is nothing at this path; GET /openapi.json describes what there is"
         case HTTPStatus.BAD_REQUEST:
-            says = "the body is no JSON: it is not written in UTF-8, or it is nested too deeply"
+            message = "the body is no JSON: it is not written in UTF-8, or it is nested too deeply"
         case HTTPStatus.METHOD_NOT_ALLOWED:
-            allowed = ", ".join(_allowed_methods(request))
-            return _answer(error.status_code, [f"this path accepts only these methods: {allowed}"], {"Allow": allowed})
+            allowed = ", ".join(_list_allowed_methods(request))
+            return _build_problem_response(
+                error.status_code, [f"this path accepts only these methods: {allowed}"], {"Allow": allowed}
+            )
         case _:
-            says = str(error.detail)
-    return _answer(error.status_code, [says], error.headers)
+            message = str(error.detail)
+    return _build_problem_response(error.status_code, [message], error.headers)
 
 
-async def _broken(request: Request, error: Exception) -> JSONResponse:
-    return refusal(error, request.url.path)
+async def _handle_unexpected_error(request: Request, error: Exception) -> JSONResponse:
+    return build_error_response(error, request.url.path)

@@ -8,119 +8,161 @@ from datetime import datetime
 from functools import partial
 from itertools import islice
 
-from warrener.api.base import LIMIT
-from warrener.api.schedules import UNASKED, BackfillAsked, BackfillView
-from warrener.core.errors import Conflict, InvalidWorkflow, NotFound
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest, BackfillView
+from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.core.ids import new_token
-from warrener.core.timezones import SECOND, moment_in, stamp
-from warrener.core.validation import printable
+from warrener.core.timezones import SECOND, format_timestamp, parse_datetime
+from warrener.core.validation import format_name
 from warrener.db.base import Transaction
-from warrener.db.rows.schedules import BACKFILL_CLASS, BackfillRow, BackfillWish
-from warrener.scheduling.timetables.schedule import JUST, Schedule
-from warrener.workflow.spec.schedule import awaiting_own_past, schedule_of
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.deployments import backfill_view, definition_in, known, scheduled, stir, try_run
+from warrener.db.rows.schedules import BACKFILL_CLASS, BackfillDesiredState, BackfillRow
+from warrener.scheduling.timetables.schedule import EPSILON, Schedule
+from warrener.workflow.spec.schedule import find_self_dependency, load_schedule
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.deployments import (
+    build_backfill_view,
+    get_deployment,
+    get_scheduled_deployment,
+    load_deployed_definition,
+    request_schedule_refresh,
+    validate_scheduled_run,
+)
 from warrener_services.gateway.middleware.auth import Caller
 
-_MOST_TIMES = 100_000
-_MOST_OPEN = 10
-_A_QUERY = 5_000
+_MAX_LOGICAL_TIMES = 100_000
+_MAX_OPEN_BACKFILLS = 10
+_QUERY_BATCH_SIZE = 5_000
 
 
-async def begin(gateway: Gateway, caller: Caller, name: str, asked: BackfillAsked) -> BackfillView:
+async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, request: BackfillRequest) -> BackfillView:
     """Commit a backfill, or tell what it would run; raises NotFound, InvalidWorkflow, Conflict."""
-    if asked.again and asked.failed:
-        raise InvalidWorkflow(["`again` runs all logical times, and `failed` only the failed ones; choose one"])
-    deployed, now = (await gateway.read(lambda tx: scheduled(tx, name))).deployed, gateway.clock.now()
-    schedule = await asyncio.to_thread(schedule_of, deployed.rule or "")
-    span = _range(schedule, asked, now)
+    if request.again and request.failed:
+        raise InvalidWorkflowError(["`again` runs all logical times, and `failed` only the failed ones; choose one"])
+    deployed, now = (await gateway.read(lambda tx: get_scheduled_deployment(tx, name))).deployed, gateway.clock.now()
+    schedule = await asyncio.to_thread(load_schedule, deployed.rule or "")
+    span = _parse_range(schedule, request, now)
     # A failure may have a logical time that an earlier version of the schedule had.
-    recorded = await gateway.read(lambda tx: tx.fires.run_times(name, *span, _MOST_TIMES + 1)) if asked.failed else ()
-    times = await asyncio.to_thread(_times, schedule, *span, recorded)
-    definition = await gateway.read(lambda tx: definition_in(tx, deployed))
-    await try_run(gateway, caller, deployed, definition, times[0], task_class=asked.task_class or BACKFILL_CLASS)
+    recorded = (
+        await gateway.read(lambda tx: tx.occurrences.list_times_with_runs(name, *span, _MAX_LOGICAL_TIMES + 1))
+        if request.failed
+        else ()
+    )
+    times = await asyncio.to_thread(_list_logical_times, schedule, *span, recorded)
+    definition = await gateway.read(lambda tx: load_deployed_definition(tx, deployed))
+    await validate_scheduled_run(
+        gateway, caller, deployed, definition, times[0], task_class=request.task_class or BACKFILL_CLASS
+    )
     row = BackfillRow(
-        deployed, asked.id or new_token(gateway.rng), times[0], times[-1] + SECOND, asked.parallel, asked.newest_first,
-        asked.again, asked.task_class, len(times), asked.by, now,
-        cursor=times[-1] + JUST if asked.newest_first else times[0] - JUST, only_failed=asked.failed,
-    )  # fmt: skip
-    wanted = times if asked.again else await _wanted(gateway, row, times)
-    if asked.newest_first and len(wanted) > asked.parallel and (why := awaiting_own_past(definition)):
-        raise InvalidWorkflow([f"with the newest first, {why}"])
-    if asked.dry_run:
-        first = sorted(wanted, reverse=asked.newest_first)[:LIMIT]
-        plan = {"id": "", "state": "planned", "existing": len(times) - len(wanted), "times": first}
-        return backfill_view(row, {}).model_copy(update=plan)
-    if len(wanted) > UNASKED and not asked.confirmed:
-        raise Conflict(f"this backfill would start {len(wanted):,} runs; more than {UNASKED:,} need `confirmed`")
-    return await gateway.write(lambda tx: _add(tx, row))
+        deployed,
+        request.id or new_token(gateway.rng),
+        times[0],
+        times[-1] + SECOND,
+        request.parallel,
+        request.newest_first,
+        request.again,
+        request.task_class,
+        len(times),
+        request.by,
+        now,
+        cursor=times[-1] + EPSILON if request.newest_first else times[0] - EPSILON,
+        only_failed=request.failed,
+    )
+    to_run = times if request.again else await _filter_times_to_run(gateway, row, times)
+    if request.newest_first and len(to_run) > request.parallel and (reason := find_self_dependency(definition)):
+        raise InvalidWorkflowError([f"with the newest first, {reason}"])
+    if request.dry_run:
+        first = sorted(to_run, reverse=request.newest_first)[:MAX_PAGE_SIZE]
+        plan = {"id": "", "state": "planned", "existing": len(times) - len(to_run), "times": first}
+        return build_backfill_view(row, {}).model_copy(update=plan)
+    if len(to_run) > MAX_UNCONFIRMED_RUNS and not request.confirmed:
+        raise ConflictError(
+            f"this backfill would start {len(to_run):,} runs; more than {MAX_UNCONFIRMED_RUNS:,} need `confirmed`"
+        )
+    return await gateway.write(lambda tx: _insert_backfill(tx, row))
 
 
-def status(tx: Transaction, backfill: str) -> BackfillView:
+def get_backfill_status(tx: Transaction, backfill: str) -> BackfillView:
     """Return how far a backfill is; raises NotFound."""
-    row = _known(tx, backfill)
-    return backfill_view(row, tx.fires.ends(row))
+    row = _get_backfill_row(tx, backfill)
+    return build_backfill_view(row, tx.occurrences.count_backfill_states(row))
 
 
-def steer(tx: Transaction, backfill: str, wish: BackfillWish) -> None:
+def set_backfill_state(tx: Transaction, backfill: str, desired_state: BackfillDesiredState) -> None:
     """Keep a person's wish for a backfill; raises NotFound, and Conflict if the backfill is over."""
-    row = _known(tx, backfill)
-    if row.wish == wish == "cancelled":
+    row = _get_backfill_row(tx, backfill)
+    if row.wish == desired_state == "cancelled":
         return
     if row.finished_at is not None or row.wish == "cancelled":
-        raise Conflict(f"the backfill {row.id} is over; a new one runs the logical times that have no run")
-    tx.schedules.steer_backfill(backfill, wish)
-    stir(tx, known(tx, row.deployed.schedule))
+        raise ConflictError(f"the backfill {row.id} is over; a new one runs the logical times that have no run")
+    tx.schedules.set_backfill_state(backfill, desired_state)
+    request_schedule_refresh(tx, get_deployment(tx, row.deployed.schedule))
 
 
-def _known(tx: Transaction, backfill: str) -> BackfillRow:
-    if (row := tx.schedules.backfill(backfill)) is None:
-        raise NotFound(f"there is no backfill '{printable(backfill)}'; `warrener schedules show WORKFLOW` lists them")
+def _get_backfill_row(tx: Transaction, backfill: str) -> BackfillRow:
+    if (row := tx.schedules.get_backfill(backfill)) is None:
+        raise NotFoundError(
+            f"there is no backfill '{format_name(backfill)}'; `warrener schedules show WORKFLOW` lists them"
+        )
     return row
 
 
-def _range(schedule: Schedule, asked: BackfillAsked, now: datetime) -> tuple[datetime, datetime]:
+def _parse_range(schedule: Schedule, request: BackfillRequest, now: datetime) -> tuple[datetime, datetime]:
     """Return the start and the end of the part of the requested range that has passed."""
     try:
-        begins_at, ends_at = moment_in(asked.begins, schedule.zone), moment_in(asked.ends, schedule.zone, is_end=True)
+        begins_at, ends_at = (
+            parse_datetime(request.begins, schedule.zone),
+            parse_datetime(request.ends, schedule.zone, is_end=True),
+        )
     except ValueError as error:
-        raise InvalidWorkflow([str(error)]) from None
+        raise InvalidWorkflowError([str(error)]) from None
     return begins_at, min(ends_at, now)
 
 
-def _times(schedule: Schedule, begins_at: datetime, ends_at: datetime, recorded: Sequence[datetime]) -> list[datetime]:
+def _list_logical_times(
+    schedule: Schedule, begins_at: datetime, ends_at: datetime, recorded: Sequence[datetime]
+) -> list[datetime]:
     """Return the logical times of a range, with the recorded ones. The schedule's `from` and `until` are ignored."""
-    scheduled_times = islice(schedule.timetable.within(begins_at, ends_at).times(begins_at - JUST), _MOST_TIMES + 1)
-    times = sorted({*scheduled_times, *recorded})[: _MOST_TIMES + 1]
-    span = f"from {stamp(begins_at)} to {stamp(ends_at)}"
+    scheduled_times = islice(
+        schedule.timetable.with_bounds(begins_at, ends_at).iter_times(begins_at - EPSILON), _MAX_LOGICAL_TIMES + 1
+    )
+    times = sorted({*scheduled_times, *recorded})[: _MAX_LOGICAL_TIMES + 1]
+    span = f"from {format_timestamp(begins_at)} to {format_timestamp(ends_at)}"
     if not times:
-        raise InvalidWorkflow([f"the schedule has no logical time {span} that has passed"])
-    if len(times) > _MOST_TIMES:
-        says = f"the schedule has more than {_MOST_TIMES:,} logical times {span}"
-        raise InvalidWorkflow([f"{says}; let this backfill end at {stamp(times[-1])}, and another begin there"])
+        raise InvalidWorkflowError([f"the schedule has no logical time {span} that has passed"])
+    if len(times) > _MAX_LOGICAL_TIMES:
+        message = f"the schedule has more than {_MAX_LOGICAL_TIMES:,} logical times {span}"
+        raise InvalidWorkflowError(
+            [f"{message}; let this backfill end at {format_timestamp(times[-1])}, and another begin there"]
+        )
     return times
 
 
-async def _wanted(gateway: Gateway, row: BackfillRow, times: Sequence[datetime]) -> list[datetime]:
+async def _filter_times_to_run(gateway: GatewayContext, row: BackfillRow, times: Sequence[datetime]) -> list[datetime]:
     """Return the logical times that a backfill would run now."""
 
-    def among(some: Sequence[datetime], tx: Transaction) -> set[datetime]:
+    def filter_batch(batch: Sequence[datetime], tx: Transaction) -> set[datetime]:
         name = row.deployed.schedule
-        return tx.fires.with_failures(name, some) if row.only_failed else {*some} - tx.fires.with_runs(name, some)
+        return (
+            tx.occurrences.filter_failed(name, batch)
+            if row.only_failed
+            else {*batch} - tx.occurrences.filter_with_runs(name, batch)
+        )
 
-    parts = (times[n : n + _A_QUERY] for n in range(0, len(times), _A_QUERY))
-    return [one for some in parts for one in await gateway.read(partial(among, some))]
+    batches = (times[n : n + _QUERY_BATCH_SIZE] for n in range(0, len(times), _QUERY_BATCH_SIZE))
+    return [item for batch in batches for item in await gateway.read(partial(filter_batch, batch))]
 
 
-def _add(tx: Transaction, row: BackfillRow) -> BackfillView:
+def _insert_backfill(tx: Transaction, row: BackfillRow) -> BackfillView:
     name = row.deployed.schedule
     tx.schedules.lock(name)
-    if (same := tx.schedules.backfill(row.id)) is not None:
-        if (same.deployed.schedule, same.begins_at) != (name, row.begins_at):
-            raise Conflict(f"another backfill has the id {row.id}; choose a new one")
-        return status(tx, row.id)
-    if sum(one.wish != "cancelled" for one in tx.schedules.open_backfills([name])) >= _MOST_OPEN:
-        raise Conflict(f"{row.deployed.workflow} has {_MOST_OPEN} unfinished backfills; wait for one, or cancel it")
-    stir(tx, scheduled(tx, name))
+    if (existing := tx.schedules.get_backfill(row.id)) is not None:
+        if (existing.deployed.schedule, existing.begins_at) != (name, row.begins_at):
+            raise ConflictError(f"another backfill has the id {row.id}; choose a new one")
+        return get_backfill_status(tx, row.id)
+    if sum(item.wish != "cancelled" for item in tx.schedules.list_open_backfills([name])) >= _MAX_OPEN_BACKFILLS:
+        raise ConflictError(
+            f"{row.deployed.workflow} has {_MAX_OPEN_BACKFILLS} unfinished backfills; wait for one, or cancel it"
+        )
+    request_schedule_refresh(tx, get_scheduled_deployment(tx, name))
     tx.schedules.add_backfill(row)
-    return backfill_view(row, {})
+    return build_backfill_view(row, {})

@@ -19,83 +19,83 @@ import structlog
 
 from warrener.broker.base import Broker, Message
 from warrener.config.settings import Settings
-from warrener.core.clock import SharedClock
-from warrener.core.cpu_limit import CpuClock, thread_cpu_s
-from warrener.core.errors import BrokerUnavailable, StoreUnavailable, Unavailable
+from warrener.core.clock import DatabaseSyncedClock
+from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s
+from warrener.core.errors import BrokerUnavailableError, StoreUnavailableError, UnavailableError
 from warrener.core.ids import new_token
 from warrener.db.base import Store, Transaction
-from warrener.db.rows.configuration import values_of
-from warrener.db.rows.events import DISPATCH_SHARD
-from warrener.events.journal import Journal, turn_at
+from warrener.db.rows.configuration import get_setting_values
+from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
+from warrener.events.journal import EventJournal, open_journal
 from warrener.messages.base import encode
-from warrener.messages.control import Wake
-from warrener.messages.topology import CONTROL
-from warrener.runtime.db_startup import migrated
-from warrener.workflow.planning.submission import OpenRuns
-from warrener.workflow.scheduling_policy import InForce, in_force
-from warrener.workflow.targets_config import NO_FILE, Holding, holding
-from warrener_services.gateway.explain.placement import Outlook
-from warrener_services.gateway.long_polling import Watchers
-from warrener_services.gateway.queries.workers import standing
-from warrener_services.gateway.registries import Pools, Roll
+from warrener.messages.control import WakeupMessage
+from warrener.messages.topology import CONTROL_EXCHANGE
+from warrener.runtime.db_startup import migrate_when_available
+from warrener.workflow.planning.submission import RunQuotaTracker
+from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy
+from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargets, load_active_targets
+from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.long_polling import RunWatcherRegistry
+from warrener_services.gateway.queries.workers import apply_host_restrictions
+from warrener_services.gateway.registries import PoolRegistry, WorkerDirectory
 from warrener_services.gateway.submissions.validation import AdminFiles
-from warrener_services.gateway.submissions.writer import Backlog, Intake
+from warrener_services.gateway.submissions.writer import BacklogLimiter, SubmissionWriter
 
 
 @dataclass(slots=True)
-class Inflow:
+class SourceRateLimit:
     """The intake of one source. It has one turn at a time, so it cannot crowd out another one."""
 
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     waiting: int = 0
-    free_s: float = 0.0
+    available_at_s: float = 0.0
     """When its rate has made up for the events so far, on the loop's clock."""
 
 
 @dataclass(slots=True)
-class Flows:
+class EventStreamState:
     """`changed`: sources or subscriptions have changed. `listeners`: the requests that wait for events."""
 
-    inflows: dict[str, Inflow] = field(default_factory=lambda: defaultdict(Inflow))
+    source_limits: dict[str, SourceRateLimit] = field(default_factory=lambda: defaultdict(SourceRateLimit))
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     listeners: int = 0
-    are_closed: bool = False
+    closed: bool = False
 
 
 T = TypeVar("T")
 
 
-class Lately(Generic[T]):
+class TtlCache(Generic[T]):
     """The last answer to an expensive question."""
 
-    def __init__(self, fresh_s: Callable[[T], float]) -> None:
+    def __init__(self, ttl_s: Callable[[T], float]) -> None:
         """`fresh_s` returns how many seconds an answer holds."""
-        self._fresh_s = fresh_s
-        self._known: tuple[float, T] | None = None
-        self._looking = asyncio.Lock()
+        self._ttl_s = ttl_s
+        self._cached: tuple[float, T] | None = None
+        self._lock = asyncio.Lock()
 
-    async def __call__(self, look: Callable[[], Awaitable[T]]) -> T:
+    async def __call__(self, load: Callable[[], Awaitable[T]]) -> T:
         """Return the last answer while it holds; otherwise look."""
         clock = asyncio.get_running_loop().time
-        async with self._looking:
-            if self._known is None or clock() >= self._known[0]:
-                found = await look()
-                self._known = clock() + self._fresh_s(found), found
-            return self._known[1]
+        async with self._lock:
+            if self._cached is None or clock() >= self._cached[0]:
+                value = await load()
+                self._cached = clock() + self._ttl_s(value), value
+            return self._cached[1]
 
 
 log = structlog.get_logger(__name__)
 
 
-HEEDED_WITHIN_S = 1.2
+PROPAGATION_DELAY_S = 1.2
 """Schedulers read the words of admins once a second."""
 _WAKE_TIMEOUT_S = 5.0
-_WAKE_PAUSE_S = 0.01
+_WAKE_INTERVAL_S = 0.01
 """The time between two wake-ups: a scheduler takes up many runs in one tick for little more than one."""
 
 
 @dataclass(slots=True)
-class Gateway:
+class GatewayContext:
     """The parts that every route works with.
 
     Until `open` has found the store, requests that need it get the answer to come again.
@@ -103,126 +103,133 @@ class Gateway:
 
     store: Store
     broker: Broker
-    clock: SharedClock
+    clock: DatabaseSyncedClock
     rng: Random
     name: str
-    roll: Roll = field(default_factory=Roll)
-    pools: Pools = field(default_factory=Pools)
-    watch: Watchers = field(default_factory=Watchers)
-    backlog: Backlog = field(default_factory=lambda: Backlog(lambda: Settings.model_fields["backlog"].default))
+    worker_registry: WorkerDirectory = field(default_factory=WorkerDirectory)
+    pools: PoolRegistry = field(default_factory=PoolRegistry)
+    run_watchers: RunWatcherRegistry = field(default_factory=RunWatcherRegistry)
+    backlog: BacklogLimiter = field(
+        default_factory=lambda: BacklogLimiter(lambda: Settings.model_fields["backlog"].default)
+    )
     shards: int | None = None
     """How many shards the deployment has; known once the store is there."""
-    take_over: Callable[[Mapping[str, str]], None] = field(default=lambda _: None)
+    apply_config: Callable[[Mapping[str, str]], None] = field(default=lambda _: None)
     """Applies the configuration to this process: programs beside the gateway may have no agent to hear of it."""
-    intake: Intake = field(init=False)
-    store_there: Lately[bool] = field(default_factory=lambda: Lately(lambda there: 0.1 + 0.9 * there))
+    submission_writer: SubmissionWriter = field(init=False)
+    store_health: TtlCache[bool] = field(default_factory=lambda: TtlCache(lambda there: 0.1 + 0.9 * there))
     """How long the state of the store counts: a second while it is there, a tenth of one while it is away."""
-    broker_trouble: Lately[str] = field(default_factory=lambda: Lately(lambda _trouble: 1.0))
+    broker_health: TtlCache[str] = field(default_factory=lambda: TtlCache(lambda _trouble: 1.0))
     """The state of the parts is shared, because any client may ask for the gateway's health, at any rate."""
-    checking_a_pack: asyncio.Lock = field(default_factory=asyncio.Lock)
+    package_check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Packs are checked one at a time, because each is in memory for that."""
-    _targets: Lately[Holding] = field(default_factory=lambda: Lately(lambda _holding: 1.0))
-    _known_targets: Holding = NO_FILE
-    open_runs: OpenRuns = field(default_factory=OpenRuns)
-    _scheduling: InForce = field(default_factory=InForce)
+    _targets_cache: TtlCache[ActiveTargets] = field(default_factory=lambda: TtlCache(lambda _holding: 1.0))
+    _known_targets: ActiveTargets = NO_ACTIVE_TARGETS
+    open_runs: RunQuotaTracker = field(default_factory=RunQuotaTracker)
+    _scheduling: ActivePolicy = field(default_factory=ActivePolicy)
     secrets: Path = Path("/nonexistent")
     hosts: Sequence[str] = ()
     """The folder of secrets, and the hosts with private addresses that webhooks may have."""
-    cpu_clock: CpuClock = thread_cpu_s
-    flows: Flows = field(default_factory=Flows)
-    _turns: asyncio.Lock = field(default_factory=asyncio.Lock)
-    _dispatch: bool = False
-    _to_wake: set[int] = field(default_factory=set)
-    _woken: asyncio.Event = field(default_factory=asyncio.Event)
+    cpu_clock: CpuClock = get_thread_cpu_s
+    streams: EventStreamState = field(default_factory=EventStreamState)
+    _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _wake_event_processor: bool = False
+    _shards_to_wake: set[int] = field(default_factory=set)
+    _wake_requested: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __post_init__(self) -> None:
-        self.intake = Intake(self.store)
+        self.submission_writer = SubmissionWriter(self.store)
 
     async def open(self, *, shards: int) -> None:
         """Wait for the store and its clock, and then go by that clock: it stamps each accepted run."""
-        known = await migrated(self.store, shards=shards)
-        await self.clock.found()
-        self.shards = known.shards
-        await self.heed_configuration()
-        await self.clock.keep()
+        installation = await migrate_when_available(self.store, shards=shards)
+        await self.clock.sync_with_retry()
+        self.shards = installation.shards
+        await self.reload_config()
+        await self.clock.sync_forever()
 
-    def known_shards(self) -> int:
+    def get_shard_count(self) -> int:
         """Return the number of shards; raises StoreUnavailable before the store is there."""
         if self.shards is None:
-            raise StoreUnavailable("the gateway has not reached its database yet; repeat in a moment")
+            raise StoreUnavailableError("the gateway has not reached its database yet; repeat in a moment")
         return self.shards
 
-    async def heed_configuration(self) -> None:
+    async def reload_config(self) -> None:
         """Apply the configuration for all programs."""
-        rows = await self.store.read(lambda tx: tx.configuration.all())
-        self.take_over(values_of(rows))
+        rows = await self.store.read(lambda tx: tx.configuration.list_all())
+        self.apply_config(get_setting_values(rows))
 
-    async def files(self) -> AdminFiles:
+    async def get_admin_files(self) -> AdminFiles:
         """Return the files of admins, as they were within the last second.
 
         If one cannot be read, the last one serves: schedulers judge each run anyway.
         """
 
-        async def look() -> Holding:
+        async def load() -> ActiveTargets:
             known = self._known_targets
             try:
-                self._scheduling = await self.read(lambda tx: in_force(tx, self._scheduling))
-                self._known_targets = await self.read(lambda tx: holding(tx, known))
-            except (Unavailable, ValueError) as error:
+                self._scheduling = await self.read(lambda tx: load_active_policy(tx, self._scheduling))
+                self._known_targets = await self.read(lambda tx: load_active_targets(tx, known))
+            except (UnavailableError, ValueError) as error:
                 log.warning("runs are accepted by an earlier file", version=known.version, reason=str(error))
             return self._known_targets
 
-        return AdminFiles((await self._targets(look)).described, self._scheduling.file)
+        return AdminFiles((await self._targets_cache(load)).config, self._scheduling.policy)
 
-    async def outlook(self) -> Callable[[Transaction], Outlook]:
+    async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
         """Return what makes the outlook of this moment within a transaction."""
-        file, now = (await self.files()).scheduling, self.clock.now()
-        heard = self.roll.call(now)
-        return lambda tx: Outlook(tx, self.roll, standing(heard, tx, now), file, now)
+        policy, now = (await self.get_admin_files()).scheduling, self.clock.now()
+        workers = self.worker_registry.list_workers(now)
+        return lambda tx: PlacementExplainer(
+            tx, self.worker_registry, apply_host_restrictions(workers, tx, now), policy, now
+        )
 
-    def heed_files(self) -> None:
+    def invalidate_admin_files(self) -> None:
         """Read the files of admins again for the next submission."""
-        self._targets = Lately(lambda _holding: 1.0)
+        self._targets_cache = TtlCache(lambda _active: 1.0)
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
-        self.known_shards()
+        self.get_shard_count()
         return await self.store.read(work)
 
     async def write(self, work: Callable[[Transaction], T]) -> T:
-        self.known_shards()
+        self.get_shard_count()
         return await self.store.transact(work)
 
-    async def turn(self, work: Callable[[Journal], T]) -> T:
+    async def write_journal(self, work: Callable[[EventJournal], T]) -> T:
         """Take a turn at the journal, and wake the dispatcher. Only one waits for its lock, with one connection."""
 
-        def within(tx: Transaction) -> T:
-            with turn_at(tx, self.clock.now()) as journal:
+        def transact(tx: Transaction) -> T:
+            with open_journal(tx, self.clock.now()) as journal:
                 return work(journal)
 
-        async with self._turns:
-            result = await self.write(within)
-        self._dispatch = True
-        self.wake({DISPATCH_SHARD})
+        async with self._journal_lock:
+            result = await self.write(transact)
+        self._wake_event_processor = True
+        self.wake({EVENT_PROCESSOR_SHARD})
         return result
 
     def wake(self, shards: set[int]) -> None:
         """Tell the owners of these shards, soon and without waiting; they look by themselves too."""
-        self._to_wake |= shards
-        self._woken.set()
+        self._shards_to_wake |= shards
+        self._wake_requested.set()
 
-    async def keep_waking(self) -> None:
+    async def publish_wakeups(self) -> None:
         """Publish the collected wake-ups, until cancelled."""
         while True:
-            await self._woken.wait()
-            self._woken.clear()
-            shards, self._to_wake = sorted(self._to_wake), set()
-            body, self._dispatch = encode(Wake(shards=shards, dispatch=self._dispatch)), False
+            await self._wake_requested.wait()
+            self._wake_requested.clear()
+            shards, self._shards_to_wake = sorted(self._shards_to_wake), set()
+            body, self._wake_event_processor = (
+                encode(WakeupMessage(shards=shards, dispatch=self._wake_event_processor)),
+                False,
+            )
             message = Message(
-                CONTROL, "wake", Wake.KIND, body, new_token(self.rng), durable=False, mandatory=False
+                CONTROL_EXCHANGE, "wake", WakeupMessage.KIND, body, new_token(self.rng), durable=False, mandatory=False
             )  # fmt: skip
             try:
                 async with asyncio.timeout(_WAKE_TIMEOUT_S):
                     await self.broker.publish(message)
-            except (BrokerUnavailable, TimeoutError) as error:
+            except (BrokerUnavailableError, TimeoutError) as error:
                 log.debug("could not wake the schedulers; they look by themselves", reason=str(error))
-            await asyncio.sleep(_WAKE_PAUSE_S)
+            await asyncio.sleep(_WAKE_INTERVAL_S)

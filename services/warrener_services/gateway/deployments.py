@@ -19,304 +19,371 @@ from typing import Any
 from warrener.api.runs import SubmittedRun
 from warrener.api.schedules import (
     BackfillView,
-    ComingFire,
-    DeployAsked,
-    Deployed,
-    FirePage,
-    FireView,
-    FoldedDayView,
+    CompactedDayView,
+    DeployRequest,
+    DeployResponse,
+    OccurrencePage,
+    OccurrenceView,
     ScheduleView,
-    TriggerAsked,
-    VersionView,
+    TriggerRequest,
+    UpcomingOccurrenceView,
+    WorkflowVersionView,
 )
 from warrener.core.cpu_limit import CpuClock, CpuLimit
-from warrener.core.errors import Conflict, InvalidWorkflow, NotFound, StoreRefused
-from warrener.core.ids import is_name
-from warrener.core.json_utils import Json, compact
-from warrener.core.run_states import FINAL, RunState
-from warrener.core.timezones import zone_of
-from warrener.core.validation import meant, not_json, printable, sentences
-from warrener.db.base import Changes, Transaction
+from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError, StoreRejectedError
+from warrener.core.ids import is_valid_name
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.timezones import get_timezone
+from warrener.core.validation import find_non_json, format_name, format_problems, suggest_name
+from warrener.db.base import ChangeSet, Transaction
 from warrener.db.rows.schedules import (
-    CLOCK,
-    HAND,
+    MANUAL_ORIGIN_PREFIX,
+    SCHEDULE_ORIGIN,
     BackfillRow,
-    DeployedRow,
-    FireRow,
-    FireState,
+    DeploymentRow,
+    OccurrenceRow,
+    OccurrenceState,
     ScheduleRow,
-    home_shard,
-    new_fire,
-    schedule_name,
+    build_schedule_name,
+    get_schedule_shard,
+    new_occurrence,
 )
-from warrener.events.graph import link_workflow, links_of, loops, misspelt
-from warrener.events.journal import Journal
-from warrener.scheduling.timetables.cron import Direction
-from warrener.scheduling.timetables.schedule import JUST
-from warrener.workflow.loader import read_workflow, read_yaml
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
+from warrener.events.graph import find_loops, find_misspelled_datasets, get_workflow_links, link_workflow
+from warrener.events.journal import EventJournal
+from warrener.scheduling.timetables.cron import SearchDirection
+from warrener.scheduling.timetables.schedule import EPSILON
+from warrener.workflow.loader import load_workflow, parse_yaml
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
 from warrener.workflow.spec.schedule import (
     has_same_times,
-    params_at,
-    readable_schedule,
-    rule_text,
-    schedule_of,
-    schedule_warnings,
+    iter_schedule_warnings,
+    load_schedule,
+    render_schedule_params,
+    serialize_schedule,
+    try_load_schedule,
 )
-from warrener.workflow.targets_config import changes
-from warrener.workflow.templates.compiler import READ_AT_ONCE_S, reading_s
-from warrener.workflow.templates.filters import Effort
-from warrener_services.gateway.context import Gateway
+from warrener.workflow.targets_config import diff_configs
+from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
+from warrener.workflow.templates.filters import EvaluationBudget
+from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import Caller
-from warrener_services.gateway.queries.runs import shown
-from warrener_services.gateway.submissions.admission import admit, checked, misfits_of, missing_code, unmatched, untold
-from warrener_services.gateway.submissions.validation import Checked
+from warrener_services.gateway.queries.runs import build_views
+from warrener_services.gateway.submissions.admission import (
+    admit_submission,
+    check_code_package,
+    check_notify_address,
+    find_policy_violations,
+    find_unplaceable_tasks,
+    validate_submission,
+)
+from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
-_NEAR = 300
+_MAX_SUGGESTION_CANDIDATES = 300
 
 
-def known(tx: Transaction, name: str) -> ScheduleRow:
+def get_deployment(tx: Transaction, name: str) -> ScheduleRow:
     """Return a workflow that is deployed, or was; raises NotFound."""
     if (row := tx.schedules.load([name]).get(name)) is not None:
         return row
     project, _, workflow = name.partition("/")
-    others = [one.deployed.workflow for one in tx.schedules.of_project(project, "", _NEAR)]
-    hint = meant(workflow, others) or "; `warrener deploy FILE` deploys one, and `warrener schedules` lists them"
-    raise NotFound(f"no workflow '{printable(workflow)}' is deployed in the project {project}{hint}")
+    others = [
+        other.deployed.workflow for other in tx.schedules.list_by_project(project, "", _MAX_SUGGESTION_CANDIDATES)
+    ]
+    hint = suggest_name(workflow, others) or "; `warrener deploy FILE` deploys one, and `warrener schedules` lists them"
+    raise NotFoundError(f"no workflow '{format_name(workflow)}' is deployed in the project {project}{hint}")
 
 
-def scheduled(tx: Transaction, name: str) -> ScheduleRow:
+def get_scheduled_deployment(tx: Transaction, name: str) -> ScheduleRow:
     """Return a workflow with a schedule; raises NotFound, and Conflict."""
-    row = known(tx, name)
+    row = get_deployment(tx, name)
     if row.deployed.rule is None:
-        raise Conflict(
+        raise ConflictError(
             f"{row.deployed.workflow} has no schedule; deploy it with one. For its on:, see `warrener triggers`"
         )
     return row
 
 
-def definition_in(tx: Transaction, deployed: DeployedRow) -> Json:
+def load_deployed_definition(tx: Transaction, deployed: DeploymentRow) -> Json:
     """Return the definition of a version; None for one that has removed its workflow."""
-    text = deployed.digest and tx.runs.definition(deployed.digest)
+    text = deployed.digest and tx.runs.get_definition(deployed.digest)
     return json.loads(text) if text else None
 
 
-def stir(tx: Transaction, row: ScheduleRow) -> None:
+def request_schedule_refresh(tx: Transaction, row: ScheduleRow) -> None:
     """Have the owner of a schedule look at it, once this transaction is committed."""
-    tx.write(Changes(stirred=[(row.shard, row.name)]))
+    tx.write(ChangeSet(schedule_refreshes=[(row.shard, row.name)]))
 
 
-async def try_run(
-    gateway: Gateway, caller: Caller, deployed: DeployedRow, definition: Json, logical: datetime, **more: Any
+async def validate_scheduled_run(
+    gateway: GatewayContext,
+    caller: Caller,
+    deployed: DeploymentRow,
+    definition: Json,
+    logical_time: datetime,
+    **extra: Any,
 ) -> list[str]:
     """Check the run of a logical time like a submission; return warnings, and raise InvalidWorkflow."""
-    found = await _checked_run(gateway, caller, deployed, logical, {}, workflow=definition, **more)
-    if misfits := await misfits_of(gateway, found):
-        raise InvalidWorkflow(misfits)
-    return unmatched(gateway, found)
+    submission = await _validate_run(gateway, caller, deployed, logical_time, {}, workflow=definition, **extra)
+    if violations := await find_policy_violations(gateway, submission):
+        raise InvalidWorkflowError(violations)
+    return find_unplaceable_tasks(gateway, submission)
 
 
-async def trigger(gateway: Gateway, caller: Caller, name: str, asked: TriggerAsked) -> SubmittedRun:
+async def trigger_run(gateway: GatewayContext, caller: Caller, name: str, request: TriggerRequest) -> SubmittedRun:
     """Start a run whose logical time is now. It is committed with its fire, and waits if `overlap` has no room."""
-    deployed, now = (await gateway.read(lambda tx: known(tx, name))).deployed, gateway.clock.now()
-    if (definition := await gateway.read(lambda tx: definition_in(tx, deployed))) is None:
-        raise Conflict(f"{deployed.workflow} was removed by {printable(deployed.by)}; deploy it again")
-    logical = now.replace(microsecond=0)
-    found = await _checked_run(gateway, caller, deployed, logical, asked.params, workflow=definition, key=asked.key)
-    (run,) = found.rows
-    run.origin = CLOCK  # later fires see it as their own
-    schedule = None if deployed.rule is None else schedule_of(deployed.rule)
+    deployed, now = (await gateway.read(lambda tx: get_deployment(tx, name))).deployed, gateway.clock.now()
+    if (definition := await gateway.read(lambda tx: load_deployed_definition(tx, deployed))) is None:
+        raise ConflictError(f"{deployed.workflow} was removed by {format_name(deployed.by)}; deploy it again")
+    logical_time = now.replace(microsecond=0)
+    submission = await _validate_run(
+        gateway, caller, deployed, logical_time, request.params, workflow=definition, key=request.key
+    )
+    (run,) = submission.rows
+    run.origin = SCHEDULE_ORIGIN  # later fires see it as their own
+    schedule = None if deployed.rule is None else load_schedule(deployed.rule)
     if schedule is not None and schedule.max_active is not None:
         run.waits_for = "origin"
-    zone = zone_of("UTC") if schedule is None else schedule.zone
-    fire = new_fire(deployed, logical, HAND + run.id, zone, now)
-    fire = fire._replace(state=FireState.STARTED, run=run.id, detail=f"by {asked.by}")
-    return (await admit(gateway, replace(found, fires=[fire]))).runs[0]
+    zone = get_timezone("UTC") if schedule is None else schedule.zone
+    occurrence = new_occurrence(deployed, logical_time, MANUAL_ORIGIN_PREFIX + run.id, zone, now)
+    occurrence = occurrence._replace(state=OccurrenceState.STARTED, run=run.id, detail=f"by {request.by}")
+    return (await admit_submission(gateway, replace(submission, occurrences=[occurrence]))).runs[0]
 
 
-async def _checked_run(
-    gateway: Gateway, caller: Caller, deployed: DeployedRow, logical: datetime, params: Mapping[str, Json], **more: Any
-) -> Checked:
+async def _validate_run(
+    gateway: GatewayContext,
+    caller: Caller,
+    deployed: DeploymentRow,
+    logical_time: datetime,
+    params: Mapping[str, Json],
+    **extra: Any,
+) -> ValidatedSubmission:
     rule = deployed.rule
-    own = {} if rule is None else await asyncio.to_thread(lambda: params_at(schedule_of(rule), logical, Effort()))
-    run = {"owner": deployed.owner, "project": deployed.project, "logical_time": logical.isoformat()}
-    return await checked(gateway, caller, json.dumps({**run, "params": {**own, **params}, **more}).encode())
+    schedule_params = (
+        {}
+        if rule is None
+        else await asyncio.to_thread(
+            lambda: render_schedule_params(load_schedule(rule), logical_time, EvaluationBudget())
+        )
+    )
+    run = {"owner": deployed.owner, "project": deployed.project, "logical_time": logical_time.isoformat()}
+    return await validate_submission(
+        gateway, caller, json.dumps({**run, "params": {**schedule_params, **params}, **extra}).encode()
+    )
 
 
-_SOME = 10
-_OVERDUE = timedelta(seconds=10)
+_MAX_RECENT_ITEMS = 10
+_OVERDUE_AFTER = timedelta(seconds=10)
 
 
-def schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> ScheduleView:
+def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> ScheduleView:
     """Show a deployed workflow with its next fires."""
     deployed = row.deployed
     view = ScheduleView(
         workflow=deployed.workflow, project=deployed.project, version=deployed.version, owner=deployed.owner,
         state="removed" if deployed.digest is None else "unscheduled" if deployed.rule is None else "damaged",
     )  # fmt: skip
-    if (schedule := readable_schedule(deployed.rule)) is None:
+    if (schedule := try_load_schedule(deployed.rule)) is None:
         return view
     cursor = max(row.cursor, deployed.since)
-    latest = schedule.timetable.seek(now, Direction.EARLIER)  # its jitter may still hold it back
-    is_held = latest is not None and schedule.due_at(row.name, latest) > now
-    times = islice(schedule.timetable.times(max(cursor, (latest if latest and is_held else now) - JUST)), count)
-    coming = [ComingFire(logical_time=one, due_at=schedule.due_at(row.name, one)) for one in times]
+    latest = schedule.timetable.seek(now, SearchDirection.EARLIER)  # its jitter may still hold it back
+    is_held = latest is not None and schedule.get_due_time(row.name, latest) > now
+    times = islice(schedule.timetable.iter_times(max(cursor, (latest if latest and is_held else now) - EPSILON)), count)
+    upcoming = [
+        UpcomingOccurrenceView(logical_time=item, due_at=schedule.get_due_time(row.name, item)) for item in times
+    ]
     pending = None if row.paused_at else schedule.timetable.seek(cursor)
-    is_overdue = pending is not None and schedule.due_at(row.name, pending) < now - _OVERDUE
-    is_held_back = pending is not None and pending <= now and schedule.holds_back(row.waiting)
-    more = {
+    is_overdue = pending is not None and schedule.get_due_time(row.name, pending) < now - _OVERDUE_AFTER
+    is_held_back = pending is not None and pending <= now and schedule.is_backlog_full(row.waiting)
+    fields = {
         "state": "paused" if row.paused_at else "active" if pending or row.waiting else "ended",
-        "schedule": json.loads(deployed.rule or "")["schedule"], "zone": schedule.zone.key, "next": coming,
+        "schedule": json.loads(deployed.rule or "")["schedule"], "zone": schedule.zone.key, "next": upcoming,
         "waiting": row.waiting, "paused_at": row.paused_at, "paused_for": row.paused_for,
         "overdue_since": pending if is_overdue and not is_held_back else None,
         "held_back_since": pending if is_held_back else None,
     }  # fmt: skip
-    return ScheduleView(**dict(view) | more)
+    return ScheduleView(**dict(view) | fields)
 
 
-def details_of(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
+def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
     """Return the fields that only the view of a single workflow has."""
     return {
-        "definition": definition_in(tx, row.deployed),
-        "versions": shown(tx.schedules.versions(row.name, _SOME), lambda one: VersionView(**one._asdict())),
-        "backfills": shown(tx.schedules.backfills(row.name, _SOME), lambda one: backfill_view(one, tx.fires.ends(one))),
-        "going": tx.schedules.going([row.name]).get((row.name, CLOCK), ())[:_SOME],
+        "definition": load_deployed_definition(tx, row.deployed),
+        "versions": build_views(
+            tx.schedules.list_versions(row.name, _MAX_RECENT_ITEMS), lambda item: WorkflowVersionView(**item._asdict())
+        ),
+        "backfills": build_views(
+            tx.schedules.list_backfills(row.name, _MAX_RECENT_ITEMS),
+            lambda item: build_backfill_view(item, tx.occurrences.count_backfill_states(item)),
+        ),
+        "going": tx.schedules.get_active_runs([row.name]).get((row.name, SCHEDULE_ORIGIN), ())[:_MAX_RECENT_ITEMS],
     }
 
 
-def backfill_view(row: BackfillRow, ends: Mapping[str, int]) -> BackfillView:
+def build_backfill_view(row: BackfillRow, run_counts: Mapping[str, int]) -> BackfillView:
     """Show a backfill; `ends` counts its runs by their states."""
-    schedule = readable_schedule(row.deployed.rule)
+    schedule = try_load_schedule(row.deployed.rule)
     return BackfillView(
         id=row.id, workflow=row.deployed.workflow, version=row.deployed.version,
         zone="UTC" if schedule is None else schedule.zone.key,
         state=row.wish if row.finished_at is None or row.wish == "cancelled" else "finished",
         begins_at=row.begins_at, ends_at=row.ends_at, total=row.total, started=row.started, existing=row.existing,
-        refused=row.refused, going=sum(number for state, number in ends.items() if state not in FINAL),
-        failed=ends.get(RunState.FAILED, 0) + ends.get(RunState.CANCELLED, 0), only_failed=row.only_failed,
+        refused=row.refused, going=sum(number for state, number in run_counts.items() if state not in FINAL_RUN_STATES),
+        failed=run_counts.get(RunState.FAILED, 0) + run_counts.get(RunState.CANCELLED, 0), only_failed=row.only_failed,
     )  # fmt: skip
 
 
-def fire_page(tx: Transaction, name: str, before: datetime, limit: int) -> FirePage:
+def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: int) -> OccurrencePage:
     """Show a part of the ledger. Fires and folded days end at the same moment, where the next page goes on."""
-    fires, days = tx.fires.history(name, before, limit), tx.fires.folded(name, before, limit)
-    ends = [*(one.logical_time for one in fires[limit - 1 :]), *(one.day for one in days[limit - 1 :])]
+    occurrences, days = (
+        tx.occurrences.list_history(name, before, limit),
+        tx.occurrences.list_compacted_days(name, before, limit),
+    )
+    ends = [*(item.logical_time for item in occurrences[limit - 1 :]), *(item.day for item in days[limit - 1 :])]
     if (last := max(ends, default=None)) is not None:
-        fires, days = [one for one in fires if one.logical_time >= last], [one for one in days if one.day >= last]
-    runs = tx.runs.load([one.run for one in fires if one.run is not None])
+        occurrences, days = (
+            [item for item in occurrences if item.logical_time >= last],
+            [item for item in days if item.day >= last],
+        )
+    runs = tx.runs.load([item.run for item in occurrences if item.run is not None])
 
-    def view(fire: FireRow) -> FireView:
-        origin = "clock" if fire.origin == CLOCK else "hand" if fire.origin.startswith(HAND) else None
-        state = runs[fire.run].state if fire.run in runs else fire.run_state
-        return FireView(**fire._asdict() | {"origin": origin or f"backfill:{fire.origin}", "run_state": state})
+    def view(occurrence: OccurrenceRow) -> OccurrenceView:
+        origin = (
+            "clock"
+            if occurrence.origin == SCHEDULE_ORIGIN
+            else "hand"
+            if occurrence.origin.startswith(MANUAL_ORIGIN_PREFIX)
+            else None
+        )
+        state = runs[occurrence.run].state if occurrence.run in runs else occurrence.run_state
+        return OccurrenceView(
+            **occurrence._asdict() | {"origin": origin or f"backfill:{occurrence.origin}", "run_state": state}
+        )
 
-    return FirePage(fires=shown(fires, view), folded=shown(days, lambda one: FoldedDayView(**one._asdict())), next=last)
+    return OccurrencePage(
+        fires=build_views(occurrences, view),
+        folded=build_views(days, lambda item: CompactedDayView(**item._asdict())),
+        next=last,
+    )
 
 
-_LONGEST = 256 * 1024
+_MAX_DEFINITION_CHARS = 256 * 1024
 """A scheduler reads the definition within a tick."""
 _TOO_LARGE = (
-    f"workflow: it is too large to be deployed: {_LONGEST:,} characters of JSON are taken, with a few thousand"
+    f"workflow: it is too large to be deployed: {_MAX_DEFINITION_CHARS:,} characters of JSON are taken, "
+    "with a few thousand"
     " templates; `for_each` makes many tasks of a short text"
 )
-_MOST_CHANGES = 200
-_content = attrgetter("digest", "owner", "rule")
+_MAX_LISTED_CHANGES = 200
+_get_content = attrgetter("digest", "owner", "rule")
 
 
-async def deploy(gateway: Gateway, caller: Caller, project: str, asked: DeployAsked) -> Deployed:
+async def deploy_workflow(
+    gateway: GatewayContext, caller: Caller, project: str, request: DeployRequest
+) -> DeployResponse:
     """Let a workflow hold under its name; the same one again changes nothing. Raises InvalidWorkflow, Conflict."""
-    definition = await asyncio.to_thread(_read_within_limit, asked.workflow, gateway.cpu_clock)
-    name, now = schedule_name(project, definition.name), gateway.clock.now()
+    definition = await asyncio.to_thread(_parse_with_cpu_limit, request.workflow, gateway.cpu_clock)
+    name, now = build_schedule_name(project, definition.name), gateway.clock.now()
     old = (await gateway.read(lambda tx: tx.schedules.load([name]))).get(name)
-    version = _following(None if old is None else old.deployed, name, definition, asked, now)
-    if old is not None and _content(old.deployed) == _content(version):
-        return Deployed(**dict(schedule_view(old, now, 3)))
-    meanwhile = Conflict(f"somebody else has deployed {definition.name} meanwhile; look at it, and deploy yours again")
-    if asked.after not in (None, version.version - 1):
-        raise meanwhile
-    warnings = await _tried(gateway, caller, version, definition)
+    version = _build_next_version(None if old is None else old.deployed, name, definition, request, now)
+    if old is not None and _get_content(old.deployed) == _get_content(version):
+        return DeployResponse(**dict(build_schedule_view(old, now, 3)))
+    conflict = ConflictError(
+        f"somebody else has deployed {definition.name} meanwhile; look at it, and deploy yours again"
+    )
+    if request.after not in (None, version.version - 1):
+        raise conflict
+    warnings = await _validate_next_run(gateway, caller, version, definition)
     if definition.definition.get("notify"):
-        warnings += await gateway.read(lambda tx: untold(tx, version.owner))
-    links = links_of(project, definition.definition)
-    warnings += await gateway.read(lambda tx: [*misspelt(tx.dispatch, project, links)])
-    lines = await gateway.read(lambda tx: _changes(tx, old, version, definition))
-    row = replace(old or ScheduleRow(version, name, home_shard(name, gateway.known_shards()), now), deployed=version)
+        warnings += await gateway.read(lambda tx: check_notify_address(tx, version.owner))
+    links = get_workflow_links(project, definition.definition)
+    warnings += await gateway.read(lambda tx: [*find_misspelled_datasets(tx.events, project, links)])
+    lines = await gateway.read(lambda tx: _describe_changes(tx, old, version, definition))
+    row = replace(
+        old or ScheduleRow(version, name, get_schedule_shard(name, gateway.get_shard_count()), now), deployed=version
+    )
 
-    def write(journal: Journal) -> None:
-        if problems := [*loops(journal.rows, project, definition.name, links)]:
-            raise InvalidWorkflow(problems)
-        if not asked.dry_run:
-            if problems := missing_code(journal.tx, kept := definition_row(definition, now)):
-                raise InvalidWorkflow(problems)
-            journal.tx.write(Changes(definitions=[kept]))
+    def write(journal: EventJournal) -> None:
+        if problems := [*find_loops(journal.rows, project, definition.name, links)]:
+            raise InvalidWorkflowError(problems)
+        if not request.dry_run:
+            if problems := check_code_package(journal.tx, stored := build_definition_row(definition, now)):
+                raise InvalidWorkflowError(problems)
+            journal.tx.write(ChangeSet(definitions=[stored]))
             journal.tx.schedules.deploy(version, row.shard)
             link_workflow(journal, version, definition.definition)
-            stir(journal.tx, row)
+            request_schedule_refresh(journal.tx, row)
 
     try:
-        await gateway.turn(write)
-    except StoreRefused:
-        raise meanwhile from None
-    return Deployed(**dict(schedule_view(row, now, 3)), changes=lines, warnings=warnings)
+        await gateway.write_journal(write)
+    except StoreRejectedError:
+        raise conflict from None
+    return DeployResponse(**dict(build_schedule_view(row, now, 3)), changes=lines, warnings=warnings)
 
 
-def remove(journal: Journal, name: str, by: str) -> ScheduleRow:
+def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
     """End the schedule and the backfills of a workflow by a version without a definition; raises NotFound."""
     tx, now = journal.tx, journal.now
-    tx.schedules.pause(name, None, "")
-    row = known(tx, name)
+    tx.schedules.set_paused(name, None, "")
+    row = get_deployment(tx, name)
     if (old := row.deployed).digest is not None:
-        row.deployed = DeployedRow(name, old.version + 1, None, None, now, old.owner, by, now)
+        row.deployed = DeploymentRow(name, old.version + 1, None, None, now, old.owner, by, now)
         tx.schedules.deploy(row.deployed, row.shard)
         link_workflow(journal, row.deployed, None)
-        for backfill in tx.schedules.open_backfills([name]):
-            tx.schedules.steer_backfill(backfill.id, "cancelled")
-        stir(tx, row)
+        for backfill in tx.schedules.list_open_backfills([name]):
+            tx.schedules.set_backfill_state(backfill.id, "cancelled")
+        request_schedule_refresh(tx, row)
     return row
 
 
-def _read_within_limit(workflow: dict[str, Json] | str, cpu_clock: CpuClock) -> Definition:
+def _parse_with_cpu_limit(workflow: dict[str, Json] | str, cpu_clock: CpuClock) -> WorkflowDefinition:
     with CpuLimit(cpu_clock):
-        return _read(workflow)
+        return _parse_definition(workflow)
 
 
-def _read(workflow: dict[str, Json] | str) -> Definition:
-    if isinstance(workflow, str) and len(workflow) > _LONGEST:
-        raise InvalidWorkflow([_TOO_LARGE])
-    value = read_yaml(workflow, "workflow")[0] if isinstance(workflow, str) else workflow
-    if problems := sentences(not_json(value)):
-        raise InvalidWorkflow(problems)
-    if len(text := compact(value)) > _LONGEST or reading_s(text) > READ_AT_ONCE_S:
-        raise InvalidWorkflow([_TOO_LARGE])
-    return read_workflow(workflow) if isinstance(workflow, str) else Definition.parse(workflow)
+def _parse_definition(workflow: dict[str, Json] | str) -> WorkflowDefinition:
+    if isinstance(workflow, str) and len(workflow) > _MAX_DEFINITION_CHARS:
+        raise InvalidWorkflowError([_TOO_LARGE])
+    value = parse_yaml(workflow, "workflow")[0] if isinstance(workflow, str) else workflow
+    if problems := format_problems(find_non_json(value)):
+        raise InvalidWorkflowError(problems)
+    if len(text := dump_json(value)) > _MAX_DEFINITION_CHARS or estimate_parse_time_s(text) > MAX_INLINE_PARSE_S:
+        raise InvalidWorkflowError([_TOO_LARGE])
+    return load_workflow(workflow) if isinstance(workflow, str) else WorkflowDefinition.parse(workflow)
 
 
-def _following(
-    old: DeployedRow | None, name: str, definition: Definition, asked: DeployAsked, now: datetime
-) -> DeployedRow:
-    rule = rule_text(definition.definition)
+def _build_next_version(
+    old: DeploymentRow | None, name: str, definition: WorkflowDefinition, request: DeployRequest, now: datetime
+) -> DeploymentRow:
+    rule = serialize_schedule(definition.definition)
     if old is None:
-        owner = asked.by if "by" in asked.model_fields_set and is_name(asked.by) else "local"
-        return DeployedRow(name, 1, definition.digest, rule, now, asked.owner or owner, asked.by, now)
+        owner = request.by if "by" in request.model_fields_set and is_valid_name(request.by) else "local"
+        return DeploymentRow(name, 1, definition.digest, rule, now, request.owner or owner, request.by, now)
     since = old.since if has_same_times(old.rule, rule) else now
-    return DeployedRow(name, old.version + 1, definition.digest, rule, since, asked.owner or old.owner, asked.by, now)
+    return DeploymentRow(
+        name, old.version + 1, definition.digest, rule, since, request.owner or old.owner, request.by, now
+    )
 
 
-async def _tried(gateway: Gateway, caller: Caller, version: DeployedRow, definition: Definition) -> list[str]:
+async def _validate_next_run(
+    gateway: GatewayContext, caller: Caller, version: DeploymentRow, definition: WorkflowDefinition
+) -> list[str]:
     """Check the next run of a version, so that a mistake shows now and not at night; return the warnings."""
     if version.rule is None:
         return []
-    schedule = await asyncio.to_thread(schedule_of, version.rule)
-    warnings = await asyncio.to_thread(lambda: [*schedule_warnings(definition.definition, schedule)])
+    schedule = await asyncio.to_thread(load_schedule, version.rule)
+    warnings = await asyncio.to_thread(lambda: [*iter_schedule_warnings(definition.definition, schedule)])
     if (first := schedule.timetable.seek(version.at)) is None:
         return [*warnings, "its schedule has no fire after now; `warrener backfill` runs those of the past"]
-    return [*warnings, *await try_run(gateway, caller, version, definition.definition, first)]
+    return [*warnings, *await validate_scheduled_run(gateway, caller, version, definition.definition, first)]
 
 
-def _changes(tx: Transaction, old: ScheduleRow | None, version: DeployedRow, definition: Definition) -> list[str]:
-    if old is None or (before := definition_in(tx, old.deployed)) is None:
+def _describe_changes(
+    tx: Transaction, old: ScheduleRow | None, version: DeploymentRow, definition: WorkflowDefinition
+) -> list[str]:
+    if old is None or (before := load_deployed_definition(tx, old.deployed)) is None:
         return [f"+ workflow: {definition.name}"]
-    lines = changes({**before, "owner": old.deployed.owner}, {**definition.definition, "owner": version.owner})
-    more = [f"… and {len(lines) - _MOST_CHANGES:,} more"] * (len(lines) > _MOST_CHANGES)
-    return [*lines[:_MOST_CHANGES], *more] or ["~ the order of its fields"]
+    lines = diff_configs({**before, "owner": old.deployed.owner}, {**definition.definition, "owner": version.owner})
+    more = [f"… and {len(lines) - _MAX_LISTED_CHANGES:,} more"] * (len(lines) > _MAX_LISTED_CHANGES)
+    return [*lines[:_MAX_LISTED_CHANGES], *more] or ["~ the order of its fields"]

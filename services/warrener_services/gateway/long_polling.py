@@ -7,21 +7,21 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 
-FALLBACK_S = 1.0
+FALLBACK_POLL_S = 1.0
 """How long a watcher relies on events before it looks by itself: events may be lost, or the broker away."""
 
 
-class Watchers:
+class RunWatcherRegistry:
     """The watchers of runs."""
 
     def __init__(self) -> None:
-        self._watchers: dict[str, set[Watcher]] = defaultdict(set)
+        self._watchers: dict[str, set[RunWatcher]] = defaultdict(set)
         self.closed = False
 
     @contextmanager
-    def of(self, *runs: str) -> Iterator[Watcher]:
+    def watch(self, *runs: str) -> Iterator[RunWatcher]:
         """Watch runs; from now on no change is missed."""
-        watcher = Watcher()
+        watcher = RunWatcher()
         for run in runs:
             self._watchers[run].add(watcher)
         try:
@@ -32,37 +32,37 @@ class Watchers:
                 if not self._watchers[run]:
                     del self._watchers[run]
 
-    def happened(self, runs: Iterable[str]) -> None:
+    def notify(self, runs: Iterable[str]) -> None:
         for run in set(runs):
             for watcher in self._watchers.get(run, ()):
-                watcher.hear(run)
+                watcher.notify(run)
 
     def close(self) -> None:
         """End all waits, because the gateway stops."""
         self.closed = True
-        self.happened(list(self._watchers))
+        self.notify(list(self._watchers))
 
 
-class Watcher:
+class RunWatcher:
     """One client that waits for news of its runs."""
 
     def __init__(self) -> None:
-        self._came = asyncio.Event()
-        self._news: set[str] = set()
+        self._event = asyncio.Event()
+        self._changed_runs: set[str] = set()
 
-    def hear(self, run: str) -> None:
-        self._news.add(run)
-        self._came.set()
+    def notify(self, run: str) -> None:
+        self._changed_runs.add(run)
+        self._event.set()
 
-    async def next(self, at_most_s: float, *, settle_s: float = 0) -> Collection[str]:
+    async def wait(self, timeout_s: float, *, debounce_s: float = 0) -> Collection[str]:
         """Return the runs that have changed, with those of a moment later; none if it is time to look anyway."""
         try:
-            async with asyncio.timeout(min(at_most_s, FALLBACK_S)):
-                await self._came.wait()
+            async with asyncio.timeout(min(timeout_s, FALLBACK_POLL_S)):
+                await self._event.wait()
         except TimeoutError:
             pass
         else:
-            await asyncio.sleep(settle_s)
-        self._came.clear()
-        news, self._news = self._news, set()
-        return news
+            await asyncio.sleep(debounce_s)
+        self._event.clear()
+        changed, self._changed_runs = self._changed_runs, set()
+        return changed

@@ -10,241 +10,270 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from warrener.api.admin import MemberView, PoolView, TagView, WorkerView
+from warrener.api.admin import MemberView, PoolView, WorkerTagView, WorkerView
 from warrener.core.ids import WorkerName
-from warrener.core.task_queues import Lane, of_kind
+from warrener.core.task_queues import TaskQueue, get_kind_queues
 from warrener.membership import tags
-from warrener.messages.control import DEMAND_BELIEVED_S, Demand, Elastic, Members, MemberSeen
-from warrener.messages.heartbeats import HEARD_FOR, Attributes, Heartbeat, resources_of
-from warrener.scheduling.placement.costs import Place, delay_ms
-from warrener.workflow.worker_matching import attributes_of
+from warrener.messages.control import DEMAND_TTL_S, AutoscalerStatus, MemberInfo, MembershipUpdate, SchedulerDemand
+from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes, get_worker_resources
+from warrener.scheduling.placement.costs import PlacementNode, get_host_cost_ms
+from warrener.workflow.worker_matching import get_worker_attributes
 
-FORGOTTEN_AFTER = timedelta(hours=1)
-FAILED_FORGOTTEN_AFTER = timedelta(hours=24)
-ASK_AGAIN_AFTER = timedelta(seconds=30)
-_LONGEST_CALL = 500
-_MOST_SCHEDULERS = 32
-_LATE = 100
+WORKER_EXPIRES_AFTER = timedelta(hours=1)
+FAILED_MEMBER_EXPIRES_AFTER = timedelta(hours=24)
+DESCRIBE_RETRY_AFTER = timedelta(seconds=30)
+_MAX_DESCRIBE_BATCH = 500
+_MAX_SCHEDULERS = 32
+_MAX_SEQ_LAG = 100
 """How far a heartbeat may be behind the last one of the same life: it came late, and has no news."""
 
 
-class _Heard(NamedTuple):
+class _HeartbeatRecord(NamedTuple):
     """A heartbeat without its lists."""
 
-    beat: Heartbeat
+    heartbeat: Heartbeat
     attempts: int
     at: datetime
 
 
 @dataclass(slots=True)
-class _Member:
-    seen: MemberSeen
+class _MemberRecord:
+    seen: MemberInfo
     since: datetime
     workers: list[str] = field(default_factory=list)
 
 
-class Roll:
+class WorkerDirectory:
     """The last heartbeat of every worker, its attributes, and the state of its member by gossip."""
 
-    def __init__(self, most: Callable[[], int] = lambda: 5_000) -> None:
+    def __init__(self, get_max_workers: Callable[[], int] = lambda: 5_000) -> None:
         """`most` tells how many workers, and how many members, are remembered now."""
-        self._most = most
-        self._heard: dict[str, _Heard] = {}
+        self._get_max_workers = get_max_workers
+        self._heartbeats: dict[str, _HeartbeatRecord] = {}
         self._undescribed: dict[str, None] = {}
-        self._attributes: dict[str, Attributes] = {}
-        self._asked_at: dict[str, datetime] = {}
-        self._members: dict[str, _Member] = {}
-        self._demands: dict[str, tuple[datetime, Demand]] = {}
+        self._attributes: dict[str, HostAttributes] = {}
+        self._requested_at: dict[str, datetime] = {}
+        self._members: dict[str, _MemberRecord] = {}
+        self._demands: dict[str, tuple[datetime, SchedulerDemand]] = {}
 
-    def hear(self, beat: Heartbeat, now: datetime) -> None:
-        self._forget(now)
-        known = self._heard.get(beat.worker)
-        if known is None and not self._has_room(now):
+    def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> None:
+        self._expire(now)
+        known = self._heartbeats.get(heartbeat.worker)
+        if known is None and not self._ensure_capacity(now):
             return
-        if known is not None and known.beat.boot == beat.boot and 0 < known.beat.seq - beat.seq <= _LATE:
+        if (
+            known is not None
+            and known.heartbeat.boot == heartbeat.boot
+            and 0 < known.heartbeat.seq - heartbeat.seq <= _MAX_SEQ_LAG
+        ):
             return
-        self._heard.pop(beat.worker, None)
-        self._heard[beat.worker] = _Heard(beat.brief(), beat.holds, now)
-        if beat.attributes is not None:
-            self._attributes[beat.worker] = beat.attributes
-        self._look_for_unknown([beat.worker])
+        self._heartbeats.pop(heartbeat.worker, None)
+        self._heartbeats[heartbeat.worker] = _HeartbeatRecord(heartbeat.to_summary(), heartbeat.attempt_count, now)
+        if heartbeat.attributes is not None:
+            self._attributes[heartbeat.worker] = heartbeat.attributes
+        self._update_undescribed([heartbeat.worker])
 
-    def hear_gossip(self, message: Members, now: datetime) -> None:
+    def record_members(self, message: MembershipUpdate, now: datetime) -> None:
         """Take in the news of gossip about members. A full picture replaces the list."""
         for seen in message.members:
             known = self._members.get(seen.name)
             since = known.since if known is not None and known.seen.status == seen.status else now
             # A member that left has taken its tags away, so its workers are remembered here.
-            workers = sorted(name.removeprefix(tags.PREFIX) for name in seen.tags if name.startswith(tags.PREFIX))
+            workers = sorted(
+                name.removeprefix(tags.WORKER_TAG_PREFIX)
+                for name in seen.tags
+                if name.startswith(tags.WORKER_TAG_PREFIX)
+            )
             if not workers and known is not None and seen.status != "alive":
                 workers = known.workers
-            self._members[seen.name] = _Member(seen, since, workers)
-            self._look_for_unknown(workers)
+            self._members[seen.name] = _MemberRecord(seen, since, workers)
+            self._update_undescribed(workers)
         if message.full:
             named = {seen.name for seen in message.members}
             self._members = {name: member for name, member in self._members.items() if name in named}
-        while len(self._members) > self._most():
+        while len(self._members) > self._get_max_workers():
             del self._members[next(iter(self._members))]
 
-    def hear_demand(self, message: Demand, now: datetime) -> None:
+    def record_demand(self, message: SchedulerDemand, now: datetime) -> None:
         """Take in the word of a scheduler on its reservations, and on the speeds of hosts."""
         self._demands.pop(message.scheduler, None)
         self._demands[message.scheduler] = now, message
-        if len(self._demands) > _MOST_SCHEDULERS:
+        if len(self._demands) > _MAX_SCHEDULERS:
             del self._demands[next(iter(self._demands))]
 
-    def demands(self, now: datetime) -> list[tuple[datetime, Demand]]:
+    def list_demands(self, now: datetime) -> list[tuple[datetime, SchedulerDemand]]:
         """Return the last words of the schedulers, with their times."""
-        return [one for one in list(self._demands.values()) if (now - one[0]).total_seconds() < DEMAND_BELIEVED_S]
+        return [entry for entry in list(self._demands.values()) if (now - entry[0]).total_seconds() < DEMAND_TTL_S]
 
-    def places(self, lane: Lane, now: datetime) -> list[Place]:
+    def list_places(self, task_queue: TaskQueue, now: datetime) -> list[PlacementNode]:
         """Return the known workers of a lane as places without any task, also those that are away."""
         found = []
-        for beat, _, _ in list(self._heard.values()):  # a thread of the store may ask
-            if lane in of_kind(beat.task_kind, beat.apps):
-                has, speed = self._attributes.get(beat.worker), self._speed(beat.worker, now)
-                whole = resources_of(has, is_elsewhere=beat.outlives)._replace(slots=beat.slots)
-                about = attributes_of(beat, has, speed), delay_ms(beat.load), frozenset(beat.dedicated), beat.cached
-                found.append(Place(beat.worker, whole, whole, beat.site, *about, speed))
+        for heartbeat, _, _ in list(self._heartbeats.values()):  # a thread of the store may ask
+            if task_queue in get_kind_queues(heartbeat.task_kind, heartbeat.apps):
+                attributes, speed = self._attributes.get(heartbeat.worker), self._get_speed(heartbeat.worker, now)
+                capacity = get_worker_resources(attributes, is_remote=heartbeat.outlives)._replace(
+                    slots=heartbeat.slots
+                )
+                details = (
+                    get_worker_attributes(heartbeat, attributes, speed),
+                    get_host_cost_ms(heartbeat.load),
+                    frozenset(heartbeat.dedicated),
+                    heartbeat.cached,
+                )
+                found.append(PlacementNode(heartbeat.worker, capacity, capacity, heartbeat.site, *details, speed))
         return found
 
-    def _speed(self, worker: WorkerName, now: datetime) -> float:
-        return next((one.speeds[worker] for _, one in self.demands(now) if worker in one.speeds), 1.0)
+    def _get_speed(self, worker: WorkerName, now: datetime) -> float:
+        return next((entry.speeds[worker] for _, entry in self.list_demands(now) if worker in entry.speeds), 1.0)
 
-    def to_describe(self, now: datetime) -> Sequence[str]:
+    def take_workers_to_describe(self, now: datetime) -> Sequence[str]:
         """Return the workers whose attributes are unknown or outdated; each of them only once in a while."""
-        self._look_for_unknown(list(self._undescribed))
-        wanted = [name for name in self._undescribed if self._may_ask(name, now)][:_LONGEST_CALL]
-        self._asked_at.update(dict.fromkeys(wanted, now))
+        self._update_undescribed(list(self._undescribed))
+        wanted = [name for name in self._undescribed if self._can_request(name, now)][:_MAX_DESCRIBE_BATCH]
+        self._requested_at.update(dict.fromkeys(wanted, now))
         return wanted
 
-    def call(self, now: datetime) -> Sequence[WorkerView]:
+    def list_workers(self, now: datetime) -> Sequence[WorkerView]:
         """Return every worker by kind and name, without those long gone."""
-        self._forget(now)
-        views = [self._view(heard, now) for heard in self._heard.values()]
+        self._expire(now)
+        views = [self._build_view(record, now) for record in self._heartbeats.values()]
         return sorted(views, key=lambda worker: (worker.kind, worker.name))
 
-    def members(self, now: datetime) -> Sequence[MemberView]:
+    def list_members(self, now: datetime) -> Sequence[MemberView]:
         """Return the members by name; those that left or failed only for a while."""
-        patience = {"left": FORGOTTEN_AFTER, "failed": FAILED_FORGOTTEN_AFTER}
+        retention = {"left": WORKER_EXPIRES_AFTER, "failed": FAILED_MEMBER_EXPIRES_AFTER}
         return [
-            _member_view(member)
+            _build_member_view(member)
             for _, member in sorted(self._members.items())
-            if now - member.since < patience.get(member.seen.status, timedelta.max)
+            if now - member.since < retention.get(member.seen.status, timedelta.max)
         ]
 
-    def _forget(self, now: datetime) -> None:
+    def _expire(self, now: datetime) -> None:
         """Forget workers and members that are long gone. The dictionaries are in the order of the first news."""
-        while (oldest := next(iter(self._heard), None)) and now - self._heard[oldest].at > FORGOTTEN_AFTER:
-            self._drop(oldest)
+        while (oldest := next(iter(self._heartbeats), None)) and now - self._heartbeats[
+            oldest
+        ].at > WORKER_EXPIRES_AFTER:
+            self._remove(oldest)
 
-    def _has_room(self, now: datetime) -> bool:
+    def _ensure_capacity(self, now: datetime) -> bool:
         """Tell whether one more worker may be remembered; the one with the longest silence makes room."""
-        if len(self._heard) >= self._most() and (oldest := next(iter(self._heard))):
-            if now - self._heard[oldest].at <= HEARD_FOR:
+        if len(self._heartbeats) >= self._get_max_workers() and (oldest := next(iter(self._heartbeats))):
+            if now - self._heartbeats[oldest].at <= HEARTBEAT_TTL:
                 return False
-            self._drop(oldest)
+            self._remove(oldest)
         return True
 
-    def _drop(self, worker: str) -> None:
-        for kept in (self._heard, self._attributes, self._asked_at, self._undescribed):
-            kept.pop(worker, None)
+    def _remove(self, worker: str) -> None:
+        for index in (self._heartbeats, self._attributes, self._requested_at, self._undescribed):
+            index.pop(worker, None)
 
-    def _look_for_unknown(self, workers: Sequence[str]) -> None:
+    def _update_undescribed(self, workers: Sequence[str]) -> None:
         """Remember which of these workers must be asked for their attributes."""
         for name in workers:
-            if name in self._heard and self._unknown(name):
+            if name in self._heartbeats and self._has_stale_attributes(name):
                 self._undescribed[name] = None
             else:
                 self._undescribed.pop(name, None)
 
-    def _unknown(self, worker: str) -> bool:
-        beat = self._heard[worker].beat
+    def _has_stale_attributes(self, worker: str) -> bool:
+        heartbeat = self._heartbeats[worker].heartbeat
         known = self._attributes.get(worker)
-        told = self._tag(beat)
-        wanted = {beat.digest} | ({told.digest} if told is not None and told.digest else set())
-        return bool(beat.digest) and beat.state != "leaving" and (known is None or {known.digest} != wanted)
+        tag = self._get_tag(heartbeat)
+        digests = {heartbeat.digest} | ({tag.digest} if tag is not None and tag.digest else set())
+        return bool(heartbeat.digest) and heartbeat.state != "leaving" and (known is None or {known.digest} != digests)
 
-    def _may_ask(self, worker: str, now: datetime) -> bool:
-        asked_at = self._asked_at.get(worker)
-        return asked_at is None or now - asked_at >= ASK_AGAIN_AFTER
+    def _can_request(self, worker: str, now: datetime) -> bool:
+        requested_at = self._requested_at.get(worker)
+        return requested_at is None or now - requested_at >= DESCRIBE_RETRY_AFTER
 
-    def _tag(self, beat: Heartbeat) -> tags.WorkerTag | None:
+    def _get_tag(self, heartbeat: Heartbeat) -> tags.WorkerTag | None:
         """Return a worker's tag, if it belongs to this life of the worker."""
-        member = self._members.get(beat.member or "")
-        text = None if member is None else member.seen.tags.get(tags.key_of(beat.worker))
-        told = None if text is None else tags.read(text)
-        return told if told is not None and told.boot == beat.boot else None
+        member = self._members.get(heartbeat.member or "")
+        text = None if member is None else member.seen.tags.get(tags.get_worker_tag_key(heartbeat.worker))
+        tag = None if text is None else tags.parse_worker_tag(text)
+        return tag if tag is not None and tag.instance_id == heartbeat.boot else None
 
-    def _view(self, heard: _Heard, now: datetime) -> WorkerView:
-        beat, attempts, at = heard
-        silent = now - at > HEARD_FOR
-        gone = beat.state == "leaving"
-        member = self._members.get(beat.member or "")
-        told = self._tag(beat)
+    def _build_view(self, record: _HeartbeatRecord, now: datetime) -> WorkerView:
+        heartbeat, attempts, at = record
+        silent = now - at > HEARTBEAT_TTL
+        gone = heartbeat.state == "leaving"
+        member = self._members.get(heartbeat.member or "")
+        tag = self._get_tag(heartbeat)
         return WorkerView(
-            name=beat.worker,
-            kind=beat.task_kind,
-            apps=beat.apps,
-            site=beat.site,
-            host=beat.host,
-            member=beat.member,
-            slots=beat.slots,
-            free=0 if gone or silent else beat.free,
-            load=beat.load,
-            state="gone" if beat.state == "leaving" else "silent" if silent else beat.state,
+            name=heartbeat.worker,
+            kind=heartbeat.task_kind,
+            apps=heartbeat.apps,
+            site=heartbeat.site,
+            host=heartbeat.host,
+            member=heartbeat.member,
+            slots=heartbeat.slots,
+            free=0 if gone or silent else heartbeat.free,
+            load=heartbeat.load,
+            state="gone" if heartbeat.state == "leaving" else "silent" if silent else heartbeat.state,
             attempts=attempts,
             heard_at=at,
-            withheld=beat.withheld,
-            limit=beat.limit,
+            withheld=heartbeat.withheld,
+            limit=heartbeat.limit,
             gossip=None if member is None else member.seen.status,
             gossip_since=None if member is None else member.since,
-            tag=None if told is None else TagView(state=told.state, free=told.free, slots=told.slots, load=told.load),
-            digest=beat.digest,
-            attributes=self._attributes.get(beat.worker),
-            beside=beat.beside,
-            dedicated=beat.dedicated,
-            speed=self._speed(beat.worker, now),
+            tag=None if tag is None else WorkerTagView(state=tag.state, free=tag.free, slots=tag.slots, load=tag.load),
+            digest=heartbeat.digest,
+            attributes=self._attributes.get(heartbeat.worker),
+            beside=heartbeat.beside,
+            dedicated=heartbeat.dedicated,
+            speed=self._get_speed(heartbeat.worker, now),
         )
 
 
-def _member_view(member: _Member) -> MemberView:
+def _build_member_view(member: _MemberRecord) -> MemberView:
     seen = member.seen
     return MemberView(
         name=seen.name, status=seen.status, since=member.since, address=seen.address, workers=member.workers,
-        asks=tags.ASKS in seen.tags,
+        asks=tags.QUERY_ONLY_TAG in seen.tags,
     )  # fmt: skip
 
 
-SILENT_AFTER = timedelta(seconds=15)
-
-MOST = 1_000
+POOL_SILENT_AFTER = timedelta(seconds=15)
+POOL_EXPIRES_AFTER = timedelta(hours=1)
+MAX_POOLS = 1_000
 """How many pools are remembered: those with the latest reports."""
 
 
-class Pools:
+class PoolRegistry:
     """The last report on every pool, from the program that has its turn."""
 
     def __init__(self) -> None:
-        self._said: dict[str, tuple[Elastic, datetime]] = {}
+        self._reports: dict[str, tuple[AutoscalerStatus, datetime]] = {}
 
-    def hear(self, word: Elastic, now: datetime) -> None:
-        if word.acting:
-            self._said.pop(word.turn, None)
-            self._said[word.turn] = word, now
-        while len(self._said) > MOST:
-            del self._said[next(iter(self._said))]
+    def record_report(self, report: AutoscalerStatus, now: datetime) -> None:
+        if report.acting:
+            self._reports.pop(report.turn, None)
+            self._reports[report.turn] = report, now
+        while len(self._reports) > MAX_POOLS:
+            del self._reports[next(iter(self._reports))]
 
     def list(self, now: datetime) -> Sequence[PoolView]:
         """Return every pool by name, without those silent for long."""
-        self._said = {turn: said for turn, said in self._said.items() if now - said[1] < FORGOTTEN_AFTER}
-        views = [_view(word, at, now) for word, at in self._said.values()]
+        self._reports = {key: entry for key, entry in self._reports.items() if now - entry[1] < POOL_EXPIRES_AFTER}
+        views = [_build_pool_view(report, at, now) for report, at in self._reports.values()]
         return sorted(views, key=lambda pool: (pool.name, pool.host))
 
 
-def _view(word: Elastic, at: datetime, now: datetime) -> PoolView:
+def _build_pool_view(report: AutoscalerStatus, at: datetime, now: datetime) -> PoolView:
     return PoolView(
-        name=word.pool, host=word.host, lanes=word.lanes, site=word.site, minimum=word.minimum, maximum=word.maximum,
-        wanted=word.wanted, running=word.running, leaving=word.leaving, why=word.why, action=word.action,
-        action_at=word.action_at, trouble=word.trouble, silent=now - at > SILENT_AFTER, heard_at=at,
-    )  # fmt: skip
+        name=report.pool,
+        host=report.host,
+        lanes=report.lanes,
+        site=report.site,
+        minimum=report.minimum,
+        maximum=report.maximum,
+        wanted=report.wanted,
+        running=report.running,
+        leaving=report.leaving,
+        why=report.why,
+        action=report.action,
+        action_at=report.action_at,
+        trouble=report.trouble,
+        silent=now - at > POOL_SILENT_AFTER,
+        heard_at=at,
+    )

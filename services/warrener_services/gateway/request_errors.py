@@ -7,11 +7,11 @@ from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
-from warrener.core.errors import Refused
-from warrener.core.validation import ENOUGH, in_words, join, meant
+from warrener.core.errors import InvalidRequestError
+from warrener.core.validation import MAX_PROBLEMS, format_error_detail, format_path, suggest_name
 
 
-class UnreadableRequest(Refused):
+class MalformedRequestError(InvalidRequestError):
     """A request with fields that break the contract."""
 
     status = 422
@@ -21,36 +21,40 @@ class UnreadableRequest(Refused):
         super().__init__("\n".join(self.problems))
 
     @staticmethod
-    def of(error: ValidationError, model: type[BaseModel]) -> UnreadableRequest:
+    def from_validation_error(error: ValidationError, model: type[BaseModel]) -> MalformedRequestError:
         """Return the problems of a body that should fit a model."""
-        return unreadable(error.errors(include_url=False), "body", list(model.model_fields))
+        return build_request_error(error.errors(include_url=False), "body", list(model.model_fields))
 
 
-class NoJson(UnreadableRequest):
+class InvalidJsonError(MalformedRequestError):
     """A body that is no JSON at all."""
 
     status = 400
 
 
-def unreadable(found: Sequence[Mapping[str, Any]], source: str, known: Sequence[str]) -> UnreadableRequest:
+def build_request_error(
+    errors: Sequence[Mapping[str, Any]], source: str, known: Sequence[str]
+) -> MalformedRequestError:
     """Make one refusal of pydantic's first findings in a `body` or `query`; `known` are the valid fields."""
-    broken = any(one["type"] == "json_invalid" or (one["type"] == "missing" and not one["loc"]) for one in found)
-    return (NoJson if broken else UnreadableRequest)(
-        list(dict.fromkeys(_sentence(one, source, known) for one in found[:ENOUGH]))
+    is_invalid_json = any(
+        error["type"] == "json_invalid" or (error["type"] == "missing" and not error["loc"]) for error in errors
+    )
+    return (InvalidJsonError if is_invalid_json else MalformedRequestError)(
+        list(dict.fromkeys(_format_problem(error, source, known) for error in errors[:MAX_PROBLEMS]))
     )
 
 
-def _sentence(found: Mapping[str, Any], source: str, known: Sequence[str]) -> str:
-    steps = [step for step in found["loc"] if step not in ("str", "dict[str,any]", "constrained-str")]
-    place = join(steps)
-    match found["type"]:
+def _format_problem(error: Mapping[str, Any], source: str, known: Sequence[str]) -> str:
+    steps = [step for step in error["loc"] if step not in ("str", "dict[str,any]", "constrained-str")]
+    location = format_path(steps)
+    match error["type"]:
         case "json_invalid":
-            return f"the body is no JSON: {found.get('ctx', {}).get('error', found['msg'])}"
+            return f"the body is no JSON: {error.get('ctx', {}).get('error', error['msg'])}"
         case "extra_forbidden":
-            return f"{place}: there is no such field{meant(steps[-1], known)}"
+            return f"{location}: there is no such field{suggest_name(steps[-1], known)}"
         case "missing":
-            return f"{place}: this field is missing" if place else "the body is missing; send JSON"
-        case "model_type" | "model_attributes_type" | "dict_type" if not place:
+            return f"{location}: this field is missing" if location else "the body is missing; send JSON"
+        case "model_type" | "model_attributes_type" | "dict_type" if not location:
             return "the body: expected a JSON object"
         case _:
-            return f"{place or source}: {in_words(found)}"
+            return f"{location or source}: {format_error_detail(error)}"

@@ -14,48 +14,50 @@ import uvicorn
 
 from warrener.broker.base import Delivery, Message
 from warrener.core.ids import WorkerName, new_token
-from warrener.messages.base import Body, encode
-from warrener.messages.control import Demand, Elastic, Members
-from warrener.messages.events import Events
-from warrener.messages.heartbeats import Heartbeat, RollCall
-from warrener.messages.topology import CONTROL, control, events
-from warrener.runtime.messaging import listen, read
-from warrener.runtime.supervision import lasting
-from warrener_services.gateway.app import make_app
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.events.supervisor import keep_flowing
+from warrener.messages.base import MessageBody, encode
+from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand
+from warrener.messages.events import EventBatch
+from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
+from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue, get_event_queue
+from warrener.runtime.messaging import consume_forever, decode_deliveries
+from warrener.runtime.supervision import run_with_restarts
+from warrener_services.gateway.app import create_app
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.events.supervisor import supervise_event_streams
 from warrener_services.gateway.middleware.admission_control import MAX_CONNECTIONS
-from warrener_services.gateway.middleware.auth import Tokens
-from warrener_services.gateway.middleware.connections import Connections
+from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.connections import ConnectionTracker
 
 log = structlog.get_logger(__name__)
 
 _PREFETCH = 500
-_ABOUT_WORKERS = (Heartbeat.KIND, Members.KIND, Elastic.KIND, Demand.KIND)
+_WORKER_MESSAGE_KINDS = (Heartbeat.KIND, MembershipUpdate.KIND, AutoscalerStatus.KIND, SchedulerDemand.KIND)
 
 
-async def serve(gateway: Gateway, sock: socket.socket, *, tokens: Tokens, shards: int, stop_timeout: timedelta) -> None:
+async def serve(
+    gateway: GatewayContext, sock: socket.socket, *, tokens: TokenAuthenticator, shards: int, stop_timeout: timedelta
+) -> None:
     """Serve until cancelled; then finish open requests, within half of the stop time-out."""
-    connections = Connections(tokens)
-    server = _Server(_config(gateway, connections, stop_timeout))
+    connections = ConnectionTracker(tokens)
+    server = _Server(_build_server_config(gateway, connections, stop_timeout))
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(connections.keep_in_time())
-        tasks.create_task(gateway.intake.keep_writing())
+        tasks.create_task(connections.enforce_timeouts())
+        tasks.create_task(gateway.submission_writer.run())
         tasks.create_task(gateway.open(shards=shards))
-        tasks.create_task(gateway.keep_waking())
-        tasks.create_task(lasting("hearing workers", lambda: _hear(gateway)))
-        tasks.create_task(lasting("hearing events", lambda: _watch(gateway)))
-        tasks.create_task(lasting("taking and pushing events", lambda: keep_flowing(gateway)))
-        await _until_cancelled(gateway, server, sock)
+        tasks.create_task(gateway.publish_wakeups())
+        tasks.create_task(run_with_restarts("hearing workers", lambda: _consume_worker_updates(gateway)))
+        tasks.create_task(run_with_restarts("hearing events", lambda: _consume_run_events(gateway)))
+        tasks.create_task(run_with_restarts("taking and pushing events", lambda: supervise_event_streams(gateway)))
+        await _serve_until_cancelled(gateway, server, sock)
 
 
-async def _until_cancelled(gateway: Gateway, server: _Server, sock: socket.socket) -> None:
+async def _serve_until_cancelled(gateway: GatewayContext, server: _Server, sock: socket.socket) -> None:
     serving = asyncio.create_task(server.serve(sockets=[sock]))
     try:
         await asyncio.shield(serving)
     finally:
-        server.should_exit = gateway.flows.are_closed = True
-        gateway.watch.close()
+        server.should_exit = gateway.streams.closed = True
+        gateway.run_watchers.close()
         await serving
     raise RuntimeError("the server of the gateway ended by itself")
 
@@ -68,10 +70,12 @@ class _Server(uvicorn.Server):
         yield
 
 
-def _config(gateway: Gateway, connections: Connections, stop_timeout: timedelta) -> uvicorn.Config:
+def _build_server_config(
+    gateway: GatewayContext, connections: ConnectionTracker, stop_timeout: timedelta
+) -> uvicorn.Config:
     return uvicorn.Config(
-        make_app(gateway, tokens=connections.tokens, refusals=connections.refusals),
-        http=cast("Any", connections.make),
+        create_app(gateway, tokens=connections.tokens, rejections=connections.rejections),
+        http=cast("Any", connections.create_protocol),
         ws="none",
         lifespan="off",
         interface="asgi3",
@@ -86,46 +90,60 @@ def _config(gateway: Gateway, connections: Connections, stop_timeout: timedelta)
     )
 
 
-async def _hear(gateway: Gateway) -> None:
+async def _consume_worker_updates(gateway: GatewayContext) -> None:
     """Keep the roll up to date by the workers' heartbeats, until cancelled."""
 
-    async def heed(deliveries: Sequence[Delivery]) -> None:
-        for body in read(
-            (one for one in deliveries if one.kind in _ABOUT_WORKERS), Heartbeat, Members, Elastic, Demand
+    async def handle_batch(deliveries: Sequence[Delivery]) -> None:
+        for body in decode_deliveries(
+            (delivery for delivery in deliveries if delivery.kind in _WORKER_MESSAGE_KINDS),
+            Heartbeat,
+            MembershipUpdate,
+            AutoscalerStatus,
+            SchedulerDemand,
         ):
-            _take(gateway, body)
-        if unknown := gateway.roll.to_describe(gateway.clock.now()):
-            await gateway.broker.publish(_roll_call(gateway, unknown))
+            _handle_worker_update(gateway, body)
+        if unknown := gateway.worker_registry.take_workers_to_describe(gateway.clock.now()):
+            await gateway.broker.publish(_build_heartbeat_request(gateway, unknown))
 
-    async def begun() -> None:
-        await gateway.broker.publish(_roll_call(gateway))
+    async def on_subscribed() -> None:
+        await gateway.broker.publish(_build_heartbeat_request(gateway))
 
-    queue = control(gateway.name, "heartbeat", "member", "elastic", "demand")
-    await listen(gateway.broker, [queue], heed, rng=gateway.rng, prefetch=_PREFETCH, begun=begun)
-
-
-def _roll_call(gateway: Gateway, describe: Sequence[str] = ()) -> Message:
-    body = encode(RollCall(describe=[WorkerName(name) for name in describe]))
-    return Message(CONTROL, "rollcall", RollCall.KIND, body, new_token(gateway.rng), durable=False, mandatory=False)
+    queue = get_control_queue(gateway.name, "heartbeat", "member", "elastic", "demand")
+    await consume_forever(
+        gateway.broker, [queue], handle_batch, rng=gateway.rng, prefetch=_PREFETCH, on_subscribed=on_subscribed
+    )
 
 
-def _take(gateway: Gateway, body: Body) -> None:
+def _build_heartbeat_request(gateway: GatewayContext, describe: Sequence[str] = ()) -> Message:
+    body = encode(HeartbeatRequest(describe=[WorkerName(name) for name in describe]))
+    return Message(
+        CONTROL_EXCHANGE,
+        "rollcall",
+        HeartbeatRequest.KIND,
+        body,
+        new_token(gateway.rng),
+        durable=False,
+        mandatory=False,
+    )
+
+
+def _handle_worker_update(gateway: GatewayContext, body: MessageBody) -> None:
     if isinstance(body, Heartbeat):
-        gateway.roll.hear(body, gateway.clock.now())
-    elif isinstance(body, Members):
-        gateway.roll.hear_gossip(body, gateway.clock.now())
-    elif isinstance(body, Demand):
-        gateway.roll.hear_demand(body, gateway.clock.now())
-    elif isinstance(body, Elastic):
-        gateway.pools.hear(body, gateway.clock.now())
+        gateway.worker_registry.record_heartbeat(body, gateway.clock.now())
+    elif isinstance(body, MembershipUpdate):
+        gateway.worker_registry.record_members(body, gateway.clock.now())
+    elif isinstance(body, SchedulerDemand):
+        gateway.worker_registry.record_demand(body, gateway.clock.now())
+    elif isinstance(body, AutoscalerStatus):
+        gateway.pools.record_report(body, gateway.clock.now())
 
 
-async def _watch(gateway: Gateway) -> None:
+async def _consume_run_events(gateway: GatewayContext) -> None:
     """Wake the watchers of runs by events, until cancelled."""
 
-    async def heed(deliveries: Sequence[Delivery]) -> None:
-        for message in read(deliveries, Events):
-            gateway.watch.happened(event.run for event in message.events)
+    async def handle_batch(deliveries: Sequence[Delivery]) -> None:
+        for message in decode_deliveries(deliveries, EventBatch):
+            gateway.run_watchers.notify(event.run for event in message.events)
 
-    queue = events(gateway.name, "runs", "tasks")
-    await listen(gateway.broker, [queue], heed, rng=gateway.rng, prefetch=_PREFETCH)
+    queue = get_event_queue(gateway.name, "runs", "tasks")
+    await consume_forever(gateway.broker, [queue], handle_batch, rng=gateway.rng, prefetch=_PREFETCH)

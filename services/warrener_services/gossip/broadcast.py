@@ -7,42 +7,51 @@ import asyncio
 import structlog
 
 from warrener.config.settings import Settings
-from warrener.core.errors import StoreUnavailable
-from warrener.db.base import Deployment, Store
-from warrener.db.rows.configuration import values_of
+from warrener.core.errors import StoreUnavailableError
+from warrener.db.base import Installation, Store
+from warrener.db.rows.configuration import get_setting_values
 from warrener.db.store import open_store
-from warrener.membership.base import Gossip
-from warrener.membership.serf.discovery import answer_for_ever, deployment_of, signed
-from warrener.membership.serf.live_config import ToldConfiguration, tell
-from warrener.membership.serf.membership import SerfGossip
-from warrener.messages.signing import OrderSigner, read_signer
-from warrener.runtime.db_startup import migrated
-from warrener_services.gossip.publisher import GossipService
+from warrener.membership.base import Membership
+from warrener.membership.serf.discovery import encode_discovery_reply, get_installation_addresses, serve_discovery
+from warrener.membership.serf.live_config import ConfigBroadcast, broadcast_config
+from warrener.membership.serf.membership import SerfMembership
+from warrener.messages.signing import DispatchSigner, read_signer
+from warrener.runtime.db_startup import migrate_when_available
+from warrener_services.gossip.publisher import MembershipPublisher
 
 log = structlog.get_logger(__name__)
 
-_VERSIONS = 10**9
+_VERSIONS_PER_INCARNATION = 10**9
 """More changes of the configuration than one incarnation sees."""
 
 
-async def tell_the_pool(settings: Settings, gossip: Gossip, service: GossipService) -> None:
+async def serve_discovery_and_config(
+    settings: Settings, membership: Membership, publisher: MembershipPublisher
+) -> None:
     """Tell and answer until cancelled; return at once without an agent or a proof."""
-    if not isinstance(gossip, SerfGossip):
+    if not isinstance(membership, SerfMembership):
         return
-    if not (settings.keys_folder / "orders.key").exists():
+    if not (settings.keys_dir / "orders.key").exists():
         log.info("no orders.key here: this program tells no addresses and no configuration")
         return
-    signer = read_signer(settings.keys_folder)
+    signer = read_signer(settings.keys_dir)
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(answer_for_ever(gossip, lambda: signed(deployment_of(settings, service.addresses()), signer)))
+        tasks.create_task(
+            serve_discovery(
+                membership,
+                lambda: encode_discovery_reply(
+                    get_installation_addresses(settings, publisher.list_alive_addresses()), signer
+                ),
+            )
+        )
         if settings.store:
-            tasks.create_task(_tell_configuration(settings, gossip, signer))
+            tasks.create_task(_broadcast_stored_config(settings, membership, signer))
 
 
-async def _tell_configuration(settings: Settings, gossip: SerfGossip, signer: OrderSigner) -> None:
+async def _broadcast_stored_config(settings: Settings, membership: SerfMembership, signer: DispatchSigner) -> None:
     async with open_store(settings.store) as store:
-        reader = ConfigurationReader(store, await migrated(store, shards=settings.shards))
-        await tell(gossip, reader.read, signer)
+        reader = ConfigurationReader(store, await migrate_when_available(store, shards=settings.shards))
+        await broadcast_config(membership, reader.read, signer)
 
 
 class ConfigurationReader:
@@ -51,17 +60,19 @@ class ConfigurationReader:
     A backup brings earlier versions back, which running workers would ignore. So each incarnation begins higher.
     """
 
-    def __init__(self, store: Store, deployment: Deployment) -> None:
+    def __init__(self, store: Store, installation: Installation) -> None:
         self._store = store
-        self._first = _VERSIONS * max((one.number for one in deployment.incarnations), default=0)
-        self._last = ToldConfiguration(version=0)
+        self._base_version = _VERSIONS_PER_INCARNATION * max(
+            (incarnation.number for incarnation in installation.incarnations), default=0
+        )
+        self._last = ConfigBroadcast(version=0)
 
-    async def read(self) -> ToldConfiguration:
+    async def read(self) -> ConfigBroadcast:
         try:
-            rows = await self._store.read(lambda tx: tx.configuration.all())
-        except StoreUnavailable as error:
+            rows = await self._store.read(lambda tx: tx.configuration.list_all())
+        except StoreUnavailableError as error:
             log.debug("the configuration cannot be read", reason=str(error))
         else:
-            version = self._first + max((row.version for row in rows), default=0)
-            self._last = ToldConfiguration(version=version, values=values_of(rows))
+            version = self._base_version + max((row.version for row in rows), default=0)
+            self._last = ConfigBroadcast(version=version, values=get_setting_values(rows))
         return self._last

@@ -10,64 +10,64 @@ from typing import Protocol
 
 import structlog
 
-from warrener.membership.snapshot import Notice
+from warrener.membership.snapshot import MembershipEvent
 
 
-class Ear(Protocol):
+class HealthListener(Protocol):
     """An ear hears at once, and never waits."""
 
-    def news(self, notices: Sequence[Notice]) -> None:
+    def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None:
         """Hear the news of members."""
         ...
 
-    def away(self, part: str, reason: str) -> None:
+    def on_unavailable(self, component: str, reason: str) -> None:
         """Hear that `gossip`, `broker` or `store` could not be reached; repeated while it lasts."""
         ...
 
-    def back(self, part: str) -> None:
+    def on_available(self, component: str) -> None:
         """Note that a part was reached."""
         ...
 
 
-class NoEar:
+class NullHealthListener:
     """An ear that drops all it hears."""
 
-    def news(self, notices: Sequence[Notice]) -> None: ...
-    def away(self, part: str, reason: str) -> None: ...
-    def back(self, part: str) -> None: ...
+    def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None: ...
+    def on_unavailable(self, component: str, reason: str) -> None: ...
+    def on_available(self, component: str) -> None: ...
 
 
 log = structlog.get_logger(__name__)
 
 
-class Absence:
+class OutageTracker:
     """The absence of one part, as several tasks meet it."""
 
-    def __init__(self, part: str, ear: Ear | None = None) -> None:
-        self._part = part
-        self._ear = ear or NoEar()
-        self._missed_by: set[str] = set()
-        self._was_met = False
+    def __init__(self, component: str, listener: HealthListener | None = None) -> None:
+        self._component = component
+        self._listener = listener or NullHealthListener()
+        self._failing_callers: set[str] = set()
+        self._was_reached = False
 
-    def noticed(self, by: str, error: Exception) -> None:
+    def record_failure(self, caller: str, error: Exception) -> None:
         """Note that a task could not reach the part."""
-        if not self._missed_by:
-            log.warning("a part is away; trying again until it is back", part=self._part, reason=str(error))
-        self._missed_by.add(by)
-        self._ear.away(self._part, str(error))
+        if not self._failing_callers:
+            log.warning("a part is away; trying again until it is back", part=self._component, reason=str(error))
+        self._failing_callers.add(caller)
+        self._listener.on_unavailable(self._component, str(error))
 
-    def over(self, by: str) -> None:
+    def record_success(self, caller: str) -> None:
         """Note that a task reached the part."""
-        if by in self._missed_by:
-            self._missed_by.remove(by)
-            if not self._missed_by:
-                log.info("a part is back", part=self._part)
-                self._ear.back(self._part)
-        elif not self._was_met and not self._missed_by:
-            self._ear.back(self._part)
-        self._was_met = True
+        if caller in self._failing_callers:
+            self._failing_callers.remove(caller)
+            if not self._failing_callers:
+                log.info("a part is back", part=self._component)
+                self._listener.on_available(self._component)
+        elif not self._was_reached and not self._failing_callers:
+            self._listener.on_available(self._component)
+        self._was_reached = True
 
-    def excused(self, by: str) -> None:
+    def clear_caller(self, caller: str) -> None:
         """Note that a task does not need the part for now, so that its failure does not count any more."""
-        if by in self._missed_by:
-            self.over(by)
+        if caller in self._failing_callers:
+            self.record_success(caller)

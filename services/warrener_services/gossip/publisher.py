@@ -21,137 +21,142 @@ import structlog
 from pydantic import ValidationError
 
 from warrener.broker.base import Broker, Delivery, Message
-from warrener.core.backoff import Pauses
-from warrener.core.errors import BrokerUnavailable, GossipUnavailable
+from warrener.core.backoff import Backoff
+from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableError
 from warrener.core.ids import new_token
 from warrener.membership import tags
-from warrener.membership.base import Change, Gossip, Member, Status
-from warrener.membership.snapshot import MemberNews, Membership, Notice, after
-from warrener.messages.base import MOST_NAMED, encode
-from warrener.messages.control import Members, MemberSeen
-from warrener.messages.topology import CONTROL, control
-from warrener.runtime.messaging import listen
-from warrener.runtime.supervision import lasting
-from warrener_services.gossip.listener import Absence, Ear, NoEar
+from warrener.membership.base import Member, Membership, MembershipChange, MemberStatus
+from warrener.membership.snapshot import (
+    MembershipEvent,
+    MembershipEventType,
+    MembershipSnapshot,
+    apply_membership_change,
+)
+from warrener.messages.base import MAX_NAMED_ITEMS, encode
+from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
+from warrener.runtime.messaging import consume_forever
+from warrener.runtime.supervision import run_with_restarts
+from warrener_services.gossip.listener import HealthListener, NullHealthListener, OutageTracker
 
 log = structlog.get_logger(__name__)
 
-MEMBER = "member"
-_FRESH = timedelta(seconds=30)
+MEMBER_ROUTING_KEY = "member"
+_MESSAGE_TTL = timedelta(seconds=30)
 """How long the broker keeps a hint for a slow reader; the next full picture is newer."""
 
 
 @dataclass(frozen=True, slots=True)
-class Edition:
+class PendingUpdate:
     """Members to publish together. `full`: these are all."""
 
     members: Sequence[Member]
-    full: bool
+    is_snapshot: bool
 
 
-class Bulletin:
+class MembershipUpdateBuffer:
     """The picture, and the news that others have not heard yet; one task writes, one reads."""
 
     def __init__(self) -> None:
-        self.picture = Membership()
+        self.snapshot = MembershipSnapshot()
         self._changed: dict[str, Member] = {}
-        self._full = False
-        self._in_sight = False
+        self._snapshot_due = False
+        self._is_current = False
         self._due = asyncio.Event()
 
     @property
-    def in_sight(self) -> bool:
+    def is_current(self) -> bool:
         """Tell whether the picture is a present one."""
-        return self._in_sight
+        return self._is_current
 
-    def hear(self, change: Change) -> tuple[Notice, ...]:
+    def apply_change(self, change: MembershipChange) -> tuple[MembershipEvent, ...]:
         """Take a change in; return the news."""
-        self.picture, notices = after(self.picture, change)
+        self.snapshot, notices = apply_membership_change(self.snapshot, change)
         self._changed.update({notice.member.name: notice.member for notice in notices})
-        if change.full:
-            self._in_sight = True
-            self._full = True
-        if self._full or self._changed:
+        if change.is_snapshot:
+            self._is_current = True
+            self._snapshot_due = True
+        if self._snapshot_due or self._changed:
             self._due.set()
         return notices
 
-    def lose_sight(self) -> None:
+    def mark_stale(self) -> None:
         """Publish nothing until gossip is back: an old picture must not pass for a new one."""
-        self._in_sight = False
+        self._is_current = False
         self._changed.clear()
-        self._full = False
+        self._snapshot_due = False
         self._due.clear()
 
-    def ask_full(self) -> None:
+    def request_snapshot(self) -> None:
         """Make the full picture due, if there is one."""
-        if self._in_sight:
-            self._full = True
+        if self._is_current:
+            self._snapshot_due = True
             self._due.set()
 
-    async def next(self) -> Edition:
+    async def wait_for_update(self) -> PendingUpdate:
         """Wait until something is due, and take it."""
         await self._due.wait()
         self._due.clear()
-        full, self._full = self._full, False
+        is_snapshot, self._snapshot_due = self._snapshot_due, False
         changed, self._changed = self._changed, {}
-        return Edition(tuple((self.picture.members if full else changed).values()), full)
+        return PendingUpdate(tuple((self.snapshot.members if is_snapshot else changed).values()), is_snapshot)
 
 
-def bodies_of(edition: Edition) -> Iterator[bytes]:
+def encode_update(update: PendingUpdate) -> Iterator[bytes]:
     """Write an edition. One that is too large for a message becomes several, and none of these claims to be full."""
-    seen = [one for member in edition.members if (one := _seen(member)) is not None]
-    if (body := _body_of(seen, full=edition.full)) is not None:
+    members = [info for member in update.members if (info := _to_member_info(member)) is not None]
+    if (body := _try_encode(members, is_snapshot=update.is_snapshot)) is not None:
         yield body
     else:
-        yield from _parts_of(seen)
+        yield from _encode_in_parts(members)
 
 
-def message_of(body: bytes, *, message_id: str) -> Message:
+def build_update_message(body: bytes, *, message_id: str) -> Message:
     """Return the message for a body: a hint that may get lost, and that no disk has to keep."""
     return Message(
-        exchange=CONTROL,
-        routing_key=MEMBER,
-        kind=Members.KIND,
+        exchange=CONTROL_EXCHANGE,
+        routing_key=MEMBER_ROUTING_KEY,
+        kind=MembershipUpdate.KIND,
         body=body,
         message_id=message_id,
         durable=False,
         mandatory=False,
-        expires=_FRESH,
+        expires=_MESSAGE_TTL,
     )
 
 
-def _body_of(seen: Sequence[MemberSeen], *, full: bool) -> bytes | None:
+def _try_encode(members: Sequence[MemberInfo], *, is_snapshot: bool) -> bytes | None:
     """Return a message's body; None if these members are too many for one."""
-    if len(seen) > MOST_NAMED:
+    if len(members) > MAX_NAMED_ITEMS:
         return None
-    body = encode(Members(members=list(seen), full=full))
-    return body if len(body) <= Members.MOST_BYTES else None
+    body = encode(MembershipUpdate(members=list(members), full=is_snapshot))
+    return body if len(body) <= MembershipUpdate.MAX_BYTES else None
 
 
-def _parts_of(seen: Sequence[MemberSeen]) -> Iterator[bytes]:
-    if (body := _body_of(seen, full=False)) is not None:
+def _encode_in_parts(members: Sequence[MemberInfo]) -> Iterator[bytes]:
+    if (body := _try_encode(members, is_snapshot=False)) is not None:
         yield body
         return
-    middle = len(seen) // 2
-    yield from _parts_of(seen[:middle])
-    yield from _parts_of(seen[middle:])
+    middle = len(members) // 2
+    yield from _encode_in_parts(members[:middle])
+    yield from _encode_in_parts(members[middle:])
 
 
-def _seen(member: Member) -> MemberSeen | None:
+def _to_member_info(member: Member) -> MemberInfo | None:
     """Return a member in the form of messages; None if its name or tags are longer than Serf allows."""
     try:
-        return MemberSeen(name=member.name, status=member.status.value, address=member.address, tags=dict(member.tags))
+        return MemberInfo(name=member.name, status=member.status.value, address=member.address, tags=dict(member.tags))
     except ValidationError:
         log.warning("left a member out: its name or tags are too long", member=member.name[:80])
         return None
 
 
-_CALLS_AT_ONCE = 100
-_CALLS_APART_S = 1.0
+_REQUEST_PREFETCH = 100
+_REQUEST_COALESCE_S = 1.0
 """Roll calls within this time are answered together, so that many schedulers that start at once cost one picture."""
 
 
-class GossipService:
+class MembershipPublisher:
     """Passes gossip on to programs that listen to the broker.
 
     `who` must be new for every process. The caller closes gossip and broker.
@@ -160,95 +165,100 @@ class GossipService:
     def __init__(
         self,
         *,
-        gossip: Gossip,
+        membership: Membership,
         broker: Broker,
-        who: str,
+        process_id: str,
         rng: Random,
-        first_pause_s: float = 0.5,
-        ear: Ear | None = None,
+        initial_backoff_s: float = 0.5,
+        listener: HealthListener | None = None,
     ) -> None:
-        self._gossip = gossip
+        self._membership = membership
         self._broker = broker
         self._rng = rng
-        self._first_pause_s = first_pause_s
-        self._calls = control(who, "rollcall")
-        self._bulletin = Bulletin()
-        self._ear = ear or NoEar()
-        self._gossip_away = Absence("gossip", ear)
-        self._broker_away = Absence("broker", ear)
+        self._initial_backoff_s = initial_backoff_s
+        self._request_queue = get_control_queue(process_id, "rollcall")
+        self._buffer = MembershipUpdateBuffer()
+        self._listener = listener or NullHealthListener()
+        self._membership_outage = OutageTracker("gossip", listener)
+        self._broker_outage = OutageTracker("broker", listener)
 
     async def run(self) -> None:
         """Run until cancelled; unpublished news is lost then, which does no harm."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(lasting("hearing gossip", self._hear_gossip))
-            group.create_task(lasting("publishing news", self._publish_news))
-            group.create_task(lasting("hearing roll calls", self._hear_calls))
+            group.create_task(run_with_restarts("hearing gossip", self._watch_membership))
+            group.create_task(run_with_restarts("publishing news", self._publish_updates))
+            group.create_task(run_with_restarts("hearing roll calls", self._consume_snapshot_requests))
 
-    def addresses(self) -> Sequence[str]:
+    def list_alive_addresses(self) -> Sequence[str]:
         """Return the addresses of living members; each of them leads into the pool."""
-        members = self._bulletin.picture.members.values()
-        staying = (member for member in members if tags.ASKS not in member.tags)
-        return sorted(member.address for member in staying if member.status is Status.ALIVE)
+        members = self._buffer.snapshot.members.values()
+        staying = (member for member in members if tags.QUERY_ONLY_TAG not in member.tags)
+        return sorted(member.address for member in staying if member.status is MemberStatus.ALIVE)
 
-    async def _hear_gossip(self) -> None:
-        pauses = self._pauses()
+    async def _watch_membership(self) -> None:
+        backoff = self._create_backoff()
         while True:
             try:
-                async for change in self._gossip.changes():
-                    self._gossip_away.over("watching")
-                    self._take(change)
-            except GossipUnavailable as error:
-                self._gossip_away.noticed("watching", error)
-            self._bulletin.lose_sight()
-            self._broker_away.excused("publishing")
-            await pauses.rest()
+                async for change in self._membership.watch_changes():
+                    self._membership_outage.record_success("watching")
+                    self._handle_change(change)
+            except MembershipUnavailableError as error:
+                self._membership_outage.record_failure("watching", error)
+            self._buffer.mark_stale()
+            self._broker_outage.clear_caller("publishing")
+            await backoff.wait()
 
-    def _take(self, change: Change) -> None:
-        bulletin = self._bulletin
-        begins, knew_members = not bulletin.in_sight, bool(bulletin.picture.members)
-        notices = bulletin.hear(change)
-        self._ear.news(notices)
-        if begins:
-            log.info("gossip is in sight", members=len(bulletin.picture.members))
+    def _handle_change(self, change: MembershipChange) -> None:
+        buffer = self._buffer
+        was_stale, knew_members = not buffer.is_current, bool(buffer.snapshot.members)
+        notices = buffer.apply_change(change)
+        self._listener.on_member_changes(notices)
+        if was_stale:
+            log.info("gossip is in sight", members=len(buffer.snapshot.members))
         for notice in notices:
-            if knew_members and notice.news is not MemberNews.TAGS:
-                log.info("a member's state changed", member=notice.member.name, news=notice.news.value)
+            if knew_members and notice.type is not MembershipEventType.UPDATED:
+                log.info("a member's state changed", member=notice.member.name, news=notice.type.value)
 
-    async def _publish_news(self) -> None:
-        pauses = self._pauses()
+    async def _publish_updates(self) -> None:
+        backoff = self._create_backoff()
         declared = False
         while True:
-            edition = await self._bulletin.next()
+            update = await self._buffer.wait_for_update()
             try:
                 if not declared:
                     await self._broker.declare(())
                     declared = True
-                await self._publish(edition)
-            except BrokerUnavailable as error:
+                await self._publish(update)
+            except BrokerUnavailableError as error:
                 declared = False
-                if self._bulletin.in_sight:  # an idle program would not notice its return
-                    self._broker_away.noticed("publishing", error)
-                await pauses.rest()
-                self._bulletin.ask_full()  # it holds the unpublished news
+                if self._buffer.is_current:  # an idle program would not notice its return
+                    self._broker_outage.record_failure("publishing", error)
+                await backoff.wait()
+                self._buffer.request_snapshot()  # it holds the unpublished news
             else:
-                self._broker_away.over("publishing")
+                self._broker_outage.record_success("publishing")
 
-    async def _publish(self, edition: Edition) -> None:
-        for body in bodies_of(edition):
-            await self._broker.publish(message_of(body, message_id=new_token(self._rng)))
+    async def _publish(self, update: PendingUpdate) -> None:
+        for body in encode_update(update):
+            await self._broker.publish(build_update_message(body, message_id=new_token(self._rng)))
 
-    async def _hear_calls(self) -> None:
-        async def answer(_: Sequence[Delivery]) -> None:
-            self._bulletin.ask_full()
-            await asyncio.sleep(_CALLS_APART_S)
+    async def _consume_snapshot_requests(self) -> None:
+        async def handle(_: Sequence[Delivery]) -> None:
+            self._buffer.request_snapshot()
+            await asyncio.sleep(_REQUEST_COALESCE_S)
 
-        async def begun() -> None:
-            self._broker_away.over("listening")
+        async def on_subscribed() -> None:
+            self._broker_outage.record_success("listening")
 
-        await listen(
-            self._broker, [self._calls], answer, rng=self._rng, prefetch=_CALLS_AT_ONCE, begun=begun,
-            away=partial(self._broker_away.noticed, "listening"),
-        )  # fmt: skip
+        await consume_forever(
+            self._broker,
+            [self._request_queue],
+            handle,
+            rng=self._rng,
+            prefetch=_REQUEST_PREFETCH,
+            on_subscribed=on_subscribed,
+            on_unavailable=partial(self._broker_outage.record_failure, "listening"),
+        )
 
-    def _pauses(self) -> Pauses:
-        return Pauses(self._rng, first_s=self._first_pause_s)
+    def _create_backoff(self) -> Backoff:
+        return Backoff(self._rng, initial_s=self._initial_backoff_s)

@@ -5,33 +5,35 @@ from __future__ import annotations
 import sys
 
 from warrener.broker.base import Broker
-from warrener.config.dynamic import live
+from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
-from warrener.maintenance.remote_cleanup import CLEANER
-from warrener.runtime.service import serve_program
-from warrener.worker.failover import Keeper
-from warrener.worker.multi_kind import Several
-from warrener.worker.startup import JobsAway, run_worker, site_of
-from warrener_services.job_submission.executor import JobPerformer
-from warrener_services.job_submission.target_factory import JobsPlace
+from warrener.maintenance.remote_cleanup import CLEANUP_SERVER_MODULE
+from warrener.runtime.service import run_service
+from warrener.worker.failover import FailoverCoordinator
+from warrener.worker.multi_kind import MultiKindWorker
+from warrener.worker.startup import RemoteTargetOptions, get_site, run_worker
+from warrener_services.job_submission.executor import JobExecutor
+from warrener_services.job_submission.target_factory import TargetFactory
 
 
-async def run(settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:
+async def run(settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None) -> None:
     """Run until cancelled; one of `several` kinds shares their slots."""
-    async with JobsPlace(settings) as place:
-        target, kept_at = await place.target()
-        name, lease_s = place.worker, settings.lease.total_seconds()
-        away = JobsAway(
-            Keeper(kept_at, SystemClock(), name=name, host=settings.host, lease_s=lease_s) if kept_at else None,
-            place.way(program=CLEANER) if settings.jobs_at else None,
+    async with TargetFactory(settings) as factory:
+        target, failover_store = await factory.create_target()
+        name, lease_s = factory.worker, settings.lease.total_seconds()
+        remote = RemoteTargetOptions(
+            FailoverCoordinator(failover_store, SystemClock(), name=name, host=settings.host, lease_s=lease_s)
+            if failover_store
+            else None,
+            factory.build_connector(program=CLEANUP_SERVER_MODULE) if settings.jobs_at else None,
         )
-        performer = JobPerformer(
-            target, settings.secrets_folder, site=site_of(settings), worker=name,
-            carried=place.carried(target), keep_logs=lambda: live(settings).keep_logs,
+        executor = JobExecutor(
+            target, settings.secrets_dir, site=get_site(settings), worker=name,
+            stager=factory.create_stager(target), get_log_retention=lambda: get_effective_settings(settings).keep_logs,
         )  # fmt: skip
-        await run_worker(settings, broker, performer, apps=place.targets, several=several, away=away)
+        await run_worker(settings, broker, executor, apps=factory.targets, multi_worker=multi_worker, remote=remote)
 
 
 if __name__ == "__main__":
-    sys.exit(serve_program(run, name="job_submission"))
+    sys.exit(run_service(run, name="job_submission"))

@@ -14,85 +14,99 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.fs.job_files import Stamp, copied, described, inputs, matching, parent
-from warrener.fs.safe_io import entered, read_regular, replace_regular
-from warrener.fs.site import Site
-from warrener.fs.threads import in_thread
-from warrener.fs.work_directory import OwnFolder
-from warrener.messages.dispatches import Order
+from warrener.fs.job_files import StatSignature, collect_inputs, copy_files, expand_glob, hash_file, open_parent
+from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.fs.site import SiteLayout
+from warrener.fs.threads import run_in_thread
+from warrener.fs.work_directory import AttemptWorkDirectory
+from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import JobFile
 
 
-class Errands:
+class CacheAttemptRunner:
     """The errands at one site. A guest sees no folder of a run, so its work is never found in the cache."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: SiteLayout) -> None:
         self._site = site
-        self._digests: dict[Stamp, str] = {}
+        self._digests: dict[StatSignature, str] = {}
 
-    async def run(self, order: Order) -> Json:
+    async def run(self, dispatch: Dispatch) -> Json:
         """Run the errand of an order; raises TaskFailed."""
-        errand = order.body["errand"]
-        if order.run_site is not None and "digest" in errand:
+        request = dispatch.body["errand"]
+        if dispatch.run_site is not None and "digest" in request:
             return secrets.token_hex(16)
-        if order.run_site is not None:
-            raise TaskFailed(Cause.ERROR, "its run has its folder at another site")
-        if "digest" in errand:
+        if dispatch.run_site is not None:
+            raise TaskFailedError(FailureCause.ERROR, "its run has its folder at another site")
+        if "digest" in request:
             # The digest has to describe the inputs that the job will find, so earlier outputs are rolled back first.
-            await in_thread(OwnFolder(self._site.work, order.ref).begin, self._folder(order), order.iteration)
-            return await in_thread(lambda: self._digest(self._folder(order), errand["digest"], fast=errand["fast"]))
+            await run_in_thread(
+                AttemptWorkDirectory(self._site.work_dir, dispatch.ref).prepare,
+                self._get_run_dir(dispatch),
+                dispatch.iteration,
+            )
+            return await run_in_thread(
+                lambda: self._compute_digest(self._get_run_dir(dispatch), request["digest"], fast=request["fast"])
+            )
         try:
-            await self._fetch(order, errand)
-        except (OSError, TaskFailed) as error:
-            raise TaskFailed(Cause.ERROR, f"the outputs of run {errand['run']} are gone, or changed") from error
+            await self._copy_cached_outputs(dispatch, request)
+        except (OSError, TaskFailedError) as error:
+            raise TaskFailedError(
+                FailureCause.ERROR, f"the outputs of run {request['run']} are gone, or changed"
+            ) from error
         return None
 
-    async def mark(self, order: Order, outputs: Sequence[str]) -> None:
+    async def record_output_digest(self, dispatch: Dispatch, outputs: Sequence[str]) -> None:
         """Leave the digest of a job's outputs, once they are in its run's folder; without it, they are never a hit."""
 
-        def write(folder: Path) -> None:
-            with suppress(OSError, TaskFailed), entered(folder) as there:
-                replace_regular(
-                    there, _mark_of(folder, order.n, order.attempt).name, self._digest(folder, outputs).encode()
+        def write(directory: Path) -> None:
+            with suppress(OSError, TaskFailedError), open_directory(directory) as dir_fd:
+                write_atomically(
+                    dir_fd,
+                    _get_digest_path(directory, dispatch.n, dispatch.attempt).name,
+                    self._compute_digest(directory, outputs).encode(),
                 )
 
-        await in_thread(write, self._folder(order))
+        await run_in_thread(write, self._get_run_dir(dispatch))
 
-    async def _fetch(self, order: Order, errand: Json) -> None:
-        own, names = OwnFolder(self._site.work, order.ref), errand["fetch"]
-        theirs = self._site.run_folder(errand["run"], order.project)
-        expected = await in_thread(read_regular, _mark_of(theirs, errand["n"], errand["attempt"]), 100)
-        await in_thread(own.begin, self._folder(order), order.iteration)
-        pieces = copied(theirs, await in_thread(inputs, theirs, names), own.files)
-        while not await in_thread(lambda: next(pieces, True)):
+    async def _copy_cached_outputs(self, dispatch: Dispatch, request: Json) -> None:
+        work_dir, names = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), request["fetch"]
+        source_dir = self._site.get_run_dir(request["run"], dispatch.project)
+        expected = await run_in_thread(
+            read_regular_file, _get_digest_path(source_dir, request["n"], request["attempt"]), 100
+        )
+        await run_in_thread(work_dir.prepare, self._get_run_dir(dispatch), dispatch.iteration)
+        copy_steps = copy_files(source_dir, await run_in_thread(collect_inputs, source_dir, names), work_dir.files_dir)
+        while not await run_in_thread(lambda: next(copy_steps, True)):
             pass
-        if (await in_thread(self._digest, own.files, names)).encode() != expected:
+        if (await run_in_thread(self._compute_digest, work_dir.files_dir, names)).encode() != expected:
             raise OSError("its digest differs")
-        run = self._folder(order)
+        run = self._get_run_dir(dispatch)
         # The message does not name the job's inputs. Any file that is replaced could be one.
-        replaced = await in_thread(lambda: [name for name in names if matching(run, name)])
-        await in_thread(partial(own.move_outputs, names, run, inputs=replaced, iteration=order.iteration))
+        replaced = await run_in_thread(lambda: [name for name in names if expand_glob(run, name)])
+        await run_in_thread(partial(work_dir.commit_outputs, names, run, inputs=replaced, iteration=dispatch.iteration))
 
-    def _folder(self, order: Order) -> Path:
-        return self._site.run_folder(order.run, order.project)
+    def _get_run_dir(self, dispatch: Dispatch) -> Path:
+        return self._site.get_run_dir(dispatch.run, dispatch.project)
 
-    def _digest(self, folder: Path, names: Sequence[str], *, fast: bool = False) -> str:
+    def _compute_digest(self, directory: Path, names: Sequence[str], *, fast: bool = False) -> str:
         digest = hashlib.sha256()
-        for file in inputs(folder, names):
+        for file in collect_inputs(directory, names):
             content = (
-                _stamp(folder, file) if fast and file.kind == "file" else described(folder, file, self._digests).sha256
+                _get_file_stamp(directory, file)
+                if fast and file.kind == "file"
+                else hash_file(directory, file, self._digests).sha256
             )
             digest.update(ascii((file.name, file.kind, file.link, content)).encode())
         return digest.hexdigest()
 
 
-def _mark_of(run: Path, n: int, attempt: int) -> Path:
+def _get_digest_path(run: Path, n: int, attempt: int) -> Path:
     return run / f".cached-{n}-{attempt}"
 
 
-def _stamp(folder: Path, file: JobFile) -> str:
-    with parent(folder, file.name) as above:
-        found = os.stat(PurePosixPath(file.name).name, dir_fd=above, follow_symlinks=False)
+def _get_file_stamp(directory: Path, file: JobFile) -> str:
+    with open_parent(directory, file.name) as parent_fd:
+        found = os.stat(PurePosixPath(file.name).name, dir_fd=parent_fd, follow_symlinks=False)
     return f"{found.st_size} {found.st_mtime_ns}"

@@ -20,150 +20,173 @@ from time import monotonic
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
-from warrener.core.backoff import Pauses
-from warrener.core.errors import Cause, Refused, TaskFailed, in_short, plain_words
-from warrener.fs.cache import make_room
-from warrener.fs.code_package import MOST_BYTES, NOTE, files_in
-from warrener.fs.job_files import parent
-from warrener.fs.safe_io import append_regular, entered, read_regular, replace_regular, sync_disk
-from warrener.fs.threads import held, in_thread
-from warrener.messages.dispatches import PackAddress
-from warrener.scheduling.alerts import redacted
-from warrener_services.job_submission.progress import Tell
+from warrener.core.backoff import Backoff
+from warrener.core.errors import (
+    FailureCause,
+    InvalidRequestError,
+    TaskFailedError,
+    describe_error,
+    explain_connection_error,
+)
+from warrener.fs.cache import evict_files
+from warrener.fs.code_package import MAX_PACKAGE_BYTES, PACKAGE_MARKER_FILE, list_package_files
+from warrener.fs.job_files import open_parent
+from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, sync_filesystem, write_atomically
+from warrener.fs.threads import acquire_in_thread, run_in_thread
+from warrener.messages.dispatches import CodePackageAddress
+from warrener.scheduling.alerts import redact_secrets
+from warrener_services.job_submission.progress import WaitReporter
 
 if TYPE_CHECKING:
     import httpx
 
-_CACHE_BYTES = 16 * MOST_BYTES
-_PATIENCE_S = 300.0
-_AT_ONCE = 2
+_CACHE_BYTES = 16 * MAX_PACKAGE_BYTES
+_TIMEOUT_S = 300.0
+_MAX_CONCURRENT_PACKAGES = 2
 """So many packs are in memory at a time."""
 
 
-class JobCode:
+class CodePackageFetcher:
     """The packs of one worker. `gateway`: its URL; `patience_s`: how long a job waits for a gateway that is away."""
 
-    def __init__(self, cache: Path, gateway: str, patience_s: float = _PATIENCE_S) -> None:
-        self._cache, self._gateway, self._patience_s = cache, gateway, patience_s
-        self._room = asyncio.Semaphore(_AT_ONCE)
-        self._turns = WeakValueDictionary[str, asyncio.Lock]()
+    def __init__(self, cache: Path, gateway: str, timeout_s: float = _TIMEOUT_S) -> None:
+        self._cache, self._gateway, self._timeout_s = cache, gateway, timeout_s
+        self._semaphore = asyncio.Semaphore(_MAX_CONCURRENT_PACKAGES)
+        self._locks = WeakValueDictionary[str, asyncio.Lock]()
 
-    async def bring(self, digest: str, address: PackAddress | None, tell: Tell, folder: Path) -> Sequence[str]:
+    async def install(
+        self, digest: str, address: CodePackageAddress | None, report_wait: WaitReporter, directory: Path
+    ) -> Sequence[str]:
         """Let the files of a pack be in a folder, and return their names; raises TaskFailed."""
-        until_s, pauses = monotonic() + self._patience_s, Pauses(longest_s=10.0)
+        until_s, backoff = monotonic() + self._timeout_s, Backoff(max_s=10.0)
         while True:
             try:
-                return await self._bring(digest, address, folder)
+                return await self._install_once(digest, address, directory)
             except ConnectionError as error:
-                says = f"no gateway answers at {redacted(self._gateway)} ({error}); see WARRENER_GATEWAY of its worker"
+                message = (
+                    f"no gateway answers at {redact_secrets(self._gateway)} ({error}); "
+                    "see WARRENER_GATEWAY of its worker"
+                )
                 if monotonic() >= until_s:
-                    raise TaskFailed(Cause.STAGE, f"its code cannot be fetched: {says}") from error
-                tell(f"waits for its code: {says}")
-                await pauses.rest()
-                tell("")
-            except (OSError, Refused) as error:
-                raise TaskFailed(Cause.STAGE, f"its code {digest[:12]} cannot be brought: {error}") from error
+                    raise TaskFailedError(FailureCause.STAGE, f"its code cannot be fetched: {message}") from error
+                report_wait(f"waits for its code: {message}")
+                await backoff.wait()
+                report_wait("")
+            except (OSError, InvalidRequestError) as error:
+                raise TaskFailedError(
+                    FailureCause.STAGE, f"its code {digest[:12]} cannot be brought: {error}"
+                ) from error
 
-    async def _bring(self, digest: str, address: PackAddress | None, folder: Path) -> Sequence[str]:
-        there, names = await in_thread(_noted, folder)
-        if there == digest:
+    async def _install_once(self, digest: str, address: CodePackageAddress | None, directory: Path) -> Sequence[str]:
+        installed, names = await run_in_thread(_read_manifest, directory)
+        if installed == digest:
             return names
-        async with self._turns.setdefault(digest, asyncio.Lock()), _alone_in(folder) as note, self._room:
-            there, names = await in_thread(_noted, folder)
-            if there == digest:
+        async with (
+            self._locks.setdefault(digest, asyncio.Lock()),
+            _lock_manifest(directory) as manifest_fd,
+            self._semaphore,
+        ):
+            installed, names = await run_in_thread(_read_manifest, directory)
+            if installed == digest:
                 return names
-            if (content := await in_thread(self._kept, digest)) is None:
-                content = await self._fetch(digest, address)
-                await in_thread(self._keep, digest, content)
-            return await in_thread(_unpack, digest, content, folder, note, names)
+            if (content := await run_in_thread(self._read_cached, digest)) is None:
+                content = await self._download(digest, address)
+                await run_in_thread(self._verify_and_cache, digest, content)
+            return await run_in_thread(_unpack, digest, content, directory, manifest_fd, names)
 
-    def _kept(self, digest: str) -> bytes | None:
+    def _read_cached(self, digest: str) -> bytes | None:
         with suppress(OSError):
-            content = read_regular(self._cache / digest, MOST_BYTES)
+            content = read_regular_file(self._cache / digest, MAX_PACKAGE_BYTES)
             if hashlib.sha256(content).hexdigest() == digest:
                 return content
         return None
 
-    def _keep(self, digest: str, content: bytes) -> None:
+    def _verify_and_cache(self, digest: str, content: bytes) -> None:
         if hashlib.sha256(content).hexdigest() != digest:
-            raise Refused(f"{redacted(self._gateway)} has sent other bytes than its digest says")
+            raise InvalidRequestError(f"{redact_secrets(self._gateway)} has sent other bytes than its digest says")
         with suppress(OSError):  # the next run fetches it again
             self._cache.mkdir(mode=0o700, parents=True, exist_ok=True)
-            make_room(self._cache, len(content), _CACHE_BYTES)
-            with entered(self._cache) as cache:
-                replace_regular(cache, digest, content)
+            evict_files(self._cache, len(content), _CACHE_BYTES)
+            with open_directory(self._cache) as cache:
+                write_atomically(cache, digest, content)
 
-    async def _fetch(self, digest: str, address: PackAddress | None) -> bytes:
+    async def _download(self, digest: str, address: CodePackageAddress | None) -> bytes:
         import httpx
 
         if address is None:
-            raise Refused("the gateway does not have it; send it by `warrener rerun RUN --with FILE --folder FOLDER`")
+            raise InvalidRequestError(
+                "the gateway does not have it; send it by `warrener rerun RUN --with FILE --folder FOLDER`"
+            )
         socket = self._gateway.removeprefix("unix:") if self._gateway.startswith("unix:") else None
         base = "http://warrener" if socket else self._gateway.rstrip("/")
         transport = httpx.AsyncHTTPTransport(uds=socket, verify=base.startswith("https:"))
-        proof, content = address.model_dump(exclude={"pieces"}), bytearray()
+        params, content = address.model_dump(exclude={"pieces"}), bytearray()
         try:
-            async with httpx.AsyncClient(transport=transport, params=proof, timeout=30, trust_env=False) as http:
+            async with httpx.AsyncClient(transport=transport, params=params, timeout=30, trust_env=False) as http:
                 for n in range(address.pieces):
-                    await _add_piece(http, f"{base}/packs/{digest}/pieces/{n}", content)
+                    await _download_chunk(http, f"{base}/packs/{digest}/pieces/{n}", content)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
-            raise ConnectionError(plain_words(in_short(error))) from None
+            raise ConnectionError(explain_connection_error(describe_error(error))) from None
         return bytes(content)
 
 
-async def _add_piece(http: httpx.AsyncClient, url: str, content: bytearray) -> None:
+async def _download_chunk(http: httpx.AsyncClient, url: str, content: bytearray) -> None:
     """Fetch one piece, by a connection of its own: a busy gateway closes those that stay without a token."""
-    async with http.stream("GET", url, headers={"Connection": "close", "Accept-Encoding": "identity"}) as answer:
-        if answer.is_server_error or answer.status_code == HTTPStatus.TOO_MANY_REQUESTS:
+    async with http.stream("GET", url, headers={"Connection": "close", "Accept-Encoding": "identity"}) as response:
+        if response.is_server_error or response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
             raise ConnectionError("it is busy, or without its database")
-        if not answer.is_success:
-            raise Refused(f"the gateway answers {answer.status_code}; see WARRENER_GATEWAY of its worker, and retry")
-        async for part in answer.aiter_raw():
+        if not response.is_success:
+            raise InvalidRequestError(
+                f"the gateway answers {response.status_code}; see WARRENER_GATEWAY of its worker, and retry"
+            )
+        async for part in response.aiter_raw():
             content += part
-            if len(content) > MOST_BYTES:
-                raise Refused("the gateway has sent more bytes than a pack has")
+            if len(content) > MAX_PACKAGE_BYTES:
+                raise InvalidRequestError("the gateway has sent more bytes than a pack has")
 
 
 @asynccontextmanager
-async def _alone_in(folder: Path) -> AsyncIterator[int]:
+async def _lock_manifest(directory: Path) -> AsyncIterator[int]:
     """Lend the descriptor of a folder's note, while other workers of the site wait."""
-    until_s, pauses = monotonic() + _PATIENCE_S, Pauses(first_s=0.05)
-    async with held(partial(_open_note, folder), os.close) as note:
+    until_s, backoff = monotonic() + _TIMEOUT_S, Backoff(initial_s=0.05)
+    async with acquire_in_thread(partial(_open_manifest, directory), os.close) as manifest_fd:
         while True:
             with suppress(BlockingIOError):
-                await in_thread(fcntl.flock, note, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                await run_in_thread(fcntl.flock, manifest_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 break
             if monotonic() > until_s:
-                raise Refused(f"another process keeps {folder / NOTE} locked")
-            await pauses.rest()
-        yield note
+                raise InvalidRequestError(f"another process keeps {directory / PACKAGE_MARKER_FILE} locked")
+            await backoff.wait()
+        yield manifest_fd
 
 
-def _open_note(folder: Path) -> int:
-    with parent(folder, NOTE, create=True) as above:
-        return append_regular(NOTE, folder=above)
+def _open_manifest(directory: Path) -> int:
+    with open_parent(directory, PACKAGE_MARKER_FILE, create=True) as parent_fd:
+        return open_for_append(PACKAGE_MARKER_FILE, dir_fd=parent_fd)
 
 
-def _noted(folder: Path) -> tuple[str, list[str]]:
+def _read_manifest(directory: Path) -> tuple[str, list[str]]:
     """Return the digest and the files of the pack that was unpacked in a folder."""
     try:
-        digest, *names = map(str, json.loads(read_regular(folder / NOTE, MOST_BYTES // 8)))
+        digest, *names = map(
+            str, json.loads(read_regular_file(directory / PACKAGE_MARKER_FILE, MAX_PACKAGE_BYTES // 8))
+        )
     except (OSError, ValueError, TypeError, RecursionError):
         return "", []
     return digest, names
 
 
-def _unpack(digest: str, content: bytes, folder: Path, note: int, earlier: Sequence[str]) -> list[str]:
+def _unpack(digest: str, content: bytes, directory: Path, manifest_fd: int, previous_names: Sequence[str]) -> list[str]:
     """Write the files of a pack in place of those of an earlier one. The note comes last, so a crash does no harm."""
-    files = files_in(content)
+    files = list_package_files(content)
     names = [file.name for file in files]
-    os.ftruncate(note, 0)
-    for name in {*earlier}.difference(names):
-        with suppress(OSError), parent(folder, name) as above:
-            os.unlink(Path(name).name, dir_fd=above)
+    os.ftruncate(manifest_fd, 0)
+    for name in {*previous_names}.difference(names):
+        with suppress(OSError), open_parent(directory, name) as parent_fd:
+            os.unlink(Path(name).name, dir_fd=parent_fd)
     for file in files:
-        with parent(folder, file.name, create=True) as above:
-            replace_regular(above, Path(file.name).name, bytes(file.content), mode=file.mode)
-    sync_disk(note)
-    os.write(note, json.dumps([digest, *names]).encode())
+        with open_parent(directory, file.name, create=True) as parent_fd:
+            write_atomically(parent_fd, Path(file.name).name, bytes(file.content), mode=file.mode)
+    sync_filesystem(manifest_fd)
+    os.write(manifest_fd, json.dumps([digest, *names]).encode())
     return names

@@ -19,209 +19,264 @@ from weakref import WeakValueDictionary
 
 from pydantic import NonNegativeInt, TypeAdapter
 
-from warrener.core.backoff import Pauses
-from warrener.core.errors import Cause, TaskFailed, Unavailable
+from warrener.core.backoff import Backoff
+from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import MOST_FILES, asked_for, found, inputs
-from warrener.fs.site import Site
-from warrener.fs.threads import in_thread
-from warrener.fs.work_directory import OwnFolder
-from warrener.messages.dispatches import Order
-from warrener.targets.base import JobFile, NoRoom
-from warrener.targets.remote.channel import understood
-from warrener.targets.remote.file_cache import CachedFiles, fetch
-from warrener_services.job_submission.progress import Tell, Travel
-from warrener_services.job_submission.remote_site import PIECES_AT_ONCE, Guest, OtherSite, Register
+from warrener.fs.job_files import MAX_JOB_FILES, collect_files, collect_inputs, validate_remote_files
+from warrener.fs.site import SiteLayout
+from warrener.fs.threads import run_in_thread
+from warrener.fs.work_directory import AttemptWorkDirectory
+from warrener.messages.dispatches import Dispatch
+from warrener.targets.base import DiskFullError, JobFile
+from warrener.targets.remote.channel import translate_protocol_errors
+from warrener.targets.remote.file_cache import JobFileCache, read_file_chunk
+from warrener_services.job_submission.progress import TransferProgress, WaitReporter
+from warrener_services.job_submission.remote_site import (
+    MAX_CONCURRENT_CHUNKS,
+    CrossSiteJob,
+    CrossSiteJobRegistry,
+    RemoteSiteClient,
+)
 
 T = TypeVar("T")
-_FILES = TypeAdapter(list[JobFile])
-_ARRIVED = TypeAdapter(dict[str, NonNegativeInt])
+_FILES_ADAPTER = TypeAdapter(list[JobFile])
+_RECEIVED_BYTES_ADAPTER = TypeAdapter(dict[str, NonNegativeInt])
 _SHA256 = re.compile(r"[0-9a-f]{64}")
-_PIECE_BYTES = 1024 * 1024
-_ROUNDS = 3
+_CHUNK_BYTES = 1024 * 1024
+_MAX_TRANSFER_ROUNDS = 3
 """How often missing files travel: a cached one may be damaged, or the part that an earlier life has left."""
-_LONGEST_PAUSE_S = 20.0
+_MAX_BACKOFF_S = 20.0
 
 
-class Guests:
+class CrossSiteFileStager:
     """The files of a worker's guests. `folder` is below the own folder of an attempt at this site.
 
     While the other site is out of reach, or a disk is full, the methods wait. They raise TaskFailed and OSError.
     """
 
-    def __init__(self, site: Site, worker: str, sites: Mapping[str, OtherSite], cache_bytes: int) -> None:
-        self._work, self._sites, self._cache = site.work, sites, CachedFiles(site.inputs, worker, cache_bytes)
-        self._register = Register(site.guests / worker, sites)
+    def __init__(self, site: SiteLayout, worker: str, sites: Mapping[str, RemoteSiteClient], cache_bytes: int) -> None:
+        self._work, self._sites, self._cache = (
+            site.work_dir,
+            sites,
+            JobFileCache(site.input_cache_dir, worker, cache_bytes),
+        )
+        self._registry = CrossSiteJobRegistry(site.cross_site_dir / worker, sites)
         self._moving: set[AttemptRef] = set()
         """The guests whose outputs may have moved, without an answer that says so."""
-        self._flights = WeakValueDictionary[str, asyncio.Lock]()
-        self._threads = ThreadPoolExecutor(2 * PIECES_AT_ONCE, "guests")
+        self._download_locks = WeakValueDictionary[str, asyncio.Lock]()
+        self._threads = ThreadPoolExecutor(2 * MAX_CONCURRENT_CHUNKS, "guests")
         """Their own: a file may take hours, and other jobs need the common ones."""
 
-    async def recover(self, kept: Collection[AttemptRef]) -> None:
+    async def recover(self, active: Collection[AttemptRef]) -> None:
         """Give back what the guests of earlier lives hold, but for those that go on."""
         if self._sites:
-            await self._register.load()
-        for ref in self._register.guests.keys() - set(kept):
-            await self._leave(ref, wait=False)
+            await self._registry.load()
+        for ref in self._registry.jobs.keys() - set(active):
+            await self._release(ref, wait=False)
 
-    async def bring(self, order: Order, names: Sequence[str], folder: Path, tell: Tell) -> None:
+    async def stage_inputs(
+        self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
+    ) -> None:
         """Let the inputs be in a folder."""
-        guest = await self._admit(order)
-        await self._patiently(order, partial(self._bring, guest, names, folder, tell, order.iteration), tell)
-        await self._aside(inputs, folder, names)  # the other site could leave one out, or send a link to anywhere
+        job = await self._register_job(dispatch)
+        await self._retry_while_unavailable(
+            dispatch,
+            partial(self._download_inputs, job, names, directory, report_wait, dispatch.iteration),
+            report_wait,
+        )
+        await self._run_in_pool(
+            collect_inputs, directory, names
+        )  # the other site could leave one out, or send a link to anywhere
 
-    async def deliver(self, order: Order, names: Sequence[str], folder: Path, tell: Tell) -> None:
+    async def deliver_outputs(
+        self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
+    ) -> None:
         """Let the outputs in a folder appear in that of the run. The cache keeps them for further guests."""
-        guest = await self._admit(order)
-        await self._aside(_refuse_holes, folder, names)
-        files = await self._aside(self._cache.keep, folder, names)
-        move = (names, order.body.get("inputs", ()), order.iteration)
-        await self._patiently(order, partial(self._deliver, guest, files, folder, tell, move), tell)
+        job = await self._register_job(dispatch)
+        await self._run_in_pool(_reject_oversized_sparse, directory, names)
+        files = await self._run_in_pool(self._cache.cache_outputs, directory, names)
+        move = (names, dispatch.body.get("inputs", ()), dispatch.iteration)
+        await self._retry_while_unavailable(
+            dispatch, partial(self._upload_outputs, job, files, directory, report_wait, move), report_wait
+        )
 
-    async def undo(self, ref: AttemptRef) -> None:
+    async def roll_back(self, ref: AttemptRef) -> None:
         """Take back the outputs of an attempt that ends without success while they move."""
         if ref in self._moving:
-            await self._leave(ref, wait=True)
+            await self._release(ref, wait=True)
 
-    async def forget(self, ref: AttemptRef) -> None:
+    async def clean_up(self, ref: AttemptRef) -> None:
         """Give back what an attempt holds at both sites, if it is a guest."""
-        if ref in self._register.guests:
-            await self._leave(ref, wait=True)
+        if ref in self._registry.jobs:
+            await self._release(ref, wait=True)
 
     def close(self) -> None:
-        self._register.close()
+        self._registry.close()
 
-    async def _leave(self, ref: AttemptRef, *, wait: bool) -> None:
-        self._threads.submit(self._cache.remove, OwnFolder(self._work, ref).folder)  # it waits for a copy under way
-        await self._register.leave(ref, with_outputs=ref in self._moving, wait=wait)
+    async def _release(self, ref: AttemptRef, *, wait: bool) -> None:
+        self._threads.submit(
+            self._cache.remove, AttemptWorkDirectory(self._work, ref).directory
+        )  # it waits for a copy under way
+        await self._registry.release(ref, with_outputs=ref in self._moving, wait=wait)
         self._moving.discard(ref)
 
-    async def _admit(self, order: Order) -> Guest:
+    async def _register_job(self, dispatch: Dispatch) -> CrossSiteJob:
         """Enter a guest; raises TaskFailed without a way to the site of its run."""
-        assert order.run_site is not None
-        if (name := order.run_site.name) not in self._sites:
-            raise TaskFailed(
-                Cause.REFUSED,
+        assert dispatch.run_site is not None
+        if (name := dispatch.run_site.name) not in self._sites:
+            raise TaskFailedError(
+                FailureCause.REFUSED,
                 f"its run has its folder at site {name}, and this worker does not share it; if that is the right site,"
                 f" give the worker WARRENER_OTHER_SITES={name}=ssh://HOST/FOLDER, with the WARRENER_SITE_ROOT there",
             )
-        await self._register.enter(guest := Guest(order.ref, order.project, name))
-        return guest
+        await self._registry.add(job := CrossSiteJob(dispatch.ref, dispatch.project, name))
+        return job
 
-    async def _aside(self, work: Callable[..., T], *given: Any) -> T:
+    async def _run_in_pool(self, function: Callable[..., T], *args: Any) -> T:
         """Wait for the disk. After a cancel, the work goes on to its end."""
-        return await asyncio.get_running_loop().run_in_executor(self._threads, work, *given)
+        return await asyncio.get_running_loop().run_in_executor(self._threads, function, *args)
 
-    async def _patiently(self, order: Order, work: Callable[[], Awaitable[None]], tell: Tell) -> None:
-        assert order.run_site is not None
-        site, patience_s = self._sites[order.run_site.name], order.run_site.patience_s
-        pauses, began_s = Pauses(longest_s=_LONGEST_PAUSE_S), time.monotonic()
-        tell(f"its files are compared with those at site {site.name}")
+    async def _retry_while_unavailable(
+        self, dispatch: Dispatch, operation: Callable[[], Awaitable[None]], report_wait: WaitReporter
+    ) -> None:
+        assert dispatch.run_site is not None
+        site, timeout_s = self._sites[dispatch.run_site.name], dispatch.run_site.patience_s
+        backoff, started_s = Backoff(max_s=_MAX_BACKOFF_S), time.monotonic()
+        report_wait(f"its files are compared with those at site {site.name}")
         while True:
             try:
-                if not (await site.folder_id()).endswith(order.run_site.folder):
-                    says = f"the run has another folder at site {site.name} than WARRENER_OTHER_SITES leads to"
-                    raise TaskFailed(Cause.REFUSED, says)
-                return await work()
-            except NoRoom as error:
-                tell(f"waits for room: {error}")
-            except Unavailable as error:
-                self._cache.release(OwnFolder(self._work, order.ref).folder)
-                is_long = patience_s is not None and time.monotonic() - max(began_s, site.answered_s) >= patience_s
-                if is_long and order.ref not in self._moving:  # or the next attempt could begin with our outputs
-                    says = f"site {site.name} has the files of its run, and was out of reach for {patience_s:g} s"
-                    raise TaskFailed(Cause.LOST, f"{says}: {error}") from error
-                tell(f"waits for site {site.name} (see the worker's log): {error}")
-            await pauses.rest()
+                if not (await site.get_site_dir_id()).endswith(dispatch.run_site.folder):
+                    message = f"the run has another folder at site {site.name} than WARRENER_OTHER_SITES leads to"
+                    raise TaskFailedError(FailureCause.REFUSED, message)
+                return await operation()
+            except DiskFullError as error:
+                report_wait(f"waits for room: {error}")
+            except UnavailableError as error:
+                self._cache.release(AttemptWorkDirectory(self._work, dispatch.ref).directory)
+                timed_out = (
+                    timeout_s is not None and time.monotonic() - max(started_s, site.last_response_s) >= timeout_s
+                )
+                if timed_out and dispatch.ref not in self._moving:  # or the next attempt could begin with our outputs
+                    message = f"site {site.name} has the files of its run, and was out of reach for {timeout_s:g} s"
+                    raise TaskFailedError(FailureCause.LOST, f"{message}: {error}") from error
+                report_wait(f"waits for site {site.name} (see the worker's log): {error}")
+            await backoff.wait()
 
-    async def _bring(self, guest: Guest, names: Sequence[str], folder: Path, tell: Tell, iteration: int) -> None:
-        files = await self._aside(_offered, await self._sites[guest.site].step("begin", guest, names, iteration), names)
+    async def _download_inputs(
+        self, job: CrossSiteJob, names: Sequence[str], directory: Path, report_wait: WaitReporter, iteration: int
+    ) -> None:
+        files = await self._run_in_pool(
+            _parse_offered_inputs, await self._sites[job.site].run_step("begin", job, names, iteration), names
+        )
         by_digest = {file.sha256: file for file in files if file.kind == "file"}
         rounds = 0
-        while missing := [by_digest[one] for one in await self._aside(self._cache.fill, folder, files)]:
-            travel = Travel(f"its inputs travel from site {guest.site}", missing, tell)
-            await _each(missing, partial(self._fetch, guest, folder, travel), rounds := rounds + 1)
+        while missing := [
+            by_digest[digest] for digest in await self._run_in_pool(self._cache.fill_from_cache, directory, files)
+        ]:
+            progress = TransferProgress(f"its inputs travel from site {job.site}", missing, report_wait)
+            await _transfer_concurrently(
+                missing, partial(self._download_file, job, directory, progress), rounds := rounds + 1
+            )
 
-    async def _fetch(self, guest: Guest, folder: Path, travel: Travel, file: JobFile) -> None:
-        site = self._sites[guest.site]
-        async with self._flights.setdefault(file.sha256, asyncio.Lock()):
-            if (arrived := await in_thread(self._cache.arrived, folder, file.sha256)) is None:
+    async def _download_file(
+        self, job: CrossSiteJob, directory: Path, progress: TransferProgress, file: JobFile
+    ) -> None:
+        site = self._sites[job.site]
+        async with self._download_locks.setdefault(file.sha256, asyncio.Lock()):
+            if (arrived := await run_in_thread(self._cache.get_received_bytes, directory, file.sha256)) is None:
                 return
-            for at in _places(arrived, file):
-                most = max(0, min(_PIECE_BYTES, file.size_bytes - at))
-                async with site.pieces:
-                    said = await site.step("read", guest, file.name, at, most)
-                    with understood():
-                        piece = b64decode(said)[:most]
-                    await self._aside(self._cache.write, folder, file.sha256, at, piece)
-                if len(piece) < most:
+            for at in _get_chunk_offsets(arrived, file):
+                length = max(0, min(_CHUNK_BYTES, file.size_bytes - at))
+                async with site.chunk_semaphore:
+                    response = await site.run_step("read", job, file.name, at, length)
+                    with translate_protocol_errors():
+                        chunk = b64decode(response)[:length]
+                    await self._run_in_pool(self._cache.write, directory, file.sha256, at, chunk)
+                if len(chunk) < length:
                     break
-                travel.reach(file, at + most)
-            await self._aside(self._cache.finish, folder, file.sha256)
+                progress.update(file, at + length)
+            await self._run_in_pool(self._cache.finish, directory, file.sha256)
 
-    async def _deliver(
-        self, guest: Guest, files: Sequence[JobFile], folder: Path, tell: Tell, move: Sequence[object]
+    async def _upload_outputs(
+        self,
+        job: CrossSiteJob,
+        files: Sequence[JobFile],
+        directory: Path,
+        report_wait: WaitReporter,
+        move: Sequence[object],
     ) -> None:
-        site, rounds = self._sites[guest.site], 0
-        while missing := _expected(await site.step("expect", guest, files), files):
-            travel = Travel(f"its outputs travel to site {site.name}", missing, tell)
-            await _each(missing, partial(self._send, guest, folder, travel, missing), rounds := rounds + 1)
-        self._moving.add(guest.ref)
-        await site.step("move", guest, *move)
-        self._moving.discard(guest.ref)
+        site, rounds = self._sites[job.site], 0
+        while missing := _parse_missing_outputs(await site.run_step("expect", job, files), files):
+            progress = TransferProgress(f"its outputs travel to site {site.name}", missing, report_wait)
+            await _transfer_concurrently(
+                missing, partial(self._upload_file, job, directory, progress, missing), rounds := rounds + 1
+            )
+        self._moving.add(job.ref)
+        await site.run_step("move", job, *move)
+        self._moving.discard(job.ref)
 
-    async def _send(
-        self, guest: Guest, folder: Path, travel: Travel, arrived: Mapping[JobFile, int], file: JobFile
+    async def _upload_file(
+        self,
+        job: CrossSiteJob,
+        directory: Path,
+        progress: TransferProgress,
+        arrived: Mapping[JobFile, int],
+        file: JobFile,
     ) -> None:
-        site = self._sites[guest.site]
-        for at in _places(arrived[file], file):
-            async with site.pieces:
-                piece = await self._aside(fetch, folder, file.name, at, _PIECE_BYTES)
-                await site.step("write", guest, file, at, b64encode(piece).decode())
-            travel.reach(file, at + len(piece))
+        site = self._sites[job.site]
+        for at in _get_chunk_offsets(arrived[file], file):
+            async with site.chunk_semaphore:
+                chunk = await self._run_in_pool(read_file_chunk, directory, file.name, at, _CHUNK_BYTES)
+                await site.run_step("write", job, file, at, b64encode(chunk).decode())
+            progress.update(file, at + len(chunk))
 
 
-async def _each(files: Collection[JobFile], carry: Callable[[JobFile], Awaitable[None]], rounds: int) -> None:
+async def _transfer_concurrently(
+    files: Collection[JobFile], transfer: Callable[[JobFile], Awaitable[None]], rounds: int
+) -> None:
     """Carry several files at a time, as each waits for the other site; raises the first error."""
-    left = iter(files)
-    if rounds > _ROUNDS:
-        raise OSError(f"{next(left).name} has arrived damaged, or has changed meanwhile")
+    remaining = iter(files)
+    if rounds > _MAX_TRANSFER_ROUNDS:
+        raise OSError(f"{next(remaining).name} has arrived damaged, or has changed meanwhile")
 
-    async def carry_some() -> None:
-        for file in left:
-            await carry(file)
+    async def transfer_remaining() -> None:
+        for file in remaining:
+            await transfer(file)
 
-    carrying = [asyncio.create_task(carry_some()) for _ in range(min(len(files), PIECES_AT_ONCE))]
+    tasks = [asyncio.create_task(transfer_remaining()) for _ in range(min(len(files), MAX_CONCURRENT_CHUNKS))]
     try:
-        await asyncio.gather(*carrying)
+        await asyncio.gather(*tasks)
     finally:
-        for task in carrying:
+        for task in tasks:
             task.cancel()
 
 
-def _refuse_holes(folder: Path, names: Sequence[str]) -> None:
+def _reject_oversized_sparse(directory: Path, names: Sequence[str]) -> None:
     """Raise OSError for outputs that are larger than their disk: their holes would be read, and travel, as zeros."""
-    if 0 < shutil.disk_usage(folder).total < sum(file.size_bytes for file in found(folder, names).values()):
+    if (
+        0
+        < shutil.disk_usage(directory).total
+        < sum(file.size_bytes for file in collect_files(directory, names).values())
+    ):
         raise OSError("with their holes, they are larger than the whole disk; pack them by tar --sparse")
 
 
-def _expected(said: object, files: Sequence[JobFile]) -> Mapping[JobFile, int]:
+def _parse_missing_outputs(response: object, files: Sequence[JobFile]) -> Mapping[JobFile, int]:
     """Read which outputs another site lacks, and how many bytes of each it has."""
-    with understood():
-        arrived = _ARRIVED.validate_python(said)
+    with translate_protocol_errors():
+        arrived = _RECEIVED_BYTES_ADAPTER.validate_python(response)
     return {file: min(arrived[file.name], file.size_bytes) for file in files if file.name in arrived}
 
 
-def _places(arrived: int, file: JobFile) -> range:
+def _get_chunk_offsets(arrived: int, file: JobFile) -> range:
     """Return where the missing pieces of a file begin; at least one, which may be empty."""
-    return range(arrived, max(arrived + 1, file.size_bytes), _PIECE_BYTES)
+    return range(arrived, max(arrived + 1, file.size_bytes), _CHUNK_BYTES)
 
 
-def _offered(said: Any, names: Sequence[str]) -> Sequence[JobFile]:
+def _parse_offered_inputs(response: Any, names: Sequence[str]) -> Sequence[JobFile]:
     """Read the inputs that another site offers. Their digests become names in the cache."""
-    with understood():
-        files = asked_for(_FILES.validate_python(said[: MOST_FILES + 1]), names)
+    with translate_protocol_errors():
+        files = validate_remote_files(_FILES_ADAPTER.validate_python(response[: MAX_JOB_FILES + 1]), names)
         if any(file.kind == "file" and (file.size_bytes < 0 or not _SHA256.fullmatch(file.sha256)) for file in files):
-            raise ValueError(said)
+            raise ValueError(response)
     return files

@@ -15,57 +15,57 @@ from typing import Any, Literal, TypeVar
 
 import structlog
 
-from warrener.core.errors import Cause, TaskFailed, Unavailable
-from warrener.core.ids import AttemptRef, BootId, WorkerName
+from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
+from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
-from warrener.messages.dispatches import Order
-from warrener.messages.reports import WholeLog
-from warrener.messages.usage import Asked, Used
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.reports import FullLogPage
+from warrener.messages.usage import RequestedResources, ResourceUsage
 from warrener.runtime.crash_points import crash_point
-from warrener.scheduling.progress import Reached
+from warrener.scheduling.progress import ProgressPoint
 from warrener.targets.base import (
-    NEVER_BEGAN,
-    Ended,
+    NEVER_STARTED,
     Job,
-    Leased,
-    Lost,
-    OutOfReach,
-    Postponed,
-    Recorded,
-    Started,
+    JobFinished,
+    JobHandle,
+    JobLost,
+    JobOutputReader,
+    JobPostponed,
+    LeaseEnforcingTarget,
     Target,
+    TargetUnreachable,
 )
-from warrener.worker.attempt_runner import unheard
+from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import Assignment
-from warrener.workflow.spec.data import CACHED_VARIABLE
-from warrener.workflow.spec.kinds import JobSection
-from warrener_services.job_submission.cache_attempts import Errands
-from warrener_services.job_submission.file_stager import Carried
-from warrener_services.job_submission.launch import clean_surroundings, make_job, with_reason
-from warrener_services.job_submission.logs import JobLog, WholeLogs
-from warrener_services.job_submission.outcome import decide, output_of
-from warrener_services.job_submission.poller import Watch
-from warrener_services.job_submission.progress import JobProgress, tell_wait
-from warrener_services.job_submission.redaction import Redaction
+from warrener.workflow.spec.data import CACHED_ENV_VAR
+from warrener.workflow.spec.kinds import JobSpec
+from warrener_services.job_submission.cache_attempts import CacheAttemptRunner
+from warrener_services.job_submission.file_stager import JobFileStager
+from warrener_services.job_submission.launch import build_job, extract_setup_error, get_base_env
+from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
+from warrener_services.job_submission.outcome import get_job_output, select_deciding_step
+from warrener_services.job_submission.poller import JobStatusPoller
+from warrener_services.job_submission.progress import JobProgressTracker, report_wait
+from warrener_services.job_submission.redaction import SecretRedactor
 
 log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
-LOOK_S = 0.3
+LOG_POLL_INTERVAL_S = 0.3
 """How often the streams of a running job are looked at for its live log."""
-AT_ONCE = 100
+FULL_RATE_JOB_COUNT = 100
 """With more running jobs than these, each is looked at less often, so that the looks cost no more."""
-MOST_STARTS = 1000
+MAX_CONCURRENT_STARTS = 1000
 """So many new jobs are on their way to the target at a time: two full arrays. A start takes more memory than a wait,
 on both hosts, and Python gives little of it back."""
-_MOST_MADE = 100
+_MAX_CONCURRENT_BUILDS = 100
 _NO_JOB = Job((), Path())
-_NO_SECRETS = Redaction(())
+_NO_SECRETS = SecretRedactor(())
 
 
-class JobPerformer:
+class JobExecutor:
     """Performs tasks of the kind `job` on one target.
 
     `worker` stands in each note: workers of one site share the folder of attempts, and each recovers its own.
@@ -73,352 +73,375 @@ class JobPerformer:
     Jobs at this site get PATH, HOME, LANG and TMPDIR of this program; jobs elsewhere get those of their host.
     """
 
-    kind = Kind.JOB
+    kind = TaskKind.JOB
 
     def __init__(
         self,
         target: Target,
-        secrets_folder: Path,
+        secrets_dir: Path,
         *,
-        site: Site,
+        site: SiteLayout,
         worker: WorkerName,
-        carried: Carried | None = None,
-        keep_logs: Callable[[], timedelta] = lambda: timedelta(days=1),
+        stager: JobFileStager | None = None,
+        get_log_retention: Callable[[], timedelta] = lambda: timedelta(days=1),
     ) -> None:
         self._target = target
-        self.leased = isinstance(target, Leased)
-        self._watch = Watch(target)
-        self._carried = carried or Carried(target, site)
-        runs = self._carried.there
-        self._secrets = secrets_folder
-        self._site, self._runs = site, runs
-        self._worker, self._errands = worker, Errands(site)
-        self._surroundings = clean_surroundings() if runs is None else {}
-        self._started: dict[AttemptRef, Started] = {}
-        self._redactions: dict[AttemptRef, Redaction] = {}
-        self._starts, self._making = asyncio.Semaphore(MOST_STARTS), asyncio.Semaphore(_MOST_MADE)
-        self._whole_logs = WholeLogs(site.printed, keep_logs)
-        self._readers = None if runs is None else ThreadPoolExecutor(thread_name_prefix="reading")
+        self.enforces_lease = isinstance(target, LeaseEnforcingTarget)
+        self._poller = JobStatusPoller(target)
+        self._stager = stager or JobFileStager(target, site)
+        remote_site = self._stager.remote_site
+        self._secrets_dir = secrets_dir
+        self._site, self._remote_site = site, remote_site
+        self._worker, self._cache_attempts = worker, CacheAttemptRunner(site)
+        self._base_env = get_base_env() if remote_site is None else {}
+        self._handles: dict[AttemptRef, JobHandle] = {}
+        self._redactors: dict[AttemptRef, SecretRedactor] = {}
+        self._start_semaphore, self._build_semaphore = (
+            asyncio.Semaphore(MAX_CONCURRENT_STARTS),
+            asyncio.Semaphore(_MAX_CONCURRENT_BUILDS),
+        )
+        self._full_logs = FullLogStore(site.logs_dir, get_log_retention)
+        self._reader_pool = None if remote_site is None else ThreadPoolExecutor(thread_name_prefix="reading")
         """Readers of another host may wait for a login, which needs one of the common threads."""
 
-    async def perform(self, assignment: Assignment) -> Json:
+    async def execute(self, assignment: Assignment) -> Json:
         try:
-            if "errand" in assignment.order.body:
-                return await self._errands.run(assignment.order)
-            return await self._perform(assignment)
+            if "errand" in assignment.dispatch.body:
+                return await self._cache_attempts.run(assignment.dispatch)
+            return await self._execute_job(assignment)
         except BaseException as error:
-            if assignment.stop is not None or not isinstance(error, asyncio.CancelledError):
-                await _uninterrupted(self._carried.undo(assignment.order))
+            if assignment.stop_reason is not None or not isinstance(error, asyncio.CancelledError):
+                await _await_uninterrupted(self._stager.roll_back(assignment.dispatch))
             raise
 
-    async def _perform(self, assignment: Assignment) -> Json:
-        assignment.remark = assignment.site.remark(assignment.order.run)
-        assignment.runs_since_s = float("inf")  # its files take their time
+    async def _execute_job(self, assignment: Assignment) -> Json:
+        assignment.failure_note = assignment.site.get_removal_hint(assignment.dispatch.run)
+        assignment.timeout_start_s = float("inf")  # its files take their time
         job = await self._prepare(assignment)
-        redaction = Redaction(job.secrets.values()) if job.secrets else _NO_SECRETS
-        assignment.redact = redaction.message
-        section = assignment.section(JobSection)
-        if section.names_files and assignment.ref not in self._started:
-            await self._carried.bring(assignment.order, section.inputs, partial(tell_wait, assignment), section.code)
+        redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
+        assignment.redact = redactor.redact_message
+        spec = assignment.parse_spec(JobSpec)
+        if spec.declares_files and assignment.ref not in self._handles:
+            await self._stager.stage_inputs(
+                assignment.dispatch, spec.inputs, partial(report_wait, assignment), spec.code
+            )
             crash_point("worker.filled")
-        elif assignment.ref not in self._started:
-            await self._carried.bring_code(assignment.order, section, partial(tell_wait, assignment))
-        self._redactions[assignment.ref] = redaction
-        del section  # thousands may wait at their target for days
-        started = await self._start(assignment, job)
+        elif assignment.ref not in self._handles:
+            await self._stager.stage_code(assignment.dispatch, spec, partial(report_wait, assignment))
+        self._redactors[assignment.ref] = redactor
+        del spec  # thousands may wait at their target for days
+        handle = await self._start(assignment, job)
         crash_point("worker.started")
-        assignment.runs_since_s = asyncio.get_running_loop().time()
+        assignment.timeout_start_s = asyncio.get_running_loop().time()
         job = replace(_NO_JOB, timeout_s=job.timeout_s, resources=job.resources)  # its end needs no more
-        recorded = self._target.recorded(started)
-        printed = JobLog(recorded, assignment, redaction)
-        progress = JobProgress(recorded, assignment, redaction, self._readers)
+        reader = self._target.open_output(handle)
+        log_follower = JobLogFollower(reader, assignment, redactor)
+        progress = JobProgressTracker(reader, assignment, redactor, self._reader_pool)
         try:
-            _heed_stop(assignment)
-            ended = await self._follow(started, printed, progress)
+            _raise_if_stopped(assignment)
+            ended = await self._follow(handle, log_follower, progress)
         except asyncio.CancelledError:
-            if assignment.stop is None:
+            if assignment.stop_reason is None:
                 raise
-            ended = await _uninterrupted(self._end(started, assignment.stop))
-            if ended == NEVER_BEGAN:
-                progress.wait_for(None)
+            ended = await _await_uninterrupted(self._kill_and_wait(handle, assignment.stop_reason))
+            if ended == NEVER_STARTED:
+                progress.set_wait_reason(None)
             else:
-                await _uninterrupted(self._finish(started, printed, progress))
-            assignment.used = _used(ended, job)
-            if isinstance(ended, Lost) or ended.stopped is not None or ended.error is not None:
+                await _await_uninterrupted(self._finish(handle, log_follower, progress))
+            assignment.usage = _build_usage(ended, job)
+            if isinstance(ended, JobLost) or ended.stop_reason is not None or ended.error is not None:
                 raise
             # The job had ended by itself, perhaps while this host slept: its end is reported in any case.
         except Exception:
-            await _uninterrupted(self._end(started, "not yours"))  # a job that is reported as failed must not run on
+            await _await_uninterrupted(
+                self._kill_and_wait(handle, "not yours")
+            )  # a job that is reported as failed must not run on
             raise
-        reading = partial(_output, assignment, job, ended, recorded, printed.last_lines, redaction=redaction)
-        output = await _despite_stop(assignment, progress.patiently(reading))
-        assignment.runs_since_s = float("inf")
-        if (section := assignment.section(JobSection)).names_files:
-            await self._hand_over(assignment, section.outputs)
+        reading = partial(_resolve_output, assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
+        output = await _shield_from_stop(assignment, progress.read_with_retry(reading))
+        assignment.timeout_start_s = float("inf")
+        if (spec := assignment.parse_spec(JobSpec)).declares_files:
+            await self._publish_outputs(assignment, spec.outputs)
         return output
 
-    async def _hand_over(self, assignment: Assignment, outputs: Sequence[str]) -> None:
-        order, came_to = assignment.order, assignment.progress
-        await self._carried.fetch(order, outputs)
-        if order.run_site is None:
-            await _uninterrupted(self._carried.hand_over(order, outputs))
-            if outputs and CACHED_VARIABLE in order.body.get("env", ()):
-                await self._errands.mark(order, outputs)
+    async def _publish_outputs(self, assignment: Assignment, outputs: Sequence[str]) -> None:
+        dispatch, last_progress = assignment.dispatch, assignment.progress
+        await self._stager.download_outputs(dispatch, outputs)
+        if dispatch.run_site is None:
+            await _await_uninterrupted(self._stager.commit_outputs(dispatch, outputs))
+            if outputs and CACHED_ENV_VAR in dispatch.body.get("env", ()):
+                await self._cache_attempts.record_output_digest(dispatch, outputs)
         elif outputs:
-            _heed_stop(assignment)  # no second one would end a wait for that site
-            await self._carried.deliver(order, outputs, partial(tell_wait, assignment))
-            assignment.progress = came_to or Reached(None, "", 0.0)  # without one, the last words would stay
+            _raise_if_stopped(assignment)  # no second one would end a wait for that site
+            await self._stager.deliver_cross_site_outputs(dispatch, outputs, partial(report_wait, assignment))
+            assignment.progress = last_progress or ProgressPoint(
+                None, "", 0.0
+            )  # without one, the last words would stay
 
-    async def extended(self, assignment: Assignment) -> None:
-        started = self._started.get(assignment.ref)
-        if started is not None and isinstance(self._target, Leased):
-            await self._target.extend(started, _lease_of(assignment))
+    async def extend_lease(self, assignment: Assignment) -> None:
+        handle = self._handles.get(assignment.ref)
+        if handle is not None and isinstance(self._target, LeaseEnforcingTarget):
+            await self._target.extend_lease(handle, _get_lease_deadline_s(assignment))
 
     async def recover(self) -> Sequence[Assignment]:
-        kept: list[Assignment] = []
-        left = [started for started in await self._target.found() if _is_of(self._worker, started)]
-        states = await self._target.look(left, 0) if left else {}
-        for started in left:
-            if isinstance(states[started.ref], Lost):  # the next heartbeat will prove that
-                log.warning("a job died with the worker, as when a host is restarted", attempt=str(started.ref))
-                await self._forget(started)
+        recovered: list[Assignment] = []
+        existing = [handle for handle in await self._target.list_jobs() if _is_owned_by(self._worker, handle)]
+        states = await self._target.poll(existing, 0) if existing else {}
+        for handle in existing:
+            if isinstance(states[handle.ref], JobLost):  # the next heartbeat will prove that
+                log.warning("a job died with the worker, as when a host is restarted", attempt=str(handle.ref))
+                await self._clean_up_job(handle)
                 continue
             try:
-                kept.append(self._assignment(started))
-                self._started[started.ref] = started
+                recovered.append(self._decode_assignment(handle))
+                self._handles[handle.ref] = handle
             except (ValueError, KeyError, TypeError, RecursionError) as error:
-                await self._give_up(started, error)
-        await self._carried.recover(self._started)
-        return kept
+                await self._discard_unreadable(handle, error)
+        await self._stager.recover(self._handles)
+        return recovered
 
-    async def _give_up(self, started: Started, error: Exception) -> None:
+    async def _discard_unreadable(self, handle: JobHandle, error: Exception) -> None:
         """End a job whose note is damaged. Its end could not be reported, so it is placed anew."""
         log.warning(
-            "ended a job that an earlier life left: its note cannot be read", attempt=str(started.ref), error=str(error)
+            "ended a job that an earlier life left: its note cannot be read", attempt=str(handle.ref), error=str(error)
         )
-        await self._end(started, "not yours")
-        await self._forget(started)
+        await self._kill_and_wait(handle, "not yours")
+        await self._clean_up_job(handle)
 
-    async def whole_log(self, ref: AttemptRef, start: int) -> WholeLog | None:
-        started = self._started.get(ref)
-        if start == 0 and started is not None and ref in self._redactions:
-            await self._keep_log(started)  # as far as possible: the job may still run
-        return await asyncio.to_thread(self._whole_logs.page, ref, start)
+    async def whole_log(self, ref: AttemptRef, start: int) -> FullLogPage | None:
+        handle = self._handles.get(ref)
+        if start == 0 and handle is not None and ref in self._redactors:
+            await self._save_full_log(handle)  # as far as possible: the job may still run
+        return await asyncio.to_thread(self._full_logs.read_page, ref, start)
 
-    async def forget(self, ref: AttemptRef) -> None:
-        self._redactions.pop(ref, None)
-        await self._forget(self._started.pop(ref, Started(ref, "")))  # inputs may be there without a start
+    async def clean_up(self, ref: AttemptRef) -> None:
+        self._redactors.pop(ref, None)
+        await self._clean_up_job(self._handles.pop(ref, JobHandle(ref, "")))  # inputs may be there without a start
 
-    async def _forget(self, started: Started) -> None:
-        await self._target.forget(started)
-        await self._carried.forget(started.ref)
+    async def _clean_up_job(self, handle: JobHandle) -> None:
+        await self._target.clean_up(handle)
+        await self._stager.clean_up(handle.ref)
 
     async def _prepare(self, assignment: Assignment) -> Job:
         """Put the job together. If that fails, end a job that an earlier life left."""
-        left = self._started.get(assignment.ref)
-        order = assignment.order
-        folder = (self._runs or assignment.site).run_folder(order.run, order.project)
+        existing = self._handles.get(assignment.ref)
+        dispatch = assignment.dispatch
+        directory = (self._remote_site or assignment.site).get_run_dir(dispatch.run, dispatch.project)
         try:
-            section = assignment.section(JobSection)
-            if self._runs is not None:
-                _refuse_what_is_here(section)
-            elif section.environment is not None and left is None:
-                await asyncio.to_thread(_refuse_missing, section.environment.path)
-            making = self._make(order, section, folder)
-            job = await (making if left is None else _despite_stop(assignment, making))
-            return replace(job, folder=self._carried.folder_of(order.ref)) if section.names_files else job
-        except TaskFailed:
-            if left is not None:
-                await _uninterrupted(self._end(left, assignment.stop or "not yours"))
+            spec = assignment.parse_spec(JobSpec)
+            if self._remote_site is not None:
+                _reject_local_environment(spec)
+            elif spec.environment is not None and existing is None:
+                await asyncio.to_thread(_require_environment, spec.environment.path)
+            making = self._build_job(dispatch, spec, directory)
+            job = await (making if existing is None else _shield_from_stop(assignment, making))
+            return replace(job, directory=self._stager.get_work_dir(dispatch.ref)) if spec.declares_files else job
+        except TaskFailedError:
+            if existing is not None:
+                await _await_uninterrupted(self._kill_and_wait(existing, assignment.stop_reason or "not yours"))
             raise
 
-    async def _make(self, order: Order, section: JobSection, folder: Path) -> Job:
-        async with self._making:
-            return await asyncio.to_thread(make_job, order, section, folder, self._surroundings, self._secrets)
+    async def _build_job(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> Job:
+        async with self._build_semaphore:
+            return await asyncio.to_thread(build_job, dispatch, spec, directory, self._base_env, self._secrets_dir)
 
-    async def _start(self, assignment: Assignment, job: Job) -> Started:
+    async def _start(self, assignment: Assignment, job: Job) -> JobHandle:
         """Start, or join, the job, as soon as the target takes it."""
         try:
-            if assignment.ref in self._started:
-                _heed_stop(assignment)
-            while isinstance(begun := await self._begin_in_turn(assignment, job), Postponed):
-                log.info("a job waits for its target", attempt=str(assignment.ref), reason=begun.why)
-                tell_wait(assignment, begun.why, down=isinstance(begun, OutOfReach))
-                await asyncio.sleep(begun.again_s)
-            if assignment.progress is not None and assignment.progress.down:
-                tell_wait(assignment, "")
+            if assignment.ref in self._handles:
+                _raise_if_stopped(assignment)
+            while isinstance(result := await self._try_start_throttled(assignment, job), JobPostponed):
+                log.info("a job waits for its target", attempt=str(assignment.ref), reason=result.reason)
+                report_wait(assignment, result.reason, down=isinstance(result, TargetUnreachable))
+                await asyncio.sleep(result.retry_after_s)
+            if assignment.progress is not None and assignment.progress.is_target_down:
+                report_wait(assignment, "")
         except asyncio.CancelledError:
-            if assignment.stop is None or assignment.ref not in self._started:
+            if assignment.stop_reason is None or assignment.ref not in self._handles:
                 raise
-        return self._started[assignment.ref]  # also one that is to stop: it may run, or have ended by itself
+        return self._handles[assignment.ref]  # also one that is to stop: it may run, or have ended by itself
 
-    async def _begin_in_turn(self, assignment: Assignment, job: Job) -> Started | Postponed:
+    async def _try_start_throttled(self, assignment: Assignment, job: Job) -> JobHandle | JobPostponed:
         """Let a new job wait for its turn. A job of an earlier life may be running, and goes first."""
-        async with contextlib.nullcontext() if assignment.ref in self._started else self._starts:
-            return await self._begin(assignment, job)
+        async with contextlib.nullcontext() if assignment.ref in self._handles else self._start_semaphore:
+            return await self._try_start(assignment, job)
 
-    async def _begin(self, assignment: Assignment, job: Job) -> Started | Postponed:
+    async def _try_start(self, assignment: Assignment, job: Job) -> JobHandle | JobPostponed:
         """Ask the target to take the job. A cancellation waits until the answer is known."""
-        job = replace(job, lease_until_s=_lease_of(assignment))
-        starting = asyncio.ensure_future(self._target.start(assignment.ref, job, note=self._note(assignment)))
+        job = replace(job, lease_until_s=_get_lease_deadline_s(assignment))
+        starting = asyncio.ensure_future(
+            self._target.start(assignment.ref, job, metadata=self._encode_metadata(assignment))
+        )
         try:
-            started = await asyncio.shield(starting)
+            handle = await asyncio.shield(starting)
         except asyncio.CancelledError:
-            with contextlib.suppress(TaskFailed):  # then no job runs
-                started = await _uninterrupted(starting)
-                if isinstance(started, Started):
-                    self._started[assignment.ref] = started
+            with contextlib.suppress(TaskFailedError):  # then no job runs
+                handle = await _await_uninterrupted(starting)
+                if isinstance(handle, JobHandle):
+                    self._handles[assignment.ref] = handle
             raise
-        if isinstance(started, Started):
-            self._started[assignment.ref] = started
-            if _lease_of(assignment) != job.lease_until_s:  # the lease moved meanwhile
-                await self.extended(assignment)
-        return started
+        if isinstance(handle, JobHandle):
+            self._handles[assignment.ref] = handle
+            if _get_lease_deadline_s(assignment) != job.lease_until_s:  # the lease moved meanwhile
+                await self.extend_lease(assignment)
+        return handle
 
-    async def _follow(self, started: Started, printed: JobLog, progress: JobProgress) -> Ended | Lost:
-        ending = self._watch.ending(started)
+    async def _follow(
+        self, handle: JobHandle, log_follower: JobLogFollower, progress: JobProgressTracker
+    ) -> JobFinished | JobLost:
+        ending = self._poller.get_exit_future(handle)
         while not ending.done():
-            why = self._watch.waits_for(started)
-            progress.wait_for(why)
-            if why is not None:  # it prints nothing
-                await self._watch.change_of(started)
+            reason = self._poller.get_wait_reason(handle)
+            progress.set_wait_reason(reason)
+            if reason is not None:  # it prints nothing
+                await self._poller.wait_for_change(handle)
                 continue
-            await asyncio.wait({ending}, timeout=LOOK_S * max(1.0, self._watch.running / AT_ONCE))
+            await asyncio.wait(
+                {ending}, timeout=LOG_POLL_INTERVAL_S * max(1.0, self._poller.running_count / FULL_RATE_JOB_COUNT)
+            )
             if not ending.done():
-                await _read(printed, progress)
-        await self._finish(started, printed, progress)
+                await _poll_output(log_follower, progress)
+        await self._finish(handle, log_follower, progress)
         return ending.result()
 
-    async def _finish(self, started: Started, printed: JobLog, progress: JobProgress) -> None:
+    async def _finish(self, handle: JobHandle, log_follower: JobLogFollower, progress: JobProgressTracker) -> None:
         """Hand on the rest of the log, and keep all of it if it is too long for the store."""
-        await _read(printed, progress, ended=True)
-        if printed.long:
-            await self._keep_log(started)
+        await _poll_output(log_follower, progress, ended=True)
+        if log_follower.is_truncated:
+            await self._save_full_log(handle)
 
-    async def _keep_log(self, started: Started) -> None:
-        recorded, redaction = self._target.recorded(started), self._redactions[started.ref]
+    async def _save_full_log(self, handle: JobHandle) -> None:
+        reader, redactor = self._target.open_output(handle), self._redactors[handle.ref]
         try:
-            keep = partial(self._whole_logs.keep, started.ref, recorded, redaction)
-            await asyncio.get_running_loop().run_in_executor(self._readers, keep)
-        except (OSError, Unavailable) as error:
-            log.warning("the whole log of a job cannot be kept", attempt=str(started.ref), error=str(error))
+            save = partial(self._full_logs.save, handle.ref, reader, redactor)
+            await asyncio.get_running_loop().run_in_executor(self._reader_pool, save)
+        except (OSError, UnavailableError) as error:
+            log.warning("the whole log of a job cannot be kept", attempt=str(handle.ref), error=str(error))
 
-    async def _end(self, started: Started, reason: Literal["cancelled", "not yours"]) -> Ended | Lost:
-        await self._target.end(started, reason)
-        return await self._watch.end_of(started)
+    async def _kill_and_wait(
+        self, handle: JobHandle, reason: Literal["cancelled", "not yours"]
+    ) -> JobFinished | JobLost:
+        await self._target.kill(handle, reason)
+        return await self._poller.wait_for_exit(handle)
 
-    def _note(self, assignment: Assignment) -> str:
+    def _encode_metadata(self, assignment: Assignment) -> str:
         return json.dumps(
             {
                 "worker": self._worker,
-                "boot": assignment.boot,
+                "boot": assignment.instance_id,
                 "token": assignment.token,
-                "order": assignment.order.model_dump(mode="json", exclude_defaults=True),
+                "order": assignment.dispatch.model_dump(mode="json", exclude_defaults=True),
             }
         )
 
-    def _assignment(self, started: Started) -> Assignment:
+    def _decode_assignment(self, handle: JobHandle) -> Assignment:
         """Read the note of an attempt; raises ValueError, KeyError, TypeError or RecursionError if it is damaged."""
-        note = json.loads(started.note)
+        metadata = json.loads(handle.metadata)
         return Assignment(
-            order=Order.model_validate(note["order"]),
+            dispatch=Dispatch.model_validate(metadata["order"]),
             site=self._site,
-            token=note["token"],
-            boot=BootId(note["boot"]),
-            lease_until_s=started.lease_until_s,
-            log=unheard,  # the worker replaces it by its own
+            token=metadata["token"],
+            instance_id=InstanceId(metadata["boot"]),
+            lease_until_s=handle.lease_until_s,
+            log=discard_log,  # the worker replaces it by its own
         )
 
 
-def _output(
-    assignment: Assignment, job: Job, ended: Ended | Lost, recorded: Recorded, last_lines: str, *, redaction: Redaction
+def _resolve_output(
+    assignment: Assignment,
+    job: Job,
+    ended: JobFinished | JobLost,
+    reader: JobOutputReader,
+    stderr_tail: str,
+    *,
+    redactor: SecretRedactor,
 ) -> Json:
     """Return the output of a job that is over, and note its exits and its usage. Raises TaskFailed if it failed."""
-    section, part = assignment.section(JobSection), None
-    if isinstance(ended, Ended):
-        saves = section.checkpoint
-        if saves is not None and ended.exit_code == saves.exit and ended.stopped == "timeout":
-            ended = replace(ended, stopped=None)  # it has saved its state in time, and asks to be continued
-        if section.setup is not None:
-            ended, last_lines = with_reason(ended, last_lines)
+    spec, part = assignment.parse_spec(JobSpec), None
+    if isinstance(ended, JobFinished):
+        checkpoint = spec.checkpoint
+        if checkpoint is not None and ended.exit_code == checkpoint.exit and ended.stop_reason == "timeout":
+            ended = replace(ended, stop_reason=None)  # it has saved its state in time, and asks to be continued
+        if spec.setup is not None:
+            ended, stderr_tail = extract_setup_error(ended, stderr_tail)
         if ended.parts:
-            ended, part, assignment.exits = decide(ended, section)
-    assignment.used = _used(ended, job)
-    return output_of(
-        ended, recorded, last_lines, redaction, timeout_s=job.timeout_s, part=part, resources=job.resources
+            ended, part, assignment.exit_summary = select_deciding_step(ended, spec)
+    assignment.usage = _build_usage(ended, job)
+    return get_job_output(
+        ended, reader, stderr_tail, redactor, timeout_s=job.timeout_s, part=part, resources=job.resources
     )
 
 
-async def _read(printed: JobLog, progress: JobProgress, *, ended: bool = False) -> None:
+async def _poll_output(log_follower: JobLogFollower, progress: JobProgressTracker, *, ended: bool = False) -> None:
     """Take what a job has said since the last time. One thread waits for both."""
 
     def read() -> None:
-        printed.read(ended=ended)
+        log_follower.read(ended=ended)
         progress.read(ended=ended)
 
-    await progress.patiently(read)
-    printed.hand_on()
-    progress.hand_on()
+    await progress.read_with_retry(read)
+    log_follower.flush()
+    progress.flush()
 
 
-def _refuse_what_is_here(section: JobSection) -> None:
+def _reject_local_environment(spec: JobSpec) -> None:
     """Refuse a job on another host if it needs folders of this one."""
-    if section.environment is not None:
-        says = "environments are not built on hosts behind SSH; name a `program` of the target, or one that it has"
-        raise TaskFailed(Cause.REFUSED, says)
+    if spec.environment is not None:
+        message = "environments are not built on hosts behind SSH; name a `program` of the target, or one that it has"
+        raise TaskFailedError(FailureCause.REFUSED, message)
 
 
-def _refuse_missing(environment: str) -> None:
+def _require_environment(environment: str) -> None:
     """Refuse a job whose environment is not here: it would run with the programs of its host."""
     if not Path(environment).is_dir():
-        says = "it was removed, or built at another site; `site` says where an env task works"
-        raise TaskFailed(Cause.REFUSED, f"its environment {environment} is not on this host: {says}")
+        message = "it was removed, or built at another site; `site` says where an env task works"
+        raise TaskFailedError(FailureCause.REFUSED, f"its environment {environment} is not on this host: {message}")
 
 
-def _used(ended: Ended | Lost, job: Job) -> Used | None:
+def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None:
     """Return what a job has used, beside what it asked for; None if nobody has measured it."""
-    if isinstance(ended, Lost) or ended.used is None:
+    if isinstance(ended, JobLost) or ended.usage is None:
         return None
-    return Used(**ended.used._asdict(), asked=Asked(**job.resources._asdict()))
+    return ResourceUsage(**ended.usage._asdict(), asked=RequestedResources(**job.resources._asdict()))
 
 
-def _heed_stop(assignment: Assignment) -> None:
+def _raise_if_stopped(assignment: Assignment) -> None:
     """Raise the cancellation of a stop that came during the start of its job."""
-    if assignment.stop is not None:
+    if assignment.stop_reason is not None:
         raise asyncio.CancelledError
 
 
-def _is_of(worker: WorkerName, started: Started) -> bool:
+def _is_owned_by(worker: WorkerName, handle: JobHandle) -> bool:
     """Tell whether a worker wrote a note; an unreadable one on this host counts as its own."""
     try:
-        note = json.loads(started.note)
+        metadata = json.loads(handle.metadata)
     except (ValueError, RecursionError):
-        begins, _, rest = started.note.partition('{"worker": "')
-        return rest.startswith(f'{worker}"') if rest and not begins else bool(started.lease_until_s)
-    return isinstance(note, dict) and note.get("worker") == worker
+        begins, _, rest = handle.metadata.partition('{"worker": "')
+        return rest.startswith(f'{worker}"') if rest and not begins else bool(handle.lease_until_s)
+    return isinstance(metadata, dict) and metadata.get("worker") == worker
 
 
-def _lease_of(assignment: Assignment) -> float:
-    if assignment.lease_until_s is None or assignment.order.on_lost != "retry":
+def _get_lease_deadline_s(assignment: Assignment) -> float:
+    if assignment.lease_until_s is None or assignment.dispatch.on_lost != "retry":
         return float("inf")  # no copy follows, so the job runs on without its worker
     return assignment.lease_until_s
 
 
-async def _despite_stop(assignment: Assignment, work: Coroutine[Any, Any, T]) -> T:
+async def _shield_from_stop(assignment: Assignment, awaitable: Coroutine[Any, Any, T]) -> T:
     """Do short work to its end also when a stop comes; a worker that ends interrupts it."""
-    task = asyncio.ensure_future(work)
+    task = asyncio.ensure_future(awaitable)
     try:
         return await asyncio.shield(task)
     except asyncio.CancelledError:
-        if assignment.stop is None:
+        if assignment.stop_reason is None:
             task.cancel()
             raise
-        return await _uninterrupted(task)
+        return await _await_uninterrupted(task)
 
 
-async def _uninterrupted(work: Coroutine[Any, Any, T] | asyncio.Future[T]) -> T:
+async def _await_uninterrupted(awaitable: Coroutine[Any, Any, T] | asyncio.Future[T]) -> T:
     """Wait for work to its end, however often this is cancelled; the caller raises CancelledError after."""
-    task = asyncio.ensure_future(work)
+    task = asyncio.ensure_future(awaitable)
     while not task.done():
         try:
             await asyncio.wait({task})

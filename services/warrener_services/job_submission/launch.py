@@ -14,109 +14,115 @@ from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path, PurePosixPath
 
-from warrener.core.posix import with_shell_fallback
-from warrener.fs.secrets import fetch
-from warrener.messages.dispatches import Order
-from warrener.targets.attempt_dir import CHECKPOINT
-from warrener.targets.base import After, Before, Checkpoint, Ended, Job
-from warrener.workflow.spec.kinds import JobSection, SetupSection
+from warrener.core.posix import add_shell_fallback
+from warrener.fs.secrets import read_secret
+from warrener.messages.dispatches import Dispatch
+from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
+from warrener.targets.base import AfterCommand, BeforeCommand, CheckpointConfig, Job, JobFinished
+from warrener.workflow.spec.kinds import JobSpec, SetupSpec
 
-_NOT_SET_UP = 126
-_MARK = "warrener: "
+_SETUP_FAILED_EXIT_CODE = 126
+_SETUP_ERROR_PREFIX = "warrener: "
 
 
-def behind(setup: SetupSection | None, argv: Sequence[str]) -> Sequence[str]:
+def wrap_with_setup(setup: SetupSpec | None, argv: Sequence[str]) -> Sequence[str]:
     """Return a command that runs once the setup is done."""
-    argv = with_shell_fallback(argv)
+    argv = add_shell_fallback(argv)
     if setup is None:
         return argv
     # Each line is checked separately: `-e` would also apply inside sourced profiles, which are not written for it.
-    init = [line for number, text in enumerate(setup.init, 1) for line in (text, _check_init(number))]
-    loaded = [line for module in setup.modules for line in (f"module load {module}", _check(module))]
+    init = [line for number, text in enumerate(setup.init, 1) for line in (text, _build_init_check(number))]
+    loaded = [line for module in setup.modules for line in (f"module load {module}", _build_module_check(module))]
     return ("bash", "-c", "\n".join(["set -o pipefail", *init, *loaded, 'exec "$@"']), "bash", *argv)
 
 
-def _check_init(number: int) -> str:
+def _build_init_check(number: int) -> str:
     """Return the line that ends the job if the preceding `init` line has failed."""
-    message = f"{_MARK}init line {number} has failed; an administrator can correct it in the targets file"
-    return f"[ $? = 0 ] || {{ echo '{message}' >&2; exit {_NOT_SET_UP}; }}"
+    message = f"{_SETUP_ERROR_PREFIX}init line {number} has failed; an administrator can correct it in the targets file"
+    return f"[ $? = 0 ] || {{ echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE}; }}"
 
 
-def _check(module: str) -> str:
+def _build_module_check(module: str) -> str:
     """Return the line that ends the job if a module is not there: `module load` may succeed without it."""
-    says = f"{_MARK}the module {module} cannot be loaded on this host"
-    return (
-        f"""case ":$LOADEDMODULES:" in *:{module}:*|*:{module}/*) ;; *) echo '{says}' >&2; exit {_NOT_SET_UP};; esac"""
-    )
+    message = f"{_SETUP_ERROR_PREFIX}the module {module} cannot be loaded on this host"
+    return f"""case ":$LOADEDMODULES:" in *:{module}:*|*:{module}/*) ;; *) echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE};; esac"""
 
 
-def with_reason(ended: Ended, last_lines: str) -> tuple[Ended, str]:
+def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinished, str]:
     """Return the end of a job and its last lines; if its setup has failed, the last one is the reason."""
-    others, _, last = last_lines.rpartition("\n")
-    if ended.exit_code != _NOT_SET_UP or not last.startswith(_MARK):
-        return ended, last_lines
-    return replace(ended, error=last.removeprefix(_MARK)), others
+    others, _, last = stderr_tail.rpartition("\n")
+    if ended.exit_code != _SETUP_FAILED_EXIT_CODE or not last.startswith(_SETUP_ERROR_PREFIX):
+        return ended, stderr_tail
+    return replace(ended, error=last.removeprefix(_SETUP_ERROR_PREFIX)), others
 
 
-CHECKPOINTS = ".checkpoints"
+CHECKPOINTS_DIR = ".checkpoints"
 """The directory in a run's directory where jobs save their state, in `<task number>/<first attempt>`."""
-PASSED_ON = ("PATH", "HOME", "LANG", "TMPDIR")
+INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "TMPDIR")
 """The variables of this program that a job gets; others may hold passwords."""
 
 
-def clean_surroundings() -> dict[str, str]:
+def get_base_env() -> dict[str, str]:
     """Return the environment variables of this program that a job may see."""
-    found = {name: os.environ[name] for name in PASSED_ON if name in os.environ}
+    found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
     return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found
 
 
-def make_job(order: Order, section: JobSection, folder: Path, base: Mapping[str, str], secrets: Path) -> Job:
+def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path) -> Job:
     """Put the job together; raises TaskFailed(REFUSED) if a secret is missing."""
-    env = {**base, **section.env}
-    if section.environment is not None:
-        home = section.environment.path
+    env = {**base, **spec.env}
+    if spec.environment is not None:
+        home = spec.environment.path
         env |= {"VIRTUAL_ENV": home, "PATH": f"{home}/bin:{env['PATH']}"}
         env.pop("PYTHONHOME", None)
-    own = {"WARRENER_RUN": order.run, "WARRENER_TASK": order.task_name, "WARRENER_ATTEMPT": str(order.attempt)}
-    if order.gpus is not None:
-        own |= {"CUDA_VISIBLE_DEVICES": ",".join(order.gpus), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
-    if order.progress:
-        own["WARRENER_LAST_PROGRESS"] = order.progress
-    if section.checkpoint is not None:
-        own[CHECKPOINT] = str(folder / CHECKPOINTS / str(order.n) / str(order.first_attempt))
-    secret = section.secrets.keys() - own.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
+    task_env = {
+        "WARRENER_RUN": dispatch.run,
+        "WARRENER_TASK": dispatch.task_name,
+        "WARRENER_ATTEMPT": str(dispatch.attempt),
+    }
+    if dispatch.gpus is not None:
+        task_env |= {"CUDA_VISIBLE_DEVICES": ",".join(dispatch.gpus), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
+    if dispatch.progress:
+        task_env["WARRENER_LAST_PROGRESS"] = dispatch.progress
+    if spec.checkpoint is not None:
+        task_env[CHECKPOINT_ENV_VAR] = str(directory / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt))
+    secret = spec.secrets.keys() - task_env.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
     return Job(
-        argv=behind(section.setup, section.argv),
-        folder=folder,
-        files=section.files,
-        directories=_output_directories(section.outputs),
-        env=env | own,
-        secrets={name: fetch(section.secrets[name], secrets) for name in sorted(secret)},
-        timeout_s=order.timeout_s,
-        before=Before(behind(section.setup, section.before.argv), section.before.skip_exit) if section.before else None,
-        after=_after(section),
-        checkpoint=_checkpoint(section),
-        resources=section.resources.resources(),
-        options=section.options,
+        argv=wrap_with_setup(spec.setup, spec.argv),
+        directory=directory,
+        files=spec.files,
+        subdirectories=_get_output_dirs(spec.outputs),
+        env=env | task_env,
+        secrets={name: read_secret(spec.secrets[name], secrets) for name in sorted(secret)},
+        timeout_s=dispatch.timeout_s,
+        before=BeforeCommand(wrap_with_setup(spec.setup, spec.before.argv), spec.before.skip_exit)
+        if spec.before
+        else None,
+        after=_build_after_command(spec),
+        checkpoint=_build_checkpoint_config(spec),
+        resources=spec.resources.to_resources(),
+        options=spec.options,
     )
 
 
-def _output_directories(outputs: Sequence[str]) -> list[str]:
+def _get_output_dirs(outputs: Sequence[str]) -> list[str]:
     """Return the parent directory of each output, up to the first component with a wildcard."""
     parents = (takewhile(lambda part: "*" not in part, PurePosixPath(name).parts[:-1]) for name in outputs)
     return sorted({"/".join(parts) for parts in parents} - {""})
 
 
-def _after(section: JobSection) -> After | None:
-    said = section.after
-    if said is None:
+def _build_after_command(spec: JobSpec) -> AfterCommand | None:
+    after = spec.after
+    if after is None:
         return None
-    return After(behind(section.setup, said.argv), said.timeout.total_seconds(), said.always)
+    return AfterCommand(wrap_with_setup(spec.setup, after.argv), after.timeout.total_seconds(), after.always)
 
 
-def _checkpoint(section: JobSection) -> Checkpoint | None:
-    said = section.checkpoint
-    if said is None:
+def _build_checkpoint_config(spec: JobSpec) -> CheckpointConfig | None:
+    checkpoint = spec.checkpoint
+    if checkpoint is None:
         return None
-    every_s = None if said.every is None else said.every.total_seconds()
-    return Checkpoint(signal.Signals[f"SIG{said.signal}"].value, said.grace.total_seconds(), every_s)
+    interval_s = None if checkpoint.every is None else checkpoint.every.total_seconds()
+    return CheckpointConfig(
+        signal.Signals[f"SIG{checkpoint.signal}"].value, checkpoint.grace.total_seconds(), interval_s
+    )

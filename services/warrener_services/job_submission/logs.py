@@ -17,161 +17,166 @@ from pathlib import Path
 from typing import Final, Literal
 
 from warrener.core.ids import AttemptRef
-from warrener.fs.safe_io import disk_time_s, entered, open_regular, replacing_regular
-from warrener.messages.reports import MAX_PIECE, WholeLog, WholePiece
-from warrener.targets.base import Recorded
+from warrener.fs.safe_io import get_filesystem_time_s, open_atomic_writer, open_directory, open_regular_file
+from warrener.messages.reports import MAX_LOG_CHUNK_CHARS, FullLogChunk, FullLogPage
+from warrener.targets.base import JobOutputReader
 from warrener.worker.executor import Assignment
-from warrener_services.job_submission.redaction import RedactedText, Redaction
+from warrener_services.job_submission.redaction import SecretRedactor, StreamRedactor
 
-MOST_BYTES: Final = 128 * 1024 * 1024
+MAX_LOG_BYTES: Final = 128 * 1024 * 1024
 """The longest log, whatever its job does to the record."""
-ALL_BYTES: Final = 2 * 1024 * 1024 * 1024
+MAX_TOTAL_LOG_BYTES: Final = 2 * 1024 * 1024 * 1024
 """The most bytes of all logs at a site; beyond that the oldest go."""
-_MARK_BYTES: Final = 50
+_CHUNK_OVERHEAD_BYTES: Final = 50
 """The bytes of a piece besides its data: the host of a job could tell of empty ones without end."""
-_PAGE: Final = 64 * 1024
-_MARKS: Final = {"stdout": b"o", "stderr": b"e"}
+_PAGE_CHARS: Final = 64 * 1024
+_STREAM_MARKERS: Final = {"stdout": b"o", "stderr": b"e"}
 _STREAMS: Final[dict[bytes, Literal["stdout", "stderr"]]] = {b"o": "stdout", b"e": "stderr"}
 
 
-class WholeLogs:
+class FullLogStore:
     """The logs of one site; every method waits for the disk."""
 
-    def __init__(self, folder: Path, keep: Callable[[], timedelta]) -> None:
+    def __init__(self, directory: Path, get_retention: Callable[[], timedelta]) -> None:
         """`keep` tells how long they are kept now."""
-        self._folder, self._keep = folder, keep
+        self._directory, self._get_retention = directory, get_retention
 
-    def keep(self, ref: AttemptRef, record: Recorded, redaction: Redaction) -> None:
+    def save(self, ref: AttemptRef, reader: JobOutputReader, redactor: SecretRedactor) -> None:
         """Write a log, as far as its record goes by now; raises OSError."""
-        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with entered(self._folder) as folder, replacing_regular(folder, ref.file_name) as file:
-            for mark, text in _texts(record, redaction):
-                for start in range(0, len(text), MAX_PIECE):
-                    data = text[start : start + MAX_PIECE].encode("utf-8", "replace")
-                    file.write(mark + len(data).to_bytes(4, "big") + data)
-        self._tidy()
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with open_directory(self._directory) as directory, open_atomic_writer(directory, ref.file_name) as file:
+            for marker, text in _iter_redacted_text(reader, redactor):
+                for start in range(0, len(text), MAX_LOG_CHUNK_CHARS):
+                    data = text[start : start + MAX_LOG_CHUNK_CHARS].encode("utf-8", "replace")
+                    file.write(marker + len(data).to_bytes(4, "big") + data)
+        self._prune()
 
-    def page(self, ref: AttemptRef, start: int) -> WholeLog | None:
+    def read_page(self, ref: AttemptRef, start: int) -> FullLogPage | None:
         """Return the text from an offset on; None without such a log."""
-        pieces: list[WholePiece] = []
+        chunks: list[FullLogChunk] = []
         size = 0
         try:
-            with entered(self._folder) as folder, open_regular(ref.file_name, folder=folder) as file:
+            with (
+                open_directory(self._directory) as directory,
+                open_regular_file(ref.file_name, dir_fd=directory) as file,
+            ):
                 file.seek(start)
-                while size < _PAGE and (head := file.read(5)):
-                    text = file.read(min(int.from_bytes(head[1:], "big"), 4 * MAX_PIECE)).decode("utf-8", "replace")
-                    pieces.append(WholePiece(stream=_STREAMS[head[:1]], text=text[:MAX_PIECE]))
+                while size < _PAGE_CHARS and (head := file.read(5)):
+                    text = file.read(min(int.from_bytes(head[1:], "big"), 4 * MAX_LOG_CHUNK_CHARS)).decode(
+                        "utf-8", "replace"
+                    )
+                    chunks.append(FullLogChunk(stream=_STREAMS[head[:1]], text=text[:MAX_LOG_CHUNK_CHARS]))
                     size += len(text) + 100
                 end = file.tell()
                 more = bool(file.read(1))
         except (OSError, KeyError):
             return None
-        return WholeLog(pieces=pieces, next=end if more else None)
+        return FullLogPage(pieces=chunks, next=end if more else None)
 
-    def _tidy(self) -> None:
+    def _prune(self) -> None:
         """Drop old logs, and the oldest ones beyond the bound."""
-        with contextlib.suppress(OSError), entered(self._folder) as folder:
-            oldest_s = disk_time_s(folder) - self._keep().total_seconds()
-            names = os.listdir(folder)  # noqa: PTH208 - it is a descriptor
-            found = [(os.stat(name, dir_fd=folder, follow_symlinks=False), name) for name in names]
+        with contextlib.suppress(OSError), open_directory(self._directory) as directory:
+            oldest_s = get_filesystem_time_s(directory) - self._get_retention().total_seconds()
+            names = os.listdir(directory)  # noqa: PTH208 - it is a descriptor
+            found = [(os.stat(name, dir_fd=directory, follow_symlinks=False), name) for name in names]
             size = 0
-            for seen, name in sorted(found, key=lambda one: one[0].st_mtime, reverse=True):
-                size += seen.st_size
-                if size > ALL_BYTES or seen.st_mtime < oldest_s:
+            for file_stat, name in sorted(found, key=lambda entry: entry[0].st_mtime, reverse=True):
+                size += file_stat.st_size
+                if size > MAX_TOTAL_LOG_BYTES or file_stat.st_mtime < oldest_s:
                     with contextlib.suppress(OSError):  # a folder that a job made here
-                        os.unlink(name, dir_fd=folder)
+                        os.unlink(name, dir_fd=directory)
 
 
-def _texts(record: Recorded, redaction: Redaction) -> Iterator[tuple[bytes, str]]:
+def _iter_redacted_text(reader: JobOutputReader, redactor: SecretRedactor) -> Iterator[tuple[bytes, str]]:
     """Read a record from its beginning."""
-    texts = {stream: RedactedText(redaction) for stream in _MARKS}
-    left = MOST_BYTES
-    while left > 0 and (pieces := record.read(256 * 1024)):
-        for stream, data, missing in pieces:
-            left -= len(data) + _MARK_BYTES
+    texts = {stream: StreamRedactor(redactor) for stream in _STREAM_MARKERS}
+    remaining = MAX_LOG_BYTES
+    while remaining > 0 and (chunks := reader.read(256 * 1024)):
+        for stream, data, missing in chunks:
+            remaining -= len(data) + _CHUNK_OVERHEAD_BYTES
             if missing:
-                yield _MARKS[stream], f"\n[{missing:,} bytes are missing here]\n"
+                yield _STREAM_MARKERS[stream], f"\n[{missing:,} bytes are missing here]\n"
             if text := texts[stream].feed(data):
-                yield _MARKS[stream], text
+                yield _STREAM_MARKERS[stream], text
     for ended, rest in texts.items():
         if text := rest.feed(b"", final=True):
-            yield _MARKS[ended], text
+            yield _STREAM_MARKERS[ended], text
 
 
-FIRST_BYTES: Final = 1024 * 1024
+LIVE_LOG_BYTES: Final = 1024 * 1024
 """How much is followed while the job runs, and how much of the newest is read at its end: more than the worker
 keeps."""
-LOOK_BYTES: Final = 256 * 1024
-LAST_CHARACTERS: Final = 2048
+POLL_READ_BYTES: Final = 256 * 1024
+STDERR_TAIL_CHARS: Final = 2048
 
-Text = tuple[Literal["stdout", "stderr"], str, int]
+LogText = tuple[Literal["stdout", "stderr"], str, int]
 
 
-class JobLog:
+class JobLogFollower:
     """Hands a job's output on to the assignment's log, without secrets, and keeps the end of stderr.
 
     Read it in threads: the record lies on a disk that may hang, and the job may have damaged it.
     """
 
-    def __init__(self, recorded: Recorded, assignment: Assignment, redaction: Redaction) -> None:
-        self._recorded = recorded
+    def __init__(self, reader: JobOutputReader, assignment: Assignment, redactor: SecretRedactor) -> None:
+        self._reader = reader
         self._assignment = assignment
-        self._redaction = redaction
-        self._left = FIRST_BYTES
-        self._reading = threading.Lock()
-        self._read: list[Text] = []
-        self._last = ""
+        self._redaction = redactor
+        self._remaining_bytes = LIVE_LOG_BYTES
+        self._read_lock = threading.Lock()
+        self._pending: list[LogText] = []
+        self._stderr_tail = ""
 
     @cached_property
-    def _texts(self) -> dict[str, RedactedText]:
+    def _stream_redactors(self) -> dict[str, StreamRedactor]:
         """Made late: thousands of jobs may wait, and print nothing."""
-        return {"stdout": RedactedText(self._redaction), "stderr": RedactedText(self._redaction)}
+        return {"stdout": StreamRedactor(self._redaction), "stderr": StreamRedactor(self._redaction)}
 
     @property
-    def last_lines(self) -> str:
+    def stderr_tail(self) -> str:
         """The last lines of stderr, without secrets."""
-        return self._last.strip()
+        return self._stderr_tail.strip()
 
     @property
-    def long(self) -> bool:
+    def is_truncated(self) -> bool:
         """Whether it is more than the store keeps."""
-        return self._left <= 0
+        return self._remaining_bytes <= 0
 
     def read(self, *, ended: bool) -> None:
         """Read new text, within bounds; of a job that has ended the rest, and of much text the newest part."""
         if ended:
-            self._take_rest()
-        elif self._left > 0:
-            self._take(min(self._left, LOOK_BYTES))
+            self._read_rest()
+        elif self._remaining_bytes > 0:
+            self._read_chunk(min(self._remaining_bytes, POLL_READ_BYTES))
 
-    def _take(self, most: int) -> int:
+    def _read_chunk(self, max_bytes: int) -> int:
         """Read up to this many bytes; return how many. After a cancellation they are in `_read`."""
-        with self._reading:
+        with self._read_lock:
             size = 0
-            for stream, data, missing in self._recorded.read(most):
+            for stream, data, missing in self._reader.read(max_bytes):
                 size += len(data)
-                text = self._texts[stream].feed(data)
+                text = self._stream_redactors[stream].feed(data)
                 if text or missing:
-                    self._read.append((stream, text, missing))
-            self._left -= size
+                    self._pending.append((stream, text, missing))
+            self._remaining_bytes -= size
             return size
 
-    def _take_rest(self) -> None:
-        while self._left > 0 and self._take(min(self._left, LOOK_BYTES)):
+    def _read_rest(self) -> None:
+        while self._remaining_bytes > 0 and self._read_chunk(min(self._remaining_bytes, POLL_READ_BYTES)):
             pass
-        self._recorded.skip(all_but=FIRST_BYTES)
-        left = 4 * FIRST_BYTES  # changes of the job's files cannot make this longer
-        while left > 0 and (size := self._take(LOOK_BYTES)):
-            left -= size
+        self._reader.skip_to_tail(tail_bytes=LIVE_LOG_BYTES)
+        remaining = 4 * LIVE_LOG_BYTES  # changes of the job's files cannot make this longer
+        while remaining > 0 and (size := self._read_chunk(POLL_READ_BYTES)):
+            remaining -= size
         for stream in ("stdout", "stderr"):
-            self._read.append((stream, self._texts[stream].feed(b"", final=True), 0))
+            self._pending.append((stream, self._stream_redactors[stream].feed(b"", final=True), 0))
 
-    def hand_on(self) -> None:
+    def flush(self) -> None:
         """Give the text that was read to the assignment."""
-        while self._read:
-            stream, text, missing = self._read.pop(0)
+        while self._pending:
+            stream, text, missing = self._pending.pop(0)
             if stream == "stderr":
-                self._last = (self._last + text)[-LAST_CHARACTERS:]
+                self._stderr_tail = (self._stderr_tail + text)[-STDERR_TAIL_CHARS:]
             if missing:
                 self._assignment.log(stream, text, missing)
             elif text:

@@ -16,16 +16,16 @@ import signal
 from dataclasses import replace
 from typing import Final, NamedTuple, NoReturn
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.kinds import MAX_OUTPUT_BYTES
-from warrener.core.sizes import binary_size_text
-from warrener.scheduling.retries import as_in_shells
-from warrener.targets.base import AS_THEY_COME, Ended, Lost, PartEnd, Recorded, Resources
-from warrener.workflow.spec.kinds import JobSection
-from warrener_services.job_submission.redaction import Redaction
+from warrener.core.sizes import format_binary_size
+from warrener.scheduling.retries import to_shell_exit_code
+from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
+from warrener.workflow.spec.kinds import JobSpec
+from warrener_services.job_submission.redaction import SecretRedactor
 
-_LOST: Final = {
+_LOST_MESSAGES: Final = {
     "lease": "its lease ran out: the worker had no answer from a scheduler; it was ended",
     "orphaned": "no worker has looked after it for longer than WARRENER_ORPHAN_AFTER; it was ended",
     # An earlier life of the worker stopped it, and could not forget it any more.
@@ -33,66 +33,69 @@ _LOST: Final = {
 }
 
 
-def output_of(
-    ended: Ended | Lost,
-    recorded: Recorded,
-    last_lines: str,
-    redaction: Redaction,
+def get_job_output(
+    status: JobFinished | JobLost,
+    reader: JobOutputReader,
+    stderr_tail: str,
+    redactor: SecretRedactor,
     *,
     timeout_s: float | None,
-    part: Cause | None = None,
-    resources: Resources = AS_THEY_COME,
+    part: FailureCause | None = None,
+    resources: JobResources = DEFAULT_RESOURCES,
 ) -> Json:
     """Return the output of a job that succeeded; raise TaskFailed for any other.
 
     `part` is the cause if another part than the main command has decided.
     This waits for the place of the output.
     """
-    _check_its_place(ended)
-    if isinstance(ended, Lost):
-        ended = Ended(-signal.SIGKILL, 0.0, error=ended.why)
-    if ended.stopped == "timeout":
-        _fail(Cause.TIMEOUT, _how_time_ran_out(timeout_s), ended, last_lines)
-    if ended.stopped in _LOST:
-        _fail(Cause.LOST, _LOST[ended.stopped], ended, last_lines)
-    if ended.stopped is not None:
-        _fail(Cause.CANCELLED, f"it was stopped: {ended.stopped}", ended, last_lines)
-    if ended.error is not None:
-        _fail(part or Cause.ERROR, ended.error, ended, last_lines)
-    if ended.exit_code != 0 and ended.out_of_memory:
-        _fail(Cause.OOM, _how_memory_ran_out(resources), ended, last_lines)
-    if ended.exit_code != 0:
-        _fail(part or Cause.EXIT, _how_it_exited(ended.exit_code), ended, last_lines)
-    return redaction.json(_read_output(recorded, ended))
+    _check_target_failure(status)
+    if isinstance(status, JobLost):
+        status = JobFinished(-signal.SIGKILL, 0.0, error=status.reason)
+    if status.stop_reason == "timeout":
+        _raise_failure(FailureCause.TIMEOUT, _describe_timeout(timeout_s), status, stderr_tail)
+    if status.stop_reason in _LOST_MESSAGES:
+        _raise_failure(FailureCause.LOST, _LOST_MESSAGES[status.stop_reason], status, stderr_tail)
+    if status.stop_reason is not None:
+        _raise_failure(FailureCause.CANCELLED, f"it was stopped: {status.stop_reason}", status, stderr_tail)
+    if status.error is not None:
+        _raise_failure(part or FailureCause.ERROR, status.error, status, stderr_tail)
+    if status.exit_code != 0 and status.out_of_memory:
+        _raise_failure(FailureCause.OOM, _describe_oom(resources), status, stderr_tail)
+    if status.exit_code != 0:
+        _raise_failure(part or FailureCause.EXIT, _describe_exit(status.exit_code), status, stderr_tail)
+    return redactor.redact_json(_read_output(reader, status))
 
 
-def _check_its_place(ended: Ended | Lost) -> None:
+def _check_target_failure(status: JobFinished | JobLost) -> None:
     """Fail a job that its place has lost, or will never run."""
-    if isinstance(ended, Lost) and ended.by_its_place:
-        raise TaskFailed(Cause.LOST, ended.why)
-    if isinstance(ended, Ended) and ended.stopped == "refused":
-        raise TaskFailed(Cause.REFUSED, ended.error or "its place will never run it")
+    if isinstance(status, JobLost) and status.is_target_fault:
+        raise TaskFailedError(FailureCause.LOST, status.reason)
+    if isinstance(status, JobFinished) and status.stop_reason == "refused":
+        raise TaskFailedError(FailureCause.REFUSED, status.error or "its place will never run it")
 
 
-def _fail(cause: Cause, what: str, ended: Ended, last_lines: str) -> NoReturn:
-    message = f"{what}\n{last_lines}" if last_lines else what
-    raise TaskFailed(cause, message, exit_code=ended.exit_code)
+def _raise_failure(cause: FailureCause, summary: str, status: JobFinished, stderr_tail: str) -> NoReturn:
+    message = f"{summary}\n{stderr_tail}" if stderr_tail else summary
+    raise TaskFailedError(cause, message, exit_code=status.exit_code)
 
 
-def _how_time_ran_out(timeout_s: float | None) -> str:
+def _describe_timeout(timeout_s: float | None) -> str:
     if timeout_s is None:
         return "it ran longer than its place allows a job that names no time; ask for more by `resources: {time: …}`"
     return f"it ran longer than its timeout of {timeout_s:g} s and was ended"
 
 
-def _how_memory_ran_out(asked: Resources) -> str:
+def _describe_oom(resources: JobResources) -> str:
     killed = "the kernel killed a process of it"
-    if asked.memory_bytes is None:
+    if resources.memory_bytes is None:
         return f"the memory of its host was full, and {killed}; say in `resources` how much memory it needs"
-    return f"its memory of {binary_size_text(asked.memory_bytes)} was full, and {killed}; `resources` can ask for more"
+    return (
+        f"its memory of {format_binary_size(resources.memory_bytes)} was full, and {killed}; "
+        "`resources` can ask for more"
+    )
 
 
-def _how_it_exited(code: int) -> str:
+def _describe_exit(code: int) -> str:
     if code == 128 + signal.SIGPIPE:  # the writer dies silently, so the log does not explain this failure
         return f"the command ended with exit code {code} (SIGPIPE); if `head` closes a pipe early, append `|| true`"
     if code > 0:
@@ -104,67 +107,71 @@ def _how_it_exited(code: int) -> str:
     return f"the command was killed by {name}"
 
 
-def _read_output(recorded: Recorded, ended: Ended) -> Json:
+def _read_output(reader: JobOutputReader, status: JobFinished) -> Json:
     try:
-        raw = recorded.output(MAX_OUTPUT_BYTES + 1)
+        raw = reader.read_result(MAX_OUTPUT_BYTES + 1)
     except OSError as error:
-        raise _bad_output(f"cannot be read: {error.strerror}") from error
+        raise _build_output_error(f"cannot be read: {error.strerror}") from error
     if raw is None:
-        return {"exit_code": ended.exit_code}
+        return {"exit_code": status.exit_code}
     if len(raw) > MAX_OUTPUT_BYTES:
-        raise _bad_output(f"is larger than {MAX_OUTPUT_BYTES} bytes: write data to a file and stage it")
+        raise _build_output_error(f"is larger than {MAX_OUTPUT_BYTES} bytes: write data to a file and stage it")
     try:
-        output = json.loads(raw, parse_constant=_refuse_constant)
+        output = json.loads(raw, parse_constant=_reject_json_constant)
         json.dumps(output, ensure_ascii=False).encode()  # half a surrogate pair has no UTF-8
     except json.JSONDecodeError as error:
-        raise _bad_output(f"is not JSON: {error.msg}, line {error.lineno}, column {error.colno}") from error
+        raise _build_output_error(f"is not JSON: {error.msg}, line {error.lineno}, column {error.colno}") from error
     except (ValueError, RecursionError) as error:
-        raise _bad_output(f"is not JSON that can be kept: {error}") from error
+        raise _build_output_error(f"is not JSON that can be kept: {error}") from error
     return output
 
 
-def _refuse_constant(name: str) -> NoReturn:
+def _reject_json_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a JSON number")
 
 
-def _bad_output(why: str) -> TaskFailed:
-    return TaskFailed(Cause.ERROR, f"the command ended well, but its output (WARRENER_OUTPUT) {why}", exit_code=0)
+def _build_output_error(reason: str) -> TaskFailedError:
+    return TaskFailedError(
+        FailureCause.ERROR, f"the command ended well, but its output (WARRENER_OUTPUT) {reason}", exit_code=0
+    )
 
 
-class Decided(NamedTuple):
+class DecidingStep(NamedTuple):
     """The end of the part that decides.
 
     `part` is the cause if it failed, and is not the main command. `exits` names all ends.
     """
 
-    ended: Ended
-    part: Cause | None = None
-    exits: str = ""
+    status: JobFinished
+    cause: FailureCause | None = None
+    exit_summary: str = ""
 
 
-def decide(ended: Ended, section: JobSection) -> Decided:
+def select_deciding_step(status: JobFinished, spec: JobSpec) -> DecidingStep:
     """Choose the part that decides. A job that was stopped from outside has only that end."""
-    ends = {one.part: one for one in ended.parts}
-    if not ends or ended.stopped not in (None, "timeout"):
-        return Decided(ended)
-    exits = ", ".join(map(_said, ended.parts))
-    before, after, last = ends.get("before"), ends.get("after"), section.after
-    if "main" not in ends and before and section.before and before.exit_code == section.before.skip_exit:
-        return Decided(replace(ended, exit_code=0), exits=f"{exits}: skipped")
-    failed = ended.exit_code != 0 or ended.stopped is not None or ended.error is not None
-    if after is None or last is None or (failed and not last.decides):
-        return Decided(ended, None if "main" in ends else Cause.BEFORE, exits)
+    steps = {step.part: step for step in status.parts}
+    if not steps or status.stop_reason not in (None, "timeout"):
+        return DecidingStep(status)
+    exit_summary = ", ".join(map(_format_step_exit, status.parts))
+    before, after, after_spec = steps.get("before"), steps.get("after"), spec.after
+    if "main" not in steps and before and spec.before and before.exit_code == spec.before.skip_exit:
+        return DecidingStep(replace(status, exit_code=0), exit_summary=f"{exit_summary}: skipped")
+    failed = status.exit_code != 0 or status.stop_reason is not None or status.error is not None
+    if after is None or after_spec is None or (failed and not after_spec.decides):
+        return DecidingStep(status, None if "main" in steps else FailureCause.BEFORE, exit_summary)
     if failed and after.exit_code == 0:
-        exits = f"{', '.join(map(_said, ended.parts[:-1]))}, masked by after"
-    late = f"`after` ran longer than its timeout of {last.timeout.total_seconds():g} s and was ended"
-    error = late if after.trouble == "timeout" else after.trouble
-    own = after.exit_code == 0 or (last.decides and error is None)
-    return Decided(
-        replace(ended, exit_code=after.exit_code, stopped=None, error=error), None if own else Cause.AFTER, exits
+        exit_summary = f"{', '.join(map(_format_step_exit, status.parts[:-1]))}, masked by after"
+    timeout_message = f"`after` ran longer than its timeout of {after_spec.timeout.total_seconds():g} s and was ended"
+    error = timeout_message if after.error == "timeout" else after.error
+    counts_as_main = after.exit_code == 0 or (after_spec.decides and error is None)
+    return DecidingStep(
+        replace(status, exit_code=after.exit_code, stop_reason=None, error=error),
+        None if counts_as_main else FailureCause.AFTER,
+        exit_summary,
     )
 
 
-def _said(one: PartEnd) -> str:
-    if one.trouble is None:
-        return f"{one.part} exit {as_in_shells(one.exit_code)}"
-    return f"{one.part} {'timed out' if one.trouble == 'timeout' else 'could not be started'}"
+def _format_step_exit(step: JobStepResult) -> str:
+    if step.error is None:
+        return f"{step.part} exit {to_shell_exit_code(step.exit_code)}"
+    return f"{step.part} {'timed out' if step.error == 'timeout' else 'could not be started'}"

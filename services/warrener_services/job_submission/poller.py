@@ -7,98 +7,98 @@ from collections.abc import Mapping
 from typing import Final
 
 from warrener.core.ids import AttemptRef
-from warrener.targets.base import Ended, Lost, Seen, Started, State, Target
+from warrener.targets.base import JobActive, JobFinished, JobHandle, JobLost, JobStatus, Target
 
-_WITHIN_S: Final = 10.0
-_AFTER_TROUBLE_S: Final = 0.2
-TOGETHER_S: Final = 0.01
+_POLL_TIMEOUT_S: Final = 10.0
+_ERROR_DELAY_S: Final = 0.2
+COALESCE_WINDOW_S: Final = 0.01
 """Jobs that begin or end within this time share a question: each question costs as much as there are jobs."""
 
 
-class Watch:
+class JobStatusPoller:
     """Reports the end of each job to the attempt that waits for it."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
-        self._jobs: dict[AttemptRef, Started] = {}
-        self._ends: dict[AttemptRef, asyncio.Future[Ended | Lost]] = {}
-        self._looking: asyncio.Task[None] | None = None
-        self._is_asking = False
+        self._jobs: dict[AttemptRef, JobHandle] = {}
+        self._exit_futures: dict[AttemptRef, asyncio.Future[JobFinished | JobLost]] = {}
+        self._poll_task: asyncio.Task[None] | None = None
+        self._is_polling = False
         self._waiting: dict[AttemptRef, str] = {}
         self._changes: dict[AttemptRef, asyncio.Future[None]] = {}
 
-    def waits_for(self, job: Started) -> str | None:
+    def get_wait_reason(self, job: JobHandle) -> str | None:
         """Return what a job waits for at the target, by its last word; None if it does not wait."""
         return self._waiting.get(job.ref)
 
-    def change_of(self, job: Started) -> asyncio.Future[None]:
+    def wait_for_change(self, job: JobHandle) -> asyncio.Future[None]:
         """Wait until a job waits for something else, or no longer, or has ended; for one follower of each job."""
         change = self._changes[job.ref] = asyncio.get_running_loop().create_future()
         return change
 
     @property
-    def running(self) -> int:
+    def running_count(self) -> int:
         """How many jobs do not wait at the target."""
         return len(self._jobs) - len(self._waiting)
 
-    async def end_of(self, job: Started) -> Ended | Lost:
+    async def wait_for_exit(self, job: JobHandle) -> JobFinished | JobLost:
         """Wait for the end of a job. Abandoning the wait does not touch the job."""
-        return await asyncio.shield(self.ending(job))
+        return await asyncio.shield(self.get_exit_future(job))
 
-    def ending(self, job: Started) -> asyncio.Future[Ended | Lost]:
+    def get_exit_future(self, job: JobHandle) -> asyncio.Future[JobFinished | JobLost]:
         """Return what has the end of a job once it is known; nobody may cancel it."""
-        if job.ref not in self._ends:
+        if job.ref not in self._exit_futures:
             self._jobs[job.ref] = job
-            self._ends[job.ref] = asyncio.get_running_loop().create_future()
-            if self._looking is not None and self._is_asking:
-                self._looking.cancel()  # the present question leaves this job out
-            if self._looking is None or self._is_asking or self._looking.done():
-                self._looking = asyncio.create_task(self._look())
-        return self._ends[job.ref]
+            self._exit_futures[job.ref] = asyncio.get_running_loop().create_future()
+            if self._poll_task is not None and self._is_polling:
+                self._poll_task.cancel()  # the present question leaves this job out
+            if self._poll_task is None or self._is_polling or self._poll_task.done():
+                self._poll_task = asyncio.create_task(self._run_poll_loop())
+        return self._exit_futures[job.ref]
 
-    async def _look(self) -> None:
+    async def _run_poll_loop(self) -> None:
         while self._jobs:
-            self._is_asking = False
-            await asyncio.sleep(TOGETHER_S)
-            self._is_asking = True
-            states = await self._ask()
+            self._is_polling = False
+            await asyncio.sleep(COALESCE_WINDOW_S)
+            self._is_polling = True
+            states = await self._poll_all()
             before, self._waiting = (
                 self._waiting,
                 {
                     ref: state.reason
                     for ref, state in states.items()
-                    if isinstance(state, Seen) and state.phase == "waiting"
+                    if isinstance(state, JobActive) and state.phase == "waiting"
                 },
             )
             for ref in [ref for ref in self._changes if before.get(ref) != self._waiting.get(ref)]:
-                self._tell_change(ref)
+                self._notify_change(ref)
             for ref, state in states.items():
                 if isinstance(state, Exception):
-                    self._take(ref).set_exception(state)
-                elif isinstance(state, Ended | Lost):
-                    self._take(ref).set_result(state)
+                    self._pop_exit_future(ref).set_exception(state)
+                elif isinstance(state, JobFinished | JobLost):
+                    self._pop_exit_future(ref).set_result(state)
 
-    async def _ask(self) -> Mapping[AttemptRef, State | Exception]:
+    async def _poll_all(self) -> Mapping[AttemptRef, JobStatus | Exception]:
         """Ask about all jobs; after a failure ask about each alone, so that a faulty job harms no other."""
         jobs = tuple(self._jobs.values())
         try:
-            return await self._target.look(jobs, _WITHIN_S)
+            return await self._target.poll(jobs, _POLL_TIMEOUT_S)
         except Exception:  # noqa: BLE001 - whoever waits shall hear of it
-            await asyncio.sleep(_AFTER_TROUBLE_S)
-            return {job.ref: await self._ask_about(job) for job in jobs}
+            await asyncio.sleep(_ERROR_DELAY_S)
+            return {job.ref: await self._poll_one(job) for job in jobs}
 
-    async def _ask_about(self, job: Started) -> State | Exception:
+    async def _poll_one(self, job: JobHandle) -> JobStatus | Exception:
         try:
-            return (await self._target.look((job,), 0))[job.ref]
+            return (await self._target.poll((job,), 0))[job.ref]
         except Exception as error:  # noqa: BLE001
             return error
 
-    def _tell_change(self, ref: AttemptRef) -> None:
+    def _notify_change(self, ref: AttemptRef) -> None:
         change = self._changes.pop(ref, None)
         if change is not None and not change.done():
             change.set_result(None)
 
-    def _take(self, ref: AttemptRef) -> asyncio.Future[Ended | Lost]:
+    def _pop_exit_future(self, ref: AttemptRef) -> asyncio.Future[JobFinished | JobLost]:
         del self._jobs[ref]
-        self._tell_change(ref)
-        return self._ends.pop(ref)
+        self._notify_change(ref)
+        return self._exit_futures.pop(ref)

@@ -18,24 +18,24 @@ from typing import Any, NamedTuple
 
 import structlog
 
-from warrener.core.backoff import Pauses
-from warrener.core.errors import Cause, Fenced, TaskFailed, Unavailable
+from warrener.core.backoff import Backoff
+from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.fs.job_files import parent
-from warrener.fs.safe_io import append_regular
-from warrener.targets.remote.channel import Channel, Connect, Nonsense
+from warrener.fs.job_files import open_parent
+from warrener.fs.safe_io import open_for_append
+from warrener.targets.remote.channel import ChannelFactory, ProtocolError, RpcChannel
 
 log = structlog.get_logger(__name__)
 
-_AGAIN_S = 1.0
+_RECONNECT_DELAY_S = 1.0
 """How long a failed login holds for all guests: thousands may wait, and each would try one."""
-PIECES_AT_ONCE = 8
-ANSWER_S = 20.0
-_CAUSES = (Cause.REFUSED, Cause.LOST)
-_SAID = 1_000
+MAX_CONCURRENT_CHUNKS = 8
+PROBE_INTERVAL_S = 20.0
+_TRUSTED_CAUSES = (FailureCause.REFUSED, FailureCause.LOST)
+_MAX_ERROR_CHARS = 1_000
 
 
-class Guest(NamedTuple):
+class CrossSiteJob(NamedTuple):
     """An attempt, with the project and the site of its run."""
 
     ref: AttemptRef
@@ -43,128 +43,132 @@ class Guest(NamedTuple):
     site: str
 
 
-class OtherSite:
-    """Asks the program `run_folders` there. All methods raise Unavailable, TaskFailed and OSError."""
+class RemoteSiteClient:
+    """Asks the program `list_project_dirs` there. All methods raise Unavailable, TaskFailed and OSError."""
 
-    def __init__(self, name: str, connect: Connect) -> None:
+    def __init__(self, name: str, connect: ChannelFactory) -> None:
         self.name, self._connect = name, connect
-        self.pieces = asyncio.Semaphore(PIECES_AT_ONCE)
+        self.chunk_semaphore = asyncio.Semaphore(MAX_CONCURRENT_CHUNKS)
         """Taken for each piece of a file, which is in memory meanwhile."""
-        self.answered_s = 0.0
+        self.last_response_s = 0.0
         """When it last answered, on the monotonic clock."""
-        self._channel: Channel | None = None
-        self._turn = asyncio.Lock()
-        self._trouble, self._again_s = "", 0.0
+        self._channel: RpcChannel | None = None
+        self._connect_lock = asyncio.Lock()
+        self._last_error, self._retry_at_s = "", 0.0
 
-    async def folder_id(self) -> str:
+    async def get_site_dir_id(self) -> str:
         """Return the id of the folder that the way leads to."""
-        found = await self._ask("folder_id")
+        found = await self._call("folder_id")
         if not found or not isinstance(found, str):
-            raise Unavailable("WARRENER_OTHER_SITES leads to a folder that is no WARRENER_SITE_ROOT, or is not mounted")
+            raise UnavailableError(
+                "WARRENER_OTHER_SITES leads to a folder that is no WARRENER_SITE_ROOT, or is not mounted"
+            )
         return found
 
-    async def step(self, name: str, guest: Guest, *given: Any) -> Any:
+    async def run_step(self, name: str, job: CrossSiteJob, *args: Any) -> Any:
         """Do a step of an attempt there."""
-        return await self._ask("step", name=name, ref=guest.ref, project=guest.project, given=given)
+        return await self._call("step", name=name, ref=job.ref, project=job.project, given=args)
 
-    async def _ask(self, do: str, **said: Any) -> Any:
+    async def _call(self, method: str, **params: Any) -> Any:
         """Ask. An answer may take hours, as long as the site can still read its disk."""
-        channel = await self._connected()
-        asking = asyncio.create_task(channel.ask(do, **said))
+        channel = await self._get_channel()
+        call_task = asyncio.create_task(channel.call(method, **params))
         try:
-            while not (await asyncio.wait({asking}, timeout=ANSWER_S))[0]:
-                await asyncio.wait_for(channel.ask("folder_id"), ANSWER_S)
-                self.answered_s = time.monotonic()
-            answer = asking.result()
+            while not (await asyncio.wait({call_task}, timeout=PROBE_INTERVAL_S))[0]:
+                await asyncio.wait_for(channel.call("folder_id"), PROBE_INTERVAL_S)
+                self.last_response_s = time.monotonic()
+            response = call_task.result()
         except TimeoutError:
             channel.close()
-            raise Unavailable(f"it has not answered for {2 * ANSWER_S:g} s") from None
-        except TaskFailed as error:  # another site does not decide whose fault it is
-            raise TaskFailed(error.cause if error.cause in _CAUSES else Cause.ERROR, str(error)[:_SAID]) from None
-        except (Fenced, RuntimeError, LookupError, ValueError, TypeError) as error:
-            raise Nonsense(f"site {self.name} answers: {str(error)[:_SAID]}") from None
+            raise UnavailableError(f"it has not answered for {2 * PROBE_INTERVAL_S:g} s") from None
+        except TaskFailedError as error:  # another site does not decide whose fault it is
+            raise TaskFailedError(
+                error.cause if error.cause in _TRUSTED_CAUSES else FailureCause.ERROR, str(error)[:_MAX_ERROR_CHARS]
+            ) from None
+        except (FencedError, RuntimeError, LookupError, ValueError, TypeError) as error:
+            raise ProtocolError(f"site {self.name} answers: {str(error)[:_MAX_ERROR_CHARS]}") from None
         finally:
-            asking.cancel()
-        if answer != "":  # the host of a site may answer without its disk
-            self.answered_s = time.monotonic()
-        return answer
+            call_task.cancel()
+        if response != "":  # the host of a site may answer without its disk
+            self.last_response_s = time.monotonic()
+        return response
 
-    async def _connected(self) -> Channel:
-        async with self._turn:
-            if self._channel is not None and not self._channel.is_cut:
+    async def _get_channel(self) -> RpcChannel:
+        async with self._connect_lock:
+            if self._channel is not None and not self._channel.is_closed:
                 return self._channel
-            if time.monotonic() < self._again_s:
-                raise Unavailable(self._trouble)
+            if time.monotonic() < self._retry_at_s:
+                raise UnavailableError(self._last_error)
             if self._channel is not None:
                 self._channel.close()
             try:
-                self._channel, self._trouble = await self._connect(), ""
-            except Unavailable as error:
-                if str(error) != self._trouble:
+                self._channel, self._last_error = await self._connect(), ""
+            except UnavailableError as error:
+                if str(error) != self._last_error:
                     log.warning("another site cannot be reached", site=self.name, reason=str(error))
-                self._trouble, self._again_s = str(error), time.monotonic() + _AGAIN_S
+                self._last_error, self._retry_at_s = str(error), time.monotonic() + _RECONNECT_DELAY_S
                 raise
             return self._channel
 
 
-_ENTRY = re.compile(r"([0-9a-z]{16})-([0-9]{1,10})-([0-9]{1,10})\.([a-z0-9-]+)\.([a-z0-9-]+)")
+_ENTRY_PATTERN = re.compile(r"([0-9a-z]{16})-([0-9]{1,10})-([0-9]{1,10})\.([a-z0-9-]+)\.([a-z0-9-]+)")
 _FIRST_TRY_S = 5.0
-_LONGEST_PAUSE_S = 20.0
+_MAX_BACKOFF_S = 20.0
 
 
-class Register:
+class CrossSiteJobRegistry:
     """The guests of one worker, in a folder of its site."""
 
-    def __init__(self, folder: Path, sites: Mapping[str, OtherSite]) -> None:
-        self._folder, self._sites = folder, sites
-        self.guests: dict[AttemptRef, Guest] = {}
-        self._leaving: dict[AttemptRef, asyncio.Task[None]] = {}
+    def __init__(self, directory: Path, sites: Mapping[str, RemoteSiteClient]) -> None:
+        self._directory, self._sites = directory, sites
+        self.jobs: dict[AttemptRef, CrossSiteJob] = {}
+        self._cleanup_tasks: dict[AttemptRef, asyncio.Task[None]] = {}
 
     async def load(self) -> None:
         """Read what earlier lives have entered."""
         with suppress(OSError):
-            for found in map(_ENTRY.fullmatch, await asyncio.to_thread(os.listdir, self._folder)):
+            for found in map(_ENTRY_PATTERN.fullmatch, await asyncio.to_thread(os.listdir, self._directory)):
                 if found and found[5] in self._sites:
                     ref = AttemptRef(RunId(found[1]), int(found[2]), int(found[3]))
-                    self.guests[ref] = Guest(ref, found[4], found[5])
+                    self.jobs[ref] = CrossSiteJob(ref, found[4], found[5])
 
-    async def enter(self, guest: Guest) -> None:
+    async def add(self, job: CrossSiteJob) -> None:
         """Note a guest, before anything is done for it. On a full disk, only this life knows it."""
-        self.guests[guest.ref] = guest
+        self.jobs[job.ref] = job
         with suppress(OSError):
-            await asyncio.to_thread(self._write, guest)
+            await asyncio.to_thread(self._write, job)
 
-    async def leave(self, ref: AttemptRef, *, with_outputs: bool = False, wait: bool = True) -> None:
+    async def release(self, ref: AttemptRef, *, with_outputs: bool = False, wait: bool = True) -> None:
         """Remove the folder of a guest at the site of its run; while that site is away, in the background.
 
         `with_outputs`: they go back even if all of them have moved.
         """
-        if ref in self.guests and ref not in self._leaving:
-            self._leaving[ref] = asyncio.create_task(self._remove(self.guests[ref], with_outputs=with_outputs))
-            await asyncio.wait({self._leaving[ref]}, timeout=_FIRST_TRY_S if wait else 0)
+        if ref in self.jobs and ref not in self._cleanup_tasks:
+            self._cleanup_tasks[ref] = asyncio.create_task(self._remove(self.jobs[ref], with_outputs=with_outputs))
+            await asyncio.wait({self._cleanup_tasks[ref]}, timeout=_FIRST_TRY_S if wait else 0)
 
     def close(self) -> None:
         """Leave the rest to the next life."""
-        for task in self._leaving.values():
+        for task in self._cleanup_tasks.values():
             task.cancel()
 
-    async def _remove(self, guest: Guest, *, with_outputs: bool) -> None:
-        site, pauses = self._sites[guest.site], Pauses(longest_s=_LONGEST_PAUSE_S)
-        with suppress(TaskFailed, OSError):  # then the cleaning of that site does it
+    async def _remove(self, job: CrossSiteJob, *, with_outputs: bool) -> None:
+        site, backoff = self._sites[job.site], Backoff(max_s=_MAX_BACKOFF_S)
+        with suppress(TaskFailedError, OSError):  # then the cleaning of that site does it
             while True:
-                with suppress(Unavailable):
-                    await site.folder_id()
-                    await site.step("remove", guest, with_outputs)
+                with suppress(UnavailableError):
+                    await site.get_site_dir_id()
+                    await site.run_step("remove", job, with_outputs)
                     break
-                await pauses.rest()
+                await backoff.wait()
         with suppress(OSError):
-            await asyncio.to_thread((self._folder / _name_of(guest)).unlink)
-        del self.guests[guest.ref], self._leaving[guest.ref]
+            await asyncio.to_thread((self._directory / _get_entry_name(job)).unlink)
+        del self.jobs[job.ref], self._cleanup_tasks[job.ref]
 
-    def _write(self, guest: Guest) -> None:
-        with parent(self._folder, _name_of(guest), create=True) as folder:
-            os.close(append_regular(_name_of(guest), folder=folder))
+    def _write(self, job: CrossSiteJob) -> None:
+        with open_parent(self._directory, _get_entry_name(job), create=True) as directory:
+            os.close(open_for_append(_get_entry_name(job), dir_fd=directory))
 
 
-def _name_of(guest: Guest) -> str:
-    return f"{guest.ref.file_name}.{guest.project}.{guest.site}"
+def _get_entry_name(job: CrossSiteJob) -> str:
+    return f"{job.ref.file_name}.{job.project}.{job.site}"

@@ -10,87 +10,96 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from warrener.config.settings import Settings
-from warrener.core.closeable import Closing
-from warrener.core.errors import InvalidSettings
-from warrener.core.kinds import Kind
-from warrener.core.task_queues import HERE, with_account
-from warrener.fs.site import Site
-from warrener.ssh.connections import SshHosts
-from warrener.targets.base import KeepersPlace, Target
-from warrener.targets.batch.command_runner import Here
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import InvalidSettingsError
+from warrener.core.kinds import TaskKind
+from warrener.core.task_queues import LOCAL_TARGET, qualify_with_account
+from warrener.fs.site import SiteLayout
+from warrener.ssh.connections import SshConnectionPool
+from warrener.targets.base import FailoverStore, Target
+from warrener.targets.batch.command_runner import LocalCommandRunner
 from warrener.targets.batch.registry import BATCH_SYSTEMS
-from warrener.targets.batch.target import HEEDS_S, BatchTarget
-from warrener.targets.cgroups import find_groups
-from warrener.targets.failover import KeeperFolder
+from warrener.targets.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
+from warrener.targets.cgroups import find_cgroups
+from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.local import LocalTarget
-from warrener.targets.remote.channel import Connect
-from warrener.targets.remote.file_cache import CACHE_BYTES
-from warrener.targets.remote.run_dir_server import RunFolders
-from warrener.targets.remote.ssh import at_url
+from warrener.targets.remote.channel import ChannelFactory
+from warrener.targets.remote.file_cache import DEFAULT_CACHE_BYTES
+from warrener.targets.remote.run_dir_server import RunDirectoryHandler
+from warrener.targets.remote.ssh import build_url_connector
 from warrener.targets.remote.target import RemoteTarget
-from warrener.worker.startup import site_of, worker_name
-from warrener_services.job_submission.cross_site import Guests
-from warrener_services.job_submission.file_stager import Carried
-from warrener_services.job_submission.remote_site import OtherSite
+from warrener.worker.startup import get_site, get_worker_name
+from warrener_services.job_submission.cross_site import CrossSiteFileStager
+from warrener_services.job_submission.file_stager import JobFileStager
+from warrener_services.job_submission.remote_site import RemoteSiteClient
 
 
-class JobsPlace(Closing):
+class TargetFactory(AsyncCloseable):
     """This host or another one, by itself or by a batch system. All that it opens there shares one connection."""
 
     def __init__(self, settings: Settings) -> None:
-        self.settings, there = settings, urlsplit(settings.jobs_at)
-        self.targets = () if settings.target in ("", HERE) else (with_account(settings.target, settings.account),)
+        self.settings, target_url = settings, urlsplit(settings.jobs_at)
+        self.targets = (
+            () if settings.target in ("", LOCAL_TARGET) else (qualify_with_account(settings.target, settings.account),)
+        )
         """The names under which the worker takes jobs."""
-        self.worker = worker_name(settings, Kind.JOB, self.targets)
-        self.site = Site(settings.site, Path(there.path)) if settings.jobs_at else site_of(settings)
+        self.worker = get_worker_name(settings, TaskKind.JOB, self.targets)
+        self.site = SiteLayout(settings.site, Path(target_url.path)) if settings.jobs_at else get_site(settings)
         """The folders as the jobs see them."""
-        self._hosts = SshHosts(settings.ssh_folder, key=settings.ssh_key_file, user=there.username or settings.account)
-        self._cache_bytes = CACHE_BYTES if settings.keep_inputs is None else settings.keep_inputs
-        self._other_hosts: list[SshHosts] = []
-        self.other_sites = {name: self._other_site(name, url) for name, url in settings.ways_to_sites.items()}
-        self._guests = Guests(site_of(settings), self.worker, self.other_sites, self._cache_bytes)
+        self._ssh_pool = SshConnectionPool(
+            settings.ssh_dir, key=settings.ssh_key_file, user=target_url.username or settings.account
+        )
+        self._cache_bytes = DEFAULT_CACHE_BYTES if settings.keep_inputs is None else settings.keep_inputs
+        self._remote_site_pools: list[SshConnectionPool] = []
+        self.remote_sites = {name: self._create_site_client(name, url) for name, url in settings.site_urls.items()}
+        self._cross_site = CrossSiteFileStager(get_site(settings), self.worker, self.remote_sites, self._cache_bytes)
 
     async def close(self) -> None:
-        self._guests.close()
-        for hosts in (self._hosts, *self._other_hosts):
+        self._cross_site.close()
+        for hosts in (self._ssh_pool, *self._remote_site_pools):
             await hosts.close()
 
-    def carried(self, target: Target) -> Carried:
+    def create_stager(self, target: Target) -> JobFileStager:
         """Return what brings the files of jobs here, and takes their outputs back."""
-        there = self.site if self.settings.jobs_at else None
-        return Carried(target, site_of(self.settings), there, self._guests, self.settings.gateway_url)
+        remote_site = self.site if self.settings.jobs_at else None
+        return JobFileStager(target, get_site(self.settings), remote_site, self._cross_site, self.settings.gateway_url)
 
-    def _other_site(self, name: str, url: str) -> OtherSite:
-        hosts = SshHosts(self.settings.ssh_folder, key=self.settings.ssh_key_file, user=urlsplit(url).username or "")
-        self._other_hosts.append(hosts)
-        said = {"site": name, "is_there": True, "python_setting": "WARRENER_OTHER_SITES_PYTHON"}
-        return OtherSite(
-            name, at_url(hosts, url, self.settings.other_sites_python, program=RunFolders.__module__, **said)
+    def _create_site_client(self, name: str, url: str) -> RemoteSiteClient:
+        hosts = SshConnectionPool(
+            self.settings.ssh_dir, key=self.settings.ssh_key_file, user=urlsplit(url).username or ""
+        )
+        self._remote_site_pools.append(hosts)
+        helper_options = {"site": name, "is_there": True, "python_setting": "WARRENER_OTHER_SITES_PYTHON"}
+        return RemoteSiteClient(
+            name,
+            build_url_connector(
+                hosts, url, self.settings.other_sites_python, program=RunDirectoryHandler.__module__, **helper_options
+            ),
         )
 
-    def way(self, **said: Any) -> Connect:
+    def build_connector(self, **helper_options: Any) -> ChannelFactory:
         """Return what starts a program on the host behind SSH, as `by_ssh` does."""
-        return at_url(self._hosts, self.settings.jobs_at, self.settings.jobs_python, **said)
+        return build_url_connector(self._ssh_pool, self.settings.jobs_at, self.settings.jobs_python, **helper_options)
 
-    async def target(self) -> tuple[Target, KeepersPlace | None]:
+    async def create_target(self) -> tuple[Target, FailoverStore | None]:
         """Return the target and, where others could reach its jobs too, the place that knows their keeper."""
         settings, site = self.settings, self.site
         options = shlex.split(settings.batch_options)
         orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()
         if settings.jobs_at:
-            connect = self.way(
+            connect = self.build_connector(
                 worker=self.worker, orphan_after_s=orphan_after_s, batch_system=settings.batch_system, options=options,
-                env={}, patience={}, heeds_s=HEEDS_S, cache_bytes=self._cache_bytes,
+                env={}, patience={}, heeds_s=STOP_POLL_INTERVAL_S, cache_bytes=self._cache_bytes,
             )  # fmt: skip
             remote = RemoteTarget(connect, SystemRandom())
             return remote, remote
         if settings.batch_system:
-            keeper, system = (
-                KeeperFolder(site.keepers / self.worker, orphan_after_s),
+            lease_dir, system = (
+                FailoverLeaseDirectory(site.failover_dir / self.worker, orphan_after_s),
                 BATCH_SYSTEMS[settings.batch_system],
             )
-            return BatchTarget(site.attempts, system(options), Here(), keeper=keeper), keeper
+            return BatchTarget(site.attempts_dir, system(options), LocalCommandRunner(), lease_dir=lease_dir), lease_dir
         try:
-            return LocalTarget(site.attempts, await asyncio.to_thread(find_groups, settings.cgroup)), None
+            return LocalTarget(site.attempts_dir, await asyncio.to_thread(find_cgroups, settings.cgroup)), None
         except OSError as error:
-            raise InvalidSettings(f"WARRENER_CGROUP is {settings.cgroup!r}: {error}") from error
+            raise InvalidSettingsError(f"WARRENER_CGROUP is {settings.cgroup!r}: {error}") from error

@@ -11,20 +11,20 @@ from random import SystemRandom
 import structlog
 
 from warrener.broker.base import Broker
-from warrener.broker.factory import lent_or_own
-from warrener.config.dynamic import live
+from warrener.broker.factory import use_or_open_broker
+from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
 from warrener.core.clock import Clock, SystemClock
-from warrener.db.base import Incarnation
+from warrener.db.base import RestorePoint
 from warrener.db.store import open_store
-from warrener.maintenance.archive import Archive
+from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.signing import read_keys
-from warrener.runtime.db_startup import migrated
-from warrener.runtime.service import serve_program
-from warrener.runtime.watchdog import watched
-from warrener_services.scheduler.config import Terms
-from warrener_services.scheduler.loop.planning_process import in_own_process
-from warrener_services.scheduler.loop.retention import Keeping
+from warrener.runtime.db_startup import migrate_when_available
+from warrener.runtime.service import run_service
+from warrener.runtime.watchdog import monitor_service
+from warrener_services.scheduler.config import SchedulerConfig
+from warrener_services.scheduler.loop.planning_process import create_subprocess_runner
+from warrener_services.scheduler.loop.retention import RetentionPolicy
 from warrener_services.scheduler.loop.service import SchedulerService
 
 log = structlog.get_logger(__name__)
@@ -33,52 +33,61 @@ log = structlog.get_logger(__name__)
 async def run(settings: Settings, broker: Broker | None = None) -> None:
     """Run until cancelled."""
     name = settings.worker or f"scheduler-{settings.host}"
-    keys = read_keys(settings.keys_folder)
+    keys = read_keys(settings.keys_dir)
     async with (
         open_store(settings.store_url) as store,
-        lent_or_own(broker, settings.broker, name=name) as link,
-        watched(settings, "scheduler", name, broker=link, store=store),
+        use_or_open_broker(broker, settings.broker, name=name) as connection,
+        monitor_service(settings, "scheduler", name, broker=connection, store=store),
     ):
-        deployment = await migrated(store, shards=settings.shards)
-        if "shards" in settings.model_fields_set and settings.shards != deployment.shards:
+        installation = await migrate_when_available(store, shards=settings.shards)
+        if "shards" in settings.model_fields_set and settings.shards != installation.shards:
             log.warning(
                 "WARRENER_SHARDS is ignored, because the number of shards is fixed when the database is created",
-                configured=settings.shards, actual=deployment.shards,
+                configured=settings.shards, actual=installation.shards,
             )  # fmt: skip
         clock = SystemClock()
-        restored = deployment.incarnations[-1] if deployment.incarnations else None
+        restored = installation.incarnations[-1] if installation.incarnations else None
         if restored is not None:
-            await _outwait(restored, settings.lease, clock)
-        terms = Terms(
-            keys.of(one.number for one in deployment.incarnations), deployment.shards, settings.lease,
-            settings.order_timeout, SystemRandom(), restored, settings.workers_most, name, settings.shard_lease,
+            await _wait_after_restore(restored, settings.lease, clock)
+        config = SchedulerConfig(
+            keys.for_incarnations(restore_point.number for restore_point in installation.incarnations),
+            installation.shards,
+            settings.lease,
+            settings.order_timeout,
+            SystemRandom(),
+            restored,
+            settings.workers_most,
+            name,
+            settings.shard_lease,
             settings.site_lost_after,
-        )  # fmt: skip
-        archive = Archive(settings.archive_folder, name)
+        )
+        archive = ArchiveWriter(settings.archive_dir, name)
         await SchedulerService(
-            store, link, clock, terms,
-            keeping=lambda configured: Keeping.of(settings, archive, configured),
-            as_now=lambda terms: _as_now(terms, live(settings)),
-            apart=in_own_process(settings.store_url),
+            store, connection, clock, config,
+            get_retention=lambda configured: RetentionPolicy.from_settings(settings, archive, configured),
+            refresh_config=lambda config: _apply_live_settings(config, get_effective_settings(settings)),
+            planning_runner=create_subprocess_runner(settings.store_url),
         ).run()  # fmt: skip
 
 
-def _as_now(terms: Terms, settings: Settings) -> Terms:
+def _apply_live_settings(config: SchedulerConfig, settings: Settings) -> SchedulerConfig:
     return replace(
-        terms,
-        order_timeout=settings.order_timeout,
-        workers_most=settings.workers_most,
+        config,
+        dispatch_timeout=settings.order_timeout,
+        max_workers=settings.workers_most,
         site_lost_after=settings.site_lost_after,
     )
 
 
-async def _outwait(restored: Incarnation, lease: timedelta, clock: Clock) -> None:
+async def _wait_after_restore(restored: RestorePoint, lease: timedelta, clock: Clock) -> None:
     """Wait until the attempts that followed a backup have run out of their leases: the store does not know them."""
-    left = min(restored.at + lease - clock.now(), lease)
-    if left > timedelta(0):
-        log.warning("a backup was brought back; scheduling begins after the earlier attempts", seconds=left.seconds)
-        await asyncio.sleep(left.total_seconds())
+    remaining = min(restored.at + lease - clock.now(), lease)
+    if remaining > timedelta(0):
+        log.warning(
+            "a backup was brought back; scheduling begins after the earlier attempts", seconds=remaining.seconds
+        )
+        await asyncio.sleep(remaining.total_seconds())
 
 
 if __name__ == "__main__":
-    sys.exit(serve_program(run, name="scheduler"))
+    sys.exit(run_service(run, name="scheduler"))

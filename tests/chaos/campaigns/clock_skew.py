@@ -12,83 +12,88 @@ from random import Random
 
 from tests.chaos.campaign import Campaign
 from tests.support.history.log import now_s
-from tests.support.servers.virtual_hosts import Host
+from tests.support.servers.virtual_hosts import VirtualHost
 
 FAKETIME = next(iter(Path("/usr/lib").glob("*/faketime/libfaketime.so.1")), None)
 _HOUR_S, _DAY_S = 3_600, 86_400
-_WRONG_S = (-800 * _DAY_S, -_DAY_S, -_HOUR_S, _HOUR_S, _DAY_S, 800 * _DAY_S)
+_OFFSETS_S = (-800 * _DAY_S, -_DAY_S, -_HOUR_S, _HOUR_S, _DAY_S, 800 * _DAY_S)
 LEASE_S = 12
 """Longer than both schedulers are away when they start anew together. A shorter one ends whatever the clocks say."""
-_STEPS_S = (*_WRONG_S, -LEASE_S - 1, LEASE_S + 1, 0, 0)
-_TAKEN = """
+_STEPS_S = (*_OFFSETS_S, -LEASE_S - 1, LEASE_S + 1, 0, 0)
+_REQUEUED_QUERY = """
 SELECT run, name, attempt FROM tasks WHERE kind = 'job' AND name <> 'again' AND attempt > 1 AND run IN
   (SELECT id FROM runs WHERE owner = 'chaos')"""
 
 
-def wrong_clocks(folder: Path, host: str) -> dict[str, str]:
+def get_faketime_env(directory: Path, host: str) -> dict[str, str]:
     """Return what makes a program believe in its host's clock, which is wrong from the beginning and may step."""
     if FAKETIME is None:
         raise SystemExit("chaos clock needs libfaketime; as root: apt-get install faketime")
-    if not _clock_of(folder, host).exists():
-        _set(folder, host, Random(host).choice(_WRONG_S))
+    if not _get_clock_file(directory, host).exists():
+        _set_clock_offset(directory, host, Random(host).choice(_OFFSETS_S))
     return {
         "LD_PRELOAD": str(FAKETIME),
-        "FAKETIME_TIMESTAMP_FILE": str(_clock_of(folder, host)),
+        "FAKETIME_TIMESTAMP_FILE": str(_get_clock_file(directory, host)),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
     }
 
 
-async def clock(campaign: Campaign) -> None:
+async def inject_clock_skew(campaign: Campaign) -> None:
     """End all programs of some hosts, and start them under another wrong clock; let the clocks of others step."""
-    deployment, rng = campaign.deployment, campaign.rng
-    steady, restarted = deployment.meadows[::2], [*deployment.meadows[1::2], *deployment.heads]
-    left = campaign.trials(40, 4)
+    installation, rng = campaign.installation, campaign.rng
+    steady, restarted = (
+        installation.worker_hosts[::2],
+        [*installation.worker_hosts[1::2], *installation.scheduler_hosts],
+    )
+    left = campaign.get_trial_count(40, 4)
     while left > 0:
         hosts = [*rng.sample(restarted, min(left, 2)), *rng.sample(steady, 1)][:left]
         left -= len(hosts)
-        trials = {host: _begin(campaign, host, anew=host in restarted) for host in hosts}
-        await asyncio.gather(*(_start_anew(campaign, host) for host in hosts if host in restarted))
+        trials = {host: _begin_trial(campaign, host, restart=host in restarted) for host in hosts}
+        await asyncio.gather(*(_restart_services(campaign, host) for host in hosts if host in restarted))
         changed_s = now_s()
-        took_s = await campaign.new_work(changed_s)
-        campaign.figure("new work under other clocks, s", took_s, target="everybody")
+        took_s = await campaign.wait_for_new_work(changed_s)
+        campaign.record_metric("new work under other clocks, s", took_s, target="everybody")
         await asyncio.sleep(rng.uniform(3, 6))
         for host, trial in trials.items():
-            campaign.over("clock", host.name, trial)
-    await _judge(campaign, {host.name for host in steady})
+            campaign.end_trial("clock", host.name, trial)
+    await _check_no_requeues(campaign, {host.name for host in steady})
 
 
-def _begin(campaign: Campaign, host: Host, *, anew: bool) -> int:
-    ahead_s = campaign.rng.choice(_WRONG_S if anew else _STEPS_S)
-    trial = campaign.begins("clock", host.name, ahead_s=ahead_s, anew=anew)
-    _set(campaign.deployment.folder, host.name, ahead_s)
+def _begin_trial(campaign: Campaign, host: VirtualHost, *, restart: bool) -> int:
+    ahead_s = campaign.rng.choice(_OFFSETS_S if restart else _STEPS_S)
+    trial = campaign.begin_trial("clock", host.name, ahead_s=ahead_s, anew=restart)
+    _set_clock_offset(campaign.installation.directory, host.name, ahead_s)
     return trial
 
 
-async def _start_anew(campaign: Campaign, host: Host) -> None:
-    deployment = campaign.deployment
-    names = deployment.programs_on(host)
+async def _restart_services(campaign: Campaign, host: VirtualHost) -> None:
+    installation = campaign.installation
+    names = installation.list_processes_on(host)
     for name in names:
-        await asyncio.to_thread(deployment.kill, name)
+        await asyncio.to_thread(installation.kill, name)
     await asyncio.sleep(campaign.rng.uniform(0, 1))
     for name in names:
-        await asyncio.to_thread(deployment.again, name)
+        await asyncio.to_thread(installation.restart, name)
 
 
-async def _judge(campaign: Campaign, steady: set[str]) -> None:
+async def _check_no_requeues(campaign: Campaign, steady: set[str]) -> None:
     """Find the attempts that were taken from hosts where nothing was ended."""
-    campaign.history.look()
+    campaign.history.poll()
     where = {(line["run"], line["task"], line["attempt"]): line["host"] for line in campaign.history.starts}
-    for row in await campaign.eye.rows(_TAKEN) or []:
+    for row in await campaign.inspector.fetch_rows(_REQUEUED_QUERY) or []:
         for attempt in range(1, row["attempt"]):
             host = where.get((row["run"], row["name"], attempt))
             if host in steady:
-                campaign.wrong(f"{row['run']}/{row['name']}/{attempt} was taken from {host}, which lived", "doubled")
+                campaign.record_violation(
+                    f"{row['run']}/{row['name']}/{attempt} was taken from {host}, which lived", "doubled"
+                )
 
 
-def _clock_of(folder: Path, host: str) -> Path:
-    return folder / f"clock-{host}"
+def _get_clock_file(directory: Path, host: str) -> Path:
+    return directory / f"clock-{host}"
 
 
-def _set(folder: Path, host: str, ahead_s: int) -> None:
-    _clock_of(folder, host).write_text(f"{ahead_s:+d}\n")
+def _set_clock_offset(directory: Path, host: str, ahead_s: int) -> None:
+    _get_clock_file(directory, host).write_text(f"{ahead_s:+d}\n")

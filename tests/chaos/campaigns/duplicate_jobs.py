@@ -21,212 +21,231 @@ from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
-from tests.chaos.campaign import Options
-from tests.chaos.campaigns.failover import LEASE_S, Crew, Takeovers, twice
-from tests.chaos.campaigns.slurm import BatchSite, start_attempt, tell_end
-from tests.support.history.checker import check
-from tests.support.history.log import History, now_s
-from tests.support.history.recorder import Trials
-from tests.support.history.report import Verdict
-from tests.support.servers.process import aside
+from tests.chaos.campaign import CampaignOptions
+from tests.chaos.campaigns.failover import LEASE_S, FailoverCampaign, FailoverGroup, find_repeated_tasks
+from tests.chaos.campaigns.slurm import BatchSite, start_attempt, wait_and_record_end
+from tests.support.history.checker import check_history
+from tests.support.history.log import HistoryLog, now_s
+from tests.support.history.recorder import TrialRecorder
+from tests.support.history.report import CampaignReport
+from tests.support.servers.process import run_server
 from tests.support.servers.slurm import SlurmServer
-from tests.support.servers.virtual_hosts import Hosts
-from tests.support.waiting import until
+from tests.support.servers.virtual_hosts import VirtualNetwork
+from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.core.ids import RunId
-from warrener.targets.base import Lost, Started
-from warrener.targets.batch.base import Doubt, Question
-from warrener.targets.batch.command_runner import Here
-from warrener.targets.batch.slurm import Slurm
-from warrener.targets.batch.submitter import AS_USUAL, BatchPatience
+from warrener.targets.base import JobHandle, JobLost
+from warrener.targets.batch.base import BatchCommand, SubmitUnconfirmed
+from warrener.targets.batch.command_runner import LocalCommandRunner
+from warrener.targets.batch.slurm import SlurmBatchSystem
+from warrener.targets.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchTimeouts
 from warrener.targets.batch.target import BatchTarget
 
 T = TypeVar("T")
 
-WHAT = "no job runs twice: submissions meet a frozen Slurm, keepers are killed, SSH connections are cut"
+DESCRIPTION = "no job runs twice: submissions meet a frozen Slurm, keepers are killed, SSH connections are cut"
 MINUTES = 13.0
-_IN_A_FREEZE = 70
-_KEPT_SITES = 14
+_SUBMISSIONS_PER_FREEZE = 70
+_MAX_FAILOVER_SITES = 14
 _COPY_EVERY = 5
-_END_WITHIN_S = 240.0
-_QUICK = BatchPatience(gather=0.1, look=0.5, ask=10.0, ask_soon=2.0, doubt=1.5, again=1.0, looks_a_minute=1000)
+_END_TIMEOUT_S = 240.0
+_FAST_TIMEOUTS = BatchTimeouts(
+    batch_window_s=0.1,
+    file_poll_s=0.5,
+    queue_poll_s=10.0,
+    fast_queue_poll_s=2.0,
+    confirm_poll_s=1.5,
+    resubmit_delay_s=1.0,
+    queries_per_minute=1000,
+)
 
 
-class _Witness(Here):
+class _RecordingCommandRunner(LocalCommandRunner):
     """A way to Slurm that remembers the calls of `sbatch`, and their answers."""
 
     def __init__(self, env: Mapping[str, str]) -> None:
         super().__init__(env)
-        self.calls: list[Question[Any]] = []
+        self.calls: list[BatchCommand[Any]] = []
         self.answers: list[object] = []
 
-    async def ask(self, question: Question[T]) -> T:
-        if question.argv[0] != "sbatch":
-            return await super().ask(question)
-        self.calls.append(question)
-        answer = await super().ask(question)
+    async def run(self, command: BatchCommand[T]) -> T:
+        if command.argv[0] != "sbatch":
+            return await super().run(command)
+        self.calls.append(command)
+        answer = await super().run(command)
         self.answers.append(answer)
         return answer
 
 
 @dataclass(slots=True)
-class _Freezes(Trials):
+class _ControllerFreezeCampaign(TrialRecorder):
     """Submissions that meet a frozen controller. A freeze goes on for one of `lengths_s` after the last of them."""
 
     slurm: SlurmServer
     rng: Random
-    patience: BatchPatience
+    timeouts: BatchTimeouts
     lengths_s: tuple[float, ...]
 
-    async def go_through(self, trials: int) -> None:
-        async with aside(self.slurm):
-            for n, done in enumerate(range(0, trials, _IN_A_FREEZE)):
-                await self._freeze(min(_IN_A_FREEZE, trials - done), self.lengths_s[n % len(self.lengths_s)])
+    async def run_trials(self, trials: int) -> None:
+        async with run_server(self.slurm):
+            for n, done in enumerate(range(0, trials, _SUBMISSIONS_PER_FREEZE)):
+                await self._freeze(min(_SUBMISSIONS_PER_FREEZE, trials - done), self.lengths_s[n % len(self.lengths_s)])
 
     async def _freeze(self, sites: int, length_s: float) -> None:
-        ways = [_Witness(self.slurm.env) for _ in range(sites)]
+        channels = [_RecordingCommandRunner(self.slurm.env) for _ in range(sites)]
         await asyncio.to_thread(self.slurm.controller.freeze)
-        trials = asyncio.gather(*map(self._trial, ways))
-        await until(lambda: all(way.calls for way in ways), within_s=_END_WITHIN_S)
+        trials = asyncio.gather(*map(self._run_trial, channels))
+        await wait_until(lambda: all(channel.calls for channel in channels), timeout_s=_END_TIMEOUT_S)
         await asyncio.sleep(length_s)
         self.slurm.controller.thaw()
         ended = await trials
         try:  # the folders stay until then: a copy that finds none does not try the lock
-            await until(self._queued, lambda jobs: not jobs, within_s=_END_WITHIN_S)
+            await wait_until(self._list_queued_jobs, lambda jobs: not jobs, timeout_s=_END_TIMEOUT_S)
         except TimeoutError as error:
-            self.wrong(f"jobs are left in Slurm: {error}", "stuck")
+            self.record_violation(f"jobs are left in Slurm: {error}", "stuck")
         for target, started in filter(None, ended):
-            await target.forget(started)
+            await target.clean_up(started)
 
-    async def _queued(self) -> list[str]:
+    async def _list_queued_jobs(self) -> list[str]:
         await asyncio.sleep(0.5)
         return (await asyncio.to_thread(self.slurm.run, "squeue", "-h", "-o", "%i")).split()
 
-    async def _trial(self, way: _Witness) -> tuple[BatchTarget, Started] | None:
+    async def _run_trial(self, channel: _RecordingCommandRunner) -> tuple[BatchTarget, JobHandle] | None:
         """Let a new site submit one job, and see it to its end."""
         run = RunId(f"{self.rng.getrandbits(64):016x}")
-        site = BatchSite(self.slurm.folder / "sites" / run, self.history.path, self.slurm.env, run, (0.0,))
-        site.folder.mkdir(parents=True)
-        target, number = BatchTarget(site.folder / "attempts", Slurm(), way, self.patience), self.begins("freeze", run)
+        site = BatchSite(self.slurm.directory / "sites" / run, self.history.path, self.slurm.env, run, (0.0,))
+        site.directory.mkdir(parents=True)
+        target, number = (
+            BatchTarget(site.directory / "attempts", SlurmBatchSystem(), channel, self.timeouts),
+            self.begin_trial("freeze", run),
+        )
         try:
-            async with asyncio.timeout(_END_WITHIN_S):
+            async with asyncio.timeout(_END_TIMEOUT_S):
                 started = await start_attempt(target, site, 0)
                 if number % _COPY_EVERY == 0:
-                    await Here(site.env).ask(way.calls[-1])
+                    await LocalCommandRunner(site.env).run(channel.calls[-1])
                     self.count("copies_by_hand")
-                end = await tell_end(target, site, started)
+                end = await wait_and_record_end(target, site, started)
         except TimeoutError:
-            self.wrong(f"{run}: not over after {_END_WITHIN_S:g} s", "lost")
+            self.record_violation(f"{run}: not over after {_END_TIMEOUT_S:g} s", "lost")
             return None
-        self.history.look()
-        if isinstance(end, Lost) or end.exit_code or all(line["run"] != run for line in self.history.starts):
-            self.wrong(f"{run}: its job has not run to its end: {end}", "lost")
+        self.history.poll()
+        if isinstance(end, JobLost) or end.exit_code or all(line["run"] != run for line in self.history.starts):
+            self.record_violation(f"{run}: its job has not run to its end: {end}", "lost")
         happened = {
-            "frozen_submissions": True, "frozen_with_default_waits": self.patience == AS_USUAL,
-            "frozen_in_doubt": isinstance(way.answers[0], Doubt), "frozen_and_repeated": len(way.calls) > 1,
-        }  # fmt: skip
+            "frozen_submissions": True,
+            "frozen_with_default_waits": self.timeouts == DEFAULT_BATCH_TIMEOUTS,
+            "frozen_in_doubt": isinstance(channel.answers[0], SubmitUnconfirmed),
+            "frozen_and_repeated": len(channel.calls) > 1,
+        }
         self.count(*(name for name, has in happened.items() if has))
-        self.over("freeze", run, number)
+        self.end_trial("freeze", run, number)
         return target, started
 
 
-class _Strikes(Takeovers):
+class _SubmissionFaultCampaign(FailoverCampaign):
     """Kills of keepers and cuts of their connections, each aimed at the jobs of a new run."""
 
-    async def at_site(self, site: int, faults: Iterator[str]) -> None:
+    async def run_at_site(self, site: int, faults: Iterator[str]) -> None:
         """Make faults at one site until none is left; the sites share them."""
-        async with self.crew.client() as client:
+        async with self.group.make_client() as client:
             try:
                 for fault in faults:
-                    while not await self._strike(client, site, fault):
+                    while not await self._inject_fault(client, site, fault):
                         self.count("moments_missed")
             except TimeoutError as error:
-                self.wrong(f"{self.crew.name_of(site)}: {error}", "stuck")
+                self.record_violation(f"{self.group.get_worker_name(site)}: {error}", "stuck")
 
-    async def _strike(self, client: AsyncClient, site: int, fault: str) -> bool:
+    async def _inject_fault(self, client: AsyncClient, site: int, fault: str) -> bool:
         """Make one trial; return False if the moment for it has passed."""
-        crew, place = self.crew, self.crew.place_of(site)
-        await self.man(site)
-        earlier = set(place.glob("batches/wr*"))
-        job = {"target": crew.name_of(site)}
-        run = await self.submit(client, {f"t{n}": {"job": self.job("sleep 1;") | job} for n in range(2)})
+        worker_group, site_dir = self.group, self.group.get_remote_dir(site)
+        await self.wait_for_standby(site)
+        earlier = set(site_dir.glob("batches/wr*"))
+        job = {"target": worker_group.get_worker_name(site)}
+        run = await self.submit(client, {f"t{n}": {"job": self.make_job("sleep 1;") | job} for n in range(2)})
         moment = self.rng.choice((f"attempts/{run}-*", "batches/wr*", f"attempts/{run}-*/owner"))
-        await until(lambda: set(place.glob(moment)) - earlier, within_s=_END_WITHIN_S)
+        await wait_until(lambda: set(site_dir.glob(moment)) - earlier, timeout_s=_END_TIMEOUT_S)
         await asyncio.sleep(self.rng.choice((0.0, self.rng.uniform(0, 0.3))))
-        keeper = await crew.keeper(site)
-        if not (attempts := _open_attempts(place, run)):
+        active_worker = await worker_group.wait_for_active_worker(site)
+        if not (attempts := _list_open_attempts(site_dir, run)):
             return False
-        if not any(crew.stands_by(n) for n in range(site, crew.size, crew.sites) if n != keeper):
+        if not any(
+            worker_group.is_standby(n) for n in range(site, worker_group.size, worker_group.sites) if n != active_worker
+        ):
             return False  # the cut before has led to a take-over, so nobody is left for another one
         phase = "running" if any((one / "owner").exists() for one in attempts) else "submitting"
-        number = self.begins(fault, f"host-{keeper}", run=run, phase=phase)
-        await (self._kill(site, keeper) if fault == "keeper_kills" else self._cut(keeper))
+        number = self.begin_trial(fault, f"host-{active_worker}", run=run, phase=phase)
+        await (self._kill(site, active_worker) if fault == "keeper_kills" else self._cut(active_worker))
         self.count(fault, f"{fault}_while_{phase}")
-        async with asyncio.timeout(_END_WITHIN_S):
-            while _open_attempts(place, run):  # noqa: ASYNC110 - other processes write these files
+        async with asyncio.timeout(_END_TIMEOUT_S):
+            while _list_open_attempts(site_dir, run):  # noqa: ASYNC110 - other processes write these files
                 await asyncio.sleep(0.3)
-        self.over(fault, f"host-{keeper}", number)
+        self.end_trial(fault, f"host-{active_worker}", number)
         return True
 
-    async def man(self, site: int) -> None:
+    async def wait_for_standby(self, site: int) -> None:
         """Let a site have a keeper, and a worker that stands by."""
-        await until(lambda: self._is_manned(site), within_s=_END_WITHIN_S)
+        await wait_until(lambda: self._has_standby(site), timeout_s=_END_TIMEOUT_S)
 
-    async def _is_manned(self, site: int) -> bool:
+    async def _has_standby(self, site: int) -> bool:
         """Start the workers of a site that have ended; tell whether one stands by beside its keeper."""
-        workers = range(site, self.crew.size, self.crew.sites)
+        workers = range(site, self.group.size, self.group.sites)
         for n in workers:
-            self.crew.start(n)
+            self.group.start(n)
         await asyncio.sleep(0.2)
-        keeper = self.crew.said(site).get("host")
-        return keeper is not None and any(self.crew.stands_by(n) for n in workers if f"host-{n}" != keeper)
+        active_worker = self.group.read_heartbeat(site).get("host")
+        return active_worker is not None and any(
+            self.group.is_standby(n) for n in workers if f"host-{n}" != active_worker
+        )
 
-    async def _kill(self, site: int, keeper: int) -> None:
+    async def _kill(self, site: int, active_worker: int) -> None:
         began_s = now_s()
-        self.crew.kill(keeper, with_its_disk=self.rng.random() < 0.5)
-        await self.crew.keeper(site, but=keeper)
-        self.figure("taken over after", now_s() - began_s, target=f"host-{keeper}", limit=LEASE_S + 10)
-        self.crew.start(keeper)
+        self.group.kill(active_worker, wipe_disk=self.rng.random() < 0.5)
+        await self.group.wait_for_active_worker(site, excluding=active_worker)
+        self.record_metric("taken over after", now_s() - began_s, target=f"host-{active_worker}", limit=LEASE_S + 10)
+        self.group.start(active_worker)
 
-    async def _cut(self, keeper: int) -> None:
+    async def _cut(self, active_worker: int) -> None:
         """Break the connection: at once, or after some answers were lost."""
-        way = self.crew.ways[keeper]
-        way.cut("back")
+        channel = self.group.proxies[active_worker]
+        channel.cut("back")
         await asyncio.sleep(self.rng.choice((0.0, self.rng.uniform(0, 2))))
-        way.reset()
-        way.heal()
+        channel.reset()
+        channel.heal()
 
 
-def _open_attempts(place: Path, run: str) -> list[Path]:
-    return [one for one in place.glob(f"attempts/{run}-*") if not (one / "end.json").exists()]
+def _list_open_attempts(site_dir: Path, run: str) -> list[Path]:
+    return [one for one in site_dir.glob(f"attempts/{run}-*") if not (one / "end.json").exists()]
 
 
-async def _strike_keepers(folder: Path, history: History, rng: Random, cuts: int) -> None:
-    slurm, sites = SlurmServer(folder / "slurm", cpus=64), min(_KEPT_SITES, 3 * cuts)
+async def _run_failover_faults(directory: Path, history: HistoryLog, rng: Random, cuts: int) -> None:
+    slurm, sites = SlurmServer(directory / "slurm", cpus=64), min(_MAX_FAILOVER_SITES, 3 * cuts)
     faults = iter(("keeper_kills", "keeper_kills", "ssh_cuts") * cuts)
-    async with aside(slurm), Crew(folder, 2 * sites, slurm, sites) as crew:
-        strikes = _Strikes(history=history, crew=crew, rng=rng)
-        await asyncio.gather(*map(strikes.man, range(sites)))
-        await asyncio.gather(*(strikes.at_site(site, faults) for site in range(sites)))
-        await strikes.audit(crew.fleet, _END_WITHIN_S)
-    for sentence in twice(history.path):
-        strikes.wrong(sentence, "doubled")
+    async with run_server(slurm), FailoverGroup(directory, 2 * sites, slurm, sites) as worker_group:
+        faults_campaign = _SubmissionFaultCampaign(history=history, group=worker_group, rng=rng)
+        await asyncio.gather(*map(faults_campaign.wait_for_standby, range(sites)))
+        await asyncio.gather(*(faults_campaign.run_at_site(site, faults) for site in range(sites)))
+        await faults_campaign.audit(worker_group.fleet, _END_TIMEOUT_S)
+    for sentence in find_repeated_tasks(history.path):
+        faults_campaign.record_violation(sentence, "doubled")
 
 
-async def carry_out(folder: Path, options: Options) -> Verdict:
+async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:
     """Carry the campaign out below a folder, and judge its history."""
-    folder.mkdir(parents=True, exist_ok=True)
-    folder.chmod(0o755)
-    history = History(folder / "history.jsonl")
-    history.note("campaign", name="doubles", seed=options.seed)
+    directory.mkdir(parents=True, exist_ok=True)
+    directory.chmod(0o755)
+    history = HistoryLog(directory / "history.jsonl")
+    history.append("campaign", name="doubles", seed=options.seed)
     cuts, begun = math.ceil((options.trials or (13 if options.short else 1300)) / 13), time.monotonic()
     rngs, as_usual = [Random(f"doubles {options.seed} {n}") for n in range(3)], math.ceil(cuts / 5)
     # With more at a time, a small host cannot launch them within that time-out, and Slurm holds them.
-    hasty = SlurmServer(folder / "quick", cpus=12, more={"MessageTimeout": 2, "MinJobAge": 2})
-    quick = _Freezes(hasty, rngs[0], _QUICK, (3.0, 5.0, 2.0, 4.0, 1.0), history=history)
-    usual = _Freezes(SlurmServer(folder / "usual", cpus=64), rngs[1], AS_USUAL, (25.0,), history=history)
-    with Hosts():
-        await asyncio.gather(usual.go_through(as_usual), quick.go_through(10 * cuts - as_usual))
-        await _strike_keepers(folder, history, rngs[2], cuts)
-    history.note("ended", faults=13 * cuts, seconds=round(time.monotonic() - begun, 1))
-    return check(history.path)
+    hasty = SlurmServer(directory / "quick", cpus=12, extra_config={"MessageTimeout": 2, "MinJobAge": 2})
+    quick = _ControllerFreezeCampaign(hasty, rngs[0], _FAST_TIMEOUTS, (3.0, 5.0, 2.0, 4.0, 1.0), history=history)
+    usual = _ControllerFreezeCampaign(
+        SlurmServer(directory / "usual", cpus=64), rngs[1], DEFAULT_BATCH_TIMEOUTS, (25.0,), history=history
+    )
+    with VirtualNetwork():
+        await asyncio.gather(usual.run_trials(as_usual), quick.run_trials(10 * cuts - as_usual))
+        await _run_failover_faults(directory, history, rngs[2], cuts)
+    history.append("ended", faults=13 * cuts, seconds=round(time.monotonic() - begun, 1))
+    return check_history(history.path)

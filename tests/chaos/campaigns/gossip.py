@@ -11,153 +11,165 @@ import aio_pika
 from aio_pika.abc import AbstractIncomingMessage
 
 from tests.chaos.campaign import Campaign
-from tests.support.servers.virtual_hosts import Host
+from tests.support.servers.virtual_hosts import VirtualHost
 from warrener.membership.serf.rpc.client import SerfClient
 from warrener.membership.serf.rpc.protocol import SerfError
 from warrener.messages.base import decode, encode
-from warrener.messages.control import Members, MemberSeen
-from warrener.messages.topology import CONTROL
+from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.topology import CONTROL_EXCHANGE
 
-_SEEN_WITHIN_S = 30.0
+_STATUS_TIMEOUT_S = 30.0
 
 
 @dataclass(slots=True)
-class _Rumours:
+class _MembershipObserver:
     """The messages about members on the broker: how often each was said to fail, lies not counted."""
 
     exchange: aio_pika.abc.AbstractExchange
     status: dict[str, str] = field(default_factory=dict)
-    gone: dict[str, int] = field(default_factory=dict)
+    failure_counts: dict[str, int] = field(default_factory=dict)
 
-    def heed(self, message: AbstractIncomingMessage) -> None:
-        if message.type != Members.KIND or message.message_id == "a-lie":
+    def handle_message(self, message: AbstractIncomingMessage) -> None:
+        if message.type != MembershipUpdate.KIND or message.message_id == "a-lie":
             return
-        for member in decode(Members.KIND, message.body, Members).members:
+        for member in decode(MembershipUpdate.KIND, message.body, MembershipUpdate).members:
             if member.status in ("failed", "left") and self.status.get(member.name) == "alive":
-                self.gone[member.name] = self.gone.get(member.name, 0) + 1
+                self.failure_counts[member.name] = self.failure_counts.get(member.name, 0) + 1
             self.status[member.name] = member.status
 
-    async def tell(self, body: Members) -> None:
-        message = aio_pika.Message(encode(body), type=Members.KIND, message_id="a-lie")
+    async def publish_forged(self, body: MembershipUpdate) -> None:
+        message = aio_pika.Message(encode(body), type=MembershipUpdate.KIND, message_id="a-lie")
         await self.exchange.publish(message, "member", mandatory=False)
 
 
-async def gossip(campaign: Campaign) -> None:
+async def inject_gossip_faults(campaign: Campaign) -> None:
     """Let members seem to go and come, by every way there is; each of them each time is a flap."""
-    ways: list[Callable[[Campaign, _Rumours, list[Host]], Awaitable[None]]] = [_split, _freeze, _kill, _force, _lie]
-    left, number = campaign.trials(200, 6), 0
-    async with _listening(campaign) as rumours:
+    faults: list[Callable[[Campaign, _MembershipObserver, list[VirtualHost]], Awaitable[None]]] = [
+        _split,
+        _freeze,
+        _kill,
+        _force,
+        _lie,
+    ]
+    left, number = campaign.get_trial_count(200, 6), 0
+    async with _observe_membership(campaign) as observer:
         while left > 0:
-            way = ways[number % len(ways)]
+            fault = faults[number % len(faults)]
             number += 1
-            name = way.__name__.strip("_")
-            hosts = campaign.rng.sample(campaign.deployment.meadows, min(left, _most(campaign, name)))
-            before = sum(rumours.gone.values())
-            trial = campaign.begins(name, ", ".join(host.name for host in hosts))
-            unreachable = asyncio.create_task(_most_unreachable(campaign))
-            await way(campaign, rumours, hosts)
+            name = fault.__name__.strip("_")
+            hosts = campaign.rng.sample(campaign.installation.worker_hosts, min(left, _get_max_hosts(campaign, name)))
+            before = sum(observer.failure_counts.values())
+            trial = campaign.begin_trial(name, ", ".join(host.name for host in hosts))
+            unreachable = asyncio.create_task(_track_max_unreachable(campaign))
+            await fault(campaign, observer, hosts)
             unreachable.cancel()
-            flaps = len(hosts) if name == "lie" else sum(rumours.gone.values()) - before
+            flaps = len(hosts) if name == "lie" else sum(observer.failure_counts.values()) - before
             left -= max(flaps, 1)
-            campaign.figure(f"{name}: members seen to go", flaps, target=name)
-            campaign.over(name, name, trial, trials=flaps)
+            campaign.record_metric(f"{name}: members seen to go", flaps, target=name)
+            campaign.end_trial(name, name, trial, trials=flaps)
             await asyncio.sleep(campaign.rng.uniform(1, 2))
 
 
-def _most(campaign: Campaign, way: str) -> int:
+def _get_max_hosts(campaign: Campaign, fault: str) -> int:
     """Return how many hosts take part: if most agents are away at once, the others do not agree on that."""
-    meadows = len(campaign.deployment.meadows)
-    return max(1, meadows // 2) if way in ("freeze", "kill", "split") else meadows
+    worker_hosts = len(campaign.installation.worker_hosts)
+    return max(1, worker_hosts // 2) if fault in ("freeze", "kill", "split") else worker_hosts
 
 
-async def _split(campaign: Campaign, rumours: _Rumours, hosts: list[Host]) -> None:
+async def _split(campaign: Campaign, observer: _MembershipObserver, hosts: list[VirtualHost]) -> None:
     """Cut agents off from all others; workers and their broker see nothing of it."""
     for host in hosts:
-        await asyncio.to_thread(host.block_port, campaign.deployment.agents[host.name].port)
-    await _until_seen(campaign, rumours, hosts, "failed")
+        await asyncio.to_thread(host.block_port, campaign.installation.agents[host.name].port)
+    await _wait_for_status(campaign, observer, hosts, "failed")
     for host in hosts:
         await asyncio.to_thread(host.heal)
-    await _until_seen(campaign, rumours, hosts, "alive")
+    await _wait_for_status(campaign, observer, hosts, "alive")
 
 
-async def _freeze(campaign: Campaign, rumours: _Rumours, hosts: list[Host]) -> None:
+async def _freeze(campaign: Campaign, observer: _MembershipObserver, hosts: list[VirtualHost]) -> None:
     for host in hosts:
-        campaign.deployment.agents[host.name].pause()
-    await _until_seen(campaign, rumours, hosts, "failed")
+        campaign.installation.agents[host.name].pause()
+    await _wait_for_status(campaign, observer, hosts, "failed")
     for host in hosts:
-        campaign.deployment.agents[host.name].unpause()
-    await _until_seen(campaign, rumours, hosts, "alive")
+        campaign.installation.agents[host.name].unpause()
+    await _wait_for_status(campaign, observer, hosts, "alive")
 
 
-async def _kill(campaign: Campaign, rumours: _Rumours, hosts: list[Host]) -> None:
+async def _kill(campaign: Campaign, observer: _MembershipObserver, hosts: list[VirtualHost]) -> None:
     for host in hosts:
-        await asyncio.to_thread(campaign.deployment.agents[host.name].kill)
-    await _until_seen(campaign, rumours, hosts, "failed")
+        await asyncio.to_thread(campaign.installation.agents[host.name].kill)
+    await _wait_for_status(campaign, observer, hosts, "failed")
     for host in hosts:
-        await asyncio.to_thread(campaign.deployment.agents[host.name].start)
-    await _until_seen(campaign, rumours, hosts, "alive")
+        await asyncio.to_thread(campaign.installation.agents[host.name].start)
+    await _wait_for_status(campaign, observer, hosts, "alive")
 
 
-async def _force(campaign: Campaign, rumours: _Rumours, hosts: list[Host]) -> None:
+async def _force(campaign: Campaign, observer: _MembershipObserver, hosts: list[VirtualHost]) -> None:
     """Have one agent say of members that they left; they object."""
-    agent = campaign.deployment.agents[campaign.deployment.heads[0].name]
+    agent = campaign.installation.agents[campaign.installation.scheduler_hosts[0].name]
     for host in hosts:
         try:
             async with asyncio.timeout(5):
                 async with await SerfClient.connect(
-                    agent.place.address, agent.rpc_port, auth_key=agent.rpc_auth
+                    agent.location.address, agent.rpc_port, auth_key=agent.rpc_auth
                 ) as serf:
                     await serf.force_leave(host.name)
         except (SerfError, TimeoutError, OSError):
             continue
     await asyncio.sleep(1)
-    await _until_seen(campaign, rumours, hosts, "alive")
+    await _wait_for_status(campaign, observer, hosts, "alive")
 
 
-async def _lie(campaign: Campaign, rumours: _Rumours, hosts: list[Host]) -> None:
+async def _lie(campaign: Campaign, observer: _MembershipObserver, hosts: list[VirtualHost]) -> None:
     """Say on the broker that members failed, again and again, as a compromised member of the fleet could."""
     for _ in range(5):
-        await rumours.tell(Members(members=[MemberSeen(name=host.name, status="failed") for host in hosts]))
+        await observer.publish_forged(
+            MembershipUpdate(members=[MemberInfo(name=host.name, status="failed") for host in hosts])
+        )
         await asyncio.sleep(campaign.rng.uniform(0.2, 1))
-    await rumours.tell(Members(members=[], full=True))
+    await observer.publish_forged(MembershipUpdate(members=[], full=True))
 
 
-async def _until_seen(campaign: Campaign, rumours: _Rumours, hosts: list[Host], status: str) -> None:
+async def _wait_for_status(
+    campaign: Campaign, observer: _MembershipObserver, hosts: list[VirtualHost], status: str
+) -> None:
     async def seen() -> bool:
-        return all((rumours.status.get(host.name) == "alive") is (status == "alive") for host in hosts)
+        return all((observer.status.get(host.name) == "alive") is (status == "alive") for host in hosts)
 
-    await campaign.until(seen, within_s=_SEEN_WITHIN_S)
+    await campaign.time_until(seen, within_s=_STATUS_TIMEOUT_S)
 
 
-async def _most_unreachable(campaign: Campaign) -> None:
+async def _track_max_unreachable(campaign: Campaign) -> None:
     """Watch how many tasks the hint marks; written down when the watch is over, so that it is known to have worked."""
-    most = 0
+    maximum = 0
     try:
         while True:
-            most = max(most, await campaign.eye.count("SELECT count(*) FROM tasks WHERE state = 'unreachable'") or 0)
+            maximum = max(
+                maximum, await campaign.inspector.count("SELECT count(*) FROM tasks WHERE state = 'unreachable'") or 0
+            )
             await asyncio.sleep(0.3)
     finally:
-        campaign.figure("tasks marked unreachable", most, target="gossip")
+        campaign.record_metric("tasks marked unreachable", maximum, target="gossip")
 
 
 @asynccontextmanager
-async def _listening(campaign: Campaign) -> AsyncIterator[_Rumours]:
-    connection = await aio_pika.connect(campaign.deployment.rabbitmq.url)
+async def _observe_membership(campaign: Campaign) -> AsyncIterator[_MembershipObserver]:
+    connection = await aio_pika.connect(campaign.installation.rabbitmq.url)
     async with connection:
         channel = await connection.channel(on_return_raises=False)
-        rumours = _Rumours(await channel.get_exchange(CONTROL, ensure=False))
+        observer = _MembershipObserver(await channel.get_exchange(CONTROL_EXCHANGE, ensure=False))
         queue = await channel.declare_queue("chaos-rumours", exclusive=True)
-        await queue.bind(CONTROL, "member")
+        await queue.bind(CONTROL_EXCHANGE, "member")
 
         async def on_message(message: AbstractIncomingMessage) -> None:
-            rumours.heed(message)
+            observer.handle_message(message)
 
         await queue.consume(on_message, no_ack=True)
-        meadows = campaign.deployment.meadows
+        worker_hosts = campaign.installation.worker_hosts
 
         async def all_known() -> bool:
-            return all(rumours.status.get(host.name) == "alive" for host in meadows)
+            return all(observer.status.get(host.name) == "alive" for host in worker_hosts)
 
-        if await campaign.until(all_known, within_s=30) is None:
-            campaign.wrong("gossip does not say that every host is alive, before anything was done to it")
-        yield rumours
+        if await campaign.time_until(all_known, within_s=30) is None:
+            campaign.record_violation("gossip does not say that every host is alive, before anything was done to it")
+        yield observer

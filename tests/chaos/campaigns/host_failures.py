@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 
 from tests.chaos.campaign import Campaign
 from tests.support.history.log import now_s
-from tests.support.servers.virtual_hosts import Host
+from tests.support.servers.virtual_hosts import VirtualHost
 
-KNOWN_WITHIN_S, MAILED_WITHIN_S, ANEW_WITHIN_S = 15.0, 20.0, 40.0
-_OWNER_WAITS_S = 5.0
+MAX_DETECTION_S, MAX_MAIL_DELAY_S, MAX_REQUEUE_S = 15.0, 20.0, 40.0
+_LEASE_MARGIN_S = 5.0
 """How much longer than a lease its owner waits."""
 _STABLE_AFTER_S = 300.0
 """For so long after a failure, a flapping host is not yet stable."""
@@ -21,191 +21,205 @@ _SPARED_FROM = 6
 
 
 @dataclass(slots=True)
-class _Loss:
+class _HostFailure:
     """A host that is lost, and what it held: (run, task name, attempt)."""
 
-    host: Host
-    way: str
+    host: VirtualHost
+    fault: str
     held: list[tuple[str, str, int]]
     trial: int = 0
     at_s: float = 0.0
-    known_s: float | None = None
-    anew_s: dict[tuple[str, str], float] = field(default_factory=dict)
+    detected_s: float | None = None
+    requeued_s: dict[tuple[str, str], float] = field(default_factory=dict)
 
 
 # ── hosts ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def hosts(campaign: Campaign) -> None:
+async def inject_host_failures(campaign: Campaign) -> None:
     """Lose half of the worker hosts at a time: every second by its power, the others by their cable."""
-    left = campaign.trials(20, 2)
+    left = campaign.get_trial_count(20, 2)
     while left > 0:
-        victims = await _victims(campaign, min(left, max(1, len(campaign.deployment.meadows) // 2)))
+        victims = await _choose_victims(campaign, min(left, max(1, len(campaign.installation.worker_hosts) // 2)))
         left -= len(victims)
         losses = [
-            _Loss(host, ("power", "cable")[(campaign.number + number) % 2], await _held(campaign, host))
+            _HostFailure(
+                host, ("power", "cable")[(campaign.trial_count + number) % 2], await _list_attempts_on(campaign, host)
+            )
             for number, host in enumerate(victims)
         ]
-        await asyncio.gather(*(_lose(campaign, loss) for loss in losses))
-        await _watch(campaign, losses)
-        await _judge(campaign, losses)
-        await asyncio.gather(*(_bring_back(campaign, loss) for loss in losses))
+        await asyncio.gather(*(_fail_host(campaign, loss) for loss in losses))
+        await _wait_for_requeues(campaign, losses)
+        await _record_results(campaign, losses)
+        await asyncio.gather(*(_restore_host(campaign, loss) for loss in losses))
         if left > 0:
-            await _let_lost_work_end(campaign)
+            await _wait_for_requeued_work(campaign)
 
 
-async def _let_lost_work_end(campaign: Campaign) -> None:
+async def _wait_for_requeued_work(campaign: Campaign) -> None:
     """Wait for the work that was placed anew: else it piles up, until half of the hosts have no slots for it."""
 
     async def has_ended() -> bool:
         again = "SELECT 1 FROM tasks WHERE name = 'long' AND attempt > 1 AND finished_at IS NULL"
-        return not await campaign.eye.rows(again)
+        return not await campaign.inspector.fetch_rows(again)
 
-    await campaign.until(has_ended, within_s=90)
+    await campaign.time_until(has_ended, within_s=90)
 
 
-async def _victims(campaign: Campaign, count: int) -> Sequence[Host]:
+async def _choose_victims(campaign: Campaign, count: int) -> Sequence[VirtualHost]:
     """Return hosts that hold long work, once enough of them do; none whose work was lost often before."""
-    meadows = campaign.deployment.meadows
+    worker_hosts = campaign.installation.worker_hosts
 
-    async def busy() -> list[Host]:
-        held = [(host, [attempt for _, _, attempt in await _held(campaign, host)]) for host in meadows]
+    async def busy() -> list[VirtualHost]:
+        held = [(host, [attempt for _, _, attempt in await _list_attempts_on(campaign, host)]) for host in worker_hosts]
         return [host for host, attempts in held if attempts and max(attempts) < _SPARED_FROM]
 
     async def enough() -> bool:
         return len(await busy()) >= count
 
-    await campaign.until(enough, within_s=30)
-    found = await busy() or await _somebody(campaign, busy)
+    await campaign.time_until(enough, within_s=30)
+    found = await busy() or await _wait_for_busy_host(campaign, busy)
     return campaign.rng.sample(found, min(count, len(found)))
 
 
-async def _somebody(campaign: Campaign, busy: Callable[[], Awaitable[list[Host]]]) -> list[Host]:
+async def _wait_for_busy_host(
+    campaign: Campaign, busy: Callable[[], Awaitable[list[VirtualHost]]]
+) -> list[VirtualHost]:
     """Wait longer: a host that failed often gets no work for a while."""
 
     async def anybody() -> bool:
         return bool(await busy())
 
-    if await campaign.until(anybody, within_s=120) is None:
-        raise SystemExit(f"no host gets any work any more; see the logs in {campaign.deployment.folder}")
+    if await campaign.time_until(anybody, within_s=120) is None:
+        raise SystemExit(f"no host gets any work any more; see the logs in {campaign.installation.directory}")
     return await busy()
 
 
-async def _held(campaign: Campaign, host: Host) -> list[tuple[str, str, int]]:
+async def _list_attempts_on(campaign: Campaign, host: VirtualHost) -> list[tuple[str, str, int]]:
     """Return the long attempts that run on a host."""
-    rows = await campaign.eye.rows(
+    rows = await campaign.inspector.fetch_rows(
         "SELECT run, name, attempt FROM tasks WHERE state = 'running' AND name = 'long' AND worker = ANY($1::text[])",
         [f"job-{host.name}", f"call-{host.name}"],
     )
     return [(row["run"], row["name"], row["attempt"]) for row in rows or []]
 
 
-async def _lose(campaign: Campaign, loss: _Loss) -> None:
-    loss.trial = campaign.begins(loss.way, loss.host.name, held=len(loss.held))
+async def _fail_host(campaign: Campaign, loss: _HostFailure) -> None:
+    loss.trial = campaign.begin_trial(loss.fault, loss.host.name, held=len(loss.held))
     loss.at_s = now_s()
-    if loss.way == "power":
-        await asyncio.to_thread(campaign.deployment.power_off, loss.host)
+    if loss.fault == "power":
+        await asyncio.to_thread(campaign.installation.power_off, loss.host)
     else:
         await asyncio.to_thread(loss.host.unplug)
 
 
-async def _watch(campaign: Campaign, losses: Sequence[_Loss]) -> None:
+async def _wait_for_requeues(campaign: Campaign, losses: Sequence[_HostFailure]) -> None:
     """Look until everything that was held runs elsewhere, or it is too late."""
-    ends_s = now_s() + ANEW_WITHIN_S + 10
+    ends_s = now_s() + MAX_REQUEUE_S + 10
 
     def open_ones() -> bool:
-        return any(len(loss.anew_s) < len(loss.held) for loss in losses)
+        return any(len(loss.requeued_s) < len(loss.held) for loss in losses)
 
     while open_ones() and now_s() < ends_s:
-        rows = await campaign.eye.rows("SELECT run, name, attempt, state FROM tasks WHERE name = 'long'") or []
+        rows = (
+            await campaign.inspector.fetch_rows("SELECT run, name, attempt, state FROM tasks WHERE name = 'long'") or []
+        )
         states = {(row["run"], row["name"], row["attempt"]): row["state"] for row in rows}
-        campaign.history.look()
+        campaign.history.poll()
         for loss in losses:
-            _take_in(campaign, loss, states)
+            _update_failure(campaign, loss, states)
         await asyncio.sleep(0.2)
 
 
-def _take_in(campaign: Campaign, loss: _Loss, states: dict[tuple[str, str, int], str]) -> None:
+def _update_failure(campaign: Campaign, loss: _HostFailure, states: dict[tuple[str, str, int], str]) -> None:
     loss.held = [one for one in loss.held if states.get(one) != "succeeded"]  # it had just ended when the host went
-    if loss.known_s is None and any(states.get(one, "gone") in ("unreachable", "gone") for one in loss.held):
-        loss.known_s = now_s() - loss.at_s
+    if loss.detected_s is None and any(states.get(one, "gone") in ("unreachable", "gone") for one in loss.held):
+        loss.detected_s = now_s() - loss.at_s
     held = {(run, task): attempt for run, task, attempt in loss.held}
-    for line in campaign.history.since(loss.at_s):
+    for line in campaign.history.list_starts_since(loss.at_s):
         task = line["run"], line["task"]
-        if task in held and task not in loss.anew_s and line["host"] != loss.host.name:
-            loss.anew_s[task] = line["at"] - loss.at_s
+        if task in held and task not in loss.requeued_s and line["host"] != loss.host.name:
+            loss.requeued_s[task] = line["at"] - loss.at_s
 
 
-async def _judge(campaign: Campaign, losses: Sequence[_Loss]) -> None:
+async def _record_results(campaign: Campaign, losses: Sequence[_HostFailure]) -> None:
     for loss in losses:
-        limit = KNOWN_WITHIN_S if campaign.options.serf else None
+        limit = MAX_DETECTION_S if campaign.options.serf else None
         if loss.held:  # the loss is seen in their states
-            campaign.figure(f"{loss.way}: known, s", loss.known_s, target=loss.host.name, limit=limit)
+            campaign.record_metric(f"{loss.fault}: known, s", loss.detected_s, target=loss.host.name, limit=limit)
         for run, task, _ in loss.held:
-            took_s = loss.anew_s.get((run, task))
-            campaign.figure(f"{loss.way}: placed anew, s", took_s, target=f"{run}/{task}", limit=ANEW_WITHIN_S)
-        mailed_s = campaign.mailed(loss.host.name, loss.at_s)
+            took_s = loss.requeued_s.get((run, task))
+            campaign.record_metric(f"{loss.fault}: placed anew, s", took_s, target=f"{run}/{task}", limit=MAX_REQUEUE_S)
+        mailed_s = campaign.get_mail_delay_s(loss.host.name, loss.at_s)
         if campaign.history.mails and not _was_flapping(campaign, loss):
-            campaign.figure(f"{loss.way}: mail handed over, s", mailed_s, target=loss.host.name, limit=MAILED_WITHIN_S)
-        for process in await asyncio.to_thread(_alive, campaign, loss):
-            campaign.wrong(f"{loss.host.name} still works on what is placed anew: {process}", "stuck")
-        campaign.over(loss.way, loss.host.name, loss.trial)
+            campaign.record_metric(
+                f"{loss.fault}: mail handed over, s", mailed_s, target=loss.host.name, limit=MAX_MAIL_DELAY_S
+            )
+        for process in await asyncio.to_thread(_list_surviving_processes, campaign, loss):
+            campaign.record_violation(f"{loss.host.name} still works on what is placed anew: {process}", "stuck")
+        campaign.end_trial(loss.fault, loss.host.name, loss.trial)
 
 
-def _was_flapping(campaign: Campaign, loss: _Loss) -> bool:
+def _was_flapping(campaign: Campaign, loss: _HostFailure) -> bool:
     """Tell whether the admins were told of late that the host comes and goes: then its failures get no mail."""
-    told_s = campaign.mailed(f"comes and goes: {loss.host.name}", loss.at_s - _STABLE_AFTER_S)
-    return told_s is not None and told_s < _STABLE_AFTER_S
+    mailed_s = campaign.get_mail_delay_s(f"comes and goes: {loss.host.name}", loss.at_s - _STABLE_AFTER_S)
+    return mailed_s is not None and mailed_s < _STABLE_AFTER_S
 
 
-def _alive(campaign: Campaign, loss: _Loss) -> list[str]:
+def _list_surviving_processes(campaign: Campaign, loss: _HostFailure) -> list[str]:
     """Return the processes of the lost attempts that still run on the lost host."""
-    runs = [run for run, task in loss.anew_s]
+    runs = [run for run, task in loss.requeued_s]
     on_host = {str(pid) for pid in loss.host.pids()}
-    return [line for line in campaign.deployment.leftovers(runs) if line.partition(" ")[0] in on_host] if runs else []
+    return (
+        [line for line in campaign.installation.list_job_processes(runs) if line.partition(" ")[0] in on_host]
+        if runs
+        else []
+    )
 
 
-async def _bring_back(campaign: Campaign, loss: _Loss) -> None:
+async def _restore_host(campaign: Campaign, loss: _HostFailure) -> None:
     back_s = now_s()
-    if loss.way == "power":
-        await asyncio.to_thread(campaign.deployment.power_on, loss.host)
+    if loss.fault == "power":
+        await asyncio.to_thread(campaign.installation.power_on, loss.host)
     else:
         await asyncio.to_thread(loss.host.heal)
     # Other work avoids a host with a strike as long as there is room elsewhere.
-    await campaign.traffic.one(campaign.load.pinned(loss.host.name))
-    took_s = await campaign.first_start(lambda line: line["host"] == loss.host.name, back_s, within_s=60)
-    campaign.figure(f"{loss.way}: works again, s", took_s, target=loss.host.name)
+    await campaign.traffic.submit(campaign.load.make_pinned(loss.host.name))
+    took_s = await campaign.wait_for_start(lambda line: line["host"] == loss.host.name, back_s, within_s=60)
+    campaign.record_metric(f"{loss.fault}: works again, s", took_s, target=loss.host.name)
 
 
 # ── freezes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def freezes(campaign: Campaign) -> None:
+async def inject_freezes(campaign: Campaign) -> None:
     """Freeze workers, or their whole hosts, until what they held is placed anew; then let them go on."""
     lease_s = campaign.options.lease_s or 3.0
-    left = campaign.trials(100, 4)
+    left = campaign.get_trial_count(100, 4)
     while left > 0:
-        victims = await _victims(campaign, min(left, max(2, len(campaign.deployment.meadows) * 2 // 3)))
+        victims = await _choose_victims(campaign, min(left, max(2, len(campaign.installation.worker_hosts) * 2 // 3)))
         left -= len(victims)
-        away_s = lease_s + _OWNER_WAITS_S + campaign.rng.uniform(0.5, 3)
-        ways = [campaign.rng.choice(("host", "program")) for _ in victims]
-        await asyncio.gather(*(_freeze(campaign, host, way, away_s) for host, way in zip(victims, ways, strict=True)))
+        downtime_s = lease_s + _LEASE_MARGIN_S + campaign.rng.uniform(0.5, 3)
+        faults = [campaign.rng.choice(("host", "program")) for _ in victims]
+        await asyncio.gather(
+            *(_freeze(campaign, host, fault, downtime_s) for host, fault in zip(victims, faults, strict=True))
+        )
         await asyncio.sleep(campaign.rng.uniform(1, 2))
 
 
-async def _freeze(campaign: Campaign, host: Host, way: str, away_s: float) -> None:
-    held = await _held(campaign, host)
-    trial = campaign.begins(f"freeze {way}", host.name, held=len(held))
-    names = campaign.deployment.programs_on(host)
-    if way == "host":
+async def _freeze(campaign: Campaign, host: VirtualHost, fault: str, downtime_s: float) -> None:
+    held = await _list_attempts_on(campaign, host)
+    trial = campaign.begin_trial(f"freeze {fault}", host.name, held=len(held))
+    names = campaign.installation.list_processes_on(host)
+    if fault == "host":
         await asyncio.to_thread(host.freeze)
     else:
         for name in names:
-            campaign.deployment.signal(name, signal.SIGSTOP)
-    await asyncio.sleep(away_s)
-    if way == "host":
+            campaign.installation.signal(name, signal.SIGSTOP)
+    await asyncio.sleep(downtime_s)
+    if fault == "host":
         await asyncio.to_thread(host.thaw)
     else:
         for name in names:
-            campaign.deployment.signal(name, signal.SIGCONT)
-    campaign.over(f"freeze {way}", host.name, trial, trials=1 if held else 0)
+            campaign.installation.signal(name, signal.SIGCONT)
+    campaign.end_trial(f"freeze {fault}", host.name, trial, trials=1 if held else 0)

@@ -15,15 +15,15 @@ from aio_pika.abc import AbstractExchange
 
 from tests.chaos.campaign import Campaign
 from tests.support.history.log import now_s
-from tests.support.load.clients import clients
-from warrener.messages.submissions import RunRequest
-from warrener.messages.topology import CONTROL, PARKED, REPORTS
+from tests.support.load.clients import open_load_clients
+from warrener.messages.submissions import RunSubmission
+from warrener.messages.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
 
-_FOUND = '#!/bin/sh\nown=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own/spec ] || exit 66; : >"$FOUND"; '
+_SCRIPT_PREFIX = '#!/bin/sh\nown=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own/spec ] || exit 66; : >"$FOUND"; '
 """A job finds its runner's folder by the runner itself, and leaves a mark that it did."""
 
 
-def _instead_of_files(put: str) -> str:
+def _make_file_replacing_script(put: str) -> str:
     """Return a script that puts something in the place of all files that a job was told of, or finds."""
     files = "* output.json printed.1 stop end.json"
     spoil = f'for file in {files}; do rm -rf "$file"; {put}; done'
@@ -31,10 +31,10 @@ def _instead_of_files(put: str) -> str:
 
 
 _JOBS = {
-    "fifos": _instead_of_files('mkfifo "$file"'),
-    "folders": _instead_of_files('mkdir -p "$file/x"'),
-    "endless links": _instead_of_files('ln -s /dev/zero "$file"'),
-    "huge sparse files": _instead_of_files('truncate -s 4T "$file"'),
+    "fifos": _make_file_replacing_script('mkfifo "$file"'),
+    "folders": _make_file_replacing_script('mkdir -p "$file/x"'),
+    "endless links": _make_file_replacing_script('ln -s /dev/zero "$file"'),
+    "huge sparse files": _make_file_replacing_script('truncate -s 4T "$file"'),
     "no folder": 'rm -rf "$(readlink $own)" "$(dirname "$WARRENER_OUTPUT")"; sleep 1',
     "a fifo as output": 'rm -f "$WARRENER_OUTPUT"; mkfifo "$WARRENER_OUTPUT"',
     "a flood": "yes 'all work and no play' | head -c 300M",
@@ -43,77 +43,93 @@ _JOBS = {
     "its runner killed": "kill -9 $PPID; sleep 5",
     "its runner frozen": "kill -STOP $PPID; sleep 5",
 }
-JOBS = {name: _FOUND + script for name, script in _JOBS.items()}
+JOBS = {name: _SCRIPT_PREFIX + script for name, script in _JOBS.items()}
 """The scripts of hostile jobs; `FOUND` in their environment is the path of the mark."""
 _SHARDS = 64
 _FORGED = "0" * 32
 _NOBODY = "0" * 16
 
 
-async def hostile(campaign: Campaign) -> None:
+async def inject_hostile_jobs(campaign: Campaign) -> None:
     """Let hostile jobs run and forged words travel, while the load goes on."""
-    wanted = list(islice(cycle(JOBS), campaign.trials(66, len(JOBS))))
-    marks = campaign.deployment.folder / "found"
+    wanted = list(islice(cycle(JOBS), campaign.get_trial_count(66, len(JOBS))))
+    marks = campaign.installation.directory / "found"
     marks.mkdir()
     async with asyncio.TaskGroup() as tasks:
-        talking = tasks.create_task(_talk(campaign))
-        async with clients(campaign.deployment.settings, "mallory", campaign.rng) as ways:
+        forging = tasks.create_task(_send_forged_messages(campaign))
+        async with open_load_clients(campaign.installation.settings, "mallory", campaign.rng) as load_clients:
             for number, name in enumerate(wanted):
-                trial = campaign.begins(name, "jobs")
+                trial = campaign.begin_trial(name, "jobs")
                 job = {"shell": JOBS[name], "env": {"FOUND": str(marks / str(number))}}
                 workflow = {"workflow": "hostile", "tasks": {"a": {"job": job, "timeout": "20s"}}}
-                await ways["gateway"].submit(workflow, RunRequest(key=f"hostile-{number}"))
-                begun_s = now_s()
+                await load_clients["gateway"].submit(workflow, RunSubmission(key=f"hostile-{number}"))
+                started_s = now_s()
                 for kind in ("job", "call"):
-                    took_s = await campaign.new_work(begun_s, kind=kind)
-                    campaign.figure("others' new work beside it, s", took_s, target=f"{kind} beside {name}", limit=15)
-                campaign.over(name, "jobs", trial)
-        talking.cancel()
-    ended_s = await campaign.until(lambda: _all_ended(campaign), within_s=120)
-    campaign.figure("hostile jobs ended after, s", ended_s, target="the last of them")
+                    took_s = await campaign.wait_for_new_work(started_s, kind=kind)
+                    campaign.record_metric(
+                        "others' new work beside it, s", took_s, target=f"{kind} beside {name}", limit=15
+                    )
+                campaign.end_trial(name, "jobs", trial)
+        forging.cancel()
+    ended_s = await campaign.time_until(lambda: _have_all_ended(campaign), within_s=120)
+    campaign.record_metric("hostile jobs ended after, s", ended_s, target="the last of them")
     for number, name in enumerate(wanted):
         if not (marks / str(number)).exists():
-            campaign.wrong(f"hostile-{number} ({name}) did not find the folder of its attempt, and attacked nothing")
+            campaign.record_violation(
+                f"hostile-{number} ({name}) did not find the folder of its attempt, and attacked nothing"
+            )
 
 
-async def _all_ended(campaign: Campaign) -> bool:
+async def _have_all_ended(campaign: Campaign) -> bool:
     query = "SELECT count(*) FROM runs WHERE owner = 'mallory' AND finished_at IS NULL"
-    return await campaign.eye.count(query) == 0
+    return await campaign.inspector.count(query) == 0
 
 
-async def _talk(campaign: Campaign) -> None:
+async def _send_forged_messages(campaign: Campaign) -> None:
     """Say everything that a worker's rights at the broker allow, some hundred times a second."""
-    connection = await aio_pika.connect(campaign.deployment.rabbitmq.url)
+    connection = await aio_pika.connect(campaign.installation.rabbitmq.url)
     async with connection:
         channel = await connection.channel(publisher_confirms=True, on_return_raises=False)
-        exchanges = {name: await channel.get_exchange(name, ensure=False) for name in (REPORTS, CONTROL, PARKED)}
+        exchanges = {
+            name: await channel.get_exchange(name, ensure=False)
+            for name in (REPORTS_EXCHANGE, CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE)
+        }
         while True:
-            await asyncio.gather(*(_say(exchanges, *word) for word in await _words(campaign)))
+            await asyncio.gather(*(_publish(exchanges, *message) for message in await _forge_messages(campaign)))
             await asyncio.sleep(0.1)
 
 
-async def _say(exchanges: dict[str, AbstractExchange], exchange: str, key: str, kind: str, body: bytes) -> None:
+async def _publish(exchanges: dict[str, AbstractExchange], exchange: str, key: str, kind: str, body: bytes) -> None:
     message = aio_pika.Message(body, type=kind, content_type="application/json", message_id=f"{now_s():.6f}-{key}")
     await exchanges[exchange].publish(message, key, mandatory=False)
 
 
-async def _words(campaign: Campaign) -> list[tuple[str, str, str, bytes]]:
+async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes]]:
     """Return forged words about tasks that run now, of workers that are there, and of some that are not."""
     rng = campaign.rng
-    running = await campaign.eye.rows(
+    running = await campaign.inspector.fetch_rows(
         "SELECT run, n, attempt, shard, worker, boot FROM tasks WHERE state = 'running' AND worker IS NOT NULL LIMIT 8"
     )
-    words: list[tuple[str, str, str, dict[str, object]]] = []
+    messages: list[tuple[str, str, str, dict[str, object]]] = []
     for row in running or []:
         ref = {"run": row["run"], "n": row["n"], "attempt": row["attempt"]}
         who = {"worker": row["worker"], "boot": row["boot"]}
         report = {**ref, "token": _FORGED, "outcome": "failed", "cause": "exit", "message": "\x1b]" * 4_000}
-        words += [
-            (REPORTS, str(row["shard"]), "reports/1", {**who, "reports": [report]}),
-            (REPORTS, f"answers.{row['worker']}", "answers/1", {**who, "stops": [{**ref, "reason": "cancelled"}]}),
-            (REPORTS, str(row["shard"]), "claims/1", {"worker": "ghost", "boot": row["boot"], "site": "here",
-                                                      "claims": [{**ref, "seq": 1}]}),
-        ]  # fmt: skip
+        messages += [
+            (REPORTS_EXCHANGE, str(row["shard"]), "reports/1", {**who, "reports": [report]}),
+            (
+                REPORTS_EXCHANGE,
+                f"answers.{row['worker']}",
+                "answers/1",
+                {**who, "stops": [{**ref, "reason": "cancelled"}]},
+            ),
+            (
+                REPORTS_EXCHANGE,
+                str(row["shard"]),
+                "claims/1",
+                {"worker": "ghost", "boot": row["boot"], "site": "here", "claims": [{**ref, "seq": 1}]},
+            ),
+        ]
     ghost: dict[str, object] = {
         "worker": f"ghost-{rng.randrange(10_000)}", "boot": _NOBODY, "seq": 1, "task_kind": "job", "site": "nowhere",
         "host": "nowhere", "slots": 0, "free": 0, "lost": [{"lane": "job", "ago_s": 1}],
@@ -124,8 +140,14 @@ async def _words(campaign: Campaign) -> list[tuple[str, str, str, bytes]]:
         "text": "\x1b]" * 500,
         "at": "0001-01-01T00:00:00+23:59",
     }
-    words += [(CONTROL, "heartbeat", "heartbeat/1", ghost), (REPORTS, "alerts", "alert/1", alert)]
-    words.append((PARKED, "", "orders/1", {"kind": "orders/1", "issued_at": datetime.now(UTC).isoformat()}))
-    written = [(where, key, kind, json.dumps({"kind": kind, **body}).encode()) for where, key, kind, body in words]
+    messages += [(CONTROL_EXCHANGE, "heartbeat", "heartbeat/1", ghost), (REPORTS_EXCHANGE, "alerts", "alert/1", alert)]
+    messages.append(
+        (DEAD_LETTER_EXCHANGE, "", "orders/1", {"kind": "orders/1", "issued_at": datetime.now(UTC).isoformat()})
+    )
+    written = [(where, key, kind, json.dumps({"kind": kind, **body}).encode()) for where, key, kind, body in messages]
     odd = rng.choice((b"", b"{", b"null", b"\xff" * 1_000, b"[" * 100_000, b'{"kind":"reports/9"}'))
-    return [*written, (REPORTS, str(rng.randrange(_SHARDS)), "reports/1", odd), (CONTROL, "member", "members/1", odd)]
+    return [
+        *written,
+        (REPORTS_EXCHANGE, str(rng.randrange(_SHARDS)), "reports/1", odd),
+        (CONTROL_EXCHANGE, "member", "members/1", odd),
+    ]

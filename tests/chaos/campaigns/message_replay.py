@@ -11,65 +11,68 @@ import aio_pika
 from aio_pika.abc import AbstractChannel, AbstractIncomingMessage
 
 from tests.chaos.campaign import Campaign
-from warrener.messages.dispatches import Orders
-from warrener.messages.signing import HEADER, OrderSigner, read_keys
-from warrener.messages.topology import CONTROL, ORDERS, REPORTS
+from warrener.messages.dispatches import DispatchBatch
+from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, read_keys
+from warrener.messages.topology import CONTROL_EXCHANGE, DISPATCH_EXCHANGE, REPORTS_EXCHANGE
 
 _MARK = "chaos"
-_KEPT = 20_000
+_MAX_CAPTURED = 20_000
 _BATCH = 100
 _PAUSE_S = 0.04
 """2,500 messages a second: more than the load itself makes."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Heard:
+class _CapturedMessage:
     exchange: str
     routing_key: str
     message: aio_pika.Message
 
 
-async def messages(campaign: Campaign) -> None:
+async def replay_messages(campaign: Campaign) -> None:
     """Listen to all exchanges, and send what is heard again and again."""
-    deployment, rng = campaign.deployment, campaign.rng
-    wanted, sent = campaign.trials(100_000, 3_000), 0
-    signer = read_keys(deployment.keys).signer
-    heard: list[_Heard] = []
-    connection = await aio_pika.connect(deployment.rabbitmq.url)
+    installation, rng = campaign.installation, campaign.rng
+    wanted, sent = campaign.get_trial_count(100_000, 3_000), 0
+    signer = read_keys(installation.keys).signer
+    captured: list[_CapturedMessage] = []
+    connection = await aio_pika.connect(installation.rabbitmq.url)
     async with connection:
         channel = await connection.channel(publisher_confirms=True, on_return_raises=False)
-        exchanges = {name: await channel.get_exchange(name, ensure=False) for name in (ORDERS, REPORTS, CONTROL)}
-        await _listen(campaign, channel, heard)
+        exchanges = {
+            name: await channel.get_exchange(name, ensure=False)
+            for name in (DISPATCH_EXCHANGE, REPORTS_EXCHANGE, CONTROL_EXCHANGE)
+        }
+        await _capture_messages(campaign, channel, captured)
         while sent < wanted:
             await asyncio.sleep(_PAUSE_S)
-            if len(heard) < _BATCH // 2:
+            if len(captured) < _BATCH // 2:
                 continue
-            fresh, old = heard[-_BATCH:], heard[:-_BATCH] or heard
+            fresh, old = captured[-_BATCH:], captured[:-_BATCH] or captured
             some = [rng.choice(fresh if rng.random() < 0.4 else old) for _ in range(_BATCH)]
-            dated = [_day_old(one, signer) if rng.random() < 0.3 else one for one in some]
+            dated = [_backdate(one, signer) if rng.random() < 0.3 else one for one in some]
             await asyncio.gather(
                 *(exchanges[one.exchange].publish(one.message, one.routing_key, mandatory=False) for one in dated)
             )
             sent += len(dated)
-            del heard[: max(0, len(heard) - _KEPT)]
-    campaign.over("come again", "messages", 0, trials=sent)
+            del captured[: max(0, len(captured) - _MAX_CAPTURED)]
+    campaign.end_trial("come again", "messages", 0, trials=sent)
 
 
-async def _listen(campaign: Campaign, channel: AbstractChannel, heard: list[_Heard]) -> None:
-    workers = [name for name in campaign.deployment.programs if name.partition("-")[0] in ("job", "call")]
+async def _capture_messages(campaign: Campaign, channel: AbstractChannel, captured: list[_CapturedMessage]) -> None:
+    workers = [name for name in campaign.installation.processes if name.partition("-")[0] in ("job", "call")]
     keys = {
-        ORDERS: ["job", "call.chaos", *(f"worker.{name}" for name in workers)],
-        REPORTS: [*map(str, range(64)), "submissions", *(f"answers.{name}" for name in workers)],
-        CONTROL: ["#"],
+        DISPATCH_EXCHANGE: ["job", "call.chaos", *(f"worker.{name}" for name in workers)],
+        REPORTS_EXCHANGE: [*map(str, range(64)), "submissions", *(f"answers.{name}" for name in workers)],
+        CONTROL_EXCHANGE: ["#"],
     }
     queue = await channel.declare_queue("chaos", exclusive=True, arguments={"x-max-length": 50_000})
-    for exchange, words in keys.items():
-        for word in words:
-            await queue.bind(exchange, word)
+    for exchange, routing_keys in keys.items():
+        for routing_key in routing_keys:
+            await queue.bind(exchange, routing_key)
 
     def take(message: AbstractIncomingMessage) -> None:
         if _MARK not in (message.headers or {}) and message.exchange:
-            heard.append(_Heard(message.exchange, message.routing_key or "", _copy(message, message.body)))
+            captured.append(_CapturedMessage(message.exchange, message.routing_key or "", _copy(message, message.body)))
 
     async def on_message(message: AbstractIncomingMessage) -> None:
         take(message)
@@ -85,11 +88,13 @@ def _copy(message: AbstractIncomingMessage | aio_pika.Message, body: bytes, **he
     )  # fmt: skip
 
 
-def _day_old(heard: _Heard, signer: OrderSigner) -> _Heard:
+def _backdate(captured: _CapturedMessage, signer: DispatchSigner) -> _CapturedMessage:
     """Return orders as if they had been issued yesterday, with a signature that says so; all else as it is."""
-    if heard.message.type != Orders.KIND:
-        return heard
-    body = json.loads(heard.message.body)
+    if captured.message.type != DispatchBatch.KIND:
+        return captured
+    body = json.loads(captured.message.body)
     body["issued_at"] = (datetime.now(UTC) - timedelta(days=1)).isoformat()
     raw = json.dumps(body).encode()
-    return _Heard(heard.exchange, heard.routing_key, _copy(heard.message, raw, **{HEADER: signer.sign(raw)}))
+    return _CapturedMessage(
+        captured.exchange, captured.routing_key, _copy(captured.message, raw, **{SIGNATURE_HEADER: signer.sign(raw)})
+    )

@@ -7,96 +7,100 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.chaos.campaign import Campaign
-from tests.support.history.log import Line, now_s
-from tests.support.servers.virtual_hosts import Host
-from warrener.core.ids import shard_of
+from tests.support.history.log import HistoryEntry, now_s
+from tests.support.servers.virtual_hosts import VirtualHost
+from warrener.core.ids import get_run_shard
 
-NOTICED_WITHIN_S, HEALED_WITHIN_S = 20.0, 10.0
-_AWAY = '"broker is away'
+MAX_DETECTION_S, MAX_RECOVERY_S = 20.0, 10.0
+_BROKER_UNAVAILABLE_LOG = '"broker is away'
 
 
-async def partitions(campaign: Campaign) -> None:
+async def inject_partitions(campaign: Campaign) -> None:
     """Cut most worker hosts and a head off from the broker at once, some for long, some briefly."""
-    deployment = campaign.deployment
-    left, number = campaign.trials(100, 5), 0
+    installation = campaign.installation
+    left, number = campaign.get_trial_count(100, 5), 0
     while left > 0:
         number += 1
-        meadows = campaign.rng.sample(
-            deployment.meadows, max(1, min(len(deployment.meadows) * 4 // 5, (left + 1) // 2))
+        worker_hosts = campaign.rng.sample(
+            installation.worker_hosts, max(1, min(len(installation.worker_hosts) * 4 // 5, (left + 1) // 2))
         )
-        hosts = [*meadows, deployment.heads[-1]]
-        names = [name for host in hosts for name in deployment.services_on(host)]
+        hosts = [*worker_hosts, installation.scheduler_hosts[-1]]
+        names = [name for host in hosts for name in installation.list_services_on(host)]
         left -= len(names)
         short = number % 3 == 0
-        away_s = campaign.rng.uniform(2, 12) if short else campaign.rng.uniform(20, 24)
-        await _wave(campaign, hosts, names, away_s, noticed=not short)
+        downtime_s = campaign.rng.uniform(2, 12) if short else campaign.rng.uniform(20, 24)
+        await _partition_hosts(campaign, hosts, names, downtime_s, noticed=not short)
         await asyncio.sleep(campaign.rng.uniform(1, 2))
 
 
-async def _wave(campaign: Campaign, hosts: list[Host], names: list[str], away_s: float, *, noticed: bool) -> None:
-    deployment, servers = campaign.deployment, campaign.deployment.servers
-    proofs = {name: await _proof(campaign, name) for name in names}
-    logs = {name: _size(deployment.folder / f"{name}.log") for name in names}
-    trials = {name: campaign.begins("partition", name) for name in names}
+async def _partition_hosts(
+    campaign: Campaign, hosts: list[VirtualHost], names: list[str], downtime_s: float, *, noticed: bool
+) -> None:
+    installation, servers = campaign.installation, campaign.installation.servers
+    proofs = {name: await _make_recovery_check(campaign, name) for name in names}
+    logs = {name: _get_size(installation.directory / f"{name}.log") for name in names}
+    trials = {name: campaign.begin_trial("partition", name) for name in names}
     cut_s = now_s()
     for host in hosts:
-        await asyncio.to_thread(host.block, servers.address, deployment.rabbitmq.port)
+        await asyncio.to_thread(host.block, servers.address, installation.rabbitmq.port)
     seen: dict[str, float] = {}
-    while now_s() - cut_s < away_s:
+    while now_s() - cut_s < downtime_s:
         for name in names:
-            if name not in seen and _AWAY in _rest(deployment.folder / f"{name}.log", logs[name]):
+            if name not in seen and _BROKER_UNAVAILABLE_LOG in _read_from(
+                installation.directory / f"{name}.log", logs[name]
+            ):
                 seen[name] = now_s() - cut_s
         await asyncio.sleep(0.2)
     for host in hosts:
         await asyncio.to_thread(host.heal)
     healed_s = now_s()
-    took = await asyncio.gather(*(campaign.first_start(proofs[name], healed_s, within_s=40) for name in names))
+    took = await asyncio.gather(*(campaign.wait_for_start(proofs[name], healed_s, within_s=40) for name in names))
     for name, took_s in zip(names, took, strict=True):
         if noticed:
-            campaign.figure("partition noticed, s", seen.get(name), target=name, limit=NOTICED_WITHIN_S)
-        campaign.figure("works again after healing, s", took_s, target=name, limit=HEALED_WITHIN_S)
+            campaign.record_metric("partition noticed, s", seen.get(name), target=name, limit=MAX_DETECTION_S)
+        campaign.record_metric("works again after healing, s", took_s, target=name, limit=MAX_RECOVERY_S)
         if took_s is None:
-            campaign.wrong(
+            campaign.record_violation(
                 f"{name} is connected or not, and takes no work 40 s after its partition was healed", "stuck"
             )
-        campaign.over("partition", name, trials[name])
+        campaign.end_trial("partition", name, trials[name])
 
 
-async def _proof(campaign: Campaign, name: str) -> Callable[[Line], bool]:
+async def _make_recovery_check(campaign: Campaign, name: str) -> Callable[[HistoryEntry], bool]:
     kind, _, host = name.partition("-")
     if kind == "scheduler":
-        rows = await campaign.eye.rows("SELECT shard FROM shards WHERE owner = $1", name) or []
+        rows = await campaign.inspector.fetch_rows("SELECT shard FROM shards WHERE owner = $1", name) or []
         shards = {row["shard"] for row in rows}
-        return lambda line: not shards or shard_of(line["run"]) in shards
+        return lambda line: not shards or get_run_shard(line["run"]) in shards
     return lambda line: bool(line["kind"] == kind and line["host"] == host)
 
 
-def _size(path: Path) -> int:
+def _get_size(path: Path) -> int:
     return path.stat().st_size if path.exists() else 0
 
 
-def _rest(path: Path, offset: int) -> str:
+def _read_from(path: Path, offset: int) -> str:
     with path.open("rb") as file:
         file.seek(offset)
         return file.read().decode(errors="replace")
 
 
-async def loss(campaign: Campaign) -> None:
+async def inject_packet_loss(campaign: Campaign) -> None:
     """Let half of the hosts lose a part of what reaches them, the servers among them now and then."""
-    deployment = campaign.deployment
-    left = campaign.trials(60, 4)
-    everybody = [*deployment.meadows, *deployment.heads, deployment.servers]
+    installation = campaign.installation
+    left = campaign.get_trial_count(60, 4)
+    everybody = [*installation.worker_hosts, *installation.scheduler_hosts, installation.servers]
     while left > 0:
         hosts = campaign.rng.sample(everybody, min(left, len(everybody) // 2))
         left -= len(hosts)
         shares = {host: campaign.rng.choice((0.02, 0.1, 0.25)) for host in hosts}
-        trials = {host: campaign.begins("loss", host.name, share=share) for host, share in shares.items()}
+        trials = {host: campaign.begin_trial("loss", host.name, share=share) for host, share in shares.items()}
         for host, share in shares.items():
-            await asyncio.to_thread(host.lose, share)
+            await asyncio.to_thread(host.drop_packets, share)
         lossy_s = now_s()
-        took_s = await campaign.new_work(lossy_s)
-        campaign.figure("new work while packets are lost, s", took_s, target="everybody")
+        took_s = await campaign.wait_for_new_work(lossy_s)
+        campaign.record_metric("new work while packets are lost, s", took_s, target="everybody")
         await asyncio.sleep(campaign.rng.uniform(5, 10))
         for host in hosts:
             await asyncio.to_thread(host.heal)
-            campaign.over("loss", host.name, trials[host])
+            campaign.end_trial("loss", host.name, trials[host])

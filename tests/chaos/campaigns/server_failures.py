@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from tests.chaos.campaign import Campaign
 from tests.support.history.log import now_s
 
-FLOW_AGAIN_WITHIN_S, REBUILT_WITHIN_S = 15.0, 60.0
+MAX_RECOVERY_S, MAX_REBUILD_S = 15.0, 60.0
 _TASKS = 500
 """Tasks of one run of the volume load."""
 _RUNS_OPEN = 10
@@ -24,35 +24,35 @@ _DELETE_ALL = '[rabbit_amqqueue:delete(Q, false, false, <<"chaos">>) || Q <- rab
 # ── the broker ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def broker(campaign: Campaign) -> None:
+async def inject_broker_faults(campaign: Campaign) -> None:
     """Break the broker every few seconds while many thousands of tasks go through it."""
-    wanted = campaign.trials(100_000, 4_000)
-    async with _volume(campaign, wanted) as volume:
+    wanted = campaign.get_trial_count(100_000, 4_000)
+    async with _submit_bulk_load(campaign, wanted) as volume:
         number = 0
-        while not volume.done() or number < len(BROKER_STRIKES):
+        while not volume.done() or number < len(BROKER_FAULTS):
             await asyncio.sleep(campaign.rng.uniform(1, 4))
-            way = (BROKER_STRIKES[number:] or [campaign.rng.choice(BROKER_STRIKES)])[0]
+            fault = (BROKER_FAULTS[number:] or [campaign.rng.choice(BROKER_FAULTS)])[0]
             number += 1
-            trial = campaign.begins(way.__name__.strip("_"), "broker")
-            back_s = await way(campaign)
+            trial = campaign.begin_trial(fault.__name__.strip("_"), "broker")
+            back_s = await fault(campaign)
             for kind in ("job", "call"):
-                took_s = await campaign.new_work(back_s, kind=kind)
-                campaign.figure(
-                    f"{way.__name__.strip('_')}: flow again, s", took_s, target=kind, limit=FLOW_AGAIN_WITHIN_S
+                took_s = await campaign.wait_for_new_work(back_s, kind=kind)
+                campaign.record_metric(
+                    f"{fault.__name__.strip('_')}: flow again, s", took_s, target=kind, limit=MAX_RECOVERY_S
                 )
-            campaign.over(way.__name__.strip("_"), "broker", trial, trials=0)
-    campaign.over("tasks through a broken broker", "broker", 0, trials=wanted)
+            campaign.end_trial(fault.__name__.strip("_"), "broker", trial, trials=0)
+    campaign.end_trial("tasks through a broken broker", "broker", 0, trials=wanted)
 
 
 @asynccontextmanager
-async def _volume(campaign: Campaign, tasks: int) -> AsyncIterator[asyncio.Task[None]]:
+async def _submit_bulk_load(campaign: Campaign, tasks: int) -> AsyncIterator[asyncio.Task[None]]:
     """Submit runs of many calls, a few at a time, until there were so many tasks."""
 
     async def submit() -> None:
         for _ in range(0, tasks, _TASKS):
-            while await campaign.eye.count(_OPEN, _TASKS) not in range(_RUNS_OPEN):  # noqa: ASYNC110
+            while await campaign.inspector.count(_OPEN, _TASKS) not in range(_RUNS_OPEN):  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
-            await campaign.traffic.one(campaign.load.many(_TASKS))
+            await campaign.traffic.submit(campaign.load.make_large(_TASKS))
 
     task = asyncio.create_task(submit())
     try:
@@ -64,7 +64,7 @@ async def _volume(campaign: Campaign, tasks: int) -> AsyncIterator[asyncio.Task[
 
 
 async def _kill(campaign: Campaign) -> float:
-    rabbitmq = campaign.deployment.rabbitmq
+    rabbitmq = campaign.installation.rabbitmq
     await asyncio.to_thread(rabbitmq.kill)
     await asyncio.sleep(campaign.rng.uniform(0, 3))
     await asyncio.to_thread(rabbitmq.start)
@@ -72,7 +72,7 @@ async def _kill(campaign: Campaign) -> float:
 
 
 async def _freeze(campaign: Campaign) -> float:
-    rabbitmq = campaign.deployment.rabbitmq
+    rabbitmq = campaign.installation.rabbitmq
     rabbitmq.pause()
     await asyncio.sleep(campaign.rng.uniform(2, 10 if campaign.options.short else 22))
     rabbitmq.unpause()
@@ -80,103 +80,105 @@ async def _freeze(campaign: Campaign) -> float:
 
 
 async def _delete_queues(campaign: Campaign) -> float:
-    await asyncio.to_thread(campaign.deployment.rabbitmq.ctl, "eval", _DELETE_ALL)
+    await asyncio.to_thread(campaign.installation.rabbitmq.ctl, "eval", _DELETE_ALL)
     return now_s()
 
 
 async def _wipe(campaign: Campaign) -> float:
     """Lose the broker with everything that it kept, as with its disk; an empty one comes in its place."""
-    rabbitmq = campaign.deployment.rabbitmq
+    rabbitmq = campaign.installation.rabbitmq
     await asyncio.to_thread(rabbitmq.kill)
-    await asyncio.to_thread(shutil.rmtree, rabbitmq.folder / "data", ignore_errors=True)
+    await asyncio.to_thread(shutil.rmtree, rabbitmq.directory / "data", ignore_errors=True)
     await asyncio.to_thread(rabbitmq.start)
     return now_s()
 
 
-BROKER_STRIKES: list[Callable[[Campaign], Awaitable[float]]] = [_kill, _freeze, _delete_queues, _wipe]
+BROKER_FAULTS: list[Callable[[Campaign], Awaitable[float]]] = [_kill, _freeze, _delete_queues, _wipe]
 
 
-async def rebuild(campaign: Campaign) -> None:
+async def inject_broker_data_loss(campaign: Campaign) -> None:
     """Lose a broker that holds thousands of orders, and measure until the last of them is done."""
-    deployment, wanted = campaign.deployment, campaign.trials(10_000, 1_000)
-    async with campaign.traffic.flowing(campaign.load.alike("calls"), rate=10):
-        await campaign.warm("call")
-    await campaign.eye.until_all_ended()
-    gate = deployment.folder / "gate"
+    installation, wanted = campaign.installation, campaign.get_trial_count(10_000, 1_000)
+    async with campaign.traffic.submit_in_background(campaign.load.generate_uniform("calls"), rate=10):
+        await campaign.warm_up("call")
+    await campaign.inspector.wait_for_all_runs()
+    gate = installation.directory / "gate"
     async with asyncio.TaskGroup() as tasks:
         for _ in range(0, wanted, _TASKS):
-            tasks.create_task(campaign.traffic.one(campaign.load.many(_TASKS, gate=gate)))
-    workers = [name for name in deployment.programs if name.startswith("call-")]
+            tasks.create_task(campaign.traffic.submit(campaign.load.make_large(_TASKS, gate=gate)))
+    workers = [name for name in installation.processes if name.startswith("call-")]
     for name in workers:  # as long as their silence is short, they get orders
-        await asyncio.to_thread(deployment.kill, name)
+        await asyncio.to_thread(installation.kill, name)
     gate.touch()
 
-    async def ordered() -> bool:
-        return await _count_of(campaign, "state = 'ordered'") >= wanted
+    async def are_dispatched() -> bool:
+        return await _count_tasks(campaign, "state = 'ordered'") >= wanted
 
     async def none_open() -> bool:
-        return await _count_of(campaign, "finished_at IS NULL") == 0
+        return await _count_tasks(campaign, "finished_at IS NULL") == 0
 
-    if await campaign.until(ordered, within_s=30) is None:
-        count = await _count_of(campaign, "state = 'ordered'")
-        campaign.wrong(f"only {count} of {wanted} orders were out when the broker was lost")
-    trial = campaign.begins("wipe", "broker", orders=wanted)
+    if await campaign.time_until(are_dispatched, within_s=30) is None:
+        count = await _count_tasks(campaign, "state = 'ordered'")
+        campaign.record_violation(f"only {count} of {wanted} orders were out when the broker was lost")
+    trial = campaign.begin_trial("wipe", "broker", orders=wanted)
     back_s = await _wipe(campaign)
     for name in workers:
-        await asyncio.to_thread(deployment.again, name)
-    rebuilt_s = None if await campaign.until(none_open, within_s=150) is None else now_s() - back_s
-    campaign.figure("all orders rebuilt and done, s", rebuilt_s, target=f"{wanted} orders", limit=REBUILT_WITHIN_S)
-    campaign.over("wipe", "broker", trial, trials=wanted)
+        await asyncio.to_thread(installation.restart, name)
+    rebuilt_s = None if await campaign.time_until(none_open, within_s=150) is None else now_s() - back_s
+    campaign.record_metric("all orders rebuilt and done, s", rebuilt_s, target=f"{wanted} orders", limit=MAX_REBUILD_S)
+    campaign.end_trial("wipe", "broker", trial, trials=wanted)
 
 
-async def _count_of(campaign: Campaign, which: str) -> int:
+async def _count_tasks(campaign: Campaign, condition: str) -> int:
     """Count tasks; -1 while the store is away."""
-    count = await campaign.eye.count(f"SELECT count(*) FROM tasks WHERE {which}")  # noqa: S608 - constants
+    count = await campaign.inspector.count(f"SELECT count(*) FROM tasks WHERE {condition}")  # noqa: S608 - constants
     return -1 if count is None else count
 
 
 # ── the database ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def database(campaign: Campaign) -> None:
+async def inject_database_faults(campaign: Campaign) -> None:
     """Restart, kill, freeze or cut the database, and look for half states each time it is back."""
-    for number in range(campaign.trials(50, 5)):
+    for number in range(campaign.get_trial_count(50, 5)):
         await asyncio.sleep(campaign.rng.uniform(0.3, 1.5))
-        way = DATABASE_STRIKES[number % len(DATABASE_STRIKES)]
-        name = way.__name__.removeprefix("_db_")
-        trial = campaign.begins(name, "database")
-        await way(campaign)
+        fault = DATABASE_FAULTS[number % len(DATABASE_FAULTS)]
+        name = fault.__name__.removeprefix("_db_")
+        trial = campaign.begin_trial(name, "database")
+        await fault(campaign)
         back_s = now_s()
-        took_s = await campaign.new_work(back_s)
-        campaign.figure(f"{name}: new work again, s", took_s, target="database")
-        for sentence in await campaign.eye.half_states():
-            campaign.wrong(f"after {name}: {sentence}")
-        campaign.over(name, "database", trial)
+        took_s = await campaign.wait_for_new_work(back_s)
+        campaign.record_metric(f"{name}: new work again, s", took_s, target="database")
+        for sentence in await campaign.inspector.find_inconsistencies():
+            campaign.record_violation(f"after {name}: {sentence}")
+        campaign.end_trial(name, "database", trial)
 
 
 async def _db_kill(campaign: Campaign) -> None:
-    postgresql = campaign.deployment.postgresql
+    postgresql = campaign.installation.postgresql
     await asyncio.to_thread(postgresql.kill)
     await asyncio.sleep(campaign.rng.uniform(0, 2))
     await asyncio.to_thread(postgresql.start)
 
 
 async def _db_restart(campaign: Campaign) -> None:
-    await asyncio.to_thread(campaign.deployment.postgresql.restart)
+    await asyncio.to_thread(campaign.installation.postgresql.restart)
 
 
 async def _db_freeze(campaign: Campaign) -> None:
-    campaign.deployment.postgresql.pause()
+    campaign.installation.postgresql.pause()
     await asyncio.sleep(campaign.rng.uniform(1, 7))
-    campaign.deployment.postgresql.unpause()
+    campaign.installation.postgresql.unpause()
 
 
 async def _db_cut(campaign: Campaign) -> None:
     """Lose all packets between one or all heads and the database, long enough for its transactions to be ended."""
-    deployment = campaign.deployment
-    heads = campaign.rng.choice([deployment.heads, deployment.heads[:1], deployment.heads[-1:]])
+    installation = campaign.installation
+    heads = campaign.rng.choice(
+        [installation.scheduler_hosts, installation.scheduler_hosts[:1], installation.scheduler_hosts[-1:]]
+    )
     for head in heads:
-        await asyncio.to_thread(head.block, deployment.servers.address, deployment.postgresql.port)
+        await asyncio.to_thread(head.block, installation.servers.address, installation.postgresql.port)
     await asyncio.sleep(campaign.rng.uniform(2, 9))
     for head in heads:
         await asyncio.to_thread(head.heal)
@@ -185,11 +187,11 @@ async def _db_cut(campaign: Campaign) -> None:
 async def _db_hang_up(campaign: Campaign) -> None:
     """End all its sessions, in the middle of what they do."""
     for _ in range(5):
-        await campaign.eye.rows(_HANG_UP)
+        await campaign.inspector.fetch_rows(_HANG_UP)
         await asyncio.sleep(campaign.rng.uniform(0.05, 0.3))
 
 
-DATABASE_STRIKES: list[Callable[[Campaign], Awaitable[None]]] = [
+DATABASE_FAULTS: list[Callable[[Campaign], Awaitable[None]]] = [
     _db_kill,
     _db_restart,
     _db_freeze,

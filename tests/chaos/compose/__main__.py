@@ -10,15 +10,15 @@ import time
 from pathlib import Path
 from random import SystemRandom
 
-from tests.chaos.compose.campaign import Plan, trial
+from tests.chaos.compose.campaign import ComposePlan, run_campaign
 from tests.chaos.compose.credentials import make_secrets
-from tests.chaos.compose.docker import ROOT, Engine, StackError
-from tests.support.history.log import History
-from tests.support.history.report import Verdict
+from tests.chaos.compose.docker import ROOT, DockerCompose, StackError
+from tests.support.history.log import HistoryLog
+from tests.support.history.report import CampaignReport
 
 SECRETS = ROOT / ".warrener" / "stack"
 PORTS = Path(__file__).with_name("ports.yml")
-_UP_WITHIN_S = 300.0
+_STARTUP_TIMEOUT_S = 300.0
 """On a quiet machine with two cores it takes a quarter of a minute; on one that is very busy, minutes."""
 
 _SHOW_MAIL = """
@@ -32,7 +32,7 @@ for path in sorted(pathlib.Path("/mail/new").glob("*"), key=lambda path: path.st
 
 
 def main() -> int:
-    options = _options()
+    options = _parse_options()
     try:
         code: int = options.do(options)
     except StackError as error:
@@ -52,37 +52,39 @@ def _keys(_: argparse.Namespace) -> int:
 
 def _up(options: argparse.Namespace) -> int:
     begun = time.monotonic()
-    engine = Engine.found(*([PORTS] if options.ports else []))
+    engine = DockerCompose.detect(*([PORTS] if options.ports else []))
     make_secrets(SECRETS)
-    _built(engine)
+    _build_image(engine)
     built_s = time.monotonic() - begun
     if engine.compose("up", "-d", "--no-build", "--remove-orphans"):
         raise StackError(f"{engine.compose_name} could not start the stack; it says why above")
-    engine.wait_until_well(_UP_WITHIN_S, _Progress().say)
-    print(_greeting(built_s, time.monotonic() - begun - built_s, ports=options.ports))
+    engine.wait_until_healthy(_STARTUP_TIMEOUT_S, _ProgressPrinter().report)
+    print(_format_banner(built_s, time.monotonic() - begun - built_s, ports=options.ports))
     return 0
 
 
 def _down(options: argparse.Namespace) -> int:
-    return Engine.found().compose("down", "--remove-orphans", *(["--volumes"] if options.volumes else []))
+    return DockerCompose.detect().compose("down", "--remove-orphans", *(["--volumes"] if options.volumes else []))
 
 
 def _ps(_: argparse.Namespace) -> int:
-    containers = Engine.found().containers()
+    containers = DockerCompose.detect().list_containers()
     for name, one in sorted(containers.items()):
         print(f"{name:<18} {one.state:<10} {one.health}")
     if not containers:
         print("The stack is down; `scripts/stack up` starts it.")
-    return 0 if containers and all(one.well for one in containers.values()) else 1
+    return 0 if containers and all(one.is_healthy for one in containers.values()) else 1
 
 
 def _logs(options: argparse.Namespace) -> int:
-    return Engine.found().compose("logs", "--tail", "200", *(["-f"] if options.follow else []), *options.services)
+    return DockerCompose.detect().compose(
+        "logs", "--tail", "200", *(["-f"] if options.follow else []), *options.services
+    )
 
 
 def _mail(_: argparse.Namespace) -> int:
-    engine = Engine.found()
-    mail = engine.containers().get("mail")
+    engine = DockerCompose.detect()
+    mail = engine.list_containers().get("mail")
     if mail is None:
         raise StackError("the stack is down; `scripts/stack up` starts it")
     print(engine.docker("exec", mail.id, "python", "-c", _SHOW_MAIL), end="")
@@ -90,16 +92,16 @@ def _mail(_: argparse.Namespace) -> int:
 
 
 def _test(options: argparse.Namespace) -> int:
-    engine = Engine.found()
+    engine = DockerCompose.detect()
     runs = options.runs or (40 if options.short else 500)
-    plan = Plan(
-        runs=runs, rate=2.0 if options.short else 1.5, most_faults=6 if options.short else 60,
+    plan = ComposePlan(
+        runs=runs, rate=2.0 if options.short else 1.5, max_faults=6 if options.short else 60,
         timeout_s=150.0 if options.short else 1200.0, short=options.short,
         seed=options.seed if options.seed is not None else SystemRandom().randrange(10**6),
     )  # fmt: skip
-    history = History(Path(tempfile.mkdtemp(prefix="warrener-stack-")) / "history.jsonl")
+    history = HistoryLog(Path(tempfile.mkdtemp(prefix="warrener-stack-")) / "history.jsonl")
     try:
-        code = _tried(engine, plan, history, build=options.build).say(history.path)
+        code = _run_test(engine, plan, history, build=options.build).print_report(history.path)
     finally:
         if options.down:
             engine.compose("down", "--remove-orphans", "--volumes")
@@ -107,23 +109,23 @@ def _test(options: argparse.Namespace) -> int:
     return code
 
 
-def _tried(engine: Engine, plan: Plan, history: History, *, build: bool) -> Verdict:
+def _run_test(engine: DockerCompose, plan: ComposePlan, history: HistoryLog, *, build: bool) -> CampaignReport:
     make_secrets(SECRETS)
     if build:
-        _built(engine)
+        _build_image(engine)
     if engine.compose("up", "-d", "--no-build"):
         raise StackError(f"{engine.compose_name} could not start the stack; it says why above")
-    engine.wait_until_well(_UP_WITHIN_S, _Progress().say)
+    engine.wait_until_healthy(_STARTUP_TIMEOUT_S, _ProgressPrinter().report)
     print(f"{plan.runs} runs on {engine.compose_name}, --seed {plan.seed}", file=sys.stderr)
-    return trial(engine, plan, history)
+    return run_campaign(engine, plan, history)
 
 
-def _built(engine: Engine) -> None:
+def _build_image(engine: DockerCompose) -> None:
     if engine.compose("build", "mail"):  # the image of all programs
         raise StackError("the image could not be built; the builder says why above. Can this machine reach a registry?")
 
 
-def _greeting(built_s: float, started_s: float, *, ports: bool) -> str:
+def _format_banner(built_s: float, started_s: float, *, ports: bool) -> str:
     port = os.environ.get("STACK_PORT", "8080")
     lines = [
         f"The stack is up: built in {built_s:.0f} s, well after {started_s:.0f} s more.",
@@ -131,7 +133,7 @@ def _greeting(built_s: float, started_s: float, *, ports: bool) -> str:
         f"  export PATH={ROOT}/.venv/bin:$PATH",
         f"  export WARRENER_GATEWAY=http://127.0.0.1:{port}",
         f"  export WARRENER_TOKEN=$(cat {SECRETS}/token)",
-        f"  warrener submit {_shown(ROOT / 'examples/seattle-weather.yaml')} --watch",
+        f"  warrener submit {_relative_to_cwd(ROOT / 'examples/seattle-weather.yaml')} --watch",
         "  warrener workers",
         "",
         "  scripts/stack ps | logs [SERVICE] | mail | test",
@@ -147,23 +149,23 @@ def _greeting(built_s: float, started_s: float, *, ports: bool) -> str:
     return "\n".join(lines)
 
 
-def _shown(path: Path) -> Path:
+def _relative_to_cwd(path: Path) -> Path:
     return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
 
 
-class _Progress:
+class _ProgressPrinter:
     """Says the same thing once."""
 
     def __init__(self) -> None:
-        self._said = ""
+        self._last_message = ""
 
-    def say(self, sentence: str) -> None:
-        if sentence != self._said:
-            print(sentence, file=sys.stderr)
-        self._said = sentence
+    def report(self, message: str) -> None:
+        if message != self._last_message:
+            print(message, file=sys.stderr)
+        self._last_message = message
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="stack", description="Every program of Warrener and its servers, in containers."
     )

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from warrener.messages.signing import make_keys
+from warrener.messages.signing import create_keys
 
 _VALID = timedelta(days=3650)
 KEYS = {"submit.key", "claims.key", "orders.key", "orders.pub", "gossip.key"}
@@ -37,52 +37,52 @@ The policy comes with the virtual host, at the first start: workers write to `pa
 """
 
 
-def make_secrets(folder: Path) -> list[str]:
+def make_secrets(directory: Path) -> list[str]:
     """Make what is missing, and return its names; what is there stays."""
-    folder.mkdir(parents=True, exist_ok=True)
-    folder.chmod(0o700)
-    before = {path.name for path in folder.iterdir()}
-    _make_keys(folder)
-    of_broker, of_database = _password(), _password()
+    directory.mkdir(parents=True, exist_ok=True)
+    directory.chmod(0o700)
+    before = {path.name for path in directory.iterdir()}
+    _make_keys(directory)
+    of_broker, of_database = _make_password(), _make_password()
     # Together, as they must fit; a file that somebody removed is made anew with all that belong to it.
     _write_all(
-        folder,
+        directory,
         {
             "broker": f"amqp://warrener:{of_broker}@broker:5672/warrener",
             "broker.conf": BROKER_CONF.format(password=of_broker),
         },
     )
     _write_all(
-        folder,
+        directory,
         {
             "store": f"postgresql://warrener:{of_database}@database:5432/warrener",
             "database-password": of_database,
         },
     )
-    _write_all(folder, {"token": _password()})
-    _write_all(folder, _certificate("mail"))
-    for path in folder.iterdir():
+    _write_all(directory, {"token": _make_password()})
+    _write_all(directory, _make_certificate("mail"))
+    for path in directory.iterdir():
         path.chmod(0o444)
-    return sorted({path.name for path in folder.iterdir()} - before)
+    return sorted({path.name for path in directory.iterdir()} - before)
 
 
-def _make_keys(folder: Path) -> None:
-    if any(not (folder / name).exists() for name in KEYS):
-        for path in folder.glob("*.key"):
+def _make_keys(directory: Path) -> None:
+    if any(not (directory / name).exists() for name in KEYS):
+        for path in directory.glob("*.key"):
             path.chmod(0o600)  # else they are refused
-        make_keys(folder)
+        create_keys(directory)
 
 
-def _write_all(folder: Path, contents: dict[str, str]) -> None:
-    if all((folder / name).is_file() for name in contents):
+def _write_all(directory: Path, contents: dict[str, str]) -> None:
+    if all((directory / name).is_file() for name in contents):
         return
     for name, content in contents.items():
-        draft = folder / f".{name}.{os.getpid()}"
+        draft = directory / f".{name}.{os.getpid()}"
         draft.write_text(content.rstrip("\n") + "\n")
-        draft.replace(folder / name)
+        draft.replace(directory / name)
 
 
-def _certificate(host: str) -> dict[str, str]:
+def _make_certificate(host: str) -> dict[str, str]:
     """Return a certificate that a host signed for itself, and its key: `HOST.crt`, `HOST.pem`."""
     private = Ed25519PrivateKey.generate()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host)])
@@ -103,5 +103,5 @@ def _certificate(host: str) -> dict[str, str]:
     return {f"{host}.crt": certificate.public_bytes(Encoding.PEM).decode(), f"{host}.pem": key.decode()}
 
 
-def _password() -> str:
+def _make_password() -> str:
     return secrets.token_hex(32)

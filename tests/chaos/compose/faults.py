@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
 
-from tests.chaos.compose.docker import Container, Engine, StackError
+from tests.chaos.compose.docker import Container, DockerCompose, StackError
 
 _SHORT_S, _LONG_S = 8.0, 40.0
 _FREEZES = 10
@@ -38,20 +38,20 @@ class Fault:
         return f"{self.kind} {self.service} for {self.for_s:.1f} s"
 
 
-def faults(services: Sequence[str], rng: Random, *, short: bool) -> Iterator[Fault]:
+def generate_faults(services: Sequence[str], rng: Random, *, short: bool) -> Iterator[Fault]:
     """Yield faults without end, so that each kind meets each service before any meets it again."""
     pairs = [(kind, service) for service in sorted(services) for kind in FaultKind]
     while True:
         rng.shuffle(pairs)
         for kind, service in pairs:
             is_long = not short and rng.random() < _LONG_SHARE
-            most_s = _SHORT_S / 2 if short else _SHORT_S
-            yield Fault(kind, service, rng.uniform(0.5, 2.0), _LONG_S if is_long else rng.uniform(1.0, most_s))
+            max_s = _SHORT_S / 2 if short else _SHORT_S
+            yield Fault(kind, service, rng.uniform(0.5, 2.0), _LONG_S if is_long else rng.uniform(1.0, max_s))
 
 
-def inflict(engine: Engine, fault: Fault) -> None:
+def inject_fault(engine: DockerCompose, fault: Fault) -> None:
     """Let a fault happen, for as long as it takes, and undo it; raises StackError."""
-    container = engine.containers().get(fault.service)
+    container = engine.list_containers().get(fault.service)
     if container is None or container.state != "running":
         raise StackError(f"{fault.service} does not run: {container.state if container else 'no container'}")
     _begin(engine, fault.kind, container)
@@ -61,9 +61,9 @@ def inflict(engine: Engine, fault: Fault) -> None:
         _end(engine, fault.kind, container)
 
 
-def undo_all(engine: Engine, before: Mapping[str, Container]) -> None:
+def undo_all(engine: DockerCompose, before: Mapping[str, Container]) -> None:
     """Bring back whatever is down or cut off; `before` is how it was when nothing was."""
-    for container in engine.containers().values():
+    for container in engine.list_containers().values():
         if container.state == "paused":
             engine.docker("unpause", container.id)
         elif container.state != "running":
@@ -71,7 +71,7 @@ def undo_all(engine: Engine, before: Mapping[str, Container]) -> None:
         _connect(engine, before[container.service], besides=container.networks)
 
 
-def _begin(engine: Engine, kind: FaultKind, container: Container) -> None:
+def _begin(engine: DockerCompose, kind: FaultKind, container: Container) -> None:
     match kind:
         case FaultKind.KILL:
             with suppress(StackError):  # it may have ended by itself just now
@@ -83,7 +83,7 @@ def _begin(engine: Engine, kind: FaultKind, container: Container) -> None:
                 engine.docker("network", "disconnect", network, container.id)
 
 
-def _pause(engine: Engine, container: Container) -> None:
+def _pause(engine: DockerCompose, container: Container) -> None:
     """Freeze a container; the kernel may take more than one try while processes begin in it."""
     for tries_left in reversed(range(_FREEZES)):
         try:
@@ -96,7 +96,7 @@ def _pause(engine: Engine, container: Container) -> None:
             return
 
 
-def _end(engine: Engine, kind: FaultKind, container: Container) -> None:
+def _end(engine: DockerCompose, kind: FaultKind, container: Container) -> None:
     match kind:
         case FaultKind.KILL:
             engine.docker("start", container.id)  # the engine itself restarts no container that was killed by command
@@ -106,8 +106,8 @@ def _end(engine: Engine, kind: FaultKind, container: Container) -> None:
             _connect(engine, container)
 
 
-def _connect(engine: Engine, container: Container, *, besides: Iterable[str] = ()) -> None:
+def _connect(engine: DockerCompose, container: Container, *, besides: Iterable[str] = ()) -> None:
     """Connect a container to its networks again, under the names that it had there: they went with the connection."""
     for network in container.networks.keys() - set(besides):
-        names = [word for alias in container.networks[network] for word in ("--alias", alias)]
+        names = [token for alias in container.networks[network] for token in ("--alias", alias)]
         engine.docker("network", "connect", *names, network, container.id)

@@ -8,21 +8,23 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.chaos.kill_loop.campaign import storm_on
-from tests.support.servers.process import end_with_all_that_was_started
+from tests.chaos.kill_loop.campaign import run_kill_loop
+from tests.support.servers.process import install_cleanup_signal_handlers
 
 
 def main() -> int:
-    options = _options()
-    end_with_all_that_was_started()
-    folder = Path(tempfile.mkdtemp(prefix="warrener-storm-"))
-    folder.chmod(0o755)
-    verdict = asyncio.run(storm_on(options.on, folder, kills=options.kills, seed=options.seed, rate=options.rate))
-    print(f"seed {options.seed}; history and logs in {folder}", file=sys.stderr)
-    return verdict.say(folder / "history.jsonl")
+    options = _parse_options()
+    install_cleanup_signal_handlers()
+    directory = Path(tempfile.mkdtemp(prefix="warrener-storm-"))
+    directory.chmod(0o755)
+    verdict = asyncio.run(
+        run_kill_loop(options.on, directory, kills=options.kills, seed=options.seed, rate=options.rate)
+    )
+    print(f"seed {options.seed}; history and logs in {directory}", file=sys.stderr)
+    return verdict.print_report(directory / "history.jsonl")
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="storm",
         description="Kill -9 the programs of a deployment under load, start them again, and account for every run.",

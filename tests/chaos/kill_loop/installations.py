@@ -9,13 +9,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Protocol, Self
 
-from tests.support.servers.installation import Fleet
-from tests.support.servers.process import Process
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.process import ManagedProcess
 from warrener.config.settings import Settings
 
 _ROOT = str(Path(__file__).parents[3])
 
-PACE = {
+FAST_SETTINGS = {
     "WARRENER_SLOTS": "8",
     "WARRENER_LEASE": "6s",
     "WARRENER_ORDER_TIMEOUT": "15s",
@@ -25,7 +25,7 @@ PACE = {
 """Short times, so that what is lost with a worker is placed anew within the storm."""
 
 
-class Place(Protocol):
+class KillableInstallation(Protocol):
     """A deployment whose programs can be killed; all of it blocks. `settings` are those of a client."""
 
     settings: Settings
@@ -38,20 +38,22 @@ class Place(Protocol):
         """Kill -9 one process alone; runners of jobs live on."""
         ...
 
-    def again(self, name: str) -> None:
+    def restart(self, name: str) -> None:
         """Start it anew; returns at once."""
         ...
 
 
-class FleetPlace:
+class MultiProcessInstallation:
     """One program of each kind, over a private RabbitMQ node and PostgreSQL server."""
 
     app = (sys.executable, "-m", "tests.support.load.app")
     targets: tuple[str, ...] = ("scheduler", "job_submission", "app", "gateway", "data_staging", "env_setup")
 
-    def __init__(self, folder: Path, pace: Mapping[str, str] = PACE) -> None:
-        self.logs = folder
-        self.fleet = Fleet(folder, settings={**pace, "PYTHONPATH": _ROOT, "WARRENER_STAGE_ROOTS": str(folder)})
+    def __init__(self, directory: Path, settings_env: Mapping[str, str] = FAST_SETTINGS) -> None:
+        self.logs = directory
+        self.fleet = LocalInstallation(
+            directory, settings={**settings_env, "PYTHONPATH": _ROOT, "WARRENER_STAGE_ROOTS": str(directory)}
+        )
 
     def __enter__(self) -> Self:
         fleet = self.fleet
@@ -67,20 +69,20 @@ class FleetPlace:
     def kill(self, name: str) -> None:
         self.fleet.kill(name)
 
-    def again(self, name: str) -> None:
-        self.fleet.again(name)
+    def restart(self, name: str) -> None:
+        self.fleet.restart(name)
 
 
-class EmbeddedPlace:
+class SingleProcessInstallation:
     """`warrener up`: everything in one process, over SQLite and the in-process broker."""
 
     targets: tuple[str, ...] = ("up",)
 
-    def __init__(self, folder: Path, pace: Mapping[str, str] = PACE) -> None:
-        self.logs = folder
-        self._state = folder / "state"
-        self._environment = {**pace, "PYTHONPATH": _ROOT, "WARRENER_STAGE_ROOTS": str(folder)}
-        self._process: Process | None = None
+    def __init__(self, directory: Path, settings_env: Mapping[str, str] = FAST_SETTINGS) -> None:
+        self.logs = directory
+        self._state = directory / "state"
+        self._environment = {**settings_env, "PYTHONPATH": _ROOT, "WARRENER_STAGE_ROOTS": str(directory)}
+        self._process: ManagedProcess | None = None
 
     def __enter__(self) -> Self:
         self._state.mkdir(parents=True)
@@ -98,14 +100,17 @@ class EmbeddedPlace:
             os.kill(self._process.pid, signal.SIGKILL)
             self._process.reap()
 
-    def again(self, name: str) -> None:  # noqa: ARG002 - there is only one
+    def restart(self, name: str) -> None:  # noqa: ARG002 - there is only one
         self._start()
 
     def _start(self, **settings: str) -> None:
         command = [sys.executable, "-m", "warrener_services.cli", "up", "--verbose", "--app", "tests.support.load.app"]
         command += ["--state", str(self._state)]
         environment = {**self._environment, **settings}
-        self._process = Process.start("up", command, log=self.logs / "up.log", env=environment)
+        self._process = ManagedProcess.start("up", command, log=self.logs / "up.log", env=environment)
 
 
-PLACES: dict[str, Callable[..., Place]] = {"fleet": FleetPlace, "embedded": EmbeddedPlace}
+INSTALLATIONS: dict[str, Callable[..., KillableInstallation]] = {
+    "fleet": MultiProcessInstallation,
+    "embedded": SingleProcessInstallation,
+}

@@ -13,14 +13,14 @@ from itertools import islice
 from pathlib import Path
 from random import Random
 
-from tests.chaos.mock_orchestrator.campaign import campaign
+from tests.chaos.mock_orchestrator.campaign import run_campaign
 from tests.chaos.mock_orchestrator.datasets import DataCampaign
-from tests.support.history.checker import check
-from tests.support.history.log import History
-from tests.support.history.report import ENDS, Verdict
-from tests.support.load.amqp_client import Orchestrator
-from tests.support.load.generator import Load, Request, Shares
-from tests.support.servers.process import end_with_all_that_was_started
+from tests.support.history.checker import check_history
+from tests.support.history.log import HistoryLog
+from tests.support.history.report import FINAL_STATES, CampaignReport
+from tests.support.load.amqp_client import AmqpClient
+from tests.support.load.generator import LoadGenerator, LoadMix, LoadRequest
+from tests.support.servers.process import install_cleanup_signal_handlers
 from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
@@ -30,45 +30,45 @@ from warrener.runtime.logs import configure_logs
 
 
 def main() -> int:
-    options = _options()
+    options = _parse_options()
     configure_logs("warning")
-    end_with_all_that_was_started()
+    install_cleanup_signal_handlers()
     if options.shape == "datasets":
         return asyncio.run(_run_datasets(options))
     verdict = asyncio.run(_run(options))
-    for sentence in verdict.complaints[:50]:
+    for sentence in verdict.messages[:50]:
         print(sentence, file=sys.stderr)
-    sums = {"accepted": verdict.runs, **{end: verdict.ends[end] for end in ENDS}}
-    faults = {kind: len(verdict.found[kind]) for kind in ("lost", "doubled")}
+    sums = {"accepted": verdict.runs, **{end: verdict.ends[end] for end in FINAL_STATES}}
+    faults = {kind: len(verdict.violations[kind]) for kind in ("lost", "doubled")}
     print(json.dumps({**sums, **faults, "seconds": round(verdict.seconds, 2)}))
     return 1 if verdict.failures or verdict.runs != options.runs else 0
 
 
-async def _run(options: argparse.Namespace) -> Verdict:
+async def _run(options: argparse.Namespace) -> CampaignReport:
     with tempfile.TemporaryDirectory(prefix="warrener-orchestrator-") as name:
-        folder = Path(name)
-        folder.chmod(0o755)
-        history = History(options.history or folder / "history.jsonl")
-        history.note("campaign", name="orchestrator", seed=options.seed, witness="events")
+        directory = Path(name)
+        directory.chmod(0o755)
+        history = HistoryLog(options.history or directory / "history.jsonl")
+        history.append("campaign", name="orchestrator", seed=options.seed, witness="events")
         history.path.chmod(0o666)  # jobs may run as somebody else
         seen_by_jobs = options.on != "settings" or options.history is not None
         where = "cluster" if options.shape == "slurm" and options.on != "settings" else options.on
-        async with _deployment(where, folder) as (broker, settings):
-            key = read_submit_key(settings.keys_folder)
+        async with _start_installation(where, directory) as (broker, settings):
+            key = read_submit_key(settings.keys_dir)
             owner = f"mock-{Random().randrange(10**9):09d}"  # a new campaign's runs are new, whatever the seed
-            async with Orchestrator(broker, key, owner, Random()) as orchestrator:
-                load = _load(options, history.path if seen_by_jobs else None)
-                await campaign(orchestrator, load, history, rate=options.rate, timeout_s=options.timeout)
-        history.note("ended")
-        return check(history.path)
+            async with AmqpClient(broker, key, owner, Random()) as orchestrator:
+                load = _generate_load(options, history.path if seen_by_jobs else None)
+                await run_campaign(orchestrator, load, history, rate=options.rate, timeout_s=options.timeout)
+        history.append("ended")
+        return check_history(history.path)
 
 
 async def _run_datasets(options: argparse.Namespace) -> int:
     with tempfile.TemporaryDirectory(prefix="warrener-orchestrator-") as name:
-        folder, shares = Path(name), Shares(fail=options.fail, twice=options.twice)
-        await asyncio.to_thread(folder.chmod, 0o755)
+        directory, shares = Path(name), LoadMix(fail=options.fail, twice=options.twice)
+        await asyncio.to_thread(directory.chmod, 0o755)
         async with (
-            _deployment(options.on, folder, with_gateway=True) as (broker, settings),
+            _start_installation(options.on, directory, with_gateway=True) as (broker, settings),
             AsyncClient(None if options.on == "settings" else settings.listen_url) as client,
         ):
             data = DataCampaign(broker, client, Random(options.seed), shares)
@@ -79,56 +79,56 @@ async def _run_datasets(options: argparse.Namespace) -> int:
     return 1 if complaints else 0
 
 
-def _load(options: argparse.Namespace, history: Path | None) -> list[Request]:
-    shares = Shares(
+def _generate_load(options: argparse.Namespace, history: Path | None) -> list[LoadRequest]:
+    shares = LoadMix(
         fail=options.fail, slow=options.slow, cancel=options.cancel, twice=options.twice, slow_s=(options.slow_s,) * 2
     )
-    load = Load(history, Random(options.seed), shares)
-    return list(islice(load.mixed({options.shape: 1}), options.runs))
+    load = LoadGenerator(history, Random(options.seed), shares)
+    return list(islice(load.generate_mixed({options.shape: 1}), options.runs))
 
 
 @asynccontextmanager
-async def _deployment(
-    where: str, folder: Path, *, with_gateway: bool = False
+async def _start_installation(
+    mode: str, directory: Path, *, with_gateway: bool = False
 ) -> AsyncIterator[tuple[Broker, Settings]]:
     """Give a broker with a deployment behind it: in this process, on private servers, or the one of WARRENER_BROKER."""
-    if where == "embedded":
-        from tests.support.servers.embedded import embedded
+    if mode == "embedded":
+        from tests.support.servers.embedded import start_embedded
 
-        async with embedded(folder / "state", slots=4, with_gateway=with_gateway) as running:
+        async with start_embedded(directory / "state", slots=4, with_gateway=with_gateway) as running:
             yield running.broker, running.settings
-    elif where == "fleet":
-        from tests.support.servers.installation import Fleet
+    elif mode == "fleet":
+        from tests.support.servers.installation import LocalInstallation
 
-        fleet = Fleet(folder / "fleet")
+        fleet = LocalInstallation(directory / "fleet")
         await asyncio.to_thread(fleet.__enter__)
         try:
             fleet.start("scheduler", "job_submission", *["gateway"] * with_gateway)
             settings = Settings.read(state=fleet.state, broker=fleet.rabbitmq.url)
-            async with _connected(settings) as broker:
+            async with _connect(settings) as broker:
                 yield broker, settings
         finally:
             await asyncio.to_thread(fleet.__exit__, None, None, None)
-    elif where == "cluster":
-        from tests.chaos.mock_orchestrator.slurm_cluster import cluster
+    elif mode == "cluster":
+        from tests.chaos.mock_orchestrator.slurm_cluster import start_faulty_cluster
 
-        async with cluster(folder, Random()) as fleet:
+        async with start_faulty_cluster(directory, Random()) as fleet:
             settings = Settings.read(state=fleet.state, broker=fleet.rabbitmq.url)
-            async with _connected(settings) as broker:
+            async with _connect(settings) as broker:
                 yield broker, settings
     else:
         settings = Settings.read()
-        async with _connected(settings) as broker:
+        async with _connect(settings) as broker:
             yield broker, settings
 
 
 @asynccontextmanager
-async def _connected(settings: Settings) -> AsyncIterator[Broker]:
+async def _connect(settings: Settings) -> AsyncIterator[Broker]:
     async with open_broker(settings.broker, name="mock-orchestrator") as broker:
         yield broker
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="mock_orchestrator",
         description="Submit runs through the broker, follow each to its end, and account for every one.",
@@ -138,11 +138,15 @@ def _options() -> argparse.Namespace:
     )
     parser.add_argument("--runs", type=int, default=200, help="how many (default 200)")
     parser.add_argument("--rate", type=float, default=50, help="runs submitted per second (default 50)")
-    parser.add_argument("--fail", type=_share, default=0.1, help="share that fails, 0 to 1 (default 0.1)")
-    parser.add_argument("--slow", type=_share, default=0.05, help="share that is slow (default 0.05)")
+    parser.add_argument("--fail", type=_parse_fraction, default=0.1, help="share that fails, 0 to 1 (default 0.1)")
+    parser.add_argument("--slow", type=_parse_fraction, default=0.05, help="share that is slow (default 0.05)")
     parser.add_argument("--slow-s", type=float, default=2.0, help="how long the slow ones take, in seconds (default 2)")
-    parser.add_argument("--cancel", type=_share, default=0.0, help="share that is cancelled at once (default 0)")
-    parser.add_argument("--twice", type=_share, default=0.05, help="share that is submitted twice (default 0.05)")
+    parser.add_argument(
+        "--cancel", type=_parse_fraction, default=0.0, help="share that is cancelled at once (default 0)"
+    )
+    parser.add_argument(
+        "--twice", type=_parse_fraction, default=0.05, help="share that is submitted twice (default 0.05)"
+    )
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same load")
     parser.add_argument("--timeout", type=float, default=300, help="seconds until what is open counts as lost")
     parser.add_argument(
@@ -160,18 +164,18 @@ def _options() -> argparse.Namespace:
         help="with --on settings: a file that jobs and this program share, where each attempt notes its start",
     )  # fmt: skip
     parser.add_argument(
-        "--on", choices=("embedded", "fleet", "settings"), default=_default_place(),
+        "--on", choices=("embedded", "fleet", "settings"), default=_get_default_mode(),
         help="in this process, on private servers started here, or the deployment that WARRENER_BROKER and"
         " WARRENER_KEYS name (the default when WARRENER_BROKER is set; else embedded)",
     )  # fmt: skip
     return parser.parse_args()
 
 
-def _default_place() -> str:
+def _get_default_mode() -> str:
     return "embedded" if Settings.read().broker.startswith("memory:") else "settings"
 
 
-def _share(text: str) -> float:
+def _parse_fraction(text: str) -> float:
     share = float(text)
     if not 0 <= share <= 1:
         raise argparse.ArgumentTypeError(f"{text} is no share: give a number from 0 to 1")

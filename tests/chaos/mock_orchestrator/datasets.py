@@ -18,16 +18,16 @@ from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any
 
-from tests.support.load.generator import Shares
-from tests.support.waiting import until
+from tests.support.load.generator import LoadMix
+from tests.support.waiting import wait_until
 from warrener.broker.base import Broker, Message, Subscription
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import Conflict, GatewayUnavailable
-from warrener.core.run_states import FINAL
-from warrener.core.timezones import stamp
-from warrener.messages.topology import IN, watch
+from warrener.core.errors import ConflictError, GatewayUnavailableError
+from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.core.timezones import format_timestamp
+from warrener.messages.topology import INGEST_EXCHANGE, get_subscription_queue
 
-_MOST_FIRES = 500
+_MAX_OCCURRENCES = 500
 _QUIET_S = 1.0
 """How long to listen for doubles once nothing is missing."""
 
@@ -38,38 +38,42 @@ Facts = Counter[tuple[str, str, str]]
 class DataCampaign:
     """Knows beforehand each fire, event, announcement and run, and compares."""
 
-    def __init__(self, broker: Broker, client: AsyncClient, rng: Random, shares: Shares) -> None:
+    def __init__(self, broker: Broker, client: AsyncClient, rng: Random, shares: LoadMix) -> None:
         self._broker, self._client, self._rng, self._shares = broker, client, rng, shares
         self._name = f"mock-{Random().randrange(10**9):09d}"
         """Of its project, its source and its subscription."""
         self._expected: Facts = Counter()
-        self._heard: Facts = Counter()
+        self._observed: Facts = Counter()
         self._offset = 0
 
     async def run(self, events: int, *, rate: float, timeout_s: float) -> tuple[dict[str, float], list[str]]:
         """Return the sums, and a sentence for each fact that is lost or doubled."""
-        await until(self._client.health, lambda health: health.store, despite=GatewayUnavailable, within_s=timeout_s)
+        await wait_until(
+            self._client.get_health, lambda health: health.store, ignore=GatewayUnavailableError, timeout_s=timeout_s
+        )
         async with AsyncExitStack() as undo:
-            await self._set_up(undo, fires=min(_MOST_FIRES, 2 + int(events / rate)))
-            pages = await self._broker.subscribe([watch(self._name, self._name)], prefetch=10)
+            await self._set_up(undo, occurrences=min(_MAX_OCCURRENCES, 2 + int(events / rate)))
+            pages = await self._broker.subscribe([get_subscription_queue(self._name, self._name)], prefetch=10)
             undo.push_async_callback(pages.close)
-            begun_s = time.monotonic()
+            started_s = time.monotonic()
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
                     await self._send(events, rate)
                     await self._listen(pages)
-            found = self._heard + await self._ledgers()
+            found = self._observed + await self._fetch_histories()
         wrong = {"lost": self._expected - found, "doubled": found - self._expected}
         sorts = Counter(sort for sort, _, _ in found.elements())
         ends = Counter(state for sort, _, state in found.elements() if sort == "run")
         sums = {
-            **{f"{sort}s": sorts[sort] for sort in ("fire", "event", "announcement")}, "accepted": sorts["run"],
-            **{str(end): ends[end] for end in sorted(FINAL)}, **{how: some.total() for how, some in wrong.items()},
-            "seconds": round(time.monotonic() - begun_s, 2),
-        }  # fmt: skip
+            **{f"{sort}s": sorts[sort] for sort in ("fire", "event", "announcement")},
+            "accepted": sorts["run"],
+            **{str(end): ends[end] for end in sorted(FINAL_RUN_STATES)},
+            **{how: some.total() for how, some in wrong.items()},
+            "seconds": round(time.monotonic() - started_s, 2),
+        }
         return sums, [f"{how}: {n} of {' '.join(fact)}" for how, some in wrong.items() for fact, n in some.items()]
 
-    async def _set_up(self, undo: AsyncExitStack, fires: int) -> None:
+    async def _set_up(self, undo: AsyncExitStack, occurrences: int) -> None:
         client, name = self._client, self._name
         await client.subscribe(name, project=name, about=["runs", "data"], amqp=True)
         undo.push_async_callback(client.unsubscribe, name, project=name)
@@ -86,16 +90,22 @@ class DataCampaign:
             on = {"datasets": [f"{takes}/*"], "params": {"key": "{{ partition }}"}}
             await deploy(workflow, makes, "{{ params.key }}", on=on, params={"key": ""})
         first = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=3)
-        *times, end = (first + timedelta(seconds=n) for n in range(fires + 1))
-        schedule = {"every": 1, "from": stamp(first), "until": stamp(end), "misfire": "all", "overlap": "allow"}
+        *times, end = (first + timedelta(seconds=n) for n in range(occurrences + 1))
+        schedule = {
+            "every": 1,
+            "from": format_timestamp(first),
+            "until": format_timestamp(end),
+            "misfire": "all",
+            "overlap": "allow",
+        }
         await deploy("clock", "raw", "at-{{ run.logical_time | date('%H%M%S') }}", schedule=schedule)
         for one in times:
-            self._expected.update([("fire", stamp(one), "succeeded"), ("run", "clock", "succeeded")])
+            self._expected.update([("fire", format_timestamp(one), "succeeded"), ("run", "clock", "succeeded")])
             self._expect_chain(f"at-{one:%H%M%S}")
 
     async def _remove_source(self) -> None:
-        await self._client.steer_consumer("source", self._name, "discard")
-        with suppress(Conflict):  # its undecided events count as lost
+        await self._client.control_consumer("source", self._name, "discard")
+        with suppress(ConflictError):  # its undecided events count as lost
             await self._client.remove_source(self._name)
 
     def _expect_chain(self, key: str) -> None:
@@ -121,27 +131,29 @@ class DataCampaign:
     async def _publish(self, message_id: str, body: str, outcome: str | None) -> None:
         if outcome:
             self._expected["event", self._name, outcome] += 1
-        await self._broker.publish(Message(IN, self._name, "", body.encode(), message_id))
+        await self._broker.publish(Message(INGEST_EXCHANGE, self._name, "", body.encode(), message_id))
 
     async def _listen(self, pages: Subscription) -> None:
         """Count announcements and ends; raises TimeoutError once all have come, and no more."""
         while True:
-            is_open = any(sort in ("run", "announcement") for sort, _, _ in self._expected - self._heard)
-            deliveries = await asyncio.wait_for(pages.take(10), None if is_open else _QUIET_S)
+            is_open = any(sort in ("run", "announcement") for sort, _, _ in self._expected - self._observed)
+            deliveries = await asyncio.wait_for(pages.receive(10), None if is_open else _QUIET_S)
             for event in (event for one in deliveries for event in json.loads(one.body)["events"]):
                 if event["offset"] <= self._offset:
                     continue  # pages come at least once
                 self._offset = event["offset"]
                 if event["about"] == "data":
-                    self._heard["announcement", f"{event['dataset']}/{event['partition']}", event["state"]] += 1
-                elif event["state"] in FINAL:
-                    self._heard["run", event["workflow"], event["state"]] += 1
-            await pages.settle(deliveries)
+                    self._observed["announcement", f"{event['dataset']}/{event['partition']}", event["state"]] += 1
+                elif event["state"] in FINAL_RUN_STATES:
+                    self._observed["run", event["workflow"], event["state"]] += 1
+            await pages.ack(deliveries)
 
-    async def _ledgers(self) -> Facts:
+    async def _fetch_histories(self) -> Facts:
         """Ask for the fires and the outcomes of events, which no subscription tells."""
         client, name = self._client, self._name
-        page = await client.fires("clock", project=name, limit=2 * _MOST_FIRES)
-        (source,) = (one for one in await client.consumers("source") if one.name == name)
-        fires = Counter(("fire", stamp(one.logical_time), one.run_state or one.state) for one in page.fires)
-        return fires + Counter({("event", name, outcome): n for outcome, n in source.counts.items()})
+        page = await client.list_occurrences("clock", project=name, limit=2 * _MAX_OCCURRENCES)
+        (source,) = (one for one in await client.list_consumers("source") if one.name == name)
+        occurrences = Counter(
+            ("fire", format_timestamp(one.logical_time), one.run_state or one.state) for one in page.fires
+        )
+        return occurrences + Counter({("event", name, outcome): n for outcome, n in source.counts.items()})

@@ -10,8 +10,8 @@ from itertools import cycle
 from pathlib import Path
 from random import Random
 
-from tests.support.servers.installation import Fleet
-from tests.support.servers.process import HOST, aside
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.process import HOST, run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
 
@@ -22,23 +22,23 @@ _CALM_S = 130.0
 
 
 @asynccontextmanager
-async def cluster(folder: Path, rng: Random) -> AsyncIterator[Fleet]:
+async def start_faulty_cluster(directory: Path, rng: Random) -> AsyncIterator[LocalInstallation]:
     """Start a fleet and its cluster; until the context ends, the worker is killed, the connection cut, Slurm frozen."""
-    slurm = SlurmServer(folder / "slurm", cpus=64, more={"MessageTimeout": 2})
-    sshd = SshServer(folder / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}")
+    slurm = SlurmServer(directory / "slurm", cpus=64, extra_config={"MessageTimeout": 2})
+    sshd = SshServer(directory / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}")
     settings = {
-        "WARRENER_BATCH_SYSTEM": "slurm", "WARRENER_JOBS_AT": f"ssh://{HOST}:{sshd.port}{folder}/there",
+        "WARRENER_BATCH_SYSTEM": "slurm", "WARRENER_JOBS_AT": f"ssh://{HOST}:{sshd.port}{directory}/there",
         "WARRENER_JOBS_PYTHON": sys.executable, "WARRENER_SSH": str(sshd.client), "WARRENER_SLOTS": "50",
-        "WARRENER_STAGE_ROOTS": str(folder),
+        "WARRENER_STAGE_ROOTS": str(directory),
     }  # fmt: skip
     async with AsyncExitStack() as servers:
         for server in (slurm, sshd):
-            await servers.enter_async_context(aside(server))
-        fleet = Fleet(folder / "fleet", settings=settings)
+            await servers.enter_async_context(run_server(server))
+        fleet = LocalInstallation(directory / "fleet", settings=settings)
         await asyncio.to_thread(fleet.__enter__)
         servers.push_async_callback(asyncio.to_thread, fleet.__exit__, None, None, None)
         fleet.start("scheduler", "env_setup", "data_staging", _WORKER)
-        breaking = asyncio.create_task(_break(fleet, sshd, slurm, rng))
+        breaking = asyncio.create_task(_inject_faults(fleet, sshd, slurm, rng))
         try:
             yield fleet
         finally:
@@ -47,15 +47,15 @@ async def cluster(folder: Path, rng: Random) -> AsyncIterator[Fleet]:
                 await breaking
 
 
-async def _break(fleet: Fleet, sshd: SshServer, slurm: SlurmServer, rng: Random) -> None:
+async def _inject_faults(fleet: LocalInstallation, sshd: SshServer, slurm: SlurmServer, rng: Random) -> None:
     for calm_s in cycle([0.0] * (_FAULTS_IN_A_ROW - 1) + [_CALM_S]):
         await asyncio.sleep(rng.uniform(3, 10))
         match rng.choice(("worker", "connection", "controller")):
             case "worker":
                 fleet.kill(_WORKER)
-                fleet.again(_WORKER)
+                fleet.restart(_WORKER)
             case "connection":
-                await asyncio.to_thread(sshd.drop)
+                await asyncio.to_thread(sshd.drop_connections)
                 await asyncio.to_thread(sshd.start)
             case _:
                 slurm.controller.freeze()

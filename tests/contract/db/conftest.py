@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.databases import POSTGRESQL, SHARDS, Open, database
+from tests.support.databases import POSTGRESQL, SHARDS, StoreFactory, open_database
 from warrener.db.base import Store
 
 
@@ -20,13 +20,13 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 
 @pytest.fixture
-async def opened(url: str) -> AsyncIterator[Open]:
+async def store_factory(url: str) -> AsyncIterator[StoreFactory]:
     """Open one and the same database as often as wanted."""
     made: list[Store] = []
-    with database(url) as again:
+    with open_database(url) as open_once:
 
         def opened() -> Store:
-            made.append(again())
+            made.append(open_once())
             return made[-1]
 
         yield opened
@@ -35,7 +35,7 @@ async def opened(url: str) -> AsyncIterator[Open]:
 
 
 @pytest.fixture
-async def store(opened: Open) -> Store:
-    store = opened()
+async def store(store_factory: StoreFactory) -> Store:
+    store = store_factory()
     await store.migrate(shards=SHARDS)
     return store

@@ -2,59 +2,69 @@
 
 from __future__ import annotations
 
-from tests.support.databases import NOW, RUN, run_row, task_row
+from tests.support.databases import NOW, RUN, make_run_row, make_task_row
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Store
-from warrener.db.rows.commands import Intervention, Wish
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Store
+from warrener.db.rows.commands import AuditEntry, NewRunCommand
 
 SHARDS = range(16)
 
 
-async def write(store: Store, changes: Changes) -> None:
+async def write(store: Store, changes: ChangeSet) -> None:
     await store.apply(lambda _: (None, changes))
 
 
 async def test_a_grant_holds_its_slot_even_if_the_run_has_ended(store: Store) -> None:
     ended = {"state": RunState.FAILED, "finished_at": NOW, "origin": ""}
-    waiting, reopening = run_row("a", origin="", waits_for="origin"), run_row("b", **ended, paused_at=NOW)
-    granted, over = run_row("c", **ended), run_row("d", **ended)
-    await write(store, Changes(new_runs=[waiting, reopening, granted, over], wanted=[Wish(granted.id, "admit", NOW)]))
-    slots = await store.read(lambda tx: tx.schedules.slots(["default/w"]))
+    waiting, reopening = make_run_row("a", origin="", waits_for="origin"), make_run_row("b", **ended, paused_at=NOW)
+    granted, over = make_run_row("c", **ended), make_run_row("d", **ended)
+    await write(
+        store,
+        ChangeSet(
+            new_runs=[waiting, reopening, granted, over], forwarded_commands=[NewRunCommand(granted.id, "admit", NOW)]
+        ),
+    )
+    slots = await store.read(lambda tx: tx.schedules.list_origin_slots(["default/w"]))
     assert {one.run: (one.waits_for, one.is_granted) for one in slots} == {
         waiting.id: ("origin", False),
         reopening.id: (None, False),
         granted.id: (None, True),
     }
-    assert not await store.read(lambda tx: tx.schedules.slots(["default/other"]))
+    assert not await store.read(lambda tx: tx.schedules.list_origin_slots(["default/other"]))
 
 
 async def test_a_restart_that_waits_for_the_quota_is_queued_and_not_counted(store: Store) -> None:
-    run, new = run_row("a", state=RunState.FAILED, finished_at=NOW), run_row("b", blocked=True)
-    await write(store, Changes(new_runs=[run, new]))
+    run, new = make_run_row("a", state=RunState.FAILED, finished_at=NOW), make_run_row("b", blocked=True)
+    await write(store, ChangeSet(new_runs=[run, new]))
     run.state, run.finished_at, run.previous_state, run.previous_finished_at = RunState.ACCEPTED, None, run.state, NOW
     run.blocked, run.waits_for, run.queue_priority = True, "quota", 7
-    await write(store, Changes(runs=[run]))
-    assert await store.read(lambda tx: tx.runs.queued(SHARDS, "", 9)) == [run]
-    assert await store.read(lambda tx: tx.runs.open_by_owner()) == {new.owner: 1}
+    await write(store, ChangeSet(runs=[run]))
+    assert await store.read(lambda tx: tx.runs.list_queued(SHARDS, "", 9)) == [run]
+    assert await store.read(lambda tx: tx.runs.count_unfinished_by_owner()) == {new.owner: 1}
 
 
 async def test_a_deferred_intent_is_stored_but_not_pending(store: Store) -> None:
     detail = '{"ticket":"abc"}'
-    refused = Intervention(RUN, "retry", NOW, detail=detail, problem="no")
-    await write(store, Changes(wanted=[Wish(RUN, "retry", NOW, detail=detail)], interventions=[refused]))
-    (intent,) = await store.read(lambda tx: tx.intents.pending(SHARDS, 9))
+    refused = AuditEntry(RUN, "retry", NOW, detail=detail, problem="no")
+    await write(
+        store, ChangeSet(forwarded_commands=[NewRunCommand(RUN, "retry", NOW, detail=detail)], audit_entries=[refused])
+    )
+    (command,) = await store.read(lambda tx: tx.commands.list_pending(SHARDS, 9))
     for is_deferred in (True, False):
-        await write(store, Changes(deferred=[(intent.id, is_deferred)]))
-        assert len(await store.read(lambda tx: tx.intents.pending(SHARDS, 9))) == (not is_deferred)
-        (stored,), interventions = await store.read(lambda tx: tx.intents.with_ticket([RUN], "abc"))
+        await write(store, ChangeSet(deferred_commands=[(command.id, is_deferred)]))
+        assert len(await store.read(lambda tx: tx.commands.list_pending(SHARDS, 9))) == (not is_deferred)
+        (stored,), interventions = await store.read(lambda tx: tx.commands.find_by_ticket([RUN], "abc"))
         assert (stored.deferred, interventions) == (is_deferred, [refused])
-    assert await store.read(lambda tx: tx.intents.with_ticket([RUN], "xyz")) == ([], [])
+    assert await store.read(lambda tx: tx.commands.find_by_ticket([RUN], "xyz")) == ([], [])
 
 
 async def test_a_run_whose_tasks_only_await_is_not_working(store: Store) -> None:
-    idle = [task_row(RUN, 0, state=State.DEFERRED, cause="awaits"), task_row(RUN, 1, state=State.WAITING, unmet=1)]
-    await write(store, Changes(new_tasks=idle))
+    idle = [
+        make_task_row(RUN, 0, state=TaskState.DEFERRED, cause="awaits"),
+        make_task_row(RUN, 1, state=TaskState.WAITING, unmet=1),
+    ]
+    await write(store, ChangeSet(new_tasks=idle))
     assert not await store.read(lambda tx: tx.runs.is_any_working([RUN]))
-    await write(store, Changes(new_tasks=[task_row(RUN, 2, state=State.DEFERRED, cause="answer")]))
+    await write(store, ChangeSet(new_tasks=[make_task_row(RUN, 2, state=TaskState.DEFERRED, cause="answer")]))
     assert await store.read(lambda tx: tx.runs.is_any_working([RUN]))

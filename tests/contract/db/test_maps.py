@@ -4,60 +4,60 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.support.databases import RUN, add, run_row, task_row
+from tests.support.databases import RUN, insert_tasks, make_run_row, make_task_row
 from warrener.core.ids import TaskRef
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Store
-from warrener.db.rows.maps import ItemsRow, MapRow
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Store
+from warrener.db.rows.maps import MapItemsRow, MapRow
 
 
 async def test_a_map_is_open_until_its_items_have_ended(store: Store) -> None:
-    going, empty, far = MapRow(RUN, 0, 1, 5, 3), MapRow(RUN, 1, 1, 8, 0, is_open=False), MapRow(RUN, 2, 2, 9, 1)
-    await store.transact(lambda tx: tx.write(Changes(new_maps=[going, empty, far])))
-    assert await store.read(lambda tx: tx.maps.open([0, 1])) == [going]
-    over = replace(going, made=3, ended=3, failed=1, is_open=False)
-    await store.transact(lambda tx: tx.write(Changes(maps=[over])))
-    assert await store.read(lambda tx: tx.maps.open([0, 1])) == []
+    active, empty, far = MapRow(RUN, 0, 1, 5, 3), MapRow(RUN, 1, 1, 8, 0, is_open=False), MapRow(RUN, 2, 2, 9, 1)
+    await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[active, empty, far])))
+    assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == [active]
+    over = replace(active, made=3, ended=3, failed=1, is_open=False)
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=[over])))
+    assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == []
     assert await store.read(lambda tx: tx.maps.load([over.ref, far.ref])) == {over.ref: over, far.ref: far}
 
 
 async def test_a_map_that_begins_anew_takes_the_place_of_the_one_before(store: Store) -> None:
     for row in (MapRow(RUN, 0, 1, 5, 3, made=3, ended=3, failed=2, is_open=False), MapRow(RUN, 0, 1, 8, 4)):
-        await store.transact(lambda tx, row=row: tx.write(Changes(new_maps=[row])))  # type: ignore[misc]
+        await store.transact(lambda tx, row=row: tx.write(ChangeSet(new_maps=[row])))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.maps.load([row.ref])) == {row.ref: row}
 
 
 async def test_an_item_is_in_the_last_part_that_begins_before_it(store: Store) -> None:
-    parts = [ItemsRow(RUN, 0, 0, "[1,2]"), ItemsRow(RUN, 0, 2, "[3]"), ItemsRow(RUN, 1, 1, "[9]")]
-    await store.transact(lambda tx: tx.write(Changes(new_items=parts)))
-    places = [await store.read(lambda tx, n=n: tx.maps.items(TaskRef(RUN, 0), n)) for n in range(4)]  # type: ignore[misc]
+    parts = [MapItemsRow(RUN, 0, 0, "[1,2]"), MapItemsRow(RUN, 0, 2, "[3]"), MapItemsRow(RUN, 1, 1, "[9]")]
+    await store.transact(lambda tx: tx.write(ChangeSet(new_items=parts)))
+    places = [await store.read(lambda tx, n=n: tx.maps.get_item_chunk(TaskRef(RUN, 0), n)) for n in range(4)]  # type: ignore[misc]
     assert places == [parts[0], parts[0], parts[1], parts[1]]
-    assert await store.read(lambda tx: tx.maps.items(TaskRef(RUN, 1), 0)) is None
-    anew = ItemsRow(RUN, 0, 0, "[4,5]")
-    await store.transact(lambda tx: tx.write(Changes(new_items=[anew])))
-    assert await store.read(lambda tx: tx.maps.items(TaskRef(RUN, 0), 1)) == anew
+    assert await store.read(lambda tx: tx.maps.get_item_chunk(TaskRef(RUN, 1), 0)) is None
+    restarted = MapItemsRow(RUN, 0, 0, "[4,5]")
+    await store.transact(lambda tx: tx.write(ChangeSet(new_items=[restarted])))
+    assert await store.read(lambda tx: tx.maps.get_item_chunk(TaskRef(RUN, 0), 1)) == restarted
 
 
 async def test_numbers_that_are_kept_for_items_are_taken(store: Store) -> None:
-    other = run_row().id
-    assert await store.read(lambda tx: tx.maps.last_number(RUN)) == 0
-    await add(store, *(task_row(RUN, n) for n in range(3)), task_row(other, 70))
-    assert await store.read(lambda tx: tx.maps.last_number(RUN)) == 2
-    await store.transact(lambda tx: tx.write(Changes(new_maps=[MapRow(RUN, 0, 1, 3, 4), MapRow(other, 0, 1, 3, 90)])))
-    assert await store.read(lambda tx: tx.maps.last_number(RUN)) == 6
+    other = make_run_row().id
+    assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 0
+    await insert_tasks(store, *(make_task_row(RUN, n) for n in range(3)), make_task_row(other, 70))
+    assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 2
+    await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[MapRow(RUN, 0, 1, 3, 4), MapRow(other, 0, 1, 3, 90)])))
+    assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 6
 
 
 async def test_the_items_of_a_map_tell_how_far_it_is(store: Store) -> None:
     """Items of its first go, before a person retried it, count no more; nor does a map that has none now."""
-    states = [State.FAILED, State.SUCCEEDED, State.SUCCEEDED, State.READY]
-    items = [task_row(RUN, n, parent=0, state=state, output=f"{n}") for n, state in enumerate(states, start=2)]
+    states = [TaskState.FAILED, TaskState.SUCCEEDED, TaskState.SUCCEEDED, TaskState.READY]
+    items = [make_task_row(RUN, n, parent=0, state=state, output=f"{n}") for n, state in enumerate(states, start=2)]
     row = MapRow(RUN, 0, 1, first=3, size=9, made=3)
-    await add(store, task_row(RUN, 0, state=State.DEFERRED), task_row(RUN, 1), *items)
+    await insert_tasks(store, make_task_row(RUN, 0, state=TaskState.DEFERRED), make_task_row(RUN, 1), *items)
     others = [MapRow(RUN, 1, 1, 12, 2), MapRow(RUN, 9, 1, 14, 0)]
-    await store.transact(lambda tx: tx.write(Changes(new_maps=[row, *others])))
-    assert await store.read(lambda tx: tx.maps.progress(RUN)) == {0: (9, {"succeeded": 2, "ready": 1}), 1: (2, {})}
-    assert await store.read(lambda tx: tx.maps.ends(row)) == [
-        (3, State.SUCCEEDED, "3"),
-        (4, State.SUCCEEDED, "4"),
-        (5, State.READY, "5"),
+    await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[row, *others])))
+    assert await store.read(lambda tx: tx.maps.get_progress(RUN)) == {0: (9, {"succeeded": 2, "ready": 1}), 1: (2, {})}
+    assert await store.read(lambda tx: tx.maps.list_item_results(row)) == [
+        (3, TaskState.SUCCEEDED, "3"),
+        (4, TaskState.SUCCEEDED, "4"),
+        (5, TaskState.READY, "5"),
     ]

@@ -12,16 +12,16 @@ import asyncpg
 import pytest
 from sqlalchemy import Connection, delete, event, inspect
 
-from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, SHARDS, Open, run_row
+from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, SHARDS, StoreFactory, make_run_row
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.servers.proxy import Proxy
-from warrener.core.errors import InvalidSettings, Refused, StoreUnavailable
+from tests.support.servers.proxy import FaultyProxy
+from warrener.core.errors import InvalidRequestError, InvalidSettingsError, StoreUnavailableError
 from warrener.db import migrations
-from warrener.db.base import Changes, Store, Transaction
-from warrener.db.postgresql import _APPLY_ANSWER_S, PostgreSQL
-from warrener.db.rows.diagnostics import ParkedMessage, Stray
+from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.postgresql import _APPLY_TIMEOUT_S, PostgresqlDriver
+from warrener.db.rows.diagnostics import DeadLetterRow, StaleReportRow
 from warrener.db.store import open_store
-from warrener.db.tables import deployment, metadata, shards
+from warrener.db.tables import installation, metadata, shards
 
 pytestmark = pytest.mark.alembic
 
@@ -33,18 +33,20 @@ async def test_a_later_migration_waits_until_the_tables_are_not_in_use(
 ) -> None:
     async with open_store(postgresql_url) as store:
         await store.migrate(shards=SHARDS)
-        newest, _ = migrations.of_this_version()
-        scripts = shutil.copytree(migrations._HERE, tmp_path / "migrations")
+        newest, _ = migrations.get_known_revisions()
+        scripts = shutil.copytree(migrations._MIGRATIONS_DIR, tmp_path / "migrations")
         (scripts / "versions/0999_later.py").write_text(
             f"from alembic import op\nrevision, down_revision = '0999', '{newest}'\n"
             "def upgrade(): op.execute('ALTER TABLE logs ADD COLUMN later TEXT')\n"
         )
-        monkeypatch.setattr(migrations, "_HERE", scripts)
+        monkeypatch.setattr(migrations, "_MIGRATIONS_DIR", scripts)
         other = await asyncpg.connect(postgresql_url)
         async with other.transaction():
             await other.execute(f"SELECT FROM {used}")
             async with asyncio.timeout(30):
-                with pytest.raises(StoreUnavailable, match=r"^the tables must be .* stop the schedulers for a moment"):
+                with pytest.raises(
+                    StoreUnavailableError, match=r"^the tables must be .* stop the schedulers for a moment"
+                ):
                     await store.migrate(shards=SHARDS)
             await other.execute("SELECT FROM logs")
         await store.migrate(shards=SHARDS)
@@ -72,14 +74,14 @@ def _describe_schema(connection: Connection) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_the_migrations_create_the_schema_that_tables_py_declares(opened: Open) -> None:
+async def test_the_migrations_create_the_schema_that_tables_py_declares(store_factory: StoreFactory) -> None:
     def recreate_from_metadata(connection: Connection) -> dict[str, Any]:
         metadata.drop_all(connection)
         assert _describe_schema(connection) == {}
         metadata.create_all(connection)
         return _describe_schema(connection)
 
-    store = opened()
+    store = store_factory()
     await store.migrate(shards=SHARDS)
     migrated = await store.look(_describe_schema)
     assert "tasks_ageing" in migrated
@@ -87,43 +89,43 @@ async def test_the_migrations_create_the_schema_that_tables_py_declares(opened: 
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_a_database_with_an_unknown_revision_is_rejected(opened: Open) -> None:
-    store = opened()
+async def test_a_database_with_an_unknown_revision_is_rejected(store_factory: StoreFactory) -> None:
+    store = store_factory()
     await store.migrate(shards=SHARDS)
     await store._run(lambda one: one.exec_driver_sql("UPDATE alembic_version SET version_num = '0777'"), "transact")
-    with pytest.raises(Refused, match=r"schema revision 0777, which this version .* a new, empty database"):
+    with pytest.raises(InvalidRequestError, match=r"schema revision 0777, which this version .* a new, empty database"):
         await store.migrate(shards=SHARDS)
-    assert await store.look(migrations.current) == "0777"
+    assert await store.look(migrations.get_current_revision) == "0777"
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_a_start_finds_out_whether_there_is_anything_to_migrate(opened: Open) -> None:
-    store = opened()
-    assert not await store.look(migrations.is_done)
+async def test_a_start_finds_out_whether_there_is_anything_to_migrate(store_factory: StoreFactory) -> None:
+    store = store_factory()
+    assert not await store.look(migrations.is_up_to_date)
     await store.migrate(shards=SHARDS)
-    assert await store.look(migrations.is_done)
+    assert await store.look(migrations.is_up_to_date)
 
 
-async def test_a_deployment_keeps_its_number_of_shards(opened: Open, store: Store) -> None:
-    epochs = await store.transact(lambda tx: tx.shards.take(tx.shards.all(), "one"))
-    assert (await opened().migrate(shards=99)).shards == SHARDS
+async def test_a_deployment_keeps_its_number_of_shards(store_factory: StoreFactory, store: Store) -> None:
+    epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
+    assert (await store_factory().migrate(shards=99)).shards == SHARDS
     await store.transact(lambda tx: tx.shards.fence(epochs))
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_programs_that_start_together_migrate_in_turn(opened: Open, url: str) -> None:
-    made = await asyncio.gather(*(opened().migrate(shards=number) for number in (3, 5, 7)))
+async def test_programs_that_start_together_migrate_in_turn(store_factory: StoreFactory, url: str) -> None:
+    made = await asyncio.gather(*(store_factory().migrate(shards=number) for number in (3, 5, 7)))
     assert len(set(made)) == 1
-    assert len(await opened().read(lambda tx: tx.shards.all())) == made[0].shards
+    assert len(await store_factory().read(lambda tx: tx.shards.list_all())) == made[0].shards
 
 
 @pytest.mark.parametrize("url", [POSTGRESQL], indirect=True)
-async def test_programs_that_find_the_tables_there_make_one_deployment(opened: Open, url: str) -> None:
+async def test_programs_that_find_the_tables_there_make_one_deployment(store_factory: StoreFactory, url: str) -> None:
     def forget(tx: Transaction) -> None:
-        for table in (deployment, shards):
+        for table in (installation, shards):
             tx.runs._connection.execute(delete(table))
 
-    stores = [opened() for _ in range(8)]
+    stores = [store_factory() for _ in range(8)]
     await stores[0].migrate(shards=1)
     for _ in range(10):
         await stores[0].transact(forget)
@@ -138,22 +140,22 @@ async def test_a_database_that_was_killed_is_away_and_comes_back(
     store = open_store(postgresql_url)
     try:
         await store.migrate(shards=1)
-        row = run_row(shard=0)
+        row = make_run_row(shard=0)
 
         def work(tx: Transaction) -> None:
-            tx.write(Changes(new_runs=[row]))
+            tx.write(ChangeSet(new_runs=[row]))
             postgresql.kill()
             tx.runs.load([row.id])
 
         try:
-            with pytest.raises(StoreUnavailable):
+            with pytest.raises(StoreUnavailableError):
                 await store.transact(work)
-            with pytest.raises(StoreUnavailable):
-                await store.read(lambda tx: tx.shards.all())
+            with pytest.raises(StoreUnavailableError):
+                await store.read(lambda tx: tx.shards.list_all())
         finally:
             postgresql.start()
         assert await store.read(lambda tx: tx.runs.load([row.id])) == {}
-        await store.transact(lambda tx: tx.write(Changes(new_runs=[row])))
+        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row])))
     finally:
         await store.close()
 
@@ -162,35 +164,35 @@ async def test_a_database_that_was_killed_is_away_and_comes_back(
 async def test_an_answer_that_was_lost_is_not_waited_for_twice_nor_for_long(
     postgresql: PostgreSQLServer, postgresql_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert _APPLY_ANSWER_S < 20
-    monkeypatch.setattr("warrener.db.postgresql._APPLY_ANSWER_S", 1.0)
+    assert _APPLY_TIMEOUT_S < 20
+    monkeypatch.setattr("warrener.db.postgresql._APPLY_TIMEOUT_S", 1.0)
 
-    def look(tx: Transaction) -> tuple[None, Changes]:
-        tx.shards.all()
-        return None, Changes(strays=[Stray(RUN, 0, 1, "w", "why", "{}", NOW)])
+    def poll(tx: Transaction) -> tuple[None, ChangeSet]:
+        tx.shards.list_all()
+        return None, ChangeSet(stale_reports=[StaleReportRow(RUN, 0, 1, "w", "why", "{}", NOW)])
 
-    async with Proxy(postgresql.port) as proxy:
+    async with FaultyProxy(postgresql.port) as proxy:
         store = open_store(postgresql_url.replace(f":{postgresql.port}/", f":{proxy.port}/"))
         try:
             await store.migrate(shards=1)
-            await store.apply(look)
-            assert isinstance(store._database, PostgreSQL)
-            kept: list[object] = []
-            event.listen(store._database._applying.pool, "reset", lambda *_: kept.append(1))
+            await store.apply(poll)
+            assert isinstance(store._database, PostgresqlDriver)
+            stored: list[object] = []
+            event.listen(store._database._apply_engine.pool, "reset", lambda *_: stored.append(1))
             proxy.cut()
             async with asyncio.timeout(20):
-                with pytest.raises(StoreUnavailable):
-                    await store.apply(look)
-            assert not kept  # for the next one, who would wait as long
+                with pytest.raises(StoreUnavailableError):
+                    await store.apply(poll)
+            assert not stored  # for the next one, who would wait as long
             proxy.heal()
-            await store.apply(look)
+            await store.apply(poll)
         finally:
             await store.close()
 
 
 @pytest.mark.parametrize("url", ["nonsense", "mysql://host/db", "sqlite://", "sqlite:///:memory:", "", "postgresql//x"])
 def test_a_wrong_url_names_the_setting(url: str) -> None:
-    with pytest.raises(InvalidSettings, match=r"^WARRENER_STORE is no URL .* give postgresql://"):
+    with pytest.raises(InvalidSettingsError, match=r"^WARRENER_STORE is no URL .* give postgresql://"):
         open_store(url)
 
 
@@ -198,10 +200,12 @@ async def test_a_file_gives_room_back(tmp_path: Path) -> None:
     path = tmp_path / "store.db"
     store = open_store(f"sqlite:///{path}")
     await store.migrate(shards=SHARDS)
-    parked = [ParkedMessage(0, f"m{n}", "no", "x", "k", "t", b"x" * 40_000, {}, NOW - 5 * DAY) for n in range(100)]
-    await store.transact(lambda tx: tx.write(Changes(parked=parked)))
+    dead_letters = [
+        DeadLetterRow(0, f"m{n}", "no", "x", "k", "t", b"x" * 40_000, {}, NOW - 5 * DAY) for n in range(100)
+    ]
+    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=dead_letters)))
     for _ in range(4):
-        await store.transact(lambda tx: tx.past.forget(NOW, 500))
+        await store.transact(lambda tx: tx.retention.purge_diagnostics(NOW, 500))
     await store.close()  # the log beside the file goes into it
     assert path.stat().st_size < 2_000_000
     assert sqlite3.connect(path).execute("PRAGMA freelist_count").fetchone() == (0,)

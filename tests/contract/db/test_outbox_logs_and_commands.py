@@ -8,26 +8,26 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.databases import NOW, RUN, Open, run_row
+from tests.support.databases import NOW, RUN, StoreFactory, make_run_row
 from warrener.broker.base import Message
-from warrener.core.errors import StoreRefused
+from warrener.core.errors import StoreRejectedError
 from warrener.core.ids import TaskRef
-from warrener.db.base import Changes, Store
-from warrener.db.rows.commands import Intervention, Wish
-from warrener.db.rows.configuration import ConfiguredRow, FileVersion
-from warrener.db.rows.diagnostics import LogPiece, ParkedMessage, Stray
-from warrener.db.rows.tasks import RunTime
+from warrener.db.base import ChangeSet, Store
+from warrener.db.rows.commands import AuditEntry, NewRunCommand
+from warrener.db.rows.configuration import ConfigFileRow, SettingRow
+from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.rows.tasks import RunTimeRow
 
 
 async def test_the_inbox_remembers_for_a_while(store: Store) -> None:
-    await store.transact(lambda tx: tx.write(Changes(handled=[("a", NOW), ("b", NOW)])))
-    await store.transact(lambda tx: tx.write(Changes(handled=[("c", NOW + timedelta(days=1))])))
-    assert await store.read(lambda tx: tx.mail.handled(["a", "c", "d"])) == {"a", "c"}
-    with pytest.raises(StoreRefused):
-        await store.transact(lambda tx: tx.write(Changes(handled=[("d", NOW), ("a", NOW)])))
-    assert await store.transact(lambda tx: tx.mail.forget(NOW + timedelta(hours=1), 1)) == 1
-    assert await store.transact(lambda tx: tx.mail.forget(NOW + timedelta(hours=1), 100)) == 1
-    assert await store.read(lambda tx: tx.mail.handled(["a", "b", "c", "d"])) == {"c"}
+    await store.transact(lambda tx: tx.write(ChangeSet(handled_messages=[("a", NOW), ("b", NOW)])))
+    await store.transact(lambda tx: tx.write(ChangeSet(handled_messages=[("c", NOW + timedelta(days=1))])))
+    assert await store.read(lambda tx: tx.messages.filter_handled(["a", "c", "d"])) == {"a", "c"}
+    with pytest.raises(StoreRejectedError):
+        await store.transact(lambda tx: tx.write(ChangeSet(handled_messages=[("d", NOW), ("a", NOW)])))
+    assert await store.transact(lambda tx: tx.messages.purge_inbox(NOW + timedelta(hours=1), 1)) == 1
+    assert await store.transact(lambda tx: tx.messages.purge_inbox(NOW + timedelta(hours=1), 100)) == 1
+    assert await store.read(lambda tx: tx.messages.filter_handled(["a", "b", "c", "d"])) == {"c"}
 
 
 async def test_the_outbox_keeps_messages_until_they_are_sent(store: Store) -> None:
@@ -35,22 +35,22 @@ async def test_the_outbox_keeps_messages_until_they_are_sent(store: Store) -> No
         "x", "key", "orders/1", b"\x00\xff", "m1", priority=7, mandatory=False, correlation_id="c", headers={"a": "b"}
     )
     other = Message("x", "key", "orders/1", b"", "m2")
-    await store.transact(lambda tx: tx.write(Changes(posted=[(1, message), (2, other)])))
-    assert await store.read(lambda tx: tx.mail.unsent([0, 1], 10)) == [message]
-    await store.transact(lambda tx: tx.write(Changes(sent=["m1", "none"])))
-    assert await store.read(lambda tx: tx.mail.unsent([1, 2], 10)) == [other]
+    await store.transact(lambda tx: tx.write(ChangeSet(outbox_messages=[(1, message), (2, other)])))
+    assert await store.read(lambda tx: tx.messages.list_unsent([0, 1], 10)) == [message]
+    await store.transact(lambda tx: tx.write(ChangeSet(sent_message_ids=["m1", "none"])))
+    assert await store.read(lambda tx: tx.messages.list_unsent([1, 2], 10)) == [other]
 
 
 async def test_log_pieces_only_become_longer(store: Store) -> None:
-    def piece(start: int, text: str, stream: str = "stdout", at: int | None = None) -> LogPiece:
-        return LogPiece(RUN, 0, 1, stream, start, text, at)
+    def piece(start: int, text: str, stream: str = "stdout", at: int | None = None) -> LogChunkRow:
+        return LogChunkRow(RUN, 0, 1, stream, start, text, at)
 
-    async def found(start: int, limit: int = 10) -> Sequence[LogPiece]:
-        return await store.read(lambda tx: tx.evidence.logs(TaskRef(RUN, 0), 1, "stdout", start, limit))
+    async def found(start: int, limit: int = 10) -> Sequence[LogChunkRow]:
+        return await store.read(lambda tx: tx.diagnostics.list_log_chunks(TaskRef(RUN, 0), 1, "stdout", start, limit))
 
     first = [piece(5, "b"), piece(0, "aaa", at=7), piece(0, "err", "stderr")]
-    await store.transact(lambda tx: tx.write(Changes(logs=first)))
-    await store.transact(lambda tx: tx.write(Changes(logs=[piece(0, "zz"), piece(5, "bcd"), piece(9, "c")])))
+    await store.transact(lambda tx: tx.write(ChangeSet(logs=first)))
+    await store.transact(lambda tx: tx.write(ChangeSet(logs=[piece(0, "zz"), piece(5, "bcd"), piece(9, "c")])))
     assert await found(0) == [piece(0, "aaa", at=7), piece(5, "bcd"), piece(9, "c")]
     assert await found(2, 1) == [piece(0, "aaa", at=7)]
     assert await found(3, 1) == await found(7, 1) == [piece(5, "bcd")]
@@ -58,92 +58,97 @@ async def test_log_pieces_only_become_longer(store: Store) -> None:
 
 
 async def test_intents_are_done_in_order(store: Store) -> None:
-    far = run_row(shard=2).id
+    far = make_run_row(shard=2).id
     for run, what in ((RUN, "cancel"), (far, "cancel"), (RUN, "retry")):
-        await store.transact(lambda tx, run=run, what=what: tx.write(Changes(wanted=[Wish(run, what, NOW)])))
-    found = await store.read(lambda tx: tx.intents.pending([1], 10))
+        await store.transact(
+            lambda tx, run=run, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, NOW)]))
+        )
+    found = await store.read(lambda tx: tx.commands.list_pending([1], 10))
     assert [(one.run, one.what) for one in found] == [(RUN, "cancel"), (RUN, "retry")]
-    await store.transact(lambda tx: tx.write(Changes(done=[found[0].id])))
-    assert await store.read(lambda tx: tx.intents.pending([1], 10)) == found[1:]
-    assert [one.run for one in await store.read(lambda tx: tx.intents.of_run(far))] == [far]
+    await store.transact(lambda tx: tx.write(ChangeSet(done_commands=[found[0].id])))
+    assert await store.read(lambda tx: tx.commands.list_pending([1], 10)) == found[1:]
+    assert [one.run for one in await store.read(lambda tx: tx.commands.list_by_run(far))] == [far]
 
 
 async def test_what_people_did_to_a_run_stays_with_it(store: Store) -> None:
-    cancel = Intervention(RUN, "cancel", NOW, "ada", "too slow", '{"everything":true}')
-    late = Intervention(RUN, "skip", NOW, problem="it was over")
-    for one in (cancel, Intervention(run_row().id, "retry", NOW), late):
-        await store.transact(lambda tx, one=one: tx.write(Changes(interventions=[one])))  # type: ignore[misc]
-    assert await store.read(lambda tx: tx.intents.interventions(RUN)) == [cancel, late]
+    cancel = AuditEntry(RUN, "cancel", NOW, "ada", "too slow", '{"everything":true}')
+    late = AuditEntry(RUN, "skip", NOW, problem="it was over")
+    for one in (cancel, AuditEntry(make_run_row().id, "retry", NOW), late):
+        await store.transact(lambda tx, one=one: tx.write(ChangeSet(audit_entries=[one])))  # type: ignore[misc]
+    assert await store.read(lambda tx: tx.commands.list_audit_entries(RUN)) == [cancel, late]
 
 
 async def test_the_newest_parked_messages_are_kept_up_to_a_number_and_a_size(store: Store) -> None:
-    messages = [ParkedMessage(0, f"m{n}", "bad", "x", "y", "k", b"12345", {}, NOW) for n in range(4)]
-    await store.transact(lambda tx: tx.write(Changes(parked=messages)))
+    messages = [DeadLetterRow(0, f"m{n}", "bad", "x", "y", "k", b"12345", {}, NOW) for n in range(4)]
+    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=messages)))
 
-    async def kept(most: int, most_bytes: int) -> list[str]:
-        await store.transact(lambda tx: tx.evidence.trim_parked(most, most_bytes))
-        return [one.message_id for one in await store.read(lambda tx: tx.evidence.parked(10))]
+    async def stored(maximum: int, max_bytes: int) -> list[str]:
+        await store.transact(lambda tx: tx.diagnostics.trim_dead_letters(maximum, max_bytes))
+        return [one.message_id for one in await store.read(lambda tx: tx.diagnostics.list_dead_letters(10))]
 
-    assert await kept(4, 20) == ["m3", "m2", "m1", "m0"]
-    assert await kept(3, 20) == ["m3", "m2", "m1"]
-    assert await kept(3, 14) == ["m3", "m2"]
-    assert await kept(0, 14) == []
+    assert await stored(4, 20) == ["m3", "m2", "m1", "m0"]
+    assert await stored(3, 20) == ["m3", "m2", "m1"]
+    assert await stored(3, 14) == ["m3", "m2"]
+    assert await stored(0, 14) == []
 
 
 async def test_evidence_and_parked_messages(store: Store) -> None:
-    stray = Stray(RUN, 0, 1, "w", "late", "{}", NOW)
-    parked = ParkedMessage(0, "m1", "bad", "x", "y", "k", b"\x00", {"a": "b"}, NOW, "flora")
+    stale_report = StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)
+    dead_letters = DeadLetterRow(0, "m1", "bad", "x", "y", "k", b"\x00", {"a": "b"}, NOW, "flora")
     for _ in range(2):
-        await store.transact(lambda tx: tx.write(Changes(parked=[parked])))
-    await store.transact(lambda tx: tx.write(Changes(strays=[stray])))
-    assert await store.read(lambda tx: tx.evidence.strays(TaskRef(RUN, 0))) == [stray]
-    (found,) = await store.read(lambda tx: tx.evidence.parked(10))
-    assert ParkedMessage(0, *(getattr(found, name) for name in list(ParkedMessage.__slots__)[1:])) == parked
-    assert await store.read(lambda tx: tx.evidence.parked_one(found.id)) == found
-    await store.transact(lambda tx: tx.evidence.unpark(found.id))
-    assert await store.read(lambda tx: tx.evidence.parked_one(found.id)) is None
+        await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[dead_letters])))
+    await store.transact(lambda tx: tx.write(ChangeSet(stale_reports=[stale_report])))
+    assert await store.read(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(RUN, 0))) == [stale_report]
+    (found,) = await store.read(lambda tx: tx.diagnostics.list_dead_letters(10))
+    assert DeadLetterRow(0, *(getattr(found, name) for name in list(DeadLetterRow.__slots__)[1:])) == dead_letters
+    assert await store.read(lambda tx: tx.diagnostics.get_dead_letter(found.id)) == found
+    await store.transact(lambda tx: tx.diagnostics.delete_dead_letter(found.id))
+    assert await store.read(lambda tx: tx.diagnostics.get_dead_letter(found.id)) is None
 
 
 async def test_configured_settings_have_versions_that_only_grow(store: Store) -> None:
-    assert await store.read(lambda tx: tx.configuration.all()) == []
+    assert await store.read(lambda tx: tx.configuration.list_all()) == []
     assert await store.transact(lambda tx: tx.configuration.set("log", "debug", NOW)) == 1
     assert await store.transact(lambda tx: tx.configuration.set("other", "x", NOW)) == 2
     assert await store.transact(lambda tx: tx.configuration.set("log", None, NOW + timedelta(seconds=1))) == 3
-    assert await store.read(lambda tx: tx.configuration.all()) == [
-        ConfiguredRow("log", None, 3, NOW + timedelta(seconds=1)),
-        ConfiguredRow("other", "x", 2, NOW),
+    assert await store.read(lambda tx: tx.configuration.list_all()) == [
+        SettingRow("log", None, 3, NOW + timedelta(seconds=1)),
+        SettingRow("other", "x", 2, NOW),
     ]
 
 
 @pytest.mark.usefixtures("store")
-async def test_settings_that_are_configured_at_once_get_versions_of_their_own(opened: Open) -> None:
+async def test_settings_that_are_configured_at_once_get_versions_of_their_own(store_factory: StoreFactory) -> None:
     def set_on(store: Store, name: str) -> Awaitable[int]:
         return store.transact(lambda tx: tx.configuration.set(name, "x", NOW))
 
-    versions = await asyncio.gather(*(set_on(opened(), name) for name in ("log", "other") * 3))
+    versions = await asyncio.gather(*(set_on(store_factory(), name) for name in ("log", "other") * 3))
     assert sorted(versions) == [1, 2, 3, 4, 5, 6]
 
 
 async def test_the_newest_targets_file_holds(store: Store) -> None:
-    assert await store.read(lambda tx: (tx.targets.version(), tx.targets.newest())) == (0, None)
-    rows = [FileVersion(version, "{}", "ada", NOW + timedelta(seconds=version)) for version in (1, 2)]
+    assert await store.read(lambda tx: (tx.targets.get_version(), tx.targets.get_latest())) == (0, None)
+    rows = [ConfigFileRow(version, "{}", "ada", NOW + timedelta(seconds=version)) for version in (1, 2)]
     await store.transact(lambda tx: [tx.targets.add(row) for row in rows])
-    assert await store.read(lambda tx: (tx.targets.version(), tx.targets.newest())) == (2, rows[1])
-    with pytest.raises(StoreRefused):
+    assert await store.read(lambda tx: (tx.targets.get_version(), tx.targets.get_latest())) == (2, rows[1])
+    with pytest.raises(StoreRejectedError):
         await store.transact(lambda tx: tx.targets.add(rows[1]))
 
 
 async def test_run_times_are_kept_written_over_and_forgotten(store: Store) -> None:
     later = NOW + timedelta(days=2)
-    old = [RunTime("w", "b", 2.5, NOW), RunTime("w", "a", 1, NOW), RunTime("v", "a", 9, NOW)]
-    await store.transact(lambda tx: tx.run_times.keep(old))
-    await store.transact(lambda tx: tx.run_times.keep([RunTime("w", "a", 0.1, later)]))
-    await store.transact(lambda tx: tx.run_times.keep([]))
-    assert await store.read(lambda tx: tx.run_times.of("w", 10)) == {"a": 0.1, "b": 2.5}
-    assert await store.read(lambda tx: tx.run_times.of("w", 1)) == {"a": 0.1}
-    assert await store.read(lambda tx: tx.run_times.of_all(["w", "new"], 2)) == {"w": {"a": 0.1, "b": 2.5}, "new": {}}
-    assert await store.read(lambda tx: tx.run_times.of_all(["w", "new"], 1)) == {}
-    assert await store.transact(lambda tx: tx.run_times.forget(later, 1)) == 1
-    assert await store.transact(lambda tx: tx.run_times.forget(later, 10)) == 1
-    assert await store.read(lambda tx: tx.run_times.of("w", 10)) == {"a": 0.1}
-    assert await store.read(lambda tx: tx.run_times.of("v", 10)) == {}
+    old = [RunTimeRow("w", "b", 2.5, NOW), RunTimeRow("w", "a", 1, NOW), RunTimeRow("v", "a", 9, NOW)]
+    await store.transact(lambda tx: tx.run_times.save(old))
+    await store.transact(lambda tx: tx.run_times.save([RunTimeRow("w", "a", 0.1, later)]))
+    await store.transact(lambda tx: tx.run_times.save([]))
+    assert await store.read(lambda tx: tx.run_times.get_means("w", 10)) == {"a": 0.1, "b": 2.5}
+    assert await store.read(lambda tx: tx.run_times.get_means("w", 1)) == {"a": 0.1}
+    assert await store.read(lambda tx: tx.run_times.get_means_by_workflow(["w", "new"], 2)) == {
+        "w": {"a": 0.1, "b": 2.5},
+        "new": {},
+    }
+    assert await store.read(lambda tx: tx.run_times.get_means_by_workflow(["w", "new"], 1)) == {}
+    assert await store.transact(lambda tx: tx.run_times.purge(later, 1)) == 1
+    assert await store.transact(lambda tx: tx.run_times.purge(later, 10)) == 1
+    assert await store.read(lambda tx: tx.run_times.get_means("w", 10)) == {"a": 0.1}
+    assert await store.read(lambda tx: tx.run_times.get_means("v", 10)) == {}

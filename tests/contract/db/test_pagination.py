@@ -7,53 +7,53 @@ from typing import Any
 import pytest
 from sqlalchemy import insert
 
-from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, add, run_row, task_row
-from warrener.core.errors import Fenced
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Store
+from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, insert_tasks, make_run_row, make_task_row
+from warrener.core.errors import FencedError
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.runs import DefinitionRow
-from warrener.db.rows.tasks import Count, LastChange, TaskChange, TaskFilter
-from warrener.db.tables import incarnations, tasks
+from warrener.db.rows.tasks import ChangeCursor, TaskChange, TaskFilter, TaskStateCount
+from warrener.db.tables import restore_points, tasks
 
 
 async def page(store: Store, **which: Any) -> tuple[list[int], int | None]:
-    rows, following = await store.read(lambda tx: tx.tasks.page(RUN, TaskFilter(**which)))
+    rows, following = await store.read(lambda tx: tx.tasks.list_page(RUN, TaskFilter(**which)))
     return [row.n for row in rows], following
 
 
-async def last(store: Store) -> LastChange:
-    return await store.read(lambda tx: tx.tasks.last_change(RUN))
+async def last(store: Store) -> ChangeCursor:
+    return await store.read(lambda tx: tx.tasks.get_change_cursor(RUN))
 
 
 async def write(store: Store, **changes: Any) -> None:
-    await store.apply(lambda _: (None, Changes(**changes)))
+    await store.apply(lambda _: (None, ChangeSet(**changes)))
 
 
 def failing(n: int) -> list[TaskChange]:
-    return [TaskChange(task_row(RUN, n, state=State.FAILED), State.READY, 0)]
+    return [TaskChange(make_task_row(RUN, n, state=TaskState.FAILED), TaskState.READY, 0)]
 
 
 async def test_pages_follow_each_other_without_a_gap(store: Store) -> None:
-    await add(store, *(task_row(RUN, n) for n in range(4)), task_row(run_row().id, 9))
+    await insert_tasks(store, *(make_task_row(RUN, n) for n in range(4)), make_task_row(make_run_row().id, 9))
     await write(store, tasks=failing(2))
     assert await page(store, limit=1) == ([0], 0)
     assert await page(store, after=0, limit=3) == ([1, 2, 3], None)
-    assert await page(store, states=[State.FAILED, State.EXPIRED]) == ([2], None)
+    assert await page(store, states=[TaskState.FAILED, TaskState.EXPIRED]) == ([2], None)
 
 
 async def test_a_group_has_the_tasks_that_name_it_or_the_present_items_of_a_map(store: Store) -> None:
     policies = ['{"group":"a%"}', '{"groups":["","A%"]}', '{"group":damaged']
     items = [
-        task_row(RUN, n, parent=0, policy=policies[0], started_at=NOW + n * DAY, finished_at=NOW + n * DAY)
+        make_task_row(RUN, n, parent=0, policy=policies[0], started_at=NOW + n * DAY, finished_at=NOW + n * DAY)
         for n in (3, 4, 5)
     ]
-    named = [task_row(RUN, n, policy=policy) for n, policy in enumerate(policies)]
+    named = [make_task_row(RUN, n, policy=policy) for n, policy in enumerate(policies)]
     await write(store, new_tasks=[*named, *items], new_maps=[MapRow(RUN, 0, 1, first=4, size=2)])
     members = {"": [0, 1, 2, 4, 5], "a%": [0, 4, 5], "A%": [1], "t0": [4, 5]}
-    groups = await store.read(lambda tx: tx.tasks.groups(RUN))
+    groups = await store.read(lambda tx: tx.tasks.count_by_group(RUN))
     assert list(groups) == list(members)
-    assert groups["t0"] == [Count("ready", 2, NOW + 4 * DAY, NOW + 5 * DAY)]
+    assert groups["t0"] == [TaskStateCount("ready", 2, NOW + 4 * DAY, NOW + 5 * DAY)]
     for name, numbers in members.items():
         assert await page(store, group=name) == (numbers, None)
         assert sum(count.number for count in groups[name]) == len(numbers)
@@ -61,21 +61,21 @@ async def test_a_group_has_the_tasks_that_name_it_or_the_present_items_of_a_map(
 
 
 async def test_change_numbers_grow_from_owner_to_owner(store: Store) -> None:
-    await add(store, *(task_row(RUN, n) for n in range(3)))
+    await insert_tasks(store, *(make_task_row(RUN, n) for n in range(3)))
     for n in range(2):
         before = await last(store)
         assert await page(store, since=before.number) == ([], None)
-        epochs = await store.transact(lambda tx: tx.shards.take(tx.shards.all(), "next"))
-        await write(store, epochs=epochs, tasks=failing(n), new_tasks=[task_row(RUN, 10 + n)])
+        epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "next"))
+        await write(store, epochs=epochs, tasks=failing(n), new_tasks=[make_task_row(RUN, 10 + n)])
         assert await page(store, since=before.number) == ([n, 10 + n], None)
         assert (await last(store)).era == before.era
-    with pytest.raises(Fenced):
+    with pytest.raises(FencedError):
         await write(store, epochs={**epochs, 1: epochs[1] - 1}, tasks=failing(2))
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_a_scheduler_that_knows_no_change_numbers_goes_on_writing(store: Store) -> None:
-    row = {column.name: getattr(task_row(RUN), column.name) for column in tasks.c if column.name != "changed"}
+    row = {column.name: getattr(make_task_row(RUN), column.name) for column in tasks.c if column.name != "changed"}
     await store._run(lambda connection: connection.execute(insert(tasks), row), "transact")
     assert (await page(store), (await last(store)).number) == (([0], None), 0)
     await write(store, tasks=failing(0))
@@ -84,16 +84,21 @@ async def test_a_scheduler_that_knows_no_change_numbers_goes_on_writing(store: S
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_a_backup_and_the_archive_each_begin_an_era(store: Store) -> None:
-    run = run_row(state="failed", tasks=1, finished_at=NOW - DAY)
-    definition, task = DefinitionRow("d", "w", "1", "{}", NOW), task_row(run.id, state=State.FAILED, owner=run.owner)
+    run = make_run_row(state="failed", tasks=1, finished_at=NOW - DAY)
+    definition, task = (
+        DefinitionRow("d", "w", "1", "{}", NOW),
+        make_task_row(run.id, state=TaskState.FAILED, owner=run.owner),
+    )
     await write(store, definitions=[definition], new_runs=[run], new_tasks=[task])
-    seen = [await store.read(lambda tx: tx.tasks.last_change(run.id))]
-    restored = insert(incarnations).values(number=1, last_run=run.id, at=NOW)
+    seen = [await store.read(lambda tx: tx.tasks.get_change_cursor(run.id))]
+    restored = insert(restore_points).values(number=1, last_run=run.id, at=NOW)
     await store._run(lambda connection: connection.execute(restored), "transact")
-    seen.append(await store.read(lambda tx: tx.tasks.last_change(run.id)))
-    rows = await store.read(lambda tx: tx.past.find(1, NOW, 10))
-    await store.transact(lambda tx: tx.past.drop(rows, NOW))
-    await store.transact(lambda tx: tx.past.bring_back(run.id, [{"table": r.table, **r.fields} for r in rows], NOW))
-    seen.append(await store.read(lambda tx: tx.tasks.last_change(run.id)))
+    seen.append(await store.read(lambda tx: tx.tasks.get_change_cursor(run.id)))
+    rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 10))
+    await store.transact(lambda tx: tx.retention.delete_rows(rows, NOW))
+    await store.transact(
+        lambda tx: tx.retention.restore_run(run.id, [{"table": r.table, **r.fields} for r in rows], NOW)
+    )
+    seen.append(await store.read(lambda tx: tx.tasks.get_change_cursor(run.id)))
     assert len({one.era for one in seen}) == 3
     assert [one.number for one in seen] == [1, 1, 0]

@@ -11,15 +11,15 @@ from typing import Any
 
 import pytest
 
-from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, run_row, task_row
-from warrener.core.errors import Refused
+from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, make_run_row, make_task_row
+from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import RunKey, TaskRef
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Store, Transaction
-from warrener.db.rows.commands import Wish
-from warrener.db.rows.diagnostics import LogPiece, ParkedMessage, Stray
-from warrener.db.rows.retention import PastRow
-from warrener.db.rows.runs import DefinitionRow, RunFilter, RunRow, marks_of
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.rows.commands import NewRunCommand
+from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.rows.retention import ArchiveRow
+from warrener.db.rows.runs import DefinitionRow, RunFilter, RunRow, build_annotations
 from warrener.db.rows.tasks import AttemptRow, UsageRow
 from warrener.db.store import open_store
 
@@ -27,28 +27,28 @@ from warrener.db.store import open_store
 async def add_over(store: Store, key: str, days: int, tasks: int = 3, **more: Any) -> RunRow:
     """Add a run that finished so many days ago, with a row of each sort for each of its tasks."""
     fields = {"state": "failed", "tasks": tasks, "finished_at": NOW - days * DAY, "digest": "d"} | more
-    run = run_row(key, **fields)
+    run = make_run_row(key, **fields)
     numbers = range(tasks)
-    changes = Changes(
+    changes = ChangeSet(
         definitions=[DefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)],
         new_runs=[run],
-        new_tasks=[task_row(run.id, n, state=State.FAILED, shard=run.shard, owner=run.owner) for n in numbers],
+        new_tasks=[make_task_row(run.id, n, state=TaskState.FAILED, shard=run.shard, owner=run.owner) for n in numbers],
         needs=[(run.id, 0, n, None) for n in numbers[1:]],
         attempts=[AttemptRow(run.id, n, 1, "retry", "w", NOW, None, NOW) for n in numbers],
         usage=[UsageRow(run.id, n, 1, "{}") for n in numbers],
-        logs=[LogPiece(run.id, n, 1, "stdout", 0, "hello") for n in numbers],
-        strays=[Stray(run.id, n, 1, "w", "late", "{}", NOW) for n in numbers],
-        marks=marks_of(run.id, ["nightly"], "why"),
+        logs=[LogChunkRow(run.id, n, 1, "stdout", 0, "hello") for n in numbers],
+        stale_reports=[StaleReportRow(run.id, n, 1, "w", "late", "{}", NOW) for n in numbers],
+        annotations=build_annotations(run.id, ["nightly"], "why"),
     )
     await store.transact(lambda tx: tx.write(changes))
     return run
 
 
-async def retire(store: Store, before: datetime, limit: int) -> list[PastRow]:
+async def retire(store: Store, before: datetime, limit: int) -> list[ArchiveRow]:
     """Drop everything that finished before a moment, step by step; return it."""
-    gone: list[PastRow] = []
-    while rows := await store.read(lambda tx: tx.past.find(1, before, limit)):
-        await store.transact(lambda tx, rows=rows: tx.past.drop(rows, before))  # type: ignore[misc]
+    gone: list[ArchiveRow] = []
+    while rows := await store.read(lambda tx: tx.retention.find_expired_rows(1, before, limit)):
+        await store.transact(lambda tx, rows=rows: tx.retention.delete_rows(rows, before))  # type: ignore[misc]
         gone += rows
         assert len(gone) < 1_000
     return gone
@@ -70,21 +70,21 @@ async def test_runs_that_are_over_leave_with_everything_of_theirs(store: Store, 
     left = await store.read(lambda tx: tx.runs.list(RunFilter()))
     assert {run.id for run in left} == {young.id, other.id, open_.id}
     for run, number in ((old, 0), (young, 3)):
-        assert len(await store.read(lambda tx, run=run: tx.tasks.of_run(run.id))) == number  # type: ignore[misc]
+        assert len(await store.read(lambda tx, run=run: tx.tasks.list_by_run(run.id))) == number  # type: ignore[misc]
         ref = TaskRef(run.id, 1)
-        assert len(await store.read(lambda tx, ref=ref: tx.tasks.attempts(ref))) == min(number, 1)  # type: ignore[misc]
-        assert len(await store.read(lambda tx, ref=ref: tx.evidence.strays(ref))) == min(number, 1)  # type: ignore[misc]
-    assert await store.read(lambda tx: tx.runs.definition("d")) is not None
+        assert len(await store.read(lambda tx, ref=ref: tx.tasks.list_attempts(ref))) == min(number, 1)  # type: ignore[misc]
+        assert len(await store.read(lambda tx, ref=ref: tx.diagnostics.list_stale_reports(ref))) == min(number, 1)  # type: ignore[misc]
+    assert await store.read(lambda tx: tx.runs.get_definition("d")) is not None
 
 
 async def test_a_definition_leaves_once_no_run_has_it(store: Store) -> None:
     await add_over(store, "old", 3)
-    assert await store.read(lambda tx: tx.past.unused_definitions(9)) == []
-    assert await store.transact(lambda tx: tx.past.drop_definitions(["d"])) == 0
+    assert await store.read(lambda tx: tx.retention.list_unused_definitions(9)) == []
+    assert await store.transact(lambda tx: tx.retention.delete_definitions(["d"])) == 0
     await retire(store, NOW, 500)
-    assert await store.read(lambda tx: tx.past.unused_definitions(9)) == ["d"]
-    assert await store.transact(lambda tx: tx.past.drop_definitions(["d", "other"])) == 1
-    assert await store.read(lambda tx: tx.runs.definition("d")) is None
+    assert await store.read(lambda tx: tx.retention.list_unused_definitions(9)) == ["d"]
+    assert await store.transact(lambda tx: tx.retention.delete_definitions(["d", "other"])) == 1
+    assert await store.read(lambda tx: tx.runs.get_definition("d")) is None
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
@@ -96,7 +96,7 @@ async def test_a_definition_does_not_leave_under_a_run_that_comes(store: Store, 
     async def drop() -> int:
         other = open_store(url)
         try:
-            return await other.transact(lambda tx: tx.past.drop_definitions(["d"]))
+            return await other.transact(lambda tx: tx.retention.delete_definitions(["d"]))
         finally:
             await other.close()
 
@@ -105,7 +105,7 @@ async def test_a_definition_does_not_leave_under_a_run_that_comes(store: Store, 
         return asyncio.run(drop())
 
     def comes(tx: Transaction) -> None:
-        tx.write(Changes(definitions=[DefinitionRow("d", "w", "1", "{}", NOW)], new_runs=[run_row("new")]))
+        tx.write(ChangeSet(definitions=[DefinitionRow("d", "w", "1", "{}", NOW)], new_runs=[make_run_row("new")]))
         came.set()
         time.sleep(0.5)  # the other one tries meanwhile
 
@@ -117,46 +117,48 @@ async def test_a_definition_does_not_leave_under_a_run_that_comes(store: Store, 
 async def test_the_key_of_a_run_that_left_is_free_again(store: Store) -> None:
     await add_over(store, "k", 3)
     await retire(store, NOW, 500)
-    assert await store.read(lambda tx: tx.runs.known([RunKey("me", "k")])) == {}
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[run_row("k")])))
+    assert await store.read(lambda tx: tx.runs.get_by_keys([RunKey("me", "k")])) == {}
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k")])))
 
 
 async def test_a_run_comes_back_as_it_was_and_stays_for_a_while(store: Store) -> None:
     run = await add_over(store, "k", 3)
     before = await store.read(
-        lambda tx: (tx.runs.load([run.id]), tx.tasks.of_run(run.id), tx.tasks.needs_of_run(run.id))
+        lambda tx: (tx.runs.load([run.id]), tx.tasks.list_by_run(run.id), tx.tasks.list_run_needs(run.id))
     )
     gone = await retire(store, NOW, 500)
     rows = json.loads(json.dumps([{"table": row.table, **row.fields} for row in gone]))
     for new in (True, False):
-        assert await store.transact(lambda tx: tx.past.bring_back(run.id, rows, NOW)) is new
+        assert await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW)) is new
     after = await store.read(
-        lambda tx: (tx.runs.load([run.id]), tx.tasks.of_run(run.id), tx.tasks.needs_of_run(run.id))
+        lambda tx: (tx.runs.load([run.id]), tx.tasks.list_by_run(run.id), tx.tasks.list_run_needs(run.id))
     )
     assert str(after) == str(before)
-    assert len(await store.read(lambda tx: tx.evidence.strays(TaskRef(run.id, 0)))) == 1
-    assert await store.read(lambda tx: tx.past.find(1, NOW, 500)) == []
+    assert len(await store.read(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(run.id, 0)))) == 1
+    assert await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500)) == []
     assert len(await retire(store, NOW + DAY, 500)) == len(gone)
 
 
 async def test_evidence_comes_back_though_its_numbers_are_taken(store: Store) -> None:
-    await store.transact(lambda tx: tx.write(Changes(strays=[Stray(RUN, 0, 1, "w", "late", "{}", NOW)])))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(stale_reports=[StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)]))
+    )
     run = await add_over(store, "k", 3)
     archived = [{"table": row.table, **row.fields} for row in await retire(store, NOW, 500)]
     rows = [row | {"id": 1} if row["table"] == "strays" else row for row in archived]
-    assert await store.transact(lambda tx: tx.past.bring_back(run.id, rows, NOW))
+    assert await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW))
     for ref in (TaskRef(RUN, 0), *(TaskRef(run.id, n) for n in range(3))):
-        assert len(await store.read(lambda tx, ref=ref: tx.evidence.strays(ref))) == 1  # type: ignore[misc]
+        assert len(await store.read(lambda tx, ref=ref: tx.diagnostics.list_stale_reports(ref))) == 1  # type: ignore[misc]
 
 
 async def test_a_run_that_is_leaving_comes_back_whole_and_stays(store: Store) -> None:
     run = await add_over(store, "k", 3)
-    rows = await store.read(lambda tx: tx.past.find(1, NOW, 500))
-    await store.transact(lambda tx: tx.past.drop(rows[:2], NOW))
+    rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
+    await store.transact(lambda tx: tx.retention.delete_rows(rows[:2], NOW))
     archived = [{"table": row.table, **row.fields} for row in rows]
-    assert await store.transact(lambda tx: tx.past.bring_back(run.id, archived, NOW))
-    assert len(await store.read(lambda tx: tx.tasks.of_run(run.id))) == 3
-    assert await store.read(lambda tx: tx.past.find(1, NOW, 500)) == []
+    assert await store.transact(lambda tx: tx.retention.restore_run(run.id, archived, NOW))
+    assert len(await store.read(lambda tx: tx.tasks.list_by_run(run.id))) == 3
+    assert await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500)) == []
 
 
 async def test_what_is_no_whole_run_does_not_come_back(store: Store) -> None:
@@ -173,49 +175,55 @@ async def test_what_is_no_whole_run_does_not_come_back(store: Store) -> None:
         ([row | {"state": ["failed"]} for row in rows], "state is no str"),
         ([row | {"shard": 77} for row in rows], "shard 77, which this deployment does not have"),
     ):
-        with pytest.raises(Refused, match=reason):
-            await store.transact(lambda tx, damaged=damaged: tx.past.bring_back(run.id, damaged, NOW))  # type: ignore[misc]
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[run_row("k")])))
-    with pytest.raises(Refused, match="belongs to run"):
-        await store.transact(lambda tx: tx.past.bring_back(run.id, rows, NOW))
-    assert await store.read(lambda tx: tx.tasks.of_run(run.id)) == []
+        with pytest.raises(InvalidRequestError, match=reason):
+            await store.transact(lambda tx, damaged=damaged: tx.retention.restore_run(run.id, damaged, NOW))  # type: ignore[misc]
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k")])))
+    with pytest.raises(InvalidRequestError, match="belongs to run"):
+        await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW))
+    assert await store.read(lambda tx: tx.tasks.list_by_run(run.id)) == []
 
 
 async def test_a_run_that_was_retried_meanwhile_stays(store: Store) -> None:
     run = await add_over(store, "k", 3)
-    rows = await store.read(lambda tx: tx.past.find(1, NOW, 500))
+    rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
     run.state, run.finished_at = "running", None
-    await store.transact(lambda tx: tx.write(Changes(runs=[run])))
-    await store.transact(lambda tx: tx.past.drop(rows, NOW))
-    assert len(await store.read(lambda tx: tx.tasks.of_run(run.id))) == 3
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=[run])))
+    await store.transact(lambda tx: tx.retention.delete_rows(rows, NOW))
+    assert len(await store.read(lambda tx: tx.tasks.list_by_run(run.id))) == 3
 
 
 async def test_a_run_that_goes_on_does_not_come_back_from_the_archive(store: Store) -> None:
     run = await add_over(store, "k", 3)
-    archived = [{"table": row.table, **row.fields} for row in await store.read(lambda tx: tx.past.find(1, NOW, 500))]
+    archived = [
+        {"table": row.table, **row.fields}
+        for row in await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
+    ]
     run.state, run.finished_at = "running", None
-    await store.transact(lambda tx: tx.write(Changes(runs=[run])))
-    assert not await store.transact(lambda tx: tx.past.bring_back(run.id, archived, NOW))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=[run])))
+    assert not await store.transact(lambda tx: tx.retention.restore_run(run.id, archived, NOW))
     assert await store.read(lambda tx: tx.runs.load([run.id])) == {run.id: run}
 
 
 async def test_old_evidence_is_forgotten(store: Store) -> None:
-    strays = [Stray(RUN, 0, 1, "w", "late", "{}", NOW - days * DAY) for days in (5, 4, 1)]
-    parked = [ParkedMessage(0, f"m{days}", "no", "x", "k", "t", b"", {}, NOW - days * DAY) for days in (5, 1)]
-    await store.transact(lambda tx: tx.write(Changes(strays=strays, parked=parked)))
-    assert await store.transact(lambda tx: tx.past.forget(NOW - 2 * DAY, 1)) == 2
-    assert await store.transact(lambda tx: tx.past.forget(NOW - 2 * DAY, 100)) == 1
-    assert [stray.at for stray in await store.read(lambda tx: tx.evidence.strays(TaskRef(RUN, 0)))] == [NOW - DAY]
-    assert [one.message_id for one in await store.read(lambda tx: tx.evidence.parked(9))] == ["m1"]
+    stale_reports = [StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW - days * DAY) for days in (5, 4, 1)]
+    dead_letters = [DeadLetterRow(0, f"m{days}", "no", "x", "k", "t", b"", {}, NOW - days * DAY) for days in (5, 1)]
+    await store.transact(lambda tx: tx.write(ChangeSet(stale_reports=stale_reports, dead_letters=dead_letters)))
+    assert await store.transact(lambda tx: tx.retention.purge_diagnostics(NOW - 2 * DAY, 1)) == 2
+    assert await store.transact(lambda tx: tx.retention.purge_diagnostics(NOW - 2 * DAY, 100)) == 1
+    assert [
+        stale_report.at
+        for stale_report in await store.read(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(RUN, 0)))
+    ] == [NOW - DAY]
+    assert [one.message_id for one in await store.read(lambda tx: tx.diagnostics.list_dead_letters(9))] == ["m1"]
 
 
 async def test_a_run_stays_while_somebody_wants_something_of_it(store: Store) -> None:
-    over = run_row("a", state="failed", finished_at=NOW)
+    over = make_run_row("a", state="failed", finished_at=NOW)
     later = NOW + DAY
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[over])))
-    found = await store.read(lambda tx: tx.past.find(over.shard, later, 9))
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[over])))
+    found = await store.read(lambda tx: tx.retention.find_expired_rows(over.shard, later, 9))
     assert {row.run for row in found} == {over.id}
-    await store.transact(lambda tx: tx.write(Changes(wanted=[Wish(over.id, "retry", NOW)])))
-    assert not await store.read(lambda tx: tx.past.find(over.shard, later, 9))
-    await store.transact(lambda tx: tx.past.drop(found, later))
+    await store.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(over.id, "retry", NOW)])))
+    assert not await store.read(lambda tx: tx.retention.find_expired_rows(over.shard, later, 9))
+    await store.transact(lambda tx: tx.retention.delete_rows(found, later))
     assert await store.read(lambda tx: tx.runs.load([over.id]))

@@ -9,78 +9,78 @@ from typing import Any
 
 import pytest
 
-from tests.support.databases import NOW, run_row, task_row
-from warrener.core.errors import StoreRefused
+from tests.support.databases import NOW, make_run_row, make_task_row
+from warrener.core.errors import StoreRejectedError
 from warrener.core.ids import RunKey, TaskRef, new_run_id
-from warrener.db.base import Changes, Store, Transaction
-from warrener.db.rows.runs import DefinitionRow, RunFilter, marks_of
+from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.rows.runs import DefinitionRow, RunFilter, build_annotations
 
 _rng = Random(1)
 
 
 async def test_a_run_comes_back_as_it_was(store: Store) -> None:
-    row = run_row(priority=3, logical_time=NOW, site="north", tasks=3, unfinished=2, failed=1, finished_at=NOW)
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[row])))
+    row = make_run_row(priority=3, logical_time=NOW, site="north", tasks=3, unfinished=2, failed=1, finished_at=NOW)
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row])))
     assert await store.read(lambda tx: tx.runs.load([row.id])) == {row.id: row}
     row.state, row.tasks, row.unfinished, row.failed, row.cancelled, row.site = "failed", 9, 0, 5, 4, None
-    await store.transact(lambda tx: tx.write(Changes(runs=[row])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=[row])))
     assert await store.read(lambda tx: tx.runs.load([row.id, row.id])) == {row.id: row}
 
 
 async def test_it_tells_which_of_many_runs_are_over(store: Store) -> None:
-    open_, over, unknown = run_row("a"), run_row("b", state="failed", finished_at=NOW), run_row("c")
-    reopening = run_row("d", state="failed", finished_at=NOW, paused_at=NOW)
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[open_, over, reopening])))
-    asked = [open_.id, over.id, unknown.id, reopening.id]
-    found = await store.read(lambda tx: tx.runs.over(asked))
+    open_, over, unknown = make_run_row("a"), make_run_row("b", state="failed", finished_at=NOW), make_run_row("c")
+    reopening = make_run_row("d", state="failed", finished_at=NOW, paused_at=NOW)
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[open_, over, reopening])))
+    request = [open_.id, over.id, unknown.id, reopening.id]
+    found = await store.read(lambda tx: tx.runs.get_finished_flags(request))
     assert found == {open_.id: False, over.id: True, reopening.id: False}
-    assert await store.read(lambda tx: tx.runs.over([])) == {}
+    assert await store.read(lambda tx: tx.runs.get_finished_flags([])) == {}
 
 
 async def test_it_finds_the_runs_that_work_for_tasks_of_a_run(store: Store) -> None:
-    outer = run_row("outer")
-    first, second, other = (run_row(f"k{n}", parent=outer.id, parent_n=n) for n in (0, 0, 1))
+    outer = make_run_row("outer")
+    first, second, other = (make_run_row(f"k{n}", parent=outer.id, parent_n=n) for n in (0, 0, 1))
     second.key, other.finished_at = "k2", NOW
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[outer, first, second, other])))
-    assert await store.read(lambda tx: tx.runs.child_of(TaskRef(outer.id, 0))) == max(
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[outer, first, second, other])))
+    assert await store.read(lambda tx: tx.runs.get_child(TaskRef(outer.id, 0))) == max(
         first, second, key=lambda one: one.id
     )
-    assert set(await store.read(lambda tx: tx.runs.children_of(outer.id))) == {first.id, second.id}
-    assert not await store.read(lambda tx: tx.runs.children_of(first.id))
+    assert set(await store.read(lambda tx: tx.runs.list_active_children(outer.id))) == {first.id, second.id}
+    assert not await store.read(lambda tx: tx.runs.list_active_children(first.id))
 
 
 async def test_a_second_run_of_a_key_is_refused(store: Store) -> None:
-    first, second = run_row("k"), run_row("k")
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[first])))
-    with pytest.raises(StoreRefused):
-        await store.transact(lambda tx: tx.write(Changes(new_runs=[run_row("other"), second])))
+    first, second = make_run_row("k"), make_run_row("k")
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[first])))
+    with pytest.raises(StoreRejectedError):
+        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("other"), second])))
     names = [RunKey("me", "k"), RunKey("me", "other"), RunKey("me", "none"), RunKey("you", "k"), RunKey("me", "k", "x")]
-    assert await store.read(lambda tx: tx.runs.known(names)) == {RunKey("me", "k"): first}
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[run_row("k", owner="you")])))
+    assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == {RunKey("me", "k"): first}
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k", owner="you")])))
 
 
 async def test_a_key_is_unique_within_a_project(store: Store) -> None:
-    ours, theirs = run_row("k"), run_row("k", project="flora")
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[ours, theirs])))
-    names = {run.name: run for run in (ours, theirs)}
+    ours, theirs = make_run_row("k"), make_run_row("k", project="flora")
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[ours, theirs])))
+    names = {run.run_key: run for run in (ours, theirs)}
     assert len(names) == 2
-    assert await store.read(lambda tx: tx.runs.known(names)) == names
-    with pytest.raises(StoreRefused):
-        await store.transact(lambda tx: tx.write(Changes(new_runs=[run_row("k", project="flora")])))
+    assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == names
+    with pytest.raises(StoreRejectedError):
+        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k", project="flora")])))
 
 
 async def test_a_refusal_tells_no_log_what_people_submitted(store: Store) -> None:
-    first, second = (run_row("k", params='{"diagnosis": "flu"}') for _ in range(2))
-    with pytest.raises(StoreRefused) as refused:
-        await store.transact(lambda tx: tx.write(Changes(new_runs=[first, second])))
+    first, second = (make_run_row("k", params='{"diagnosis": "flu"}') for _ in range(2))
+    with pytest.raises(StoreRejectedError) as refused:
+        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[first, second])))
     assert "flu" not in "".join(traceback.format_exception(refused.value))
 
 
 async def test_any_number_of_keys_is_asked_for_at_once(store: Store) -> None:
-    row = run_row("k7")
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[row])))
+    row = make_run_row("k7")
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row])))
     names = [RunKey("me", f"k{number}") for number in range(40_000)]
-    assert await store.read(lambda tx: tx.runs.known(names)) == {RunKey("me", "k7"): row}
+    assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == {RunKey("me", "k7"): row}
     ids = [new_run_id(NOW, 1, _rng) for _ in range(40_000)]
     assert await store.read(lambda tx: tx.runs.load([*ids, row.id])) == {row.id: row}
 
@@ -88,24 +88,24 @@ async def test_any_number_of_keys_is_asked_for_at_once(store: Store) -> None:
 async def test_a_definition_is_kept_once(store: Store) -> None:
     one = DefinitionRow("d", "w", "1", '{"a":1}', NOW)
     for _ in range(2):
-        await store.transact(lambda tx: tx.write(Changes(definitions=[one, one])))
-    assert await store.read(lambda tx: tx.runs.definition("d")) == '{"a":1}'
-    assert await store.read(lambda tx: tx.runs.definition("e")) is None
+        await store.transact(lambda tx: tx.write(ChangeSet(definitions=[one, one])))
+    assert await store.read(lambda tx: tx.runs.get_definition("d")) == '{"a":1}'
+    assert await store.read(lambda tx: tx.runs.get_definition("e")) is None
 
 
 async def test_accepted_runs_come_oldest_first_with_their_definition(store: Store) -> None:
     rows = [
-        run_row(str(number), shard=number % 3, id=new_run_id(NOW + timedelta(seconds=number), number % 3, _rng))
+        make_run_row(str(number), shard=number % 3, id=new_run_id(NOW + timedelta(seconds=number), number % 3, _rng))
         for number in range(6)
     ]
-    rows.append(run_row("running", state="running"))
+    rows.append(make_run_row("running", state="running"))
 
     def work(tx: Transaction) -> None:
-        tx.write(Changes(definitions=[DefinitionRow("d", "w", "1", "text", NOW)]))
-        tx.write(Changes(new_runs=rows[::-1]))
+        tx.write(ChangeSet(definitions=[DefinitionRow("d", "w", "1", "text", NOW)]))
+        tx.write(ChangeSet(new_runs=rows[::-1]))
 
     await store.transact(work)
-    found = await store.read(lambda tx: tx.runs.accepted([0, 2], 3))
+    found = await store.read(lambda tx: tx.runs.list_accepted([0, 2], 3))
     assert found == [(rows[0], "text"), (rows[2], "text"), (rows[3], "text")]
     assert await store.read(lambda tx: tx.runs.count_accepted(100)) == 6
     assert await store.read(lambda tx: tx.runs.count_accepted(4)) == 4
@@ -113,49 +113,55 @@ async def test_accepted_runs_come_oldest_first_with_their_definition(store: Stor
 
 @pytest.mark.slow
 async def test_definitions_are_not_read_all_at_once_and_long_ones_not_with_others(store: Store) -> None:
-    rows = [run_row(str(n), id=new_run_id(NOW + timedelta(seconds=n), 1, _rng), digest=f"d{n % 2}") for n in range(90)]
+    rows = [
+        make_run_row(str(n), id=new_run_id(NOW + timedelta(seconds=n), 1, _rng), digest=f"d{n % 2}") for n in range(90)
+    ]
     definitions = [
         DefinitionRow("d0", "w", "1", "x" * 5_000_000, NOW),
         DefinitionRow("d1", "w", "1", "x" * 250_000, NOW),
     ]
-    await store.transact(lambda tx: tx.write(Changes(definitions=definitions, new_runs=rows)))
-    found = await store.read(lambda tx: tx.runs.accepted([1], 100))
+    await store.transact(lambda tx: tx.write(ChangeSet(definitions=definitions, new_runs=rows)))
+    found = await store.read(lambda tx: tx.runs.list_accepted([1], 100))
     assert found == [(row, definitions[1].definition if n % 2 else None) for n, row in enumerate(rows[: len(found)])]
     assert len(found) == 2 * 34
 
 
 async def test_sites_are_of_unfinished_runs(store: Store) -> None:
-    here, done, none = run_row("a", site="north"), run_row("b", site="north", finished_at=NOW), run_row("c")
-    far = run_row("d", site="south", shard=2)
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[here, done, none, far])))
-    assert await store.read(lambda tx: tx.runs.sites([1])) == {here.id: "north"}
+    here, done, none = (
+        make_run_row("a", site="north"),
+        make_run_row("b", site="north", finished_at=NOW),
+        make_run_row("c"),
+    )
+    far = make_run_row("d", site="south", shard=2)
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[here, done, none, far])))
+    assert await store.read(lambda tx: tx.runs.get_sites([1])) == {here.id: "north"}
 
 
 async def test_paused_runs_and_the_latest_run_of_a_task_are_found(store: Store) -> None:
-    paused, far = run_row("a", paused_at=NOW), run_row("b", paused_at=NOW, shard=2)
+    paused, far = make_run_row("a", paused_at=NOW), make_run_row("b", paused_at=NOW, shard=2)
     children = [
-        run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), parent=paused.id, parent_n=n // 2)
+        make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), parent=paused.id, parent_n=n // 2)
         for n in range(4)
     ]
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[paused, far, *children])))
-    assert await store.read(lambda tx: tx.runs.paused([0, 1])) == [paused.id]
-    assert await store.read(lambda tx: tx.runs.child_of(TaskRef(paused.id, 0))) == children[1]
-    assert await store.read(lambda tx: tx.runs.child_of(TaskRef(far.id, 0))) is None
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[paused, far, *children])))
+    assert await store.read(lambda tx: tx.runs.list_paused([0, 1])) == [paused.id]
+    assert await store.read(lambda tx: tx.runs.get_child(TaskRef(paused.id, 0))) == children[1]
+    assert await store.read(lambda tx: tx.runs.get_child(TaskRef(far.id, 0))) is None
 
 
 async def test_runs_are_listed_newest_first_and_found_by_their_beginning(store: Store) -> None:
     rows = [
-        run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), state="failed" if n % 2 else "running")
+        make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), state="failed" if n % 2 else "running")
         for n in range(4)
     ]
-    await store.transact(lambda tx: tx.write(Changes(new_runs=rows)))
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=rows)))
     assert await store.read(lambda tx: tx.runs.list(RunFilter())) == rows[::-1]
     assert await store.read(lambda tx: tx.runs.list(RunFilter(states=["failed"], before=rows[3].id))) == [rows[1]]
     assert await store.read(lambda tx: tx.runs.list(RunFilter(owner="you"))) == []
     assert await store.read(lambda tx: tx.runs.list(RunFilter(workflow="w", limit=1))) == [rows[3]]
-    assert await store.read(lambda tx: tx.runs.find(rows[2].id[:12])) == [rows[2]]
-    assert await store.read(lambda tx: tx.runs.find("")) == rows[:3]
-    assert await store.read(lambda tx: tx.runs.find("zz")) == []
+    assert await store.read(lambda tx: tx.runs.find_by_prefix(rows[2].id[:12])) == [rows[2]]
+    assert await store.read(lambda tx: tx.runs.find_by_prefix("")) == rows[:3]
+    assert await store.read(lambda tx: tx.runs.find_by_prefix("zz")) == []
 
 
 # ── searching ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -175,19 +181,21 @@ async def search(store: Store, **wanted: Any) -> list[str]:
 
 
 async def test_runs_are_found_by_their_tags(store: Store) -> None:
-    rows = [run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng)) for n in range(7)]
+    rows = [make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng)) for n in range(7)]
     marks = [
         mark
         for n, row in enumerate(rows)
-        for mark in marks_of(row.id, ["nightly", "nightly", "big"] if n % 2 else ["nightly"] if n else [], "big")
+        for mark in build_annotations(
+            row.id, ["nightly", "nightly", "big"] if n % 2 else ["nightly"] if n else [], "big"
+        )
     ]
-    await store.transact(lambda tx: tx.write(Changes(new_runs=rows, marks=marks)))
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=rows, annotations=marks)))
     assert await search(store, tags=("nightly",)) == ["6", "5", "4", "3", "2", "1"]
     assert await search(store, tags=["nightly", "big"]) == await search(store, tags=["big"]) == ["5", "3", "1"]
     assert await search(store, tags=["big"], workflow="other") == await search(store, tags=["nigh"]) == []
     assert await search(store) == ["6", "5", "4", "3", "2", "1", "0"]
-    kept = await store.read(lambda tx: tx.runs.marks(rows[1].id))
-    assert [(mark.n, mark.text) for mark in kept] == [(0, "big"), (1, "nightly"), (2, "big")]
+    stored = await store.read(lambda tx: tx.runs.list_annotations(rows[1].id))
+    assert [(mark.n, mark.text) for mark in stored] == [(0, "big"), (1, "nightly"), (2, "big")]
 
 
 async def test_runs_are_found_by_what_they_were_given_and_what_came_out(store: Store) -> None:
@@ -199,12 +207,12 @@ async def test_runs_are_found_by_what_they_were_given_and_what_came_out(store: S
         "{da",
     ]
     rows = [
-        run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), params=params, tasks=2)
+        make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), params=params, tasks=2)
         for n, params in enumerate(given)
     ]
     outputs = ['{"loss":0.5}', '{"loss":"0.5"}', '{"losses":0.5}', None, '{"a":{"loss":0.5}}']
-    tasks = [task_row(row.id, 1, output=output) for row, output in zip(rows, outputs, strict=True)]
-    await store.transact(lambda tx: tx.write(Changes(new_runs=rows, new_tasks=tasks)))
+    tasks = [make_task_row(row.id, 1, output=output) for row, output in zip(rows, outputs, strict=True)]
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=rows, new_tasks=tasks)))
     assert await search(store, params=[("year", "2012")]) == ["1", "0"]
     assert await search(store, params=[("year", "2012"), ("city", "Köln")]) == ["1"]
     assert await search(store, outputs=[("loss", "0.50")]) == ["4", "0"]
@@ -212,16 +220,16 @@ async def test_runs_are_found_by_what_they_were_given_and_what_came_out(store: S
 
 
 async def test_a_search_looks_through_a_bounded_number_of_runs(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener.db.queries.runs.MOST_RUNS", 3)
-    monkeypatch.setattr("warrener.db.queries.runs.MOST_RUNS", 3)
-    monkeypatch.setattr("warrener.db.queries.runs.MOST_TASKS", 10)
+    monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_RUNS", 3)
+    monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_RUNS", 3)
+    monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_TASKS", 10)
     rows = [
-        run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), params=f'{{"n":{n}}}', tasks=6)
+        make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), params=f'{{"n":{n}}}', tasks=6)
         for n in range(7)
     ]
-    tagged = [mark for row in rows for mark in marks_of(row.id, ["t"], "")]
-    tasks = [task_row(row.id, 0, output=f'{{"n":{n}}}') for n, row in enumerate(rows)]
-    await store.transact(lambda tx: tx.write(Changes(new_runs=rows, new_tasks=tasks, marks=tagged)))
+    tagged = [mark for row in rows for mark in build_annotations(row.id, ["t"], "")]
+    tasks = [make_task_row(row.id, 0, output=f'{{"n":{n}}}') for n, row in enumerate(rows)]
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=rows, new_tasks=tasks, annotations=tagged)))
     for which, end in (
         (RunFilter(params=[("n", "0")]), rows[4]),
         (RunFilter(tags=["t"], owner="you"), rows[4]),

@@ -6,102 +6,109 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.databases import DAY, NOW, RUN, run_row, task_row
-from warrener.core.errors import StoreRefused
-from warrener.core.timezones import zone_of
-from warrener.db.base import Changes, Store
+from tests.support.databases import DAY, NOW, RUN, make_run_row, make_task_row
+from warrener.core.errors import StoreRejectedError
+from warrener.core.timezones import get_timezone
+from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.runs import DefinitionRow
-from warrener.db.rows.schedules import CLOCK, HAND, BackfillRow, DeployedRow, new_fire
+from warrener.db.rows.schedules import MANUAL_ORIGIN_PREFIX, SCHEDULE_ORIGIN, BackfillRow, DeploymentRow, new_occurrence
 
 NAME = "default/w"
-FIRST = DeployedRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)
+FIRST = DeploymentRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)
 TIMES = [NOW.replace(microsecond=0) + n * timedelta(hours=5) for n in range(6)]
-FIRES = [new_fire(FIRST, one, CLOCK, zone_of("UTC"), NOW) for one in TIMES]
+FIRES = [new_occurrence(FIRST, one, SCHEDULE_ORIGIN, get_timezone("UTC"), NOW) for one in TIMES]
 
 
-async def write(store: Store, changes: Changes) -> None:
+async def write(store: Store, changes: ChangeSet) -> None:
     await store.apply(lambda _: (None, changes))
 
 
 async def test_a_scheduler_overwrites_nothing_that_a_person_changed_meanwhile(store: Store) -> None:
     await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
-    await write(store, Changes(stirred=[(1, NAME), (2, "of/another")]))
-    seen, row = await store.read(lambda tx: (tx.schedules.stirs([1], 9), tx.schedules.load([NAME])[NAME]))
+    await write(store, ChangeSet(schedule_refreshes=[(1, NAME), (2, "of/another")]))
+    seen, row = await store.read(lambda tx: (tx.schedules.list_refreshes([1], 9), tx.schedules.load([NAME])[NAME]))
     await store.transact(lambda tx: tx.schedules.deploy(FIRST._replace(version=2), 1))
-    await store.transact(lambda tx: tx.schedules.pause(NAME, NOW, "me"))
-    await write(store, Changes(stirred=[(1, NAME)]))
+    await store.transact(lambda tx: tx.schedules.set_paused(NAME, NOW, "me"))
+    await write(store, ChangeSet(schedule_refreshes=[(1, NAME)]))
     row.due_at, row.is_troubled = NOW, True
-    await write(store, Changes(schedules=[row], heeded=[*seen]))
-    (now,) = await store.read(lambda tx: tx.schedules.of_project("default", "", 9))
+    await write(store, ChangeSet(schedules=[row], done_refreshes=[*seen]))
+    (now,) = await store.read(lambda tx: tx.schedules.list_by_project("default", "", 9))
     assert (now.deployed.version, now.paused_at, now.is_troubled) == (2, NOW, True)
-    assert [*(await store.read(lambda tx: tx.schedules.stirs([1], 9))).values()] == [NAME]
-    assert await store.read(lambda tx: [tx.schedules.due([n], NOW, 9) for n in (1, 2)]) == [{NAME: NOW}, {}]
+    assert [*(await store.read(lambda tx: tx.schedules.list_refreshes([1], 9))).values()] == [NAME]
+    assert await store.read(lambda tx: [tx.schedules.list_due([n], NOW, 9) for n in (1, 2)]) == [{NAME: NOW}, {}]
     owners = [FIRST.owner, "another"]
-    assert await store.read(lambda tx: [len(tx.schedules.due([1], NOW, 9, [one])) for one in owners]) == [0, 1]
-    assert await store.read(lambda tx: [len(tx.schedules.stirs([1], 9, [one])) for one in owners]) == [0, 1]
-    with pytest.raises(StoreRefused):
+    assert await store.read(lambda tx: [len(tx.schedules.list_due([1], NOW, 9, [one])) for one in owners]) == [0, 1]
+    assert await store.read(lambda tx: [len(tx.schedules.list_refreshes([1], 9, [one])) for one in owners]) == [0, 1]
+    with pytest.raises(StoreRejectedError):
         await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
 
 
 async def test_a_deployed_definition_stays_without_runs(store: Store) -> None:
-    await write(store, Changes(definitions=[DefinitionRow(digest, "w", "", "{}", NOW) for digest in "de"]))
+    await write(store, ChangeSet(definitions=[DefinitionRow(digest, "w", "", "{}", NOW) for digest in "de"]))
     await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
-    assert await store.transact(lambda tx: tx.past.drop_definitions(["d", "e"])) == 1
-    assert await store.read(lambda tx: tx.runs.short_definitions(["d", "e"])) == {"d": "{}"}
+    assert await store.transact(lambda tx: tx.retention.delete_definitions(["d", "e"])) == 1
+    assert await store.read(lambda tx: tx.runs.get_short_definitions(["d", "e"])) == {"d": "{}"}
 
 
 async def test_the_rule_of_a_moment_is_that_of_its_version(store: Store) -> None:
     second = FIRST._replace(version=2, rule="later", since=FIRST.since + DAY)
     await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.deploy(second, 1)))
-    rules = await store.read(lambda tx: [tx.schedules.rule_at(NAME, FIRST.since + n * DAY) for n in (-1, 0, 1)])
+    rules = await store.read(lambda tx: [tx.schedules.get_rule_at(NAME, FIRST.since + n * DAY) for n in (-1, 0, 1)])
     assert rules == [None, FIRST.rule, "later"]
 
 
 async def test_run_times_are_those_with_a_scheduled_or_backfilled_run(store: Store) -> None:
     started = [fire._replace(run=RUN) for fire in FIRES]
-    more = [started[1]._replace(origin="b"), started[2]._replace(origin=HAND + RUN), FIRES[3]]
-    await write(store, Changes(fires=[*started[:2], *more, *started[4:]]))
+    more = [started[1]._replace(origin="b"), started[2]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), FIRES[3]]
+    await write(store, ChangeSet(occurrences=[*started[:2], *more, *started[4:]]))
     span = NAME, TIMES[1], TIMES[5]
-    assert await store.read(lambda tx: tx.fires.run_times(*span, 9)) == [TIMES[1], TIMES[4]]
-    assert await store.read(lambda tx: tx.fires.run_times(*span, 1, newest_first=True)) == [TIMES[4]]
+    assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 9)) == [TIMES[1], TIMES[4]]
+    assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 1, newest_first=True)) == [TIMES[4]]
 
 
 async def test_a_backfill_knows_its_runs(store: Store) -> None:
     backfill = BackfillRow(FIRST, "b", TIMES[0], TIMES[2], 1, False, False, "batch", 2, "me", NOW, NOW)
     await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.add_backfill(backfill)))
-    failed = run_row("b", origin="b", state="failed", finished_at=NOW - DAY, logical_time=TIMES[1])
-    runs = [run_row("a", origin="b"), failed, run_row("c")]
+    failed = make_run_row("b", origin="b", state="failed", finished_at=NOW - DAY, logical_time=TIMES[1])
+    runs = [make_run_row("a", origin="b"), failed, make_run_row("c")]
     fires = [fire._replace(origin="b", run=run.id) for fire, run in zip(FIRES, runs[:2], strict=False)]
     backfill.started = 2
-    await write(store, Changes(new_runs=runs, fires=fires, backfills=[backfill]))
-    assert await store.read(lambda tx: tx.schedules.going([NAME])) == {(NAME, "b"): [runs[0].id]}
-    assert await store.read(lambda tx: tx.schedules.open_backfills([NAME])) == [backfill]
-    assert await store.read(lambda tx: tx.fires.ends(backfill)) == {"accepted": 1, "failed": 1}
-    await store.transact(lambda tx: tx.past.drop(tx.past.find(failed.shard, NOW, 9), NOW))
+    await write(store, ChangeSet(new_runs=runs, occurrences=fires, backfills=[backfill]))
+    assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {(NAME, "b"): [runs[0].id]}
+    assert await store.read(lambda tx: tx.schedules.list_open_backfills([NAME])) == [backfill]
+    assert await store.read(lambda tx: tx.occurrences.count_backfill_states(backfill)) == {"accepted": 1, "failed": 1}
+    await store.transact(lambda tx: tx.retention.delete_rows(tx.retention.find_expired_rows(failed.shard, NOW, 9), NOW))
     assert await store.read(lambda tx: tx.runs.load([failed.id])) == {}
-    assert await store.read(lambda tx: tx.fires.with_failures(NAME, TIMES)) == {TIMES[1]}
-    await write(store, Changes(fires=[FIRES[1]._replace(origin="a", run=runs[2].id, at=NOW + DAY)]))
-    assert await store.read(lambda tx: tx.fires.with_failures(NAME, TIMES)) == set()
-    assert await store.read(lambda tx: tx.fires.ends(backfill)) == {"accepted": 1, "failed": 1}
+    assert await store.read(lambda tx: tx.occurrences.filter_failed(NAME, TIMES)) == {TIMES[1]}
+    await write(store, ChangeSet(occurrences=[FIRES[1]._replace(origin="a", run=runs[2].id, at=NOW + DAY)]))
+    assert await store.read(lambda tx: tx.occurrences.filter_failed(NAME, TIMES)) == set()
+    assert await store.read(lambda tx: tx.occurrences.count_backfill_states(backfill)) == {"accepted": 1, "failed": 1}
 
 
 async def test_folding_keeps_the_counts_and_which_times_have_run(store: Store) -> None:
     started = [one._replace(state="started", run=RUN) for one in FIRES]
-    others = [FIRES[2]._replace(state="skipped"), started[3]._replace(origin=HAND + RUN), FIRES[4]]
-    await write(store, Changes(fires=[*started[:2], *others, started[5]._replace(at=NOW + DAY)]))
+    others = [FIRES[2]._replace(state="skipped"), started[3]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), FIRES[4]]
+    await write(store, ChangeSet(occurrences=[*started[:2], *others, started[5]._replace(at=NOW + DAY)]))
     for folded in (1, 1, 1, 1, 0):
-        assert await store.read(lambda tx: tx.fires.with_runs(NAME, TIMES)) == {*TIMES[:2], TIMES[5]}
-        assert await store.transact(lambda tx: tx.fires.fold(NOW + DAY, 1)) == folded
-        assert await store.read(lambda tx: tx.fires.first_clock_time(NAME)) == TIMES[0]
-    folded_times = await store.read(lambda tx: tx.fires.folded_between(NAME, TIMES[1], TIMES[3], 9))
+        assert await store.read(lambda tx: tx.occurrences.filter_with_runs(NAME, TIMES)) == {*TIMES[:2], TIMES[5]}
+        assert await store.transact(lambda tx: tx.occurrences.compact(NOW + DAY, 1)) == folded
+        assert await store.read(lambda tx: tx.occurrences.get_first_scheduled_time(NAME)) == TIMES[0]
+    folded_times = await store.read(lambda tx: tx.occurrences.list_compacted_between(NAME, TIMES[1], TIMES[3], 9))
     assert folded_times == {TIMES[1]: "started", TIMES[2]: "skipped"}
-    assert [one[1:] for one in await store.read(lambda tx: tx.fires.folded(NAME, NOW + DAY, 9))] == [(1, 0), (2, 1)]
-    assert await store.read(lambda tx: tx.fires.waiting(NAME, 9)) == [FIRES[4]]
+    assert [one[1:] for one in await store.read(lambda tx: tx.occurrences.list_compacted_days(NAME, NOW + DAY, 9))] == [
+        (1, 0),
+        (2, 1),
+    ]
+    assert await store.read(lambda tx: tx.occurrences.list_waiting(NAME, 9)) == [FIRES[4]]
 
 
 async def test_runs_are_found_by_both_of_their_times(store: Store) -> None:
-    runs = [run_row("a", not_before=TIMES[1], expires_at=TIMES[4]), run_row("b", expires_at=TIMES[0]), run_row("c")]
-    await write(store, Changes(new_runs=runs, new_tasks=[task_row(runs[2].id, attempt=1, started_at=NOW)]))
-    found = await store.read(lambda tx: tx.runs.timed([1], TIMES[2], 9))
+    runs = [
+        make_run_row("a", not_before=TIMES[1], expires_at=TIMES[4]),
+        make_run_row("b", expires_at=TIMES[0]),
+        make_run_row("c"),
+    ]
+    await write(store, ChangeSet(new_runs=runs, new_tasks=[make_task_row(runs[2].id, attempt=1, started_at=NOW)]))
+    found = await store.read(lambda tx: tx.runs.list_timers([1], TIMES[2], 9))
     assert found == [(TIMES[0], runs[1].id), (TIMES[1], runs[0].id)]
-    assert await store.read(lambda tx: [tx.runs.has_begun(run.id) for run in runs]) == [False, False, True]
+    assert await store.read(lambda tx: [tx.runs.has_started(run.id) for run in runs]) == [False, False, True]

@@ -8,46 +8,46 @@ from random import Random
 
 import pytest
 
-from tests.support.databases import NOW, RUN, add, run_row, task_row
-from warrener.core.errors import Fenced
-from warrener.core.ids import RunId, TaskRef, new_run_id, shard_of
-from warrener.core.task_states import FINAL, State
-from warrener.db.base import Changes, Store
-from warrener.db.rows.maps import ItemsRow, MapRow
+from tests.support.databases import NOW, RUN, insert_tasks, make_run_row, make_task_row
+from warrener.core.errors import FencedError
+from warrener.core.ids import RunId, TaskRef, get_run_shard, new_run_id
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.db.base import ChangeSet, Store
+from warrener.db.rows.maps import MapItemsRow, MapRow
 from warrener.db.rows.tasks import AttemptRow, TaskChange, TaskRow, UsageRow
-from warrener.scheduling.ordering import NEVER, Turn, aged_level, level_of
+from warrener.scheduling.ordering import NEVER, TaskSortKey, get_aged_level, get_initial_level
 
 
 @pytest.mark.parametrize("projects", [["default"], ["flora"], ["default", "flora"]])
 async def test_a_task_has_the_project_of_its_run(store: Store, projects: list[str]) -> None:
-    rows = [task_row(RUN, n, project=project) for n, project in enumerate(projects)]
-    await add(store, *rows)
-    assert [row.project for row in await store.read(lambda tx: tx.tasks.of_run(RUN))] == projects
+    rows = [make_task_row(RUN, n, project=project) for n, project in enumerate(projects)]
+    await insert_tasks(store, *rows)
+    assert [row.project for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))] == projects
 
 
 async def test_a_guard_that_does_not_hold_keeps_nothing(store: Store) -> None:
-    first, second = task_row(RUN, 0), task_row(RUN, 1)
-    await add(store, first, second)
-    first.state = second.state = State.ORDERED
-    changes = [TaskChange(first, State.READY, 0), TaskChange(second, State.READY, 7)]
-    with pytest.raises(Fenced, match="changed by another program"):
-        await store.transact(lambda tx: tx.write(Changes(tasks=changes)))
-    assert {row.state for row in await store.read(lambda tx: tx.tasks.of_run(RUN))} == {State.READY}
+    first, second = make_task_row(RUN, 0), make_task_row(RUN, 1)
+    await insert_tasks(store, first, second)
+    first.state = second.state = TaskState.DISPATCHED
+    changes = [TaskChange(first, TaskState.READY, 0), TaskChange(second, TaskState.READY, 7)]
+    with pytest.raises(FencedError, match="changed by another program"):
+        await store.transact(lambda tx: tx.write(ChangeSet(tasks=changes)))
+    assert {row.state for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))} == {TaskState.READY}
 
 
 async def test_a_task_comes_back_as_it_was(store: Store) -> None:
-    row = task_row(RUN)
-    await add(store, row)
-    row.state, row.attempt, row.tries, row.worker, row.boot = State.FAILED, 3, 2, "w", "b"
+    row = make_task_row(RUN)
+    await insert_tasks(store, row)
+    row.state, row.attempt, row.tries, row.worker, row.boot = TaskState.FAILED, 3, 2, "w", "b"
     row.ready_at = row.queued_at = row.due_at = row.ordered_at = row.started_at = row.finished_at = NOW
     row.cause, row.message, row.exit_code, row.output = "exit", 'it\'s ☃ "so"', -9, '{"a":"\\u0000"}'
-    await store.transact(lambda tx: tx.write(Changes(tasks=[TaskChange(row, State.READY, 0)])))
+    await store.transact(lambda tx: tx.write(ChangeSet(tasks=[TaskChange(row, TaskState.READY, 0)])))
     found = (await store.read(lambda tx: tx.tasks.load([row.ref])))[row.ref]
     assert {name: getattr(found, name) for name in TaskRow.__slots__} == {
         name: getattr(row, name) for name in TaskRow.__slots__
     }
     row.section = '{"x":1}'
-    await store.transact(lambda tx: tx.write(Changes(tasks=[TaskChange(row, State.FAILED, 3, rewritten=True)])))
+    await store.transact(lambda tx: tx.write(ChangeSet(tasks=[TaskChange(row, TaskState.FAILED, 3, rewritten=True)])))
     found = (await store.read(lambda tx: tx.tasks.load([row.ref])))[row.ref]
     assert (found.section, found.templated) == ('{"x":1}', False)
 
@@ -56,15 +56,15 @@ async def test_of_each_attempt_the_latest_usage_is_kept(store: Store) -> None:
     first, last = UsageRow(RUN, 0, 1, None, '{"share":0.5}'), UsageRow(RUN, 0, 1, '{"cpu_s":1.5}', '{"share":0.7}')
     next_, other = UsageRow(RUN, 0, 2, '{"cpu_s":2.5}'), UsageRow(RUN, 1, 1, "{}")
     for rows in ([first, other], [last, next_]):
-        await store.transact(lambda tx, rows=rows: tx.write(Changes(usage=rows)))  # type: ignore[misc]
-    assert await store.read(lambda tx: tx.tasks.usage([TaskRef(RUN, 0)])) == [last, next_]
-    assert await store.read(lambda tx: tx.tasks.usage([])) == []
+        await store.transact(lambda tx, rows=rows: tx.write(ChangeSet(usage=rows)))  # type: ignore[misc]
+    assert await store.read(lambda tx: tx.tasks.list_usage([TaskRef(RUN, 0)])) == [last, next_]
+    assert await store.read(lambda tx: tx.tasks.list_usage([])) == []
 
 
 async def test_ready_tasks_come_in_their_turn(store: Store) -> None:
     rng = Random(2)
     rows = [
-        task_row(
+        make_task_row(
             new_run_id(NOW + timedelta(milliseconds=rng.randrange(3)), 1, rng), rng.randrange(5),
             level=rng.randrange(3), ready_at=NOW + timedelta(seconds=rng.randrange(3)),
             deadline_at=rng.choice([NEVER, NOW, NOW + timedelta(seconds=5)]), minus_path_s=-rng.randrange(3),
@@ -72,152 +72,169 @@ async def test_ready_tasks_come_in_their_turn(store: Store) -> None:
         )
         for _ in range(200)
     ]  # fmt: skip
-    apart = [task_row(RUN, 7, shard=2), task_row(RUN, 8, lane="env"), task_row(RUN, 9, state=State.ORDERED)]
-    await add(store, *rows, *apart)
-    found = await store.read(lambda tx: tx.tasks.ready([0, 1], "job", 150))
-    turns = sorted(map(attrgetter(*Turn._fields), rows))
-    assert [*map(attrgetter(*Turn._fields), found)] == turns[:150]
-    assert sorted(await store.read(lambda tx: tx.tasks.ready_lanes([1, 2]))) == ["env", "job"]
-    assert await store.read(lambda tx: tx.tasks.ready_lanes([0])) == []
+    apart = [
+        make_task_row(RUN, 7, shard=2),
+        make_task_row(RUN, 8, lane="env"),
+        make_task_row(RUN, 9, state=TaskState.DISPATCHED),
+    ]
+    await insert_tasks(store, *rows, *apart)
+    found = await store.read(lambda tx: tx.tasks.list_ready([0, 1], "job", 150))
+    turns = sorted(map(attrgetter(*TaskSortKey._fields), rows))
+    assert [*map(attrgetter(*TaskSortKey._fields), found)] == turns[:150]
+    assert sorted(await store.read(lambda tx: tx.tasks.list_ready_queues([1, 2]))) == ["env", "job"]
+    assert await store.read(lambda tx: tx.tasks.list_ready_queues([0])) == []
 
 
 @pytest.mark.parametrize("number", [1, 64, 1024])
 async def test_the_line_is_one_for_any_number_of_shards(store: Store, number: int) -> None:
-    rows = [task_row(RUN, n, shard=n * 37 % number, ready_at=NOW - timedelta(seconds=n)) for n in range(50)]
-    await add(store, *rows)
-    found = await store.read(lambda tx: tx.tasks.ready(range(number), "job", 20))
+    rows = [make_task_row(RUN, n, shard=n * 37 % number, ready_at=NOW - timedelta(seconds=n)) for n in range(50)]
+    await insert_tasks(store, *rows)
+    found = await store.read(lambda tx: tx.tasks.list_ready(range(number), "job", 20))
     assert [row.n for row in found] == list(range(49, 29, -1))
-    assert await store.read(lambda tx: tx.tasks.ready_lanes(range(number))) == ["job"]
-    assert await store.transact(lambda tx: tx.tasks.lift(range(number), NOW + timedelta(minutes=11), 9)) == {"job"}
+    assert await store.read(lambda tx: tx.tasks.list_ready_queues(range(number))) == ["job"]
+    assert await store.transact(lambda tx: tx.tasks.age_priorities(range(number), NOW + timedelta(minutes=11), 9)) == {
+        "job"
+    }
 
 
 async def test_age_lifts_ready_tasks_in_the_store(store: Store) -> None:
     priorities = [priority for priority in range(10) for _ in range(3)]
     rows = [
-        task_row(RUN, n, priority=priority, level=level_of(priority), ready_at=NOW - n * timedelta(minutes=7))
+        make_task_row(
+            RUN, n, priority=priority, level=get_initial_level(priority), ready_at=NOW - n * timedelta(minutes=7)
+        )
         for n, priority in enumerate(priorities)
     ]
     others = [
-        task_row(RUN, 100, shard=2, ready_at=NOW - timedelta(days=1)),
-        task_row(RUN, 101, state=State.WAITING, ready_at=NOW - timedelta(days=1)),
+        make_task_row(RUN, 100, shard=2, ready_at=NOW - timedelta(days=1)),
+        make_task_row(RUN, 101, state=TaskState.WAITING, ready_at=NOW - timedelta(days=1)),
     ]
-    await add(store, *rows, *others)
-    while lanes := await store.transact(lambda tx: tx.tasks.lift([0, 1], NOW, 7)):
-        assert lanes == {"job"}
-    found = {row.n: row.level for row in await store.read(lambda tx: tx.tasks.of_run(RUN))}
+    await insert_tasks(store, *rows, *others)
+    while task_queues := await store.transact(lambda tx: tx.tasks.age_priorities([0, 1], NOW, 7)):
+        assert task_queues == {"job"}
+    found = {row.n: row.level for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))}
     assert found.pop(100) == found.pop(101) == 5
-    assert found == {row.n: aged_level(row.priority, row.n * timedelta(minutes=7)) for row in rows}
+    assert found == {row.n: get_aged_level(row.priority, row.n * timedelta(minutes=7)) for row in rows}
 
 
 async def test_age_lifts_the_longest_overdue_first(store: Store) -> None:
-    await add(store, *(task_row(RUN, n, ready_at=NOW - timedelta(minutes=10 + n)) for n in range(5)))
-    await store.transact(lambda tx: tx.tasks.lift([1], NOW, 2))
-    assert [row.level for row in await store.read(lambda tx: tx.tasks.of_run(RUN))] == [5, 5, 5, 4, 4]
-    assert await store.transact(lambda tx: tx.tasks.lift([], NOW, 2)) == set()
+    await insert_tasks(store, *(make_task_row(RUN, n, ready_at=NOW - timedelta(minutes=10 + n)) for n in range(5)))
+    await store.transact(lambda tx: tx.tasks.age_priorities([1], NOW, 2))
+    assert [row.level for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))] == [5, 5, 5, 4, 4]
+    assert await store.transact(lambda tx: tx.tasks.age_priorities([], NOW, 2)) == set()
 
 
 async def test_due_tasks_come_earliest_first(store: Store) -> None:
-    rows = [task_row(RUN, n, due_at=NOW - timedelta(seconds=n)) for n in range(5)]
+    rows = [make_task_row(RUN, n, due_at=NOW - timedelta(seconds=n)) for n in range(5)]
     rows += [
-        task_row(RUN, 5, due_at=NOW + timedelta(microseconds=1)),
-        task_row(RUN, 6),
-        task_row(RUN, 7, shard=2, due_at=NOW),
+        make_task_row(RUN, 5, due_at=NOW + timedelta(microseconds=1)),
+        make_task_row(RUN, 6),
+        make_task_row(RUN, 7, shard=2, due_at=NOW),
     ]
-    await add(store, *rows)
-    assert [row.n for row in await store.read(lambda tx: tx.tasks.due([1], NOW, 4))] == [4, 3, 2, 1]
-    assert [row.n for row in await store.read(lambda tx: tx.tasks.due([1], NOW, 40))] == [4, 3, 2, 1, 0]
+    await insert_tasks(store, *rows)
+    assert [row.n for row in await store.read(lambda tx: tx.tasks.list_due([1], NOW, 4))] == [4, 3, 2, 1]
+    assert [row.n for row in await store.read(lambda tx: tx.tasks.list_due([1], NOW, 40))] == [4, 3, 2, 1, 0]
 
 
 async def test_what_is_in_flight(store: Store) -> None:
-    await add(store, *(task_row(RUN, n, state=state) for n, state in enumerate(State)))
-    found = await store.read(lambda tx: tx.tasks.in_flight([1, 2]))
-    assert {row.state for row in found} == {State.ORDERED, State.RUNNING, State.UNREACHABLE, State.CANCELLING}
-    assert await store.read(lambda tx: tx.tasks.in_flight([0])) == []
+    await insert_tasks(store, *(make_task_row(RUN, n, state=state) for n, state in enumerate(TaskState)))
+    found = await store.read(lambda tx: tx.tasks.list_in_flight([1, 2]))
+    assert {row.state for row in found} == {
+        TaskState.DISPATCHED,
+        TaskState.RUNNING,
+        TaskState.UNREACHABLE,
+        TaskState.CANCELLING,
+    }
+    assert await store.read(lambda tx: tx.tasks.list_in_flight([0])) == []
 
 
 async def test_runs_of_which_a_task_of_a_kind_has_succeeded(store: Store) -> None:
-    ids = [RunId(f"{letter}{RUN[1:]}") for letter in "abc"]
-    await add(
+    ids = [RunId(f"{notification}{RUN[1:]}") for notification in "abc"]
+    await insert_tasks(
         store,
-        task_row(ids[0], kind="job", state=State.SUCCEEDED),
-        task_row(ids[0], 1, kind="job", state=State.SUCCEEDED),
-        task_row(ids[1], kind="call", state=State.SUCCEEDED),
-        task_row(ids[1], 1, kind="job", state=State.FAILED),
-        task_row(ids[2], kind="stage", state=State.SUCCEEDED),
+        make_task_row(ids[0], kind="job", state=TaskState.SUCCEEDED),
+        make_task_row(ids[0], 1, kind="job", state=TaskState.SUCCEEDED),
+        make_task_row(ids[1], kind="call", state=TaskState.SUCCEEDED),
+        make_task_row(ids[1], 1, kind="job", state=TaskState.FAILED),
+        make_task_row(ids[2], kind="stage", state=TaskState.SUCCEEDED),
     )
-    done = await store.read(lambda tx: tx.tasks.done_by_kind(ids[:2], {"job", "stage"}))
+    done = await store.read(lambda tx: tx.tasks.filter_runs_with_success(ids[:2], {"job", "stage"}))
     assert done == {ids[0]}
-    assert await store.read(lambda tx: tx.tasks.done_by_kind([], {"job"})) == set()
+    assert await store.read(lambda tx: tx.tasks.filter_runs_with_success([], {"job"})) == set()
 
 
 async def test_successors_and_outputs(store: Store) -> None:
-    rows = [task_row(RUN, n, output=f"{n}") for n in range(4)]
-    await add(store, *rows, needs=[(RUN, 0, 2, None), (RUN, 1, 2, "failed"), (RUN, 0, 3, None)])
-    found = await store.read(lambda tx: tx.tasks.successors([rows[0].ref, rows[1].ref]))
+    rows = [make_task_row(RUN, n, output=f"{n}") for n in range(4)]
+    await insert_tasks(store, *rows, needs=[(RUN, 0, 2, None), (RUN, 1, 2, "failed"), (RUN, 0, 3, None)])
+    found = await store.read(lambda tx: tx.tasks.list_successors([rows[0].ref, rows[1].ref]))
     edges = {(upstream, row.n): condition for upstream, condition, row in found}
     assert edges == {(0, 2): None, (0, 3): None, (1, 2): "failed"}
-    assert set(await store.read(lambda tx: tx.tasks.needs_of_run(RUN))) == {(*edge, edges[edge]) for edge in edges}
-    assert set(await store.read(lambda tx: tx.tasks.needs_of(rows[2].ref))) == {(0, None), (1, "failed")}
-    assert list(await store.read(lambda tx: tx.tasks.names_needed(rows[2].ref))) == [rows[0].name, rows[1].name]
-    assert await store.read(lambda tx: tx.tasks.successors([])) == []
+    assert set(await store.read(lambda tx: tx.tasks.list_run_needs(RUN))) == {(*edge, edges[edge]) for edge in edges}
+    assert set(await store.read(lambda tx: tx.tasks.list_needs(rows[2].ref))) == {(0, None), (1, "failed")}
+    assert list(await store.read(lambda tx: tx.tasks.list_upstream_names(rows[2].ref))) == [rows[0].name, rows[1].name]
+    assert await store.read(lambda tx: tx.tasks.list_successors([])) == []
 
 
 async def test_the_needs_of_a_revised_run_change_and_go(store: Store) -> None:
-    await add(store, needs=[(RUN, 0, 1, None), (RUN, 0, 2, None), (RUN, 1, 2, None)])
+    await insert_tasks(store, needs=[(RUN, 0, 1, None), (RUN, 0, 2, None), (RUN, 1, 2, None)])
     await store.transact(
-        lambda tx: tx.write(Changes(cut=[(RUN, 0, 2), (RUN, 1, 2)], edges=[(RUN, 0, 1, "failed"), (RUN, 3, 1, None)]))
+        lambda tx: tx.write(
+            ChangeSet(
+                removed_needs=[(RUN, 0, 2), (RUN, 1, 2)], revised_needs=[(RUN, 0, 1, "failed"), (RUN, 3, 1, None)]
+            )
+        )
     )
-    assert sorted(await store.read(lambda tx: tx.tasks.needs_of_run(RUN))) == [(0, 1, "failed"), (3, 1, None)]
+    assert sorted(await store.read(lambda tx: tx.tasks.list_run_needs(RUN))) == [(0, 1, "failed"), (3, 1, None)]
 
 
 async def test_people_see_failed_tasks_first_and_of_items_only_those(store: Store) -> None:
-    plain = [task_row(RUN, n, state=state) for n, state in enumerate(State)]
-    items = [task_row(RUN, 50 + n, parent=0, state=state) for n, state in enumerate(State)]
-    await add(store, *plain, *items, task_row(run_row().id))
-    shown = await store.read(lambda tx: tx.tasks.first_of_run(RUN, 5))
-    assert [row.state for row in shown] == [*[State.FAILED] * 2, *[State.EXPIRED] * 2, State.RUNNING]
-    assert [row.parent for row in shown] == [None, 0, None, 0, None]
-    folded = await store.read(lambda tx: tx.tasks.of_run(RUN, folded=True))
+    plain = [make_task_row(RUN, n, state=state) for n, state in enumerate(TaskState)]
+    items = [make_task_row(RUN, 50 + n, parent=0, state=state) for n, state in enumerate(TaskState)]
+    await insert_tasks(store, *plain, *items, make_task_row(make_run_row().id))
+    displayed = await store.read(lambda tx: tx.tasks.list_for_display(RUN, 5))
+    assert [row.state for row in displayed] == [*[TaskState.FAILED] * 2, *[TaskState.EXPIRED] * 2, TaskState.RUNNING]
+    assert [row.parent for row in displayed] == [None, 0, None, 0, None]
+    folded = await store.read(lambda tx: tx.tasks.list_by_run(RUN, collapse_maps=True))
     assert [row.n for row in folded] == [
-        row.n for row in (*plain, *items) if row.parent is None or row.state in (State.FAILED, State.EXPIRED)
+        row.n for row in (*plain, *items) if row.parent is None or row.state in (TaskState.FAILED, TaskState.EXPIRED)
     ]
-    assert await store.read(lambda tx: tx.tasks.counts_of_run(RUN)) == dict.fromkeys(State, 2)
-    assert set(await store.read(lambda tx: tx.tasks.numbers(RUN))) == {row.n for row in (*plain, *items)}
+    assert await store.read(lambda tx: tx.tasks.count_by_state(RUN)) == dict.fromkeys(TaskState, 2)
+    assert set(await store.read(lambda tx: tx.tasks.list_numbers(RUN))) == {row.n for row in (*plain, *items)}
 
 
 async def test_what_a_cancel_has_to_end_is_open(store: Store) -> None:
-    open_ = set(State) - FINAL - {State.CANCELLING}
-    rows = [task_row(RUN, n, state=state) for n, state in enumerate(State)]
-    rows += [task_row(RUN, 50 + n, parent=1, state=state) for n, state in enumerate(State)]
-    await add(store, *rows, task_row(RUN, 99, parent=2))
-    of_run = await store.read(lambda tx: tx.tasks.open_of_run(RUN, 99))
+    open_ = set(TaskState) - FINAL_TASK_STATES - {TaskState.CANCELLING}
+    rows = [make_task_row(RUN, n, state=state) for n, state in enumerate(TaskState)]
+    rows += [make_task_row(RUN, 50 + n, parent=1, state=state) for n, state in enumerate(TaskState)]
+    await insert_tasks(store, *rows, make_task_row(RUN, 99, parent=2))
+    of_run = await store.read(lambda tx: tx.tasks.list_open(RUN, 99))
     assert {row.n for row in of_run} == {99, *(row.n for row in rows if row.state in open_)}
-    of_map = await store.read(lambda tx: tx.tasks.open_of_map(TaskRef(RUN, 1), 99))
+    of_map = await store.read(lambda tx: tx.tasks.list_open_items(TaskRef(RUN, 1), 99))
     assert {row.n for row in of_map} == {row.n for row in rows if row.state in open_ and row.parent == 1}
-    begun = await store.read(lambda tx: tx.tasks.begun_of_run(RUN, 99))
-    assert {row.state for row in begun} == {row.state for row in of_run} - {State.WAITING} | {State.CANCELLING}
-    ready = await store.read(lambda tx: tx.tasks.ready_of_run(RUN, 99))
+    begun = await store.read(lambda tx: tx.tasks.list_started(RUN, 99))
+    assert {row.state for row in begun} == {row.state for row in of_run} - {TaskState.WAITING} | {TaskState.CANCELLING}
+    ready = await store.read(lambda tx: tx.tasks.list_ready_by_run(RUN, 99))
     for read, whole in (("open_of_run", of_run), ("ready_of_run", ready)):
         numbers = range(last := max(row.n for row in whole), last + 1)
         among = await store.read(lambda tx, read=read, numbers=numbers: getattr(tx.tasks, read)(RUN, 99, numbers))
         assert [row.n for row in among] == [last]
-    assert {row.n for row in ready} == {99, *(row.n for row in rows if row.state == State.READY)}
+    assert {row.n for row in ready} == {99, *(row.n for row in rows if row.state == TaskState.READY)}
 
 
 async def test_what_is_held_waits_for_nothing_but_room(store: Store) -> None:
-    waiting = {"state": State.WAITING, "unmet": 0}
-    await add(
+    waiting = {"state": TaskState.WAITING, "unmet": 0}
+    await insert_tasks(
         store,
-        task_row(RUN, 0, **waiting),
-        task_row(RUN, 1, **waiting, policy='{"groups":["a_b"]}'),
-        task_row(RUN, 2, **waiting, policy='{"groups":["aXb"]}'),
-        task_row(RUN, 3, state=State.WAITING, unmet=1),
-        task_row(RUN, 4, **waiting, due_at=NOW),
-        task_row(RUN, 5, state=State.READY),
+        make_task_row(RUN, 0, **waiting),
+        make_task_row(RUN, 1, **waiting, policy='{"groups":["a_b"]}'),
+        make_task_row(RUN, 2, **waiting, policy='{"groups":["aXb"]}'),
+        make_task_row(RUN, 3, state=TaskState.WAITING, unmet=1),
+        make_task_row(RUN, 4, **waiting, due_at=NOW),
+        make_task_row(RUN, 5, state=TaskState.READY),
     )
 
     async def held(*full: str) -> list[int]:
-        return sorted(row.n for row in await store.read(lambda tx: tx.tasks.held_of_run(RUN, 9, full)))
+        return sorted(row.n for row in await store.read(lambda tx: tx.tasks.list_held(RUN, 9, full)))
 
     assert await held() == [0, 1, 2]
     assert await held("a_b", "none") == [0, 2]
@@ -227,57 +244,65 @@ async def test_times_of_a_clock_that_was_ahead_are_set_back(store: Store) -> Non
     """Retries and graces that a correct clock has set stay, however long they are."""
     hour = timedelta(hours=1)
     soon, later = NOW + hour / 2, NOW + 2 * hour
-    retry = {"state": State.WAITING, "ready_at": None, "attempt": 1}
+    retry = {"state": TaskState.WAITING, "ready_at": None, "attempt": 1}
     rows = [
-        task_row(RUN, 0, ready_at=soon, due_at=later),
-        task_row(RUN, 1, ready_at=NOW, due_at=later),
-        task_row(RUN, 2, **retry, due_at=later),
-        task_row(RUN, 3, **retry, due_at=later),
-        task_row(RUN, 4, ready_at=soon, due_at=later, shard=2),
+        make_task_row(RUN, 0, ready_at=soon, due_at=later),
+        make_task_row(RUN, 1, ready_at=NOW, due_at=later),
+        make_task_row(RUN, 2, **retry, due_at=later),
+        make_task_row(RUN, 3, **retry, due_at=later),
+        make_task_row(RUN, 4, ready_at=soon, due_at=later, shard=2),
     ]
     ended = [AttemptRow(RUN, n, 1, "retry", "w", NOW, None, at) for n, at in ((2, soon), (3, NOW))]
-    await store.transact(lambda tx: tx.write(Changes(new_tasks=rows, attempts=ended)))
-    assert await store.transact(lambda tx: tx.tasks.set_back([0, 1], hour, NOW)) == 2
-    found = await store.read(lambda tx: tx.tasks.of_run(RUN))
+    await store.transact(lambda tx: tx.write(ChangeSet(new_tasks=rows, attempts=ended)))
+    assert await store.transact(lambda tx: tx.tasks.correct_clock_skew([0, 1], hour, NOW)) == 2
+    found = await store.read(lambda tx: tx.tasks.list_by_run(RUN))
     assert [row.due_at for row in found] == [later - hour, later, later - hour, later, later]
     assert [row.ready_at for row in found] == [soon - hour, NOW, None, None, soon]
 
 
 async def test_the_ends_of_tasks_and_their_numbers(store: Store) -> None:
-    rows = [task_row(RUN, 0, state=State.SUCCEEDED, output="7"), task_row(RUN, 1, state=State.FAILED), task_row(RUN, 2)]
-    await add(store, *rows)
-    found = await store.read(lambda tx: tx.tasks.ends([rows[0].ref, rows[1].ref, TaskRef(RUN, 9)]))
-    assert found == {rows[0].ref: (State.SUCCEEDED, "7"), rows[1].ref: (State.FAILED, None)}
-    assert await store.read(lambda tx: tx.tasks.ends([])) == {}
-    assert await store.read(lambda tx: tx.tasks.numbers_by_name(RUN, ["t1", "t2", "x"])) == {"t1": 1, "t2": 2}
+    rows = [
+        make_task_row(RUN, 0, state=TaskState.SUCCEEDED, output="7"),
+        make_task_row(RUN, 1, state=TaskState.FAILED),
+        make_task_row(RUN, 2),
+    ]
+    await insert_tasks(store, *rows)
+    found = await store.read(lambda tx: tx.tasks.get_results([rows[0].ref, rows[1].ref, TaskRef(RUN, 9)]))
+    assert found == {rows[0].ref: (TaskState.SUCCEEDED, "7"), rows[1].ref: (TaskState.FAILED, None)}
+    assert await store.read(lambda tx: tx.tasks.get_results([])) == {}
+    assert await store.read(lambda tx: tx.tasks.get_numbers_by_name(RUN, ["t1", "t2", "x"])) == {"t1": 1, "t2": 2}
 
 
 async def test_attempts_that_ended(store: Store) -> None:
     rows = [AttemptRow(RUN, 0, n, "retry", "w", NOW, None, NOW, "exit", "no", 1) for n in (2, 1)]
-    await store.transact(lambda tx: tx.write(Changes(attempts=rows)))
-    assert await store.read(lambda tx: tx.tasks.attempts(TaskRef(RUN, 0))) == rows[::-1]
+    await store.transact(lambda tx: tx.write(ChangeSet(attempts=rows)))
+    assert await store.read(lambda tx: tx.tasks.list_attempts(TaskRef(RUN, 0))) == rows[::-1]
 
 
 async def test_a_new_list_of_items_takes_the_place_of_the_one_before(store: Store) -> None:
     map_ = TaskRef(RUN, 7)
-    before = [ItemsRow(RUN, 7, first, "[1, 2]") for first in (0, 2, 4)]
-    await store.transact(lambda tx: tx.write(Changes(new_items=before)))
-    assert sorted(await store.read(lambda tx: tx.maps.parts(map_))) == [0, 2, 4]
-    after = [ItemsRow(RUN, 7, 0, "[3, 4, 5, 6]"), ItemsRow(RUN, 7, 4, "[7]")]
-    await store.transact(lambda tx: tx.write(Changes(new_items=after, old_items=[(RUN, 7, 2)])))
-    assert [await store.read(lambda tx, place=place: tx.maps.items(map_, place)) for place in (0, 3, 4)] == [
-        after[0], after[0], after[1],
-    ]  # fmt: skip
+    before = [MapItemsRow(RUN, 7, first, "[1, 2]") for first in (0, 2, 4)]
+    await store.transact(lambda tx: tx.write(ChangeSet(new_items=before)))
+    assert sorted(await store.read(lambda tx: tx.maps.list_chunk_starts(map_))) == [0, 2, 4]
+    after = [MapItemsRow(RUN, 7, 0, "[3, 4, 5, 6]"), MapItemsRow(RUN, 7, 4, "[7]")]
+    await store.transact(lambda tx: tx.write(ChangeSet(new_items=after, removed_items=[(RUN, 7, 2)])))
+    assert [
+        await store.read(lambda tx, location=location: tx.maps.get_item_chunk(map_, location)) for location in (0, 3, 4)
+    ] == [
+        after[0],
+        after[0],
+        after[1],
+    ]
 
 
 async def test_maps_are_found_among_all_tasks_of_a_large_run(store: Store) -> None:
-    await store.transact(lambda tx: tx.write(Changes(new_maps=[MapRow(RUN, 7, shard_of(RUN), 100_000, 3)])))
+    await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[MapRow(RUN, 7, get_run_shard(RUN), 100_000, 3)])))
     refs = [TaskRef(RUN, n) for n in range(100_000)]
     assert list(await store.read(lambda tx: tx.maps.load(refs))) == [TaskRef(RUN, 7)]
 
 
 async def test_how_long_outputs_are_together(store: Store) -> None:
-    await add(store, *(task_row(RUN, n, output="x" * n or None) for n in range(5)))
-    assert await store.read(lambda tx: tx.tasks.output_length(RUN)) == 10
-    assert await store.read(lambda tx: tx.tasks.output_length(RUN, range(1, 4))) == 6
-    assert await store.read(lambda tx: tx.tasks.output_length(RUN, range(7, 9))) == 0
+    await insert_tasks(store, *(make_task_row(RUN, n, output="x" * n or None) for n in range(5)))
+    assert await store.read(lambda tx: tx.tasks.get_output_length(RUN)) == 10
+    assert await store.read(lambda tx: tx.tasks.get_output_length(RUN, range(1, 4))) == 6
+    assert await store.read(lambda tx: tx.tasks.get_output_length(RUN, range(7, 9))) == 0

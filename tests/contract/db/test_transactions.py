@@ -10,12 +10,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.support.databases import NOW, POSTGRESQL, RUN, SHARDS, Open, run_row
-from warrener.core.errors import Fenced, StoreRefused, StoreUnavailable, Undone
-from warrener.core.field_types import EARLIEST, LATEST
-from warrener.db.base import Changes, Store, Transaction
-from warrener.db.rows.diagnostics import Stray
-from warrener.db.rows.host_restrictions import Drain
+from tests.support.databases import NOW, POSTGRESQL, RUN, SHARDS, StoreFactory, make_run_row
+from warrener.core.errors import DependentWriteError, FencedError, StoreRejectedError, StoreUnavailableError
+from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
+from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.rows.diagnostics import StaleReportRow
+from warrener.db.rows.host_restrictions import DrainRow
 from warrener.db.rows.runs import RunFilter
 from warrener.db.store import open_store
 
@@ -26,10 +26,10 @@ async def test_a_store_tells_the_time_of_day(store: Store) -> None:
 
 
 async def test_what_raises_keeps_nothing(store: Store) -> None:
-    row = run_row()
+    row = make_run_row()
 
     def work(tx: Transaction) -> None:
-        tx.write(Changes(new_runs=[row]))
+        tx.write(ChangeSet(new_runs=[row]))
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
@@ -39,19 +39,19 @@ async def test_what_raises_keeps_nothing(store: Store) -> None:
 
 
 async def test_changes_hold_only_under_the_epochs_of_their_shards(store: Store) -> None:
-    epochs = await store.transact(lambda tx: tx.shards.take(tx.shards.all(), "one"))
-    await store.transact(lambda tx: tx.write(Changes(epochs=epochs, new_runs=[run_row("a")])))
-    await store.transact(lambda tx: tx.shards.take(tx.shards.all()[:1], "two"))
-    with pytest.raises(Fenced):
-        await store.transact(lambda tx: tx.write(Changes(epochs=epochs, new_runs=[run_row("b")])))
+    epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
+    await store.transact(lambda tx: tx.write(ChangeSet(epochs=epochs, new_runs=[make_run_row("a")])))
+    await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all()[:1], "two"))
+    with pytest.raises(FencedError):
+        await store.transact(lambda tx: tx.write(ChangeSet(epochs=epochs, new_runs=[make_run_row("b")])))
     others = {shard: epoch for shard, epoch in epochs.items() if shard}
-    await store.transact(lambda tx: tx.write(Changes(epochs=others, new_runs=[run_row("c")])))
+    await store.transact(lambda tx: tx.write(ChangeSet(epochs=others, new_runs=[make_run_row("c")])))
     assert {run.key for run in await store.read(lambda tx: tx.runs.list(RunFilter()))} == {"a", "c"}
 
 
-def run_added(key: str) -> Callable[[Transaction], tuple[int, Changes]]:
+def run_added(key: str) -> Callable[[Transaction], tuple[int, ChangeSet]]:
     """Add a run, and count those that were there."""
-    return lambda tx: (len(tx.runs.list(RunFilter())), Changes(new_runs=[run_row(key)]))
+    return lambda tx: (len(tx.runs.list(RunFilter())), ChangeSet(new_runs=[make_run_row(key)]))
 
 
 async def test_each_application_reads_what_those_before_it_have_written(store: Store) -> None:
@@ -61,13 +61,13 @@ async def test_each_application_reads_what_those_before_it_have_written(store: S
 @pytest.mark.parametrize("url", ["sqlite", "simulated", POSTGRESQL], indirect=True)  # nothing overlaps in memory
 async def test_what_was_built_on_a_failed_application_is_undone(store: Store) -> None:
     ends = await asyncio.gather(*(store.apply(run_added(key)) for key in "aabc"), return_exceptions=True)
-    assert [type(end) for end in ends] == [int, StoreRefused, Undone, Undone]
+    assert [type(end) for end in ends] == [int, StoreRejectedError, DependentWriteError, DependentWriteError]
     assert await store.apply(run_added("b")) == 1
 
 
-async def test_who_is_cancelled_again_and_again_leaves_nothing_behind(opened: Open, url: str) -> None:
+async def test_who_is_cancelled_again_and_again_leaves_nothing_behind(store_factory: StoreFactory, url: str) -> None:
     """Whatever a transaction does at that moment, its connection is free when the task is over."""
-    store = opened()
+    store = store_factory()
     await store.migrate(shards=SHARDS)
     for moment_s in (0.0, 0.001, 0.003, 0.01, 0.03):
         over: list[int] = []
@@ -83,13 +83,15 @@ async def test_who_is_cancelled_again_and_again_leaves_nothing_behind(opened: Op
 
 
 @pytest.mark.parametrize("url", [POSTGRESQL], indirect=True)
-async def test_a_program_frozen_in_a_transaction_holds_nobody_up_for_long(opened: Open, store: Store, url: str) -> None:
-    epochs = await store.transact(lambda tx: tx.shards.take(tx.shards.all(), "one"))
+async def test_a_program_frozen_in_a_transaction_holds_nobody_up_for_long(
+    store_factory: StoreFactory, store: Store, url: str
+) -> None:
+    epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
     begun, thaw = threading.Event(), threading.Event()
 
     def work(tx: Transaction) -> None:
         tx.shards.fence(epochs)
-        tx.write(Changes(new_runs=[run_row()]))
+        tx.write(ChangeSet(new_runs=[make_run_row()]))
         begun.set()
         thaw.wait(30)
 
@@ -104,10 +106,12 @@ async def test_a_program_frozen_in_a_transaction_holds_nobody_up_for_long(opened
     await asyncio.to_thread(begun.wait, 10)
     try:
         async with asyncio.timeout(8):
-            assert await store.transact(lambda tx: tx.shards.take(tx.shards.all(), "two")) == dict.fromkeys(epochs, 2)
+            assert await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "two")) == dict.fromkeys(
+                epochs, 2
+            )
     finally:
         thaw.set()
-    with pytest.raises(StoreUnavailable):
+    with pytest.raises(StoreUnavailableError):
         await freezing
     assert await store.read(lambda tx: tx.runs.list(RunFilter())) == []
 
@@ -131,18 +135,18 @@ async def test_a_reader_sees_one_picture_whatever_is_written_meanwhile(store: St
 
     reading = asyncio.create_task(asyncio.to_thread(lambda: asyncio.run(read())))
     await asyncio.to_thread(looked.wait, 30)
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[run_row()])))
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row()])))
     written.set()
     assert await reading == (0, 0)
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_readers_do_not_wait_for_writers(store: Store, url: str) -> None:
-    row, begun, go_on = run_row(), asyncio.Event(), threading.Event()
+    row, begun, go_on = make_run_row(), asyncio.Event(), threading.Event()
     loop = asyncio.get_running_loop()
 
     def work(tx: Transaction) -> None:
-        tx.write(Changes(new_runs=[row]))
+        tx.write(ChangeSet(new_runs=[row]))
         loop.call_soon_threadsafe(begun.set)
         if "sqlite" in url:
             go_on.wait(10)
@@ -160,23 +164,25 @@ async def test_readers_do_not_wait_for_writers(store: Store, url: str) -> None:
 
 @pytest.mark.parametrize("moment", [datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=UTC)])
 async def test_a_moment_that_nobody_could_read_back_is_refused_at_the_write(store: Store, moment: datetime) -> None:
-    with pytest.raises(StoreRefused, match="too near to an end of the calendar"):
-        await store.transact(lambda tx: tx.write(Changes(new_runs=[run_row(logical_time=moment)])))
-    with pytest.raises(StoreRefused, match="too near to an end of the calendar"):
-        await store.transact(lambda tx: tx.restraints.drain(Drain("host", "h", "me", "", moment)))
+    with pytest.raises(StoreRejectedError, match="too near to an end of the calendar"):
+        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row(logical_time=moment)])))
+    with pytest.raises(StoreRejectedError, match="too near to an end of the calendar"):
+        await store.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow("host", "h", "me", "", moment)))
 
 
-@pytest.mark.parametrize(("kept", "read"), [(-(2**62), EARLIEST), (2**62, LATEST)])
-async def test_a_moment_that_is_none_is_read_as_the_nearest_one(store: Store, kept: int, read: datetime) -> None:
-    run = run_row()
-    await store.transact(lambda tx: tx.write(Changes(new_runs=[run])))
-    await store.transact(lambda tx: tx.runs._connection.exec_driver_sql(f"UPDATE runs SET logical_time = {kept}"))
+@pytest.mark.parametrize(("stored", "read"), [(-(2**62), MIN_DATETIME), (2**62, MAX_DATETIME)])
+async def test_a_moment_that_is_none_is_read_as_the_nearest_one(store: Store, stored: int, read: datetime) -> None:
+    run = make_run_row()
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[run])))
+    await store.transact(lambda tx: tx.runs._connection.exec_driver_sql(f"UPDATE runs SET logical_time = {stored}"))
     assert [row.logical_time for row in await store.read(lambda tx: tx.runs.list(RunFilter()))] == [read]
 
 
 @pytest.mark.parametrize("url", [POSTGRESQL], indirect=True)
 @pytest.mark.parametrize(("n", "reason"), [(0, "a\0b"), (10**12, "fine")])
 async def test_a_value_that_no_column_takes_is_refused(store: Store, url: str, n: int, reason: str) -> None:
-    with pytest.raises(StoreRefused):
-        await store.transact(lambda tx: tx.write(Changes(strays=[Stray(RUN, n, 1, "w", reason, "{}", NOW)])))
-    await store.read(lambda tx: tx.shards.all())
+    with pytest.raises(StoreRejectedError):
+        await store.transact(
+            lambda tx: tx.write(ChangeSet(stale_reports=[StaleReportRow(RUN, n, 1, "w", reason, "{}", NOW)]))
+        )
+    await store.read(lambda tx: tx.shards.list_all())

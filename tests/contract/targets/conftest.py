@@ -14,27 +14,27 @@ from typing import Any
 
 import pytest
 
-from tests.support.attempts import ENV, end_all
-from tests.support.sampling import some
-from tests.support.slurm import QUICK, batch_target, shared_slurm
-from tests.support.ssh import close_hosts, remote_target, shared_sshd
+from tests.support.attempts import ENV, cancel_all
+from tests.support.sampling import sample
+from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
+from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
 from warrener.targets.base import Job, Target
 from warrener.targets.local import LocalTarget
 
 
 @dataclass(frozen=True)
-class Place:
+class TargetTestbed:
     """A target and what the suite does with it. It is asked itself whether it is `Leased`."""
 
-    again: Callable[[], Target]
+    make_target: Callable[[], Target]
     """Make the target, each time as another life of its worker does; also in another process, so it is no lambda."""
-    silent: Callable[[], AbstractContextManager[None]]
+    make_unresponsive: Callable[[], AbstractContextManager[None]]
     """Let it not answer for a while."""
 
 
 @asynccontextmanager
-async def local(folder: Path) -> AsyncIterator[Place]:
-    yield Place(partial(LocalTarget, folder / "attempts"), without_descriptors)
+async def open_local(directory: Path) -> AsyncIterator[TargetTestbed]:
+    yield TargetTestbed(partial(LocalTarget, directory / "attempts"), without_descriptors)
 
 
 @contextmanager
@@ -51,83 +51,83 @@ def without_descriptors() -> Iterator[None]:
 
 
 @asynccontextmanager
-async def slurm(folder: Path) -> AsyncIterator[Place]:
-    server = await asyncio.to_thread(shared_slurm)
-    at = folder / "site"
-    yield Place(partial(batch_target, at, server.env), partial(out_of_reach, at))
+async def open_slurm(directory: Path) -> AsyncIterator[TargetTestbed]:
+    server = await asyncio.to_thread(get_shared_slurm)
+    at = directory / "site"
+    yield TargetTestbed(partial(make_batch_target, at, server.env), partial(hide_directory, at))
 
 
 @contextmanager
-def out_of_reach(folder: Path) -> Iterator[None]:
+def hide_directory(directory: Path) -> Iterator[None]:
     """Let a shared file system be gone for a while."""
-    away = folder.rename(folder.with_name("away"))
+    hidden = directory.rename(directory.with_name("away"))
     try:
         yield
     finally:
-        away.rename(folder)
+        hidden.rename(directory)
 
 
 @asynccontextmanager
-async def ssh(folder: Path, **said: Any) -> AsyncIterator[Place]:
+async def open_ssh(directory: Path, **overrides: Any) -> AsyncIterator[TargetTestbed]:
     """Lend the targets of an SSH host, which is this one."""
-    server = shared_sshd()
-    settings = {"root": str(folder / "site"), "batch_system": "", **said}
+    server = get_shared_sshd()
+    settings = {"root": str(directory / "site"), "batch_system": "", **overrides}
 
     @contextmanager
-    def away() -> Iterator[None]:
-        server.drop()
+    def disconnect() -> Iterator[None]:
+        server.drop_connections()
         try:
             yield
         finally:
             server.start()
 
-    yield Place(partial(remote_target, server.client, server.port, settings), away)
+    yield TargetTestbed(partial(make_remote_target, server.client, server.port, settings), disconnect)
     await close_hosts()
 
 
 @asynccontextmanager
-async def slurm_by_ssh(folder: Path) -> AsyncIterator[Place]:
-    env = (await asyncio.to_thread(shared_slurm)).env
-    quick = {"patience": QUICK._asdict(), "heeds_s": 0.1, "options": [], "env": env}
-    async with ssh(folder, batch_system="slurm", **quick) as place:
+async def open_slurm_over_ssh(directory: Path) -> AsyncIterator[TargetTestbed]:
+    env = (await asyncio.to_thread(get_shared_slurm)).env
+    quick = {"patience": FAST_TIMEOUTS._asdict(), "heeds_s": 0.1, "options": [], "env": env}
+    async with open_ssh(directory, batch_system="slurm", **quick) as place:
         yield place
 
 
-TARGETS = {"local": local, "slurm": slurm, "ssh": ssh, "slurm by ssh": slurm_by_ssh}
+TARGETS = {"local": open_local, "slurm": open_slurm, "ssh": open_ssh, "slurm by ssh": open_slurm_over_ssh}
 """What lends each target, given a folder of the test."""
 MARKS = {"slurm": [pytest.mark.slurm], "ssh": [pytest.mark.ssh], "slurm by ssh": [pytest.mark.slurm, pytest.mark.ssh]}
 """The servers that each target needs."""
 
 
-SAMPLED = {"slurm": 25, "ssh": 15, "slurm by ssh": 8}
+SAMPLE_SIZES = {"slurm": 25, "ssh": 15, "slurm by ssh": 8}
 """How many tests run on the targets that take long."""
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leave some tests of the slow targets out."""
     left_out = set()
-    for name, number in SAMPLED.items():
+    for name, number in SAMPLE_SIZES.items():
         its = [item for item in items if getattr(item, "callspec", None) and item.callspec.params.get("place") == name]
-        left_out |= set(its) - set(some(its, number))
+        left_out |= set(its) - set(sample(its, number))
     config.hook.pytest_deselected(items=[item for item in items if item in left_out])
     items[:] = [item for item in items if item not in left_out]
 
 
 @pytest.fixture(params=[pytest.param(name, marks=MARKS.get(name, ())) for name in TARGETS])
-async def place(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Place]:
+async def testbed(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[TargetTestbed]:
     async with TARGETS[request.param](tmp_path) as place:
         yield place
-        await end_all(place.again())
+        await cancel_all(place.make_target())
 
 
 @pytest.fixture
-def target(place: Place) -> Target:
-    return place.again()
+def target(testbed: TargetTestbed) -> Target:
+    return testbed.make_target()
 
 
 @pytest.fixture
 def job(tmp_path: Path) -> Callable[..., Job]:
     def make(*argv: str, **fields) -> Job:
-        return Job(argv=argv, folder=tmp_path / "run", env=ENV | fields.pop("env", {}), **fields)
+        return Job(argv=argv, directory=tmp_path / "run", env=ENV | fields.pop("env", {}), **fields)
 
     return make

@@ -9,66 +9,68 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.attempts import ENV, REF, end_all, end_of, is_running, shell
+from tests.support.attempts import ENV, REF, cancel_all, is_running, shell, wait_for_end
 from tests.support.attempts import start as started_by
 from tests.support.servers.sshd import SshServer
-from tests.support.slurm import batch_target, shared_slurm
-from tests.support.ssh import close_hosts, remote_target, shared_sshd
-from warrener.core.errors import Fenced
+from tests.support.slurm import get_shared_slurm, make_batch_target
+from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
+from warrener.core.errors import FencedError
 from warrener.core.ids import AttemptRef
-from warrener.targets.base import Job, JobFile, KeepersPlace, Postponed, Started, Target
-from warrener.targets.failover import KeeperFolder
+from warrener.targets.base import FailoverStore, Job, JobFile, JobHandle, JobPostponed, Target
+from warrener.targets.failover import FailoverLeaseDirectory
 
 
 @dataclass(frozen=True)
-class Seen:
+class WorkerView:
     """A worker's view of the place."""
 
     target: Target
-    place: KeepersPlace
+    place: FailoverStore
 
 
-def by_ssh(folder: Path) -> Seen:
-    server = shared_sshd()
-    target = remote_target(server.client, server.port, {"root": str(folder), "batch_system": ""})
-    return Seen(target, target)
+def by_ssh(directory: Path) -> WorkerView:
+    server = get_shared_sshd()
+    target = make_remote_target(server.client, server.port, {"root": str(directory), "batch_system": ""})
+    return WorkerView(target, target)
 
 
-def by_slurm(folder: Path) -> Seen:
-    keeper = KeeperFolder(folder / "keepers" / "hpc")
-    return Seen(batch_target(folder, shared_slurm().env, keeper=keeper), keeper)
+def by_slurm(directory: Path) -> WorkerView:
+    active_worker = FailoverLeaseDirectory(directory / "keepers" / "hpc")
+    return WorkerView(make_batch_target(directory, get_shared_slurm().env, failover_dir=active_worker), active_worker)
 
 
 @pytest.fixture(params=[pytest.param(by_ssh, marks=pytest.mark.ssh), pytest.param(by_slurm, marks=pytest.mark.slurm)])
-async def workers(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[tuple[Seen, Seen]]:
+async def workers(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[tuple[WorkerView, WorkerView]]:
     """Lend two workers of one name."""
     earlier, later = (request.param(tmp_path / "site") for _ in range(2))
     yield earlier, later
-    await end_all(later.target)
+    await cancel_all(later.target)
     await close_hosts()
 
 
-async def test_a_worker_whose_name_was_taken_changes_nothing(workers: tuple[Seen, Seen], tmp_path: Path) -> None:
+async def test_a_worker_whose_name_was_taken_changes_nothing(
+    workers: tuple[WorkerView, WorkerView], tmp_path: Path
+) -> None:
     earlier, later = workers
-    job = Job(argv=shell("while [ ! -e go ]; do sleep 0.1; done"), folder=tmp_path / "run", env=ENV)
-    assert await earlier.place.take(1)
+    job = Job(argv=shell("while [ ! -e go ]; do sleep 0.1; done"), directory=tmp_path / "run", env=ENV)
+    assert await earlier.place.acquire(1)
     started = await started_by(earlier.target, job)
-    assert await later.place.take(2)
-    assert not await earlier.place.take(2)
-    with pytest.raises(Fenced):
-        await earlier.place.tell("still here")
+    assert await later.place.acquire(2)
+    assert not await earlier.place.acquire(2)
+    with pytest.raises(FencedError):
+        await earlier.place.write_active_record("still here")
 
-    await earlier.target.end(started, "cancelled")
-    await earlier.target.forget(started)
-    answer = await earlier.target.start(AttemptRef(REF.run, 7, 1), job, note="note")
-    assert isinstance(answer, Postponed)
-    assert "another worker" in answer.why
+    await earlier.target.kill(started, "cancelled")
+    await earlier.target.clean_up(started)
+    answer = await earlier.target.start(AttemptRef(REF.run, 7, 1), job, metadata="note")
+    assert isinstance(answer, JobPostponed)
+    assert "another worker" in answer.reason
 
-    (found,) = await later.target.found()
+    (found,) = await later.target.list_jobs()
     assert found.ref == started.ref
-    assert is_running((await later.target.look([found], 0))[found.ref]) or isinstance(found, Started)
+    assert is_running((await later.target.poll([found], 0))[found.ref]) or isinstance(found, JobHandle)
     (tmp_path / "run" / "go").touch()
-    assert (await end_of(later.target, found)).stopped is None
+    assert (await wait_for_end(later.target, found)).stopped is None
 
 
 @pytest.mark.usefixtures("sshd")
@@ -86,18 +88,18 @@ async def test_files_of_a_worker_whose_name_was_taken_are_refused(tmp_path: Path
 
 @pytest.mark.parametrize("is_kept", [True, False])
 async def test_a_job_ends_when_nobody_has_kept_it_for_long(tmp_path: Path, sshd: SshServer, *, is_kept: bool) -> None:
-    said = {"root": str(tmp_path / "site"), "batch_system": "", "orphan_after_s": 1.5}
-    target = remote_target(sshd.client, sshd.port, said)
-    assert await target.take(1)
-    await target.tell("0")
+    text = {"root": str(tmp_path / "site"), "batch_system": "", "orphan_after_s": 1.5}
+    target = make_remote_target(sshd.client, sshd.port, text)
+    assert await target.acquire(1)
+    await target.write_active_record("0")
     started = await started_by(
-        target, Job(argv=shell(f"sleep {7 if is_kept else 60}"), folder=tmp_path / "run", env=ENV)
+        target, Job(argv=shell(f"sleep {7 if is_kept else 60}"), directory=tmp_path / "run", env=ENV)
     )
-    ending = asyncio.create_task(end_of(target, started))
+    ending = asyncio.create_task(wait_for_end(target, started))
     count = 0
     while is_kept and not ending.done():
-        await target.tell(str(count := count + 1))
+        await target.write_active_record(str(count := count + 1))
         await asyncio.sleep(0.1)
     assert (await ending).stopped == (None if is_kept else "orphaned")
-    await target.forget(started)
+    await target.clean_up(started)
     await close_hosts()

@@ -8,37 +8,37 @@ from pathlib import Path
 
 import pytest
 
-from warrener.targets.base import Elsewhere, JobFile, Target
+from warrener.targets.base import JobFile, RemoteFileStore, Target
 
 DATA = b"carrots\n" * 50_000
 FILE = JobFile("data", "file", 0o644, len(DATA), sha256(DATA).hexdigest())
 
 
 @pytest.fixture
-def elsewhere(target: Target) -> Elsewhere:
-    if not isinstance(target, Elsewhere):
+def remote_store(target: Target) -> RemoteFileStore:
+    if not isinstance(target, RemoteFileStore):
         pytest.skip("its jobs see the files of the worker's host")
     return target
 
 
-async def put(elsewhere: Elsewhere, folder: Path, data: bytes) -> None:
+async def put(remote_store: RemoteFileStore, directory: Path, data: bytes) -> None:
     with tempfile.TemporaryFile(buffering=0) as file:
         file.write(data)
-        await elsewhere.put(folder, FILE, file.fileno(), lambda _: None)
+        await remote_store.upload(directory, FILE, file.fileno(), lambda _: None)
 
 
-async def test_a_file_travels_there_once_and_comes_back_the_same(elsewhere: Elsewhere, tmp_path: Path) -> None:
+async def test_a_file_travels_there_once_and_comes_back_the_same(remote_store: RemoteFileStore, tmp_path: Path) -> None:
     first, second = tmp_path / "first/files", tmp_path / "second/files"
-    assert set(await elsewhere.fill(first, [FILE])) == {FILE.sha256}
-    await put(elsewhere, first, DATA)
-    for folder in (first, second):
-        assert not await elsewhere.fill(folder, [FILE])
-        assert list(await elsewhere.keep(folder, [FILE.name])) == [FILE]
-        assert b"".join([piece async for piece in elsewhere.get(folder, FILE)]) == DATA
+    assert set(await remote_store.fill_from_cache(first, [FILE])) == {FILE.sha256}
+    await put(remote_store, first, DATA)
+    for directory in (first, second):
+        assert not await remote_store.fill_from_cache(directory, [FILE])
+        assert list(await remote_store.cache_outputs(directory, [FILE.name])) == [FILE]
+        assert b"".join([piece async for piece in remote_store.download(directory, FILE)]) == DATA
 
 
-async def test_a_file_that_has_changed_meanwhile_does_not_arrive(elsewhere: Elsewhere, tmp_path: Path) -> None:
-    folder = tmp_path / "first/files"
+async def test_a_file_that_has_changed_meanwhile_does_not_arrive(remote_store: RemoteFileStore, tmp_path: Path) -> None:
+    directory = tmp_path / "first/files"
     with pytest.raises(OSError, match="has changed meanwhile"):
-        await put(elsewhere, folder, DATA.upper())
-    assert set(await elsewhere.fill(folder, [FILE])) == {FILE.sha256}
+        await put(remote_store, directory, DATA.upper())
+    assert set(await remote_store.fill_from_cache(directory, [FILE])) == {FILE.sha256}

@@ -5,28 +5,28 @@ from __future__ import annotations
 import asyncio
 import re
 
-from tests.support.attempts import end_of, printed, shell, start
+from tests.support.attempts import read_output, shell, start, wait_for_end
 
 
 async def test_both_streams_in_the_order_in_which_they_came(target, job):
     started = await start(target, job(*shell("for i in 1 2 3; do echo o$i; sleep 0.1; echo e$i >&2; sleep 0.1; done")))
-    await end_of(target, started)
-    assert await printed(target, started) == {
+    await wait_for_end(target, started)
+    assert await read_output(target, started) == {
         "stdout": "o1\no2\no3\n", "stderr": "e1\ne2\ne3\n", "both": "o1\ne1\no2\ne2\no3\ne3\n",
     }  # fmt: skip
 
 
 async def test_all_of_it_if_it_fits_and_bytes_that_are_no_text(target, job):
-    started = await start(target, job(*shell(r"printf 'a\377\376b%04996d' 0"), keep_bytes=5000))
-    await end_of(target, started)
-    assert (await printed(target, started))["stdout"] == "a\xff\xfeb" + "0" * 4996
+    started = await start(target, job(*shell(r"printf 'a\377\376b%04996d' 0"), max_log_bytes=5000))
+    await wait_for_end(target, started)
+    assert (await read_output(target, started))["stdout"] == "a\xff\xfeb" + "0" * 4996
 
 
 async def test_the_first_half_and_the_newest_half_and_how_much_is_missing(target, job):
-    started = await start(target, job("seq", "-f", "%06g", "0", "99999", keep_bytes=8000))
-    await end_of(target, started)
-    kept = (await printed(target, started))["stdout"]
-    first, missing, newest = re.fullmatch(r"(.*)\[(\d+)\](.*)", kept, re.DOTALL).groups()
+    started = await start(target, job("seq", "-f", "%06g", "0", "99999", max_log_bytes=8000))
+    await wait_for_end(target, started)
+    stored = (await read_output(target, started))["stdout"]
+    first, missing, newest = re.fullmatch(r"(.*)\[(\d+)\](.*)", stored, re.DOTALL).groups()
     assert len(first) + int(missing) + len(newest) == 700_000
     assert 3000 < len(first) < 5000
     assert 3000 < len(newest) < 5000
@@ -36,24 +36,24 @@ async def test_the_first_half_and_the_newest_half_and_how_much_is_missing(target
 
 async def test_of_each_stream_how_much_is_missing(target, job):
     numbers = 'seq -f "%099g" 1000; seq -f "%049g" 1000 >&2'
-    started = await start(target, job(*shell(f"{numbers}; {numbers}"), keep_bytes=8000))
-    await end_of(target, started)
+    started = await start(target, job(*shell(f"{numbers}; {numbers}"), max_log_bytes=8000))
+    await wait_for_end(target, started)
     for stream, size in (("stdout", 200_000), ("stderr", 100_000)):
-        kept = (await printed(target, started))[stream]
-        missing = sum(map(int, re.findall(r"\[(\d+)\]", kept)))
-        assert len(re.sub(r"\[\d+\]", "", kept)) + missing == size
+        stored = (await read_output(target, started))[stream]
+        missing = sum(map(int, re.findall(r"\[(\d+)\]", stored)))
+        assert len(re.sub(r"\[\d+\]", "", stored)) + missing == size
 
 
 async def test_a_reader_that_skips_sees_the_newest_and_how_much_it_left_out(target, job):
-    started = await start(target, job("seq", "-f", "%06g", "0", "9999", keep_bytes=80_000))
-    await end_of(target, started)
-    record = target.recorded(started)
+    started = await start(target, job("seq", "-f", "%06g", "0", "9999", max_log_bytes=80_000))
+    await wait_for_end(target, started)
+    record = target.open_output(started)
     first = b"".join(piece.data for piece in await asyncio.to_thread(record.read, 1000))
     assert len(first) == 1000
-    await asyncio.to_thread(record.skip, 5000)
+    await asyncio.to_thread(record.skip_to_tail, 5000)
     pieces = await asyncio.to_thread(record.read, 100_000)
     newest = b"".join(piece.data for piece in pieces)
-    assert 1000 + sum(piece.missing for piece in pieces) + len(newest) == 70_000
+    assert 1000 + sum(piece.missing_bytes for piece in pieces) + len(newest) == 70_000
     assert 5000 <= len(newest) < 20_000
     assert newest.endswith(b"009999\n")
     assert await asyncio.to_thread(record.read, 1000) == []

@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.support.gateway import raw_client, running, settings_at
+from tests.support.gateway import make_http_client, make_settings, run_gateway
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.db.base import Store
@@ -17,12 +17,12 @@ from warrener.db.store import open_store
 
 @pytest.fixture
 def settings(tmp_path: Path) -> Settings:
-    return settings_at(tmp_path)
+    return make_settings(tmp_path)
 
 
 @pytest.fixture
 async def client(settings: Settings) -> AsyncIterator[AsyncClient]:
-    async with running(settings) as client:
+    async with run_gateway(settings) as client:
         yield client
 
 
@@ -36,5 +36,5 @@ async def store(settings: Settings) -> AsyncIterator[Store]:
 
 @pytest.fixture
 async def raw(settings: Settings, client: AsyncClient) -> AsyncIterator[httpx.AsyncClient]:
-    async with raw_client(settings) as http:
+    async with make_http_client(settings) as http:
         yield http

@@ -13,37 +13,37 @@ import pytest
 from click.testing import Result
 from typer.testing import CliRunner
 
-from tests.support.gateway import NOW, WORKFLOW, set_state
-from tests.support.waiting import until
+from tests.support.gateway import NOW, WORKFLOW, set_run_state
+from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import Refused
-from warrener.core.kinds import Kind
-from warrener.db.base import Changes, Store
-from warrener.db.rows.diagnostics import ParkedMessage
-from warrener.fs.site import Site
-from warrener.messages.base import Body, encode
-from warrener.messages.control import Elastic, Members, MemberSeen
-from warrener.messages.heartbeats import Attributes, Heartbeat
-from warrener.messages.topology import CONTROL
+from warrener.core.errors import InvalidRequestError
+from warrener.core.kinds import TaskKind
+from warrener.db.base import ChangeSet, Store
+from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.fs.site import SiteLayout
+from warrener.messages.base import MessageBody, encode
+from warrener.messages.control import AutoscalerStatus, MemberInfo, MembershipUpdate
+from warrener.messages.heartbeats import Heartbeat, HostAttributes
+from warrener.messages.topology import CONTROL_EXCHANGE
 from warrener_services.cli.__main__ import app
 
 Typed = Callable[..., Awaitable[Result]]
 BEAT = Heartbeat(
-    worker="job-a", boot="0123456789abcdef", seq=1, task_kind=Kind.JOB, site="north", host="node1", slots=4, free=3,
+    worker="job-a", boot="0123456789abcdef", seq=1, task_kind=TaskKind.JOB, site="north", host="node1", slots=4, free=3,
     member="node1", load=0.25,
-    attributes=Attributes(cores=16, memory_mib=2048, python="3.12", software=["gcc"], labels={"rack": "a3"}),
+    attributes=HostAttributes(cores=16, memory_mib=2048, python="3.12", software=["gcc"], labels={"rack": "a3"}),
 )  # fmt: skip
 
 
 @pytest.fixture
-def typed(client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch) -> Typed:
+def run_cli(client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch) -> Typed:
     """Type a command beside the gateway."""
     monkeypatch.setenv("WARRENER_GATEWAY", settings.listen_url)
     monkeypatch.setenv("WARRENER_STATE", str(settings.state))
-    return lambda *words: asyncio.to_thread(CliRunner().invoke, app, words)
+    return lambda *args: asyncio.to_thread(CliRunner().invoke, app, args)
 
 
 def parsed(done: Result) -> Any:
@@ -53,91 +53,91 @@ def parsed(done: Result) -> Any:
     return json.loads(found[0])
 
 
-async def tell(settings: Settings, key: str, body: Body) -> None:
+async def publish_message(settings: Settings, key: str, body: MessageBody) -> None:
     broker = open_broker(settings.broker, name="somebody")
-    await broker.publish(Message(CONTROL, key, body.KIND, encode(body), "m", mandatory=False))
+    await broker.publish(Message(CONTROL_EXCHANGE, key, body.KIND, encode(body), "m", mandatory=False))
     await broker.close()
 
 
 async def test_workers_are_listed_and_one_is_shown_in_full(
-    typed: Typed, client: AsyncClient, settings: Settings
+    run_cli: Typed, client: AsyncClient, settings: Settings
 ) -> None:
-    assert "No worker was heard" in (await typed("workers")).stdout
-    seen = [MemberSeen(name="node1", status="alive", address="10.0.0.1"), MemberSeen(name="node2", status="failed")]
-    await tell(settings, "member", Members(members=seen, full=True))
-    await tell(settings, "heartbeat", BEAT)
-    await until(client.workers)
-    await until(client.members)
-    table = (await typed("workers")).stdout
-    assert all(word in table for word in ("job-a", "north", "alive", "node2", "failed"))
-    one = (await typed("workers", "job-a")).stdout
-    assert all(word in one for word in ("3 free of 4", "at 10.0.0.1", "cpus       16", "rack=a3"))
-    assert parsed(await typed("workers", "job-a", "--json"))["attributes"]["cores"] == 16
-    assert "did you mean 'job-a'?" in str((await typed("workers", "job-b")).exception)
-    assert "10.0.0.1" in (await typed("workers", "--members")).stdout
-    assert len(parsed(await typed("workers", "--members", "--json"))) == 2
-    assert [one["name"] for one in parsed(await typed("workers", "--json"))] == ["job-a"]
-    assert "give one of NAME" in str((await typed("workers", "job-a", "--watch")).exception)
+    assert "No worker was heard" in (await run_cli("workers")).stdout
+    seen = [MemberInfo(name="node1", status="alive", address="10.0.0.1"), MemberInfo(name="node2", status="failed")]
+    await publish_message(settings, "member", MembershipUpdate(members=seen, full=True))
+    await publish_message(settings, "heartbeat", BEAT)
+    await wait_until(client.list_workers)
+    await wait_until(client.list_members)
+    table = (await run_cli("workers")).stdout
+    assert all(token in table for token in ("job-a", "north", "alive", "node2", "failed"))
+    one = (await run_cli("workers", "job-a")).stdout
+    assert all(token in one for token in ("3 free of 4", "at 10.0.0.1", "cpus       16", "rack=a3"))
+    assert parsed(await run_cli("workers", "job-a", "--json"))["attributes"]["cores"] == 16
+    assert "did you mean 'job-a'?" in str((await run_cli("workers", "job-b")).exception)
+    assert "10.0.0.1" in (await run_cli("workers", "--members")).stdout
+    assert len(parsed(await run_cli("workers", "--members", "--json"))) == 2
+    assert [one["name"] for one in parsed(await run_cli("workers", "--json"))] == ["job-a"]
+    assert "give one of NAME" in str((await run_cli("workers", "job-a", "--watch")).exception)
 
 
-async def test_pools_are_listed_with_their_reasons(typed: Typed, client: AsyncClient, settings: Settings) -> None:
-    assert "No pool was heard of" in (await typed("elastic")).stdout
-    word = Elastic(
+async def test_pools_are_listed_with_their_reasons(run_cli: Typed, client: AsyncClient, settings: Settings) -> None:
+    assert "No pool was heard of" in (await run_cli("elastic")).stdout
+    token = AutoscalerStatus(
         who="e", host="node1", pool="burst", turn="burst", acting=True, lanes=["job"], site="north", minimum=0,
         maximum=9, wanted=3, running=2, why="the backlog is long", action="started a worker", action_at=NOW,
         trouble="no room",
     )  # fmt: skip
-    await tell(settings, "elastic", word)
-    await until(client.pools)
-    said = (await typed("elastic")).stdout
-    assert all(part in said for part in ("0-9", "burst: the backlog is long.", "last: started", "trouble: no room"))
-    assert parsed(await typed("elastic", "--json"))[0]["wanted"] == 3
-    assert "is right" in (await typed("elastic", "check", "examples/elastic.yaml")).stdout
-    assert parsed(await typed("elastic", "check", "examples/elastic.yaml", "--json"))["pools"]
-    assert "name a FILE of rules" in str((await typed("elastic", "check")).exception)
+    await publish_message(settings, "elastic", token)
+    await wait_until(client.list_pools)
+    text = (await run_cli("elastic")).stdout
+    assert all(part in text for part in ("0-9", "burst: the backlog is long.", "last: started", "trouble: no room"))
+    assert parsed(await run_cli("elastic", "--json"))[0]["wanted"] == 3
+    assert "is right" in (await run_cli("elastic", "check", "examples/elastic.yaml")).stdout
+    assert parsed(await run_cli("elastic", "check", "examples/elastic.yaml", "--json"))["pools"]
+    assert "name a FILE of rules" in str((await run_cli("elastic", "check")).exception)
 
 
-async def test_settings_are_configured_while_programs_run(typed: Typed) -> None:
-    assert "Nothing is configured" in (await typed("config", "list")).stdout
-    assert "backlog is 5000" in (await typed("config", "set", "BACKLOG", "5000")).stdout
-    assert parsed(await typed("config", "set", "keep_runs", "9d", "--json"))["version"] == 2
-    listed = (await typed("config", "list")).stdout
+async def test_settings_are_configured_while_programs_run(run_cli: Typed) -> None:
+    assert "Nothing is configured" in (await run_cli("config", "list")).stdout
+    assert "backlog is 5000" in (await run_cli("config", "set", "BACKLOG", "5000")).stdout
+    assert parsed(await run_cli("config", "set", "keep_runs", "9d", "--json"))["version"] == 2
+    listed = (await run_cli("config", "list")).stdout
     assert "backlog" in listed
     assert "5000" in listed
-    assert "Running programs have 5000 instead" in (await typed("settings", "backlog")).stdout
-    assert parsed(await typed("settings", "backlog", "--json"))["configured"] == "5000"
-    assert "as each program's own settings say" in (await typed("config", "unset", "backlog")).stdout
-    assert not parsed(await typed("config", "unset", "keep_runs", "--json"))["value"]
-    assert parsed(await typed("config", "list", "--json")) == []
+    assert "Running programs have 5000 instead" in (await run_cli("settings", "backlog")).stdout
+    assert parsed(await run_cli("settings", "backlog", "--json"))["configured"] == "5000"
+    assert "as each program's own settings say" in (await run_cli("config", "unset", "backlog")).stdout
+    assert not parsed(await run_cli("config", "unset", "keep_runs", "--json"))["value"]
+    assert parsed(await run_cli("config", "list", "--json")) == []
 
 
-async def test_parked_messages_are_looked_after(typed: Typed, store: Store) -> None:
-    parked = [
-        ParkedMessage(0, f"m{n}", "three strikes", "warrener.control", "wake", "wake/1", b"{}", {"x": "y"}, NOW)
+async def test_parked_messages_are_looked_after(run_cli: Typed, store: Store) -> None:
+    dead_letters = [
+        DeadLetterRow(0, f"m{n}", "three strikes", "warrener.control", "wake", "wake/1", b"{}", {"x": "y"}, NOW)
         for n in range(2)
     ]
-    await store.transact(lambda tx: tx.write(Changes(parked=parked)))
-    assert "three strikes" in (await typed("parked", "list")).stdout
-    number = str(parsed(await typed("parked", "list", "--json"))[0]["id"])
-    shown = (await typed("parked", "show", number)).stdout
-    assert all(part in shown for part in ("three strikes", "warrener.control wake", "header   x: y"))
-    assert parsed(await typed("parked", "show", number, "--json"))["body"] == "{}"
-    assert "was dropped" in (await typed("parked", "drop", number)).stdout
-    assert "no parked message" in str((await typed("parked", "replay", number)).exception)
+    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=dead_letters)))
+    assert "three strikes" in (await run_cli("parked", "list")).stdout
+    number = str(parsed(await run_cli("parked", "list", "--json"))[0]["id"])
+    displayed = (await run_cli("parked", "show", number)).stdout
+    assert all(part in displayed for part in ("three strikes", "warrener.control wake", "header   x: y"))
+    assert parsed(await run_cli("parked", "show", number, "--json"))["body"] == "{}"
+    assert "was dropped" in (await run_cli("parked", "drop", number)).stdout
+    assert "no parked message" in str((await run_cli("parked", "replay", number)).exception)
 
 
-async def test_settings_are_explained(typed: Typed, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_settings_are_explained(run_cli: Typed, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_SLOTS", "7")
-    everything = (await typed("settings")).stdout
+    everything = (await run_cli("settings")).stdout
     assert "the environment" in everything
-    assert parsed(await typed("settings", "--json"))["slots"] == {"value": "7", "from": "the environment"}
-    one = (await typed("settings", "WARRENER_LOAD_FULL")).stdout
+    assert parsed(await run_cli("settings", "--json"))["slots"] == {"value": "7", "from": "the environment"}
+    one = (await run_cli("settings", "WARRENER_LOAD_FULL")).stdout
     assert "warrener config set load_full" in one
-    assert parsed(await typed("settings", "lease", "--json"))["name"] == "lease"
-    assert "did you mean 'lease'?" in str((await typed("settings", "leas")).exception)
-    assert "WARRENER_" in (await typed("settings", "--preset", "fleet")).stdout
-    assert parsed(await typed("settings", "--preset", "laptop", "--json")) == {}
-    assert "the presets are laptop, lab, fleet" in str((await typed("settings", "--preset", "x")).exception)
+    assert parsed(await run_cli("settings", "lease", "--json"))["name"] == "lease"
+    assert "did you mean 'lease'?" in str((await run_cli("settings", "leas")).exception)
+    assert "WARRENER_" in (await run_cli("settings", "--preset", "fleet")).stdout
+    assert parsed(await run_cli("settings", "--preset", "laptop", "--json")) == {}
+    assert "the presets are laptop, lab, fleet" in str((await run_cli("settings", "--preset", "x")).exception)
 
 
 TARGETS = """
@@ -148,61 +148,61 @@ programs:
 """
 
 
-async def test_targets_are_tried_applied_listed_and_shown(typed: Typed, tmp_path: Path) -> None:
+async def test_targets_are_tried_applied_listed_and_shown(run_cli: Typed, tmp_path: Path) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
-    assert not parsed(await typed("targets", "apply", str(file), "--dry-run", "--json"))["applied"]
-    assert "No targets are described" in (await typed("targets", "list")).stdout
-    assert "Version 1 holds" in (await typed("targets", "apply", str(file))).stdout
-    assert "Nothing changes" in (await typed("targets", "apply", str(file))).stdout
-    table = " ".join((await typed("targets", "list")).stdout.split())
+    assert not parsed(await run_cli("targets", "apply", str(file), "--dry-run", "--json"))["applied"]
+    assert "No targets are described" in (await run_cli("targets", "list")).stdout
+    assert "Version 1 holds" in (await run_cli("targets", "apply", str(file))).stdout
+    assert "Nothing changes" in (await run_cli("targets", "apply", str(file))).stdout
+    table = " ".join((await run_cli("targets", "list")).stdout.split())
     assert "hpc cpus 8 partition batch, gpu plot here plot" in table
-    assert parsed(await typed("targets", "list", "--json"))["version"] == 1
-    assert "cpus: 8" in (await typed("targets", "show", "hpc")).stdout
-    assert parsed(await typed("targets", "show", "here", "--json"))["programs"] == {"plot": {"argv": ["plot"]}}
-    assert "did you mean 'hpc'" in str((await typed("targets", "show", "hpcc")).exception)
+    assert parsed(await run_cli("targets", "list", "--json"))["version"] == 1
+    assert "cpus: 8" in (await run_cli("targets", "show", "hpc")).stdout
+    assert parsed(await run_cli("targets", "show", "here", "--json"))["programs"] == {"plot": {"argv": ["plot"]}}
+    assert "did you mean 'hpc'" in str((await run_cli("targets", "show", "hpcc")).exception)
 
 
 @pytest.mark.parametrize("how", [(), ("--json",)])
-async def test_a_target_is_paused_and_resumed(typed: Typed, tmp_path: Path, how: tuple[str, ...]) -> None:
+async def test_a_target_is_paused_and_resumed(run_cli: Typed, tmp_path: Path, how: tuple[str, ...]) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
-    await typed("targets", "apply", str(file))
-    assert "hpc" in (await typed("targets", "pause", "hpc", "--reason", "new disks", *how)).stdout
-    assert re.search(r"hpc is paused .*new disks", (await typed("targets", "list")).stdout)
-    assert (await typed("targets", "resume", "hpc", *how)).exit_code == 0
-    assert "is paused" not in (await typed("targets", "list")).stdout
+    await run_cli("targets", "apply", str(file))
+    assert "hpc" in (await run_cli("targets", "pause", "hpc", "--reason", "new disks", *how)).stdout
+    assert re.search(r"hpc is paused .*new disks", (await run_cli("targets", "list")).stdout)
+    assert (await run_cli("targets", "resume", "hpc", *how)).exit_code == 0
+    assert "is paused" not in (await run_cli("targets", "list")).stdout
 
 
-async def test_a_limit_is_set_shown_and_removed(typed: Typed) -> None:
-    assert parsed(await typed("limits", "set", "tape", "3", "--json"))["most"] == 3
-    assert "tape 3 0 0" in " ".join((await typed("limits")).stdout.split())
-    assert "tape: 0 of 3 taken, 0 waiting" in (await typed("limits", "show", "tape")).stdout
-    assert parsed(await typed("limits", "show", "tape", "--json"))["held_by"] == []
-    assert "There is no limit tape any more" in (await typed("limits", "remove", "tape")).stdout
-    assert "There are no limits" in (await typed("limits")).stdout
+async def test_a_limit_is_set_shown_and_removed(run_cli: Typed) -> None:
+    assert parsed(await run_cli("limits", "set", "tape", "3", "--json"))["most"] == 3
+    assert "tape 3 0 0" in " ".join((await run_cli("limits")).stdout.split())
+    assert "tape: 0 of 3 taken, 0 waiting" in (await run_cli("limits", "show", "tape")).stdout
+    assert parsed(await run_cli("limits", "show", "tape", "--json"))["held_by"] == []
+    assert "There is no limit tape any more" in (await run_cli("limits", "remove", "tape")).stdout
+    assert "There are no limits" in (await run_cli("limits")).stdout
 
 
 @pytest.mark.parametrize("named", [("job-a",), ("node1", "--host")])
 async def test_a_drain_is_shown_until_it_is_ended(
-    typed: Typed, client: AsyncClient, settings: Settings, named: tuple[str, ...]
+    run_cli: Typed, client: AsyncClient, settings: Settings, named: tuple[str, ...]
 ) -> None:
-    await tell(settings, "heartbeat", BEAT)
-    await until(client.workers)
-    assert f"{named[0]} gets no more work" in (await typed("drain", *named, "--reason", "new disks")).stdout
-    assert "new disks" in (await typed("workers")).stdout
-    assert f"{named[0]} gets work again" in (await typed("undrain", *named)).stdout
-    assert "new disks" not in (await typed("workers")).stdout
+    await publish_message(settings, "heartbeat", BEAT)
+    await wait_until(client.list_workers)
+    assert f"{named[0]} gets no more work" in (await run_cli("drain", *named, "--reason", "new disks")).stdout
+    assert "new disks" in (await run_cli("workers")).stdout
+    assert f"{named[0]} gets work again" in (await run_cli("undrain", *named)).stdout
+    assert "new disks" not in (await run_cli("workers")).stdout
 
 
 async def test_a_site_is_cleaned_only_when_somebody_says_yes(
-    typed: Typed, client: AsyncClient, settings: Settings, store: Store
+    run_cli: Typed, client: AsyncClient, settings: Settings, store: Store
 ) -> None:
     run = await client.submit(WORKFLOW)
-    await set_state(store, run.id, "succeeded")
-    (folder := Site(settings.site, settings.site_folder).run_folder(run.id)).mkdir(parents=True)
-    assert "give --yes" in str((await typed("clean")).exception)
-    assert isinstance((await typed("clean", "--most", "much", "--yes")).exception, Refused)
-    assert "Nothing has to go" in (await typed("clean", "--yes")).stdout
-    assert run.id in (await typed("clean", "--older-than", "0s", "--dry-run")).stdout
-    assert folder.exists()
-    assert "Removed 1 folder" in (await typed("clean", "--older-than", "0s", "--yes")).stdout
-    assert not folder.exists()
+    await set_run_state(store, run.id, "succeeded")
+    (directory := SiteLayout(settings.site, settings.site_dir).get_run_dir(run.id)).mkdir(parents=True)
+    assert "give --yes" in str((await run_cli("clean")).exception)
+    assert isinstance((await run_cli("clean", "--most", "much", "--yes")).exception, InvalidRequestError)
+    assert "Nothing has to go" in (await run_cli("clean", "--yes")).stdout
+    assert run.id in (await run_cli("clean", "--older-than", "0s", "--dry-run")).stdout
+    assert directory.exists()
+    assert "Removed 1 folder" in (await run_cli("clean", "--older-than", "0s", "--yes")).stdout
+    assert not directory.exists()

@@ -12,56 +12,60 @@ import httpx
 import pytest
 
 from tests.support.databases import POSTGRESQL
-from tests.support.gateway import TOKEN, WORKFLOW, raw_client, running, settings_at
-from tests.support.sampling import some
+from tests.support.gateway import TOKEN, WORKFLOW, make_http_client, make_settings, run_gateway
+from tests.support.sampling import sample
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import Refused, TaskFailed
-from warrener.db.backup import bring_store_back, copy_store
+from warrener.core.errors import InvalidRequestError, TaskFailedError
+from warrener.db.backup import back_up_store, restore_store
 from warrener.db.base import Store
 from warrener.db.store import open_store
-from warrener.fs.code_package import Pack, pack
-from warrener.messages.dispatches import PackAddress
-from warrener_services.job_submission.code_fetcher import JobCode
+from warrener.fs.code_package import CodePackage, build_package
+from warrener.messages.dispatches import CodePackageAddress
+from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 
 DATA = os.urandom(700_000)
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     (tmp_path / "code/lib").mkdir(parents=True)
     (tmp_path / "code/lib/data").write_bytes(DATA)
     return tmp_path / "code"
 
 
-async def address_of(store: Store, digest: str, within_s: int = 600) -> PackAddress:
-    row, until_s = await store.read(lambda tx: tx.packs.whole(digest)), int(time.time()) + within_s
-    return PackAddress(pieces=len(row.pieces), until_s=until_s, signature=row.signature(until_s))
+async def address_of(store: Store, digest: str, within_s: int = 600) -> CodePackageAddress:
+    row, until_s = await store.read(lambda tx: tx.packages.get_complete(digest)), int(time.time()) + within_s
+    return CodePackageAddress(pieces=len(row.pieces), until_s=until_s, signature=row.sign(until_s))
 
 
-@pytest.mark.parametrize("database", some(["sqlite", POSTGRESQL], 1))
+@pytest.mark.parametrize("database", sample(["sqlite", POSTGRESQL], 1))
 async def test_a_named_pack_outlasts_cleaning_and_a_restore_and_comes_from_another_gateway(
-    database: str, folder: Path, tmp_path: Path, request: pytest.FixtureRequest
+    database: str, directory: Path, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     url = f"sqlite:///{tmp_path}/db" if database == "sqlite" else request.getfixturevalue("postgresql_url")
-    async with running(settings_at(tmp_path / "a", store=url)) as client, open_store(url) as store:
-        await client.deploy(workflow := await client.prepare(WORKFLOW, code=folder))
-        await client.send_pack(pack(folder / "lib"))
+    async with run_gateway(make_settings(tmp_path / "a", store=url)) as client, open_store(url) as store:
+        await client.deploy(workflow := await client.prepare(WORKFLOW, code=directory))
+        await client.upload_package(build_package(directory / "lib"))
         address = await address_of(store, digest := workflow["code"]["digest"])
         moments = [datetime.now(UTC) + timedelta(days=days) for days in (-1, 1, 1)]
-        assert await store.transact(lambda tx: [*map(tx.packs.drop_unused, moments)]) == [0, 1, 0]
-    await copy_store(url, folder)
-    await bring_store_back(url, folder)
-    async with running(other := settings_at(tmp_path / "b", store=url)):
-        workers = [JobCode(tmp_path / "cache", other.gateway_url) for _ in range(3)]
-        await asyncio.gather(*(one.bring(digest, address, print, tmp_path / "run") for one in workers))
+        assert await store.transact(lambda tx: [*map(tx.packages.delete_unused, moments)]) == [0, 1, 0]
+    await back_up_store(url, directory)
+    await restore_store(url, directory)
+    async with run_gateway(other := make_settings(tmp_path / "b", store=url)):
+        workers = [CodePackageFetcher(tmp_path / "cache", other.gateway_url) for _ in range(3)]
+        await asyncio.gather(*(one.install(digest, address, print, tmp_path / "run") for one in workers))
     assert (tmp_path / "run/lib/data").read_bytes() == DATA
 
 
-async def test_only_a_signed_address_stands_in_for_the_token(folder: Path, tmp_path: Path, store: Store) -> None:
-    settings, packed, other = settings_at(tmp_path, token=TOKEN), pack(folder), pack(folder / "lib")
-    async with running(settings) as client, raw_client(settings) as stranger:
-        await asyncio.gather(*map(client.send_pack, (packed, packed, other)))
+async def test_only_a_signed_address_stands_in_for_the_token(directory: Path, tmp_path: Path, store: Store) -> None:
+    settings, packed, other = (
+        make_settings(tmp_path, token=TOKEN),
+        build_package(directory),
+        build_package(directory / "lib"),
+    )
+    async with run_gateway(settings) as client, make_http_client(settings) as stranger:
+        await asyncio.gather(*map(client.upload_package, (packed, packed, other)))
         path, good = f"/packs/{packed.digest}", dict(await address_of(store, packed.digest))
         old, foreign = dict(await address_of(store, packed.digest, -60)), dict(await address_of(store, other.digest))
         for proof, status in ((good, 200), (old, 404), (foreign, 404), (good | {"until_s": 2**40}, 404), ({}, 422)):
@@ -71,31 +75,33 @@ async def test_only_a_signed_address_stands_in_for_the_token(folder: Path, tmp_p
 
 
 async def test_wrong_packs_are_refused_and_spoil_no_right_one(
-    client: AsyncClient, raw: httpx.AsyncClient, folder: Path
+    client: AsyncClient, raw: httpx.AsyncClient, directory: Path
 ) -> None:
-    packed, forged = pack(folder), pack(folder / "lib")
+    packed, forged = build_package(directory), build_package(directory / "lib")
     vars(forged)["digest"] = packed.digest
-    for wrong, says in ((forged, "another SHA-256"), (Pack(b"no archive"), "damaged")):
-        with pytest.raises(Refused, match=says):
-            await client.send_pack(wrong)
+    for wrong, description in ((forged, "another SHA-256"), (CodePackage(b"no archive"), "damaged")):
+        with pytest.raises(InvalidRequestError, match=description):
+            await client.upload_package(wrong)
     assert (await raw.post(f"/packs/{packed.digest}/pieces", json={"content": "?"})).status_code == 422
-    for ask in (client.submit, client.deploy):
-        with pytest.raises(Refused, match="has no pack"):
-            await ask(WORKFLOW | {"code": packed.code})
-    await client.submit(await client.prepare(WORKFLOW, code=folder))
+    for make_request in (client.submit, client.deploy):
+        with pytest.raises(InvalidRequestError, match="has no pack"):
+            await make_request(WORKFLOW | {"code": packed.code})
+    await client.submit(await client.prepare(WORKFLOW, code=directory))
 
 
 async def test_a_worker_trusts_neither_its_copy_nor_the_folder_of_a_run(
-    client: AsyncClient, store: Store, settings: Settings, folder: Path, tmp_path: Path
+    client: AsyncClient, store: Store, settings: Settings, directory: Path, tmp_path: Path
 ) -> None:
-    await client.send_pack(packed := pack(folder))
+    await client.upload_package(packed := build_package(directory))
     address, run = await address_of(store, packed.digest), tmp_path / "run"
-    (tmp_path / packed.digest).write_bytes(pack(folder / "lib").content)
-    with pytest.raises(TaskFailed, match="WARRENER_GATEWAY"):
-        await JobCode(tmp_path, "http://127.0.0.1:1", patience_s=0).bring(packed.digest, address, print, run)
+    (tmp_path / packed.digest).write_bytes(build_package(directory / "lib").content)
+    with pytest.raises(TaskFailedError, match="WARRENER_GATEWAY"):
+        await CodePackageFetcher(tmp_path, "http://127.0.0.1:1", timeout_s=0).install(
+            packed.digest, address, print, run
+        )
     (run / "lib").symlink_to(tmp_path)
     half = address.model_copy(update={"pieces": 1})
-    for given, says in ((None, "does not have it"), (half, "other bytes"), (address, "lib")):
-        with pytest.raises(TaskFailed, match=says):
-            await JobCode(tmp_path, settings.gateway_url).bring(packed.digest, given, print, run)
+    for given, description in ((None, "does not have it"), (half, "other bytes"), (address, "lib")):
+        with pytest.raises(TaskFailedError, match=description):
+            await CodePackageFetcher(tmp_path, settings.gateway_url).install(packed.digest, given, print, run)
     assert not (tmp_path / "data").exists()

@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from tests.support.gateway import WORKFLOW
-from warrener import AsyncClient, Client, ClientClosedError, InvalidWorkflow
+from warrener import AsyncClient, Client, ClientClosedError, InvalidWorkflowError
 
 
 async def test_allow_header_names_every_method_of_a_path(raw: httpx.AsyncClient) -> None:
@@ -41,9 +41,9 @@ async def test_malformed_page_cursor_is_rejected(raw: httpx.AsyncClient, cursor:
 
 @pytest.mark.parametrize("params", ["x", ["ab"], 0])
 async def test_parameters_that_are_not_a_mapping_are_rejected(client: AsyncClient, params: object) -> None:
-    with pytest.raises(InvalidWorkflow, match="params: expected a dict"):
+    with pytest.raises(InvalidWorkflowError, match="params: expected a dict"):
         await client.submit(WORKFLOW, params)
-    with pytest.raises(InvalidWorkflow, match="params: expected a dict"):
+    with pytest.raises(InvalidWorkflowError, match="params: expected a dict"):
         await client.trigger("plots", params=params)
 
 
@@ -51,9 +51,9 @@ async def test_closed_client_says_that_it_is_closed() -> None:
     async with AsyncClient("unix:/nonexistent") as async_client:
         pass
     with pytest.raises(ClientClosedError):
-        await async_client.runs()
+        await async_client.list_runs()
 
     with Client("unix:/nonexistent") as client:
         pass
     with pytest.raises(ClientClosedError):
-        client.runs()
+        client.list_runs()

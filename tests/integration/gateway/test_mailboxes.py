@@ -8,29 +8,29 @@ from datetime import timedelta
 
 import pytest
 
-from warrener import AsyncClient, NotFound, Refused
+from warrener import AsyncClient, InvalidRequestError, NotFoundError
 from warrener.db.base import Store
 
 
 async def test_an_address_changes_only_by_an_admin_and_its_latest_code(client: AsyncClient, store: Store) -> None:
     async def code_for(address: str) -> str:
         await client.set_mailbox(address, owner="ada")
-        return json.loads((await store.read(lambda tx: tx.letters.of_fold("code:ada")))[-1].content)["code"]
+        return json.loads((await store.read(lambda tx: tx.notifications.list_by_group("code:ada")))[-1].content)["code"]
 
-    with pytest.raises(Refused, match="cannot change their own"):
+    with pytest.raises(InvalidRequestError, match="cannot change their own"):
         await client.set_mailbox("ada@example.org")
-    with pytest.raises(Refused, match="no address of mail"):
+    with pytest.raises(InvalidRequestError, match="no address of mail"):
         await code_for("ada@example.org\nBcc: eve@example.org")
     void, used = await code_for("a@example.org"), await code_for("b@example.org")
     await client.confirm_mailbox(used)
     for code in (void, used, "", "\0"):
-        with pytest.raises(NotFound):
+        with pytest.raises(NotFoundError):
             await client.confirm_mailbox(code)
     old = await code_for("c@example.org")
-    (row,) = await store.read(lambda tx: tx.mailboxes.page("", 9))
-    await store.transact(lambda tx: tx.mailboxes.put(replace(row, set_at=row.set_at - timedelta(hours=25))))
-    with pytest.raises(NotFound):
+    (row,) = await store.read(lambda tx: tx.email_addresses.list_page("", 9))
+    await store.transact(lambda tx: tx.email_addresses.put(replace(row, set_at=row.set_at - timedelta(hours=25))))
+    with pytest.raises(NotFoundError):
         await client.confirm_mailbox(old)
-    assert [(one.address, one.outcome) for one in await client.mailboxes()] == [("b@example.org", "expired")]
+    assert [(one.address, one.outcome) for one in await client.list_mailboxes()] == [("b@example.org", "expired")]
     await client.remove_mailbox("ada")
-    assert await client.mailboxes() == []
+    assert await client.list_mailboxes() == []

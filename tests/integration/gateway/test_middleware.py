@@ -10,36 +10,36 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.support.gateway import TOKEN, running, settings_at
+from tests.support.gateway import TOKEN, make_settings, run_gateway
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings, Refused
+from warrener.core.errors import InvalidRequestError, InvalidSettingsError
 from warrener_services.gateway.__main__ import run
 
 
 async def test_the_socket_is_its_owners_alone_and_goes_with_the_gateway(settings: Settings) -> None:
     path = settings.state / "gateway.sock"
-    async with running(settings):
+    async with run_gateway(settings):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert not path.exists()
 
 
 async def test_a_second_gateway_on_the_socket_is_refused(settings: Settings, client: AsyncClient) -> None:
-    with pytest.raises(InvalidSettings, match="another gateway already listens"):
+    with pytest.raises(InvalidSettingsError, match="another gateway already listens"):
         await run(settings)
-    assert (await client.health()).store
+    assert (await client.get_health()).store
 
 
 async def test_the_socket_of_a_dead_gateway_is_replaced(settings: Settings) -> None:
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(settings.state / "gateway.sock"))
-    async with running(settings) as client:
-        assert (await client.health()).store
+    async with run_gateway(settings) as client:
+        assert (await client.get_health()).store
 
 
 async def test_a_file_in_the_sockets_place_is_left_alone(settings: Settings) -> None:
     (settings.state / "gateway.sock").write_text("precious")
-    with pytest.raises(InvalidSettings, match="is no socket"):
+    with pytest.raises(InvalidSettingsError, match="is no socket"):
         await run(settings)
     assert (settings.state / "gateway.sock").read_text() == "precious"
 
@@ -57,8 +57,8 @@ async def test_a_file_in_the_sockets_place_is_left_alone(settings: Settings) -> 
     ],
 )
 async def test_an_unsafe_address_is_refused(tmp_path: Path, listen: str, token: str, sentence: str) -> None:
-    with pytest.raises(InvalidSettings, match=sentence):
-        await run(settings_at(tmp_path, listen=listen, token=token))
+    with pytest.raises(InvalidSettingsError, match=sentence):
+        await run(make_settings(tmp_path, listen=listen, token=token))
 
 
 @pytest.fixture
@@ -71,8 +71,8 @@ def port() -> int:
 
 async def test_on_tcp_everything_but_health_wants_the_token(tmp_path: Path, port: int) -> None:
     url = f"http://127.0.0.1:{port}"
-    async with running(settings_at(tmp_path, listen=url, token=TOKEN)) as client:
-        assert (await client.runs()).runs == []
+    async with run_gateway(make_settings(tmp_path, listen=url, token=TOKEN)) as client:
+        assert (await client.list_runs()).runs == []
         async with httpx.AsyncClient(base_url=url) as raw:
             assert (await raw.get("/health")).status_code == 200
             for path in ("/runs", "/openapi.json", "/health/", "/x/health", "/runs/health", "/HEALTH", "/nothing"):
@@ -85,10 +85,10 @@ async def test_on_tcp_everything_but_health_wants_the_token(tmp_path: Path, port
 
 
 async def test_other_addresses_are_for_trusted_networks_only(tmp_path: Path, port: int) -> None:
-    settings = settings_at(
+    settings = make_settings(
         tmp_path, listen=f"http://0.0.0.0:{port}", gateway=f"http://127.0.0.1:{port}", token=TOKEN, trust_network=True
     )
-    async with running(settings), httpx.AsyncClient(base_url=settings.gateway_url) as raw:
+    async with run_gateway(settings), httpx.AsyncClient(base_url=settings.gateway_url) as raw:
         assert (await raw.get("/health")).status_code == 200
         assert (await raw.get("/runs")).status_code == 401
 
@@ -108,7 +108,7 @@ async def test_a_large_body_is_refused_however_it_is_sent(raw: httpx.AsyncClient
 
 async def test_a_definition_that_is_too_large_for_a_run_that_goes_on_is_named(client: AsyncClient) -> None:
     tasks = {"a": {"job": {"argv": ["echo", "x" * 1024 * 1024]}}}
-    with pytest.raises(Refused, match=r"the definition .* is larger than 1024 KiB; .* --rescue"):
+    with pytest.raises(InvalidRequestError, match=r"the definition .* is larger than 1024 KiB; .* --rescue"):
         await client.rerun("d1zpmjh0g7qbnmez", workflow={"workflow": "w", "tasks": tasks})
 
 

@@ -9,28 +9,28 @@ from unittest import mock
 
 import pytest
 
-from tests.support.gateway import WORKFLOW, raw_client, running, settings_at
-from tests.support.waiting import until
+from tests.support.gateway import WORKFLOW, make_http_client, make_settings, run_gateway
+from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import Overloaded
-from warrener.db.base import Changes, Store, Transaction
+from warrener.core.errors import OverloadedError
+from warrener.db.base import ChangeSet, Store, Transaction
 
 
 async def test_submitting_and_looking_work_without_the_broker(tmp_path: Path) -> None:
     settings = Settings.read(state=tmp_path, broker="amqp://nobody@127.0.0.1:1/")
-    async with running(settings) as client:
+    async with run_gateway(settings) as client:
         submitted = await client.submit(WORKFLOW, owner="ada")
-        assert (await client.status(submitted.id)).state == "accepted"
+        assert (await client.get_status(submitted.id)).state == "accepted"
         await submitted.cancel()
-        health = await client.health()
+        health = await client.get_health()
         assert health.broker is False
         assert "no connection to the broker at 127.0.0.1:1" in health.broker_trouble
 
 
 async def test_without_the_store_it_answers_that_it_waits(tmp_path: Path) -> None:
-    settings = settings_at(tmp_path, store="postgresql://nobody@127.0.0.1:1/none")
-    async with running(settings, healthy=False), raw_client(settings) as raw:
+    settings = make_settings(tmp_path, store="postgresql://nobody@127.0.0.1:1/none")
+    async with run_gateway(settings, healthy=False), make_http_client(settings) as raw:
         answer = await raw.post("/runs", json={"workflow": WORKFLOW})
         assert (answer.status_code, answer.headers["Retry-After"]) == (503, "2")
         assert "not reached its database yet" in answer.json()["problems"][0]
@@ -42,55 +42,55 @@ async def take_up(store: Store) -> int:
     """Do what a scheduler does with accepted runs."""
 
     def write(tx: Transaction) -> int:
-        rows = [run for run, _ in tx.runs.accepted(range(16), 100)]
+        rows = [run for run, _ in tx.runs.list_accepted(range(16), 100)]
         for row in rows:
             row.state = "running"
-        tx.write(Changes(runs=rows))
+        tx.write(ChangeSet(runs=rows))
         return len(rows)
 
     return await store.transact(write)
 
 
 async def test_beyond_the_backlog_submissions_are_refused_with_when_to_come_again(tmp_path: Path) -> None:
-    settings = settings_at(tmp_path, backlog=3)
-    async with running(settings) as client, raw_client(settings) as raw:
+    settings = make_settings(tmp_path, backlog=3)
+    async with run_gateway(settings) as client, make_http_client(settings) as raw:
         for number in range(3):
             await client.submit(WORKFLOW, key=f"k{number}", owner="ada")
         answer = await raw.post("/runs", json={"workflow": WORKFLOW})
         assert (answer.status_code, answer.headers["Retry-After"]) == (429, "5")
         assert "3 accepted runs wait for a scheduler" in answer.json()["problems"][0]
-        async with AsyncClient(settings.listen_url, patience_s=1) as hasty:
-            with pytest.raises(Overloaded, match="WARRENER_BACKLOG"):
+        async with AsyncClient(settings.listen_url, overload_timeout_s=1) as hasty:
+            with pytest.raises(OverloadedError, match="WARRENER_BACKLOG"):
                 await hasty.submit(WORKFLOW, owner="ada")
-        assert len((await client.runs()).runs) == 3
+        assert len((await client.list_runs()).runs) == 3
 
 
 async def test_a_script_that_submits_in_a_loop_slows_down_to_what_is_taken_up(tmp_path: Path, store: Store) -> None:
-    settings = settings_at(tmp_path, backlog=5)
-    told: list[float] = []
+    settings = make_settings(tmp_path, backlog=5)
+    reported: list[float] = []
     async with (
-        running(settings),
-        AsyncClient(settings.listen_url, on_busy=lambda _, pause_s: told.append(pause_s)) as client,
+        run_gateway(settings),
+        AsyncClient(settings.listen_url, on_busy=lambda _, pause_s: reported.append(pause_s)) as client,
         asyncio.TaskGroup() as tasks,
     ):
 
         async def schedule_when_full() -> None:
-            await until(lambda: told)
+            await wait_until(lambda: reported)
             while await take_up(store):
                 await asyncio.sleep(1)
 
         tasks.create_task(schedule_when_full())
         runs = [await client.submit(WORKFLOW, key=f"k{number}", owner="ada") for number in range(7)]
     assert len({run.id for run in runs}) == 7
-    assert told
-    assert 5 <= told[0] <= 7.5
+    assert reported
+    assert 5 <= reported[0] <= 7.5
 
 
 @pytest.mark.usefixtures("client")
 async def test_what_is_one_too_many_at_a_time_is_refused_and_all_are_accepted_in_the_end(settings: Settings) -> None:
     busy = 0
 
-    def count(_error: Overloaded, _pause_s: float) -> None:
+    def count(_error: OverloadedError, _pause_s: float) -> None:
         nonlocal busy
         busy += 1
 
@@ -107,7 +107,7 @@ async def test_what_is_one_too_many_at_a_time_is_refused_and_all_are_accepted_in
 
 @pytest.mark.usefixtures("client")
 async def test_a_body_that_does_not_arrive_is_given_up(settings: Settings) -> None:
-    with mock.patch("warrener_services.gateway.middleware.request_guard.BODY_PATIENCE_S", 0.2):
+    with mock.patch("warrener_services.gateway.middleware.request_guard.BODY_TIMEOUT_S", 0.2):
         reader, writer = await asyncio.open_unix_connection(settings.listen_url.removeprefix("unix:"))
         head_of = b"POST /runs HTTP/1.1\r\nHost: gateway\r\nContent-Type: application/json\r\n"
         writer.write(head_of + b"Content-Length: 1000\r\n\r\n{")

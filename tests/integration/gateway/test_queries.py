@@ -8,56 +8,63 @@ from datetime import timedelta
 import httpx
 import pytest
 
-from tests.support.gateway import NOW, WORKFLOW, running, set_state
+from tests.support.gateway import NOW, WORKFLOW, run_gateway, set_run_state
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import Conflict, GatewayUnavailable, NotFound, Refused, TaskFailed, WarrenerError
-from warrener.core.kinds import Kind
+from warrener.core.errors import (
+    ConflictError,
+    GatewayUnavailableError,
+    InvalidRequestError,
+    NotFoundError,
+    TaskFailedError,
+    WarrenerError,
+)
+from warrener.core.kinds import TaskKind
 from warrener.db.base import Store
 from warrener.messages.base import encode
-from warrener.messages.events import Event, Events
+from warrener.messages.events import EventBatch, StateChangeEvent
 from warrener.messages.heartbeats import Heartbeat
-from warrener.messages.topology import EVENTS
+from warrener.messages.topology import EVENTS_EXCHANGE
 
 
 async def test_a_run_is_found_by_the_beginning_of_its_id(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, {"day": "d"}, owner="ada")
-    found = await client.status(submitted.id[:15].upper())
+    found = await client.get_status(submitted.id[:15].upper())
     assert (found.id, found.state, found.params, found.tasks) == (submitted.id, "accepted", {"day": "d"}, [])
 
 
 async def test_a_beginning_that_several_runs_share_is_refused(client: AsyncClient) -> None:
     one, two = [await client.submit(WORKFLOW, owner="ada") for _ in range(2)]
-    with pytest.raises(Conflict, match=f"several runs begin with {one.id[:4]}: .*{two.id}"):
-        await client.status(one.id[:4])
+    with pytest.raises(ConflictError, match=f"several runs begin with {one.id[:4]}: .*{two.id}"):
+        await client.get_status(one.id[:4])
 
 
 @pytest.mark.parametrize(
     ("name", "error", "sentence"),
     [
-        ("zzzz", NotFound, "there is no run zzzz"),
-        ("abc", Conflict, "too short"),
-        ("UPPER!", NotFound, "no id of a run"),
-        ("%", NotFound, "no id of a run"),
-        ("x" * 100, NotFound, "no id of a run"),
+        ("zzzz", NotFoundError, "there is no run zzzz"),
+        ("abc", ConflictError, "too short"),
+        ("UPPER!", NotFoundError, "no id of a run"),
+        ("%", NotFoundError, "no id of a run"),
+        ("x" * 100, NotFoundError, "no id of a run"),
     ],
 )
 async def test_what_is_no_run_is_told(
     client: AsyncClient, name: str, error: type[WarrenerError], sentence: str
 ) -> None:
     with pytest.raises(error, match=sentence):
-        await client.status(name)
+        await client.get_status(name)
 
 
 async def test_runs_are_listed_newest_first_in_pages(client: AsyncClient) -> None:
     runs = [await client.submit(WORKFLOW, owner="ada") for _ in range(5)]
-    first = await client.runs(owner="ada", limit=3)
-    rest = await client.runs(owner="ada", limit=3, before=first.next)
+    first = await client.list_runs(owner="ada", limit=3)
+    rest = await client.list_runs(owner="ada", limit=3, before=first.next)
     listed = [run.id for run in [*first.runs, *rest.runs]]
     assert listed == sorted((run.id for run in runs), reverse=True)
     assert rest.next is None
-    assert (await client.runs(owner="grace")).runs == []
+    assert (await client.list_runs(owner="grace")).runs == []
 
 
 async def test_an_unknown_filter_is_refused(raw: httpx.AsyncClient) -> None:
@@ -75,75 +82,75 @@ async def test_a_number_that_no_column_takes_is_refused(raw: httpx.AsyncClient) 
 
 async def test_a_long_poll_ends_when_the_run_changes(client: AsyncClient, settings: Settings, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
-    seen = (await client.status(submitted.id)).seen
-    waiting = asyncio.create_task(client.status(submitted.id, wait_s=30, seen=seen))
-    await set_state(store, submitted.id, "failed")
-    await _tell(settings, submitted.id)
+    seen = (await client.get_status(submitted.id)).seen
+    waiting = asyncio.create_task(client.get_status(submitted.id, wait_s=30, etag=seen))
+    await set_run_state(store, submitted.id, "failed")
+    await _publish_event(settings, submitted.id)
     async with asyncio.timeout(5):
         assert (await waiting).state == "failed"
 
 
-async def _tell(settings: Settings, run_id: str) -> None:
+async def _publish_event(settings: Settings, run_id: str) -> None:
     from warrener.broker.base import Message
 
     broker = open_broker(settings.broker, name="scheduler")
-    event = Event(run=run_id, owner="ada", state="failed", at=NOW)
-    body = encode(Events(events=[event]))
-    await broker.publish(Message(EVENTS, "runs", Events.KIND, body, "m1", mandatory=False))
+    event = StateChangeEvent(run=run_id, owner="ada", state="failed", at=NOW)
+    body = encode(EventBatch(events=[event]))
+    await broker.publish(Message(EVENTS_EXCHANGE, "runs", EventBatch.KIND, body, "m1", mandatory=False))
     await broker.close()
 
 
 async def test_a_long_poll_ends_without_news_when_its_time_is_over(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
-    seen = (await client.status(submitted.id)).seen
-    assert (await client.status(submitted.id, wait_s=0.1, seen=seen)).seen == seen
+    seen = (await client.get_status(submitted.id)).seen
+    assert (await client.get_status(submitted.id, wait_s=0.1, etag=seen)).seen == seen
     async with asyncio.timeout(1):
-        assert (await client.status(submitted.id, wait_s=30, seen="something older")).seen == seen
+        assert (await client.get_status(submitted.id, wait_s=30, etag="something older")).seen == seen
 
 
 async def test_waiting_for_a_run_ends_with_it_or_with_the_time(client: AsyncClient, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
     with pytest.raises(TimeoutError, match="still accepted; it goes on"):
         await submitted.wait(0.1)
-    await set_state(store, submitted.id, "cancelled")
+    await set_run_state(store, submitted.id, "cancelled")
     assert (await submitted.wait(5)).state == "cancelled"
-    with pytest.raises(TaskFailed, match="was cancelled"):
+    with pytest.raises(TaskFailedError, match="was cancelled"):
         await submitted.result(5)
-    await set_state(store, submitted.id, "succeeded")
+    await set_run_state(store, submitted.id, "succeeded")
     assert await submitted.result(timedelta(seconds=5)) == {}
 
 
 async def test_a_stop_ends_long_polls(settings: Settings) -> None:
     async with AsyncClient(settings.listen_url) as patient:
-        async with running(settings) as client:
+        async with run_gateway(settings) as client:
             submitted = await client.submit(WORKFLOW, owner="ada")
-            seen = (await patient.status(submitted.id)).seen
-            waiting = asyncio.create_task(patient.status(submitted.id, wait_s=30, seen=seen))
-            await client.health()
+            seen = (await patient.get_status(submitted.id)).seen
+            waiting = asyncio.create_task(patient.get_status(submitted.id, wait_s=30, etag=seen))
+            await client.get_health()
         async with asyncio.timeout(5):
             (result,) = await asyncio.gather(waiting, return_exceptions=True)
-    assert isinstance(result, GatewayUnavailable) or result.seen == seen
+    assert isinstance(result, GatewayUnavailableError) or result.seen == seen
 
 
 async def test_why_says_what_a_run_waits_for(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
-    assert "no scheduler has taken it up" in (await client.why(submitted.id)).why
-    with pytest.raises(NotFound, match="no tasks yet"):
-        await client.why_task(submitted.id, "plot")
+    assert "no scheduler has taken it up" in (await client.explain_run(submitted.id)).why
+    with pytest.raises(NotFoundError, match="no tasks yet"):
+        await client.explain_task(submitted.id, "plot")
 
 
 async def test_workers_are_known_by_their_heartbeats(client: AsyncClient, settings: Settings) -> None:
     from warrener.broker.base import Message
-    from warrener.messages.topology import CONTROL
+    from warrener.messages.topology import CONTROL_EXCHANGE
 
     broker = open_broker(settings.broker, name="worker")
     beat = Heartbeat(
-        worker="job-a", boot="b", seq=1, task_kind=Kind.JOB, site="local", host="a", slots=4, free=3
+        worker="job-a", boot="b", seq=1, task_kind=TaskKind.JOB, site="local", host="a", slots=4, free=3
     )  # fmt: skip
     async with asyncio.timeout(5):
-        while not (found := await client.workers()):
+        while not (found := await client.list_workers()):
             body = encode(beat)
-            await broker.publish(Message(CONTROL, "heartbeat", Heartbeat.KIND, body, "m", mandatory=False))
+            await broker.publish(Message(CONTROL_EXCHANGE, "heartbeat", Heartbeat.KIND, body, "m", mandatory=False))
     await broker.close()
     assert [(worker.name, worker.kind, worker.free, worker.state) for worker in found] == [("job-a", "job", 3, "up")]
 
@@ -173,20 +180,20 @@ async def test_generated_clients_know_the_token_every_refusal_and_names_for_thei
 
 
 async def test_what_can_change_while_programs_run_is_configured(client: AsyncClient) -> None:
-    assert await client.configuration() == []
-    assert (await client.configure("log", "debug")).version == 1
-    (set_,) = await client.configuration()
+    assert await client.list_config() == []
+    assert (await client.set_config("log", "debug")).version == 1
+    (set_,) = await client.list_config()
     assert (set_.name, set_.value, set_.version) == ("log", "debug", 1)
-    assert (await client.configure("log", None)).version == 2
-    assert await client.configuration() == []
+    assert (await client.set_config("log", None)).version == 2
+    assert await client.list_config() == []
     for name, value, part in (
         ("log", "loud", "expected 'debug', 'info', 'warning' or 'error'"),
         ("lease", "60s", "read once, when a program starts: set WARRENER_LEASE"),
         ("burrow", "deep", "there is no setting"),
     ):
-        with pytest.raises(Refused, match=part):
-            await client.configure(name, value)
+        with pytest.raises(InvalidRequestError, match=part):
+            await client.set_config(name, value)
 
 
 async def test_members_are_none_without_gossip(client: AsyncClient) -> None:
-    assert await client.members() == []
+    assert await client.list_members() == []

@@ -13,15 +13,15 @@ import pytest
 from sqlalchemy import NullPool, create_engine
 
 from tests.support.gateway import WORKFLOW
-from warrener import AsyncClient, Refused, Submissions, Unavailable
-from warrener.messages.signing import make_keys, read_submit_key
-from warrener.relay.delivery import Relayed, SubmissionTable, deliver
+from warrener import AsyncClient, InvalidRequestError, TransactionalSubmitter, UnavailableError
+from warrener.messages.signing import create_keys, read_submit_key
+from warrener.relay.delivery import RelayResult, SubmissionTable, deliver_pending
 
 
 @pytest.fixture
-def submissions(tmp_path: Path) -> Submissions:
-    make_keys(tmp_path)
-    return Submissions(tmp_path, owner="shop")
+def submissions(tmp_path: Path) -> TransactionalSubmitter:
+    create_keys(tmp_path)
+    return TransactionalSubmitter(tmp_path, owner="shop")
 
 
 @pytest.fixture
@@ -31,17 +31,17 @@ async def shop(tmp_path: Path) -> AsyncIterator[sqlite3.Connection]:
         yield connection
 
 
-async def relayed(client: AsyncClient, folder: Path, url: str = "") -> list[Relayed]:
-    async with SubmissionTable(url or f"sqlite:///{folder}/shop") as table:
-        return [one async for one in deliver(table, client, read_submit_key(folder))]
+async def relayed(client: AsyncClient, directory: Path, url: str = "") -> list[RelayResult]:
+    async with SubmissionTable(url or f"sqlite:///{directory}/shop") as table:
+        return [one async for one in deliver_pending(table, client, read_submit_key(directory))]
 
 
 async def keys_of(client: AsyncClient) -> list[str]:
-    return sorted(run.key for run in (await client.runs()).runs)
+    return sorted(run.key for run in (await client.list_runs()).runs)
 
 
 async def test_a_commit_gives_one_run_although_its_relay_fails_halfway(
-    client: AsyncClient, submissions: Submissions, shop: sqlite3.Connection, tmp_path: Path
+    client: AsyncClient, submissions: TransactionalSubmitter, shop: sqlite3.Connection, tmp_path: Path
 ) -> None:
     submissions.submit(shop, WORKFLOW, key="undone")
     shop.rollback()
@@ -50,7 +50,7 @@ async def test_a_commit_gives_one_run_although_its_relay_fails_halfway(
     shop.execute("CREATE TRIGGER t BEFORE DELETE ON warrener_submissions BEGIN SELECT RAISE(FAIL, 'no'); END")
     async with AsyncClient("http://127.0.0.1:1") as nobody:
         for gateway in (nobody, client):
-            with pytest.raises(Unavailable):
+            with pytest.raises(UnavailableError):
                 await relayed(gateway, tmp_path)
     assert await keys_of(client) == ["done"]
     shop.execute("DROP TRIGGER t")
@@ -59,7 +59,7 @@ async def test_a_commit_gives_one_run_although_its_relay_fails_halfway(
 
 
 async def test_forged_and_refused_rows_are_set_aside_and_delay_no_other(
-    client: AsyncClient, submissions: Submissions, shop: sqlite3.Connection, tmp_path: Path
+    client: AsyncClient, submissions: TransactionalSubmitter, shop: sqlite3.Connection, tmp_path: Path
 ) -> None:
     with shop:
         submissions.submit(shop, WORKFLOW, key="forged")
@@ -68,25 +68,25 @@ async def test_forged_and_refused_rows_are_set_aside_and_delay_no_other(
         submissions.submit(shop, WORKFLOW, key="refused", task_class="none-such")
         submissions.submit(shop, WORKFLOW, key="good")
         for wrong in ({"key": "k", "params": {"night": 1}}, {"key": None}, {"key": "k", "strict": True}):
-            with pytest.raises(Refused):
+            with pytest.raises(InvalidRequestError):
                 submissions.submit(shop, WORKFLOW, **wrong)
     assert [bool(one.problem) for one in await relayed(client, tmp_path)] == [True, True, True, False]
     assert await relayed(client, tmp_path) == []
-    await SubmissionTable(f"sqlite:///{tmp_path}/shop").try_again()
+    await SubmissionTable(f"sqlite:///{tmp_path}/shop").retry_failed()
     assert len(await relayed(client, tmp_path)) == 3
     assert await keys_of(client) == ["good"]
 
 
 @pytest.mark.postgresql
 async def test_a_late_commit_is_found_and_two_relays_double_nothing(
-    client: AsyncClient, submissions: Submissions, postgresql_url: str, tmp_path: Path
+    client: AsyncClient, submissions: TransactionalSubmitter, postgresql_url: str, tmp_path: Path
 ) -> None:
     async with SubmissionTable(postgresql_url) as table:
-        with pytest.raises(Refused, match="--init"):
-            await table.waiting(0)
+        with pytest.raises(InvalidRequestError, match="--init"):
+            await table.list_pending(0)
         await table.create()
     async with asyncpg.create_pool(postgresql_url, min_size=2) as pool, pool.acquire() as slow, slow.transaction():
-        with pytest.raises(Refused, match="submit_async"):
+        with pytest.raises(InvalidRequestError, match="submit_async"):
             submissions.submit(slow, WORKFLOW, key="unawaited")
         await submissions.submit_async(slow, WORKFLOW, key="slow")
         await submissions.submit_async(pool, WORKFLOW, key="quick")

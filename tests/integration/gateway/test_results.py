@@ -8,11 +8,11 @@ import json
 import httpx
 import pytest
 
-from tests.support.databases import NOW, run_row, task_row
-from tests.support.gateway import WORKFLOW, set_state
+from tests.support.databases import NOW, make_run_row, make_task_row
+from tests.support.gateway import WORKFLOW, set_run_state
 from warrener.client.async_client import AsyncClient
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Store
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Store
 
 
 async def test_a_wait_for_results_ends_with_the_first_of_many_runs(
@@ -20,16 +20,16 @@ async def test_a_wait_for_results_ends_with_the_first_of_many_runs(
 ) -> None:
     runs = [run.id for run in await client.submit_many(WORKFLOW, [{"key": str(n)} for n in range(50)])]
     waiting = asyncio.create_task(raw.post("/runs/results", json={"runs": runs, "wait": 60}, timeout=90))
-    await set_state(store, runs[7], "cancelled")
+    await set_run_state(store, runs[7], "cancelled")
     (result,) = (await waiting).json()
     assert (result["run"], result["state"], result["output"]) == (runs[7], "cancelled", None)
 
 
 async def test_results_that_do_not_fit_into_one_answer_come_with_the_next(raw: httpx.AsyncClient, store: Store) -> None:
-    runs = [run_row(str(n), state="succeeded", finished_at=NOW) for n in range(100)]
+    runs = [make_run_row(str(n), state="succeeded", finished_at=NOW) for n in range(100)]
     output = json.dumps("x" * 60_000)
-    tasks = [task_row(run.id, state=State.SUCCEEDED, finished_at=NOW, output=output) for run in runs]
-    await store.transact(lambda tx: tx.write(Changes(new_runs=runs, new_tasks=tasks)))
+    tasks = [make_task_row(run.id, state=TaskState.SUCCEEDED, finished_at=NOW, output=output) for run in runs]
+    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=runs, new_tasks=tasks)))
     left = {run.id for run in runs}
     answers = 0
     while left:

@@ -9,47 +9,47 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
-from tests.support.gateway import NOW, WORKFLOW, set_state
-from tests.support.waiting import until
-from warrener.api.runs import RunAsked, RunView
+from tests.support.gateway import NOW, WORKFLOW, set_run_state
+from tests.support.waiting import wait_until
+from warrener.api.runs import RunRequest, RunView
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
 from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
-from warrener.core.errors import Conflict, GatewayUnavailable, InvalidWorkflow, NotFound
-from warrener.db.base import Changes, Store
-from warrener.db.rows.diagnostics import ParkedMessage
-from warrener.messages.topology import control
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts
+from warrener.core.errors import ConflictError, GatewayUnavailableError, InvalidWorkflowError, NotFoundError
+from warrener.db.base import ChangeSet, Store
+from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.messages.topology import get_control_queue
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext
 from warrener_services.cli.__main__ import app
-from warrener_services.gateway.rescue_files import digests
+from warrener_services.gateway.rescue_files import compute_task_digests
 
 
 async def test_thousands_of_runs_are_cancelled_in_one_request(client: AsyncClient, store: Store) -> None:
-    asked = [RunAsked(key=str(n)) for n in range(1_000)]
-    runs = [run.id for run in await client.submit_many(WORKFLOW, asked, owner="ada")]
-    await set_state(store, runs[0], "succeeded")
-    told = {one.run: one.problem for one in await client.cancel_many([*runs, "0" * 16])}
-    assert "already succeeded" in told.pop(runs[0])
-    assert "there is no run" in told.pop("0" * 16)
-    assert set(told.values()) == {""}
-    intents = await store.read(lambda tx: tx.intents.pending(range(16), 2_000))
-    assert {(intent.run, intent.what) for intent in intents} == {(run, "cancel") for run in runs[1:]}
+    request = [RunRequest(key=str(n)) for n in range(1_000)]
+    runs = [run.id for run in await client.submit_many(WORKFLOW, request, owner="ada")]
+    await set_run_state(store, runs[0], "succeeded")
+    reported = {one.run: one.problem for one in await client.cancel_many([*runs, "0" * 16])}
+    assert "already succeeded" in reported.pop(runs[0])
+    assert "there is no run" in reported.pop("0" * 16)
+    assert set(reported.values()) == {""}
+    commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 2_000))
+    assert {(command.run, command.what) for command in commands} == {(run, "cancel") for run in runs[1:]}
     assert {bool(one.problem) for one in await client.retry_many(runs)} == {True}
 
 
 async def test_a_command_cancels_many_runs_in_one_request(
     client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked: list[str] = []
-    ask = Client._ask
-    monkeypatch.setattr(Client, "_ask", lambda self, what: asked.append(what.path) or ask(self, what))
+    request: list[str] = []
+    make_request = Client._send
+    monkeypatch.setattr(Client, "_send", lambda self, what: request.append(what.path) or make_request(self, what))
     monkeypatch.setenv("WARRENER_GATEWAY", settings.listen_url)
-    first, *others = [run.id for run in await client.submit_many(WORKFLOW, [RunAsked() for _ in range(9)])]
-    words = ["cancel", first[:-1], first, *others, "0" * 16]
-    done = await asyncio.to_thread(CliRunner().invoke, app, words)
-    assert asked == [f"/runs/{first[:-1]}", "/runs/cancel"]
+    first, *others = [run.id for run in await client.submit_many(WORKFLOW, [RunRequest() for _ in range(9)])]
+    args = ["cancel", first[:-1], first, *others, "0" * 16]
+    done = await asyncio.to_thread(CliRunner().invoke, app, args)
+    assert request == [f"/runs/{first[:-1]}", "/runs/cancel"]
     assert [line.split()[0] for line in done.stdout.splitlines()] == [first, *others]
     assert (done.exit_code, "there is no run 0000" in done.stderr) == (2, True)
     done = await asyncio.to_thread(CliRunner().invoke, app, ["cancel", first, "--json"])
@@ -59,16 +59,16 @@ async def test_a_command_cancels_many_runs_in_one_request(
 async def test_a_cancel_can_wait_for_the_end(client: AsyncClient, raw: httpx.AsyncClient, store: Store) -> None:
     run = await client.submit(WORKFLOW)
     waiting = asyncio.create_task(raw.post(f"/runs/{run.id}/cancel?wait=30", timeout=60))
-    await until(lambda: store.read(lambda tx: tx.intents.pending(range(16), 10)))
-    await set_state(store, run.id, "cancelled")
+    await wait_until(lambda: store.read(lambda tx: tx.commands.list_pending(range(16), 10)))
+    await set_run_state(store, run.id, "cancelled")
     assert (await waiting).json()["state"] == "cancelled"
 
 
 async def test_a_cancel_becomes_an_intent(client: AsyncClient, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
     await submitted.cancel()
-    intents = await store.read(lambda tx: tx.intents.pending(range(16), 10))
-    assert [(intent.run, intent.what) for intent in intents] == [(submitted.id, "cancel")]
+    commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 10))
+    assert [(command.run, command.what) for command in commands] == [(submitted.id, "cancel")]
 
 
 async def test_no_zero_byte_of_a_client_reaches_the_database(
@@ -77,8 +77,8 @@ async def test_no_zero_byte_of_a_client_reaches_the_database(
     one, other = [await client.submit(WORKFLOW, owner="ada") for _ in range(2)]
     assert (await raw.post(f"/runs/{one.id}/cancel", params={"reason": "a\0b"})).status_code == 202
     assert (await raw.post("/runs/cancel", json={"runs": [other.id], "reason": "a\0b"})).status_code == 202
-    intents = await store.read(lambda tx: tx.intents.pending(range(16), 10))
-    assert [intent.reason for intent in intents] == ["a\N{REPLACEMENT CHARACTER}b"] * 2
+    commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 10))
+    assert [command.reason for command in commands] == ["a\N{REPLACEMENT CHARACTER}b"] * 2
     for path, name in (("/runs", "owner"), ("/runs", "workflow"), ("/alerts", "site")):
         assert (await raw.get(path, params={name: "\0"})).status_code == 200
 
@@ -96,33 +96,33 @@ async def test_what_a_runs_state_does_not_allow_is_refused(
     client: AsyncClient, store: Store, state: str, what: str, sentence: str
 ) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
-    await set_state(store, submitted.id, state)
-    with pytest.raises(Conflict, match=sentence):
+    await set_run_state(store, submitted.id, state)
+    with pytest.raises(ConflictError, match=sentence):
         await getattr(submitted, what)()
-    assert not await store.read(lambda tx: tx.intents.pending(range(16), 10))
+    assert not await store.read(lambda tx: tx.commands.list_pending(range(16), 10))
 
 
 async def test_a_parked_message_can_be_replayed_once(client: AsyncClient, settings: Settings, store: Store) -> None:
     broker = open_broker(settings.broker, name="scheduler")
-    subscription = await broker.subscribe([control("scheduler", "wake")], prefetch=10)
-    message = ParkedMessage(
+    subscription = await broker.subscribe([get_control_queue("scheduler", "wake")], prefetch=10)
+    message = DeadLetterRow(
         0, "m1", "three strikes", "warrener.control", "wake", "wake/1", b'{"shards":[3]}', {"signature": "s"}, NOW
     )
-    await store.transact(lambda tx: tx.write(Changes(parked=[message])))
-    (parked,) = await client.parked()
-    shown = await client.parked_message(parked.id)
-    assert (shown.reason, shown.body, shown.headers) == (
+    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[message])))
+    (dead_letters,) = await client.list_dead_letters()
+    displayed = await client.get_dead_letter(dead_letters.id)
+    assert (displayed.reason, displayed.body, displayed.headers) == (
         "three strikes",
         '{"shards":[3]}',
         {"signature": "(not shown)"},
     )
-    await client.replay(parked.id)
-    (delivery,) = await subscription.take(1)
+    await client.replay_dead_letter(dead_letters.id)
+    (delivery,) = await subscription.receive(1)
     assert (delivery.kind, delivery.body, delivery.headers) == ("wake/1", message.body, {"signature": "s"})
     assert delivery.message_id != "m1"
-    assert await client.parked() == []
-    with pytest.raises(NotFound, match="no parked message"):
-        await client.replay(parked.id)
+    assert await client.list_dead_letters() == []
+    with pytest.raises(NotFoundError, match="no parked message"):
+        await client.replay_dead_letter(dead_letters.id)
     await broker.close()
 
 
@@ -133,37 +133,37 @@ async def test_a_parked_message_can_be_replayed_once(client: AsyncClient, settin
 async def test_what_no_scheduler_parked_from_its_own_queues_is_not_published_again(
     client: AsyncClient, store: Store, exchange: str, key: str, kind: str
 ) -> None:
-    message = ParkedMessage(0, "m1", "why", exchange, key, kind, b"{}", {"origin_exchange": "warrener.reports"}, NOW)
-    await store.transact(lambda tx: tx.write(Changes(parked=[message])))
-    (parked,) = await client.parked()
-    with pytest.raises(Conflict, match="not published again"):
-        await client.replay(parked.id)
-    assert await client.parked() == [parked]
+    message = DeadLetterRow(0, "m1", "why", exchange, key, kind, b"{}", {"origin_exchange": "warrener.reports"}, NOW)
+    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[message])))
+    (dead_letters,) = await client.list_dead_letters()
+    with pytest.raises(ConflictError, match="not published again"):
+        await client.replay_dead_letter(dead_letters.id)
+    assert await client.list_dead_letters() == [dead_letters]
 
 
 async def test_a_parked_message_that_nobody_takes_stays(client: AsyncClient, store: Store) -> None:
-    message = ParkedMessage(0, "m1", "why", "warrener.reports", "99", "logs/1", b"{}", {}, NOW)
-    await store.transact(lambda tx: tx.write(Changes(parked=[message])))
-    (parked,) = await client.parked()
-    with pytest.raises(GatewayUnavailable):
-        await client.replay(parked.id)
-    assert await client.drop(parked.id) == parked
-    assert await client.parked() == []
+    message = DeadLetterRow(0, "m1", "why", "warrener.reports", "99", "logs/1", b"{}", {}, NOW)
+    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[message])))
+    (dead_letters,) = await client.list_dead_letters()
+    with pytest.raises(GatewayUnavailableError):
+        await client.replay_dead_letter(dead_letters.id)
+    assert await client.delete_dead_letter(dead_letters.id) == dead_letters
+    assert await client.list_dead_letters() == []
 
 
 async def test_what_a_person_wants_of_a_course_is_checked_and_kept_with_who_and_why(
     client: AsyncClient, store: Store
 ) -> None:
     run = (await client.submit(WORKFLOW)).id
-    with pytest.raises(Conflict, match="is accepted; wait until it runs"):
+    with pytest.raises(ConflictError, match="is accepted; wait until it runs"):
         await client.rerun(run)
-    with pytest.raises(Conflict, match="is not paused"):
+    with pytest.raises(ConflictError, match="is not paused"):
         await client.resume(run)
     await client.pause(run, reason="lunch")
-    (intent,) = await store.read(lambda tx: tx.intents.pending(range(16), 9))
-    assert (intent.what, intent.reason, (intent.who or "").startswith("token (")) == ("pause", "lunch", True)
-    await set_state(store, run, "succeeded")
-    with pytest.raises(Conflict, match="there is nothing left to pause"):
+    (command,) = await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
+    assert (command.what, command.reason, (command.who or "").startswith("token (")) == ("pause", "lunch", True)
+    await set_run_state(store, run, "succeeded")
+    with pytest.raises(ConflictError, match="there is nothing left to pause"):
         await client.pause(run)
 
 
@@ -171,59 +171,61 @@ async def test_revisions_in_quick_succession_build_on_each_other(client: AsyncCl
     task = {"call": {"function": "demo.f", "args": {"x": "{{ params.a + params.b }}"}}}
     workflow = {"workflow": "w", "params": {"a": 1, "b": 1}, "tasks": {"first": task}}
     run = (await client.submit(workflow)).id
-    await set_state(store, run, "running")
-    with pytest.raises(Conflict, match="say what changes"):
+    await set_run_state(store, run, "running")
+    with pytest.raises(ConflictError, match="say what changes"):
         await client.change(run)
     await client.change(run, params={"a": 2})
     await client.change(run, params={"b": 3})
     await client.add(run, {"tasks": {"second": task}})
     await client.add(run, {"tasks": {"third": task}})
-    *_, newest = [json.loads(one.detail or "") for one in await store.read(lambda tx: tx.intents.pending(range(16), 9))]
-    text = await store.read(lambda tx: tx.runs.definition(newest["digest"]))
+    *_, newest = [
+        json.loads(one.detail or "") for one in await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
+    ]
+    text = await store.read(lambda tx: tx.runs.get_definition(newest["digest"]))
     assert [*json.loads(text or "")["tasks"]] == ["first", "second", "third"]
-    changed = await store.read(lambda tx: tx.intents.pending(range(16), 9))
+    changed = await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
     assert json.loads(changed[1].detail or "")["params"] == {"a": 2, "b": 3}
 
 
 async def test_a_rerun_with_a_mended_workflow_names_tasks_that_are_there(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
-    await set_state(store, run, "failed")
-    with pytest.raises(NotFound, match="has no task 'plto'"):
+    await set_run_state(store, run, "failed")
+    with pytest.raises(NotFoundError, match="has no task 'plto'"):
         await client.rerun(run, tasks=["plto"], workflow=WORKFLOW)
 
 
 async def test_a_rescue_and_a_rerun_with_the_file_keep_added_tasks(client: AsyncClient, store: Store) -> None:
     task = {"call": {"function": "demo.f"}}
     workflow = {"workflow": "w", "tasks": {"a": {**task, "adds": True}}}
-    digest = digests(Definition.parse(workflow).plan({}, run=RunFacts("r", "me")))["a"]
+    digest = compute_task_digests(WorkflowDefinition.parse(workflow).plan({}, run=RunContext("r", "me")))["a"]
     rescue = {"workflow": "w", "tasks": {"a": {"digest": digest, "output": {"tasks": {"x": task}}}}}
     run = (await client.submit(workflow, rescue=rescue)).id
-    await set_state(store, run, "failed")
+    await set_run_state(store, run, "failed")
     await client.rerun(run, workflow=workflow)
-    await client.submit_many(workflow, [RunAsked(rescue=rescue), RunAsked()], owner="ada")
-    intents = await store.read(lambda tx: tx.intents.pending(range(16), 9))
-    alone, rerun, among_others = (json.loads(one.detail or "") for one in intents)
-    text = await store.read(lambda tx: tx.runs.definition(rerun["digest"]))
+    await client.submit_many(workflow, [RunRequest(rescue=rescue), RunRequest()], owner="ada")
+    commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
+    alone, rerun, among_others = (json.loads(one.detail or "") for one in commands)
+    text = await store.read(lambda tx: tx.runs.get_definition(rerun["digest"]))
     assert [*json.loads(text or "")["tasks"]] == ["a", "x"]
     assert ([*alone["done"]], [*among_others["done"]]) == (["a"], [])
 
 
 async def test_a_run_with_a_very_long_definition_is_not_changed(client: AsyncClient, store: Store) -> None:
-    words = {f"w{n}": "x" * 100_000 for n in range(11)}
-    run = (await client.submit({**WORKFLOW, "params": {**WORKFLOW["params"], **words}})).id  # type: ignore[dict-item]
-    await set_state(store, run, "running")
-    with pytest.raises(Conflict, match="a run can be changed with up to 1,000,000"):
+    args = {f"w{n}": "x" * 100_000 for n in range(11)}
+    run = (await client.submit({**WORKFLOW, "params": {**WORKFLOW["params"], **args}})).id  # type: ignore[dict-item]
+    await set_run_state(store, run, "running")
+    with pytest.raises(ConflictError, match="a run can be changed with up to 1,000,000"):
         await client.change(run, priority=3)
 
 
 async def test_a_person_gives_no_longer_output_than_a_worker(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
-    await set_state(store, run, "running")
-    with pytest.raises(InvalidWorkflow, match="output: it has 70,002 bytes"):
+    await set_run_state(store, run, "running")
+    with pytest.raises(InvalidWorkflowError, match="output: it has 70,002 bytes"):
         await client.skip(run, "plot", succeeded=True, output="x" * 70_000)
 
 
 async def test_a_rejection_takes_no_answer(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
-    with pytest.raises(Conflict, match="a task that is rejected has none"):
+    with pytest.raises(ConflictError, match="a task that is rejected has none"):
         await client.approve(run, "plot", {"limit": 3}, rejected=True)

@@ -9,27 +9,27 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.gateway import WORKFLOW, load, running, settings_at
-from warrener.api.runs import RunAsked
+from tests.support.gateway import WORKFLOW, load_run, make_settings, run_gateway
+from warrener.api.runs import RunRequest
 from warrener.broker.base import Delivery
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.ids import shard_of
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.ids import get_run_shard
 from warrener.db.base import Store
 from warrener.db.store import SqlStore
 from warrener.messages.base import decode
-from warrener.messages.control import Wake
-from warrener.messages.topology import control
+from warrener.messages.control import WakeupMessage
+from warrener.messages.topology import get_control_queue
 
 
 async def test_an_accepted_run_is_committed_when_the_answer_comes(client: AsyncClient, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", owner="ada", priority=7)
-    row = await load(store, submitted.id)
+    row = await load_run(store, submitted.id)
     assert (row.owner, row.key, row.state, row.priority) == ("ada", "k", "accepted", 7)
     assert row.params == '{"day":"sunday"}'
-    accepted = await store.read(lambda tx: tx.runs.accepted(range(16), 10))
+    accepted = await store.read(lambda tx: tx.runs.list_accepted(range(16), 10))
     assert [run.id for run, _ in accepted] == [submitted.id]
 
 
@@ -45,7 +45,7 @@ async def test_the_same_key_at_the_same_time_gives_one_run(client: AsyncClient, 
     runs = await asyncio.gather(*(client.submit(WORKFLOW, key="k", owner="ada") for _ in range(20)))
     assert len({run.id for run in runs}) == 1
     assert sum(run.new for run in runs) == 1
-    assert len(await store.read(lambda tx: tx.runs.accepted(range(16), 10))) == 1
+    assert len(await store.read(lambda tx: tx.runs.list_accepted(range(16), 10))) == 1
 
 
 async def test_a_known_key_says_how_its_run_differs_from_what_was_asked(client: AsyncClient) -> None:
@@ -94,38 +94,38 @@ async def test_a_workflow_of_several_mebibytes_is_taken_while_others_are_served(
     submitting = asyncio.create_task(client.submit({"workflow": "large", "tasks": tasks}))
     waits_s = [0.0]
     while not submitting.done():
-        begun_s = asyncio.get_running_loop().time()
-        await client.runs()
-        waits_s.append(asyncio.get_running_loop().time() - begun_s)
+        started_s = asyncio.get_running_loop().time()
+        await client.list_runs()
+        waits_s.append(asyncio.get_running_loop().time() - started_s)
         await asyncio.sleep(0.05)
     assert (await submitting).new
     assert max(waits_s) < 2
     tasks["t7"]["call"]["function"] = 7  # type: ignore[assignment]
-    with pytest.raises(InvalidWorkflow, match=r"t7.*function"):
+    with pytest.raises(InvalidWorkflowError, match=r"t7.*function"):
         await client.submit({"workflow": "large", "tasks": tasks})
 
 
 async def test_two_gateways_agree_on_a_key(client: AsyncClient, settings: Settings, tmp_path: Path) -> None:
-    other = settings_at(tmp_path, listen=f"unix:{tmp_path / 'other.sock'}")
-    async with running(other) as second:
+    other = make_settings(tmp_path, listen=f"unix:{tmp_path / 'other.sock'}")
+    async with run_gateway(other) as second:
         both = [client, second] * 10
         runs = await asyncio.gather(*(one.submit(WORKFLOW, key="k", owner="ada") for one in both))
     assert len({run.id for run in runs}) == 1
 
 
 async def test_a_batch_is_accepted_whole_or_not_at_all(client: AsyncClient) -> None:
-    asked = [RunAsked(key=f"k{n}", params={"day": f"{n}"}) for n in range(5)]
-    runs = await client.submit_many(WORKFLOW, [*asked, asked[0]], owner="ada")
+    request = [RunRequest(key=f"k{n}", params={"day": f"{n}"}) for n in range(5)]
+    runs = await client.submit_many(WORKFLOW, [*request, request[0]], owner="ada")
     assert [run.new for run in runs] == [True] * 5 + [False]
     assert runs[0].id == runs[-1].id
-    with pytest.raises(InvalidWorkflow, match=r"runs\[1\]: params.day: expected text"):
-        await client.submit_many(WORKFLOW, [RunAsked(key="x"), RunAsked(key="y", params={"day": 1})], owner="ada")
-    assert len((await client.runs()).runs) == 5
+    with pytest.raises(InvalidWorkflowError, match=r"runs\[1\]: params.day: expected text"):
+        await client.submit_many(WORKFLOW, [RunRequest(key="x"), RunRequest(key="y", params={"day": 1})], owner="ada")
+    assert len((await client.list_runs()).runs) == 5
 
 
 async def test_every_problem_of_a_workflow_is_named(client: AsyncClient) -> None:
     wrong = {"workflow": "plots", "tasks": {"a": {"need": []}, "b": {"job": {"argv": "x"}}}}
-    with pytest.raises(InvalidWorkflow) as caught:
+    with pytest.raises(InvalidWorkflowError) as caught:
         await client.submit(wrong, owner="ada")
     assert any("unknown field 'need'; did you mean 'needs'?" in problem for problem in caught.value.problems)
     assert any("tasks.b.job.argv" in problem for problem in caught.value.problems)
@@ -181,41 +181,41 @@ async def test_a_moment_at_the_edge_of_the_calendar_is_refused(
     assert answer.status_code == 422
     assert "a moment lies between 0002-01-01 and 9998-12-31" in answer.json()["problems"][0]
     submitted = await client.submit(WORKFLOW, {"day": "d"}, owner="ada")
-    assert [run.id for run in (await client.runs()).runs] == [submitted.id]
+    assert [run.id for run in (await client.list_runs()).runs] == [submitted.id]
 
 
 async def test_owners_of_shards_are_woken(client: AsyncClient, settings: Settings) -> None:
     broker = open_broker(settings.broker, name="scheduler")
     try:
-        subscription = await broker.subscribe([control("scheduler", "wake")], prefetch=10)
+        subscription = await broker.subscribe([get_control_queue("scheduler", "wake")], prefetch=10)
         submitted = await client.submit(WORKFLOW, owner="ada")
-        assert await _woken(await subscription.take(1)) == [shard_of(submitted.id)]
+        assert await _woken(await subscription.receive(1)) == [get_run_shard(submitted.id)]
         await client.cancel(submitted.id)
-        assert await _woken(await subscription.take(1)) == [shard_of(submitted.id)]
+        assert await _woken(await subscription.receive(1)) == [get_run_shard(submitted.id)]
     finally:
         await broker.close()
 
 
 async def _woken(deliveries: Any) -> list[int]:
     delivery: Delivery = deliveries[0]
-    return decode(delivery.kind, delivery.body, Wake).shards
+    return decode(delivery.kind, delivery.body, WakeupMessage).shards
 
 
 async def test_a_run_keeps_the_tags_and_the_note_that_it_came_with(client: AsyncClient) -> None:
     first = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", tags=["nightly", "north"], note="new masks")
     await client.submit(WORKFLOW, {"day": "sunday"}, key="k", tags=["other"])
-    await client.submit_many(WORKFLOW, [RunAsked(key="plain"), RunAsked(key="many", tags=["nightly"])])
-    detail = await client.status(first.id)
+    await client.submit_many(WORKFLOW, [RunRequest(key="plain"), RunRequest(key="many", tags=["nightly"])])
+    detail = await client.get_status(first.id)
     assert (detail.tags, detail.note) == (["nightly", "north"], "new masks")
-    assert [run.key for run in (await client.runs(tags=["nightly"])).runs] == ["many", "k"]
-    assert [run.key for run in (await client.runs(tags=["nightly"], params={"day": "sunday"})).runs] == ["k"]
-    assert not (await client.runs(tags=["other"])).runs
-    assert not (await client.runs(outputs={"day": "sunday"})).runs
+    assert [run.key for run in (await client.list_runs(tags=["nightly"])).runs] == ["many", "k"]
+    assert [run.key for run in (await client.list_runs(tags=["nightly"], params={"day": "sunday"})).runs] == ["k"]
+    assert not (await client.list_runs(tags=["other"])).runs
+    assert not (await client.list_runs(outputs={"day": "sunday"})).runs
 
 
 async def test_tags_and_notes_are_bounded(client: AsyncClient, raw: httpx.AsyncClient) -> None:
     for wrong in ("two words", "a,b", "", "a" * 65):
-        with pytest.raises(InvalidWorkflow, match=r"tags\.0: .*a tag is one word of up to 64 characters"):
+        with pytest.raises(InvalidWorkflowError, match=r"tags\.0: .*a tag is one word of up to 64 characters"):
             await client.submit(WORKFLOW, tags=[wrong])
     for fields in ({"tags": [str(n) for n in range(21)]}, {"note": "a" * 1001}):
         assert (await raw.post("/runs", json={"workflow": WORKFLOW, **fields})).status_code == 422

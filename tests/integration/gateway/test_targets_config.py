@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import Conflict, InvalidWorkflow, NotFound
+from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 
 FILE: dict[str, Any] = {
     "targets": {"hpc": {"options": {"partition": ["batch"]}, "defaults": {"memory": "1GiB"}}},
@@ -21,21 +21,21 @@ def workflow(**job: Any) -> dict[str, Any]:
 
 
 async def test_a_file_is_applied_in_versions(client: AsyncClient) -> None:
-    assert (await client.targets()).version == 0
+    assert (await client.get_targets()).version == 0
     applied = await client.apply_targets(FILE, after=0)
     assert (applied.version, applied.file) == (1, FILE)
     assert await client.apply_targets(FILE, after=0) == applied, "a repetition changes nothing"
-    with pytest.raises(Conflict, match="somebody else has applied another"):
+    with pytest.raises(ConflictError, match="somebody else has applied another"):
         await client.apply_targets({}, after=0)
     assert (await client.apply_targets({}, after=1)).version == 2
-    assert (await client.targets()).file == {}
+    assert (await client.get_targets()).file == {}
 
 
 async def test_a_wrong_file_changes_nothing(client: AsyncClient) -> None:
-    with pytest.raises(InvalidWorkflow) as wrong:
+    with pytest.raises(InvalidWorkflowError) as wrong:
         await client.apply_targets({"targets": {"hpc": {"defualts": {}, "image": "x"}}}, after=0)
     assert len(wrong.value.problems) == 2
-    assert (await client.targets()).version == 0
+    assert (await client.get_targets()).version == 0
 
 
 @pytest.mark.parametrize("long", [False, True])
@@ -43,9 +43,9 @@ async def test_a_submission_is_refused_if_its_target_does_not_take_it(client: As
     more = {"description": "x" * 1_100_000} if long else {}  # a process of its own checks it
     await client.submit({**workflow(argv=["a"], target="hcp"), **more})
     await client.apply_targets(FILE, after=0)
-    with pytest.raises(InvalidWorkflow, match=r"tasks.t.job.target: there is no target 'hcp'.*did you mean 'hpc'"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks.t.job.target: there is no target 'hcp'.*did you mean 'hpc'"):
         await client.submit({**workflow(argv=["a"], target="hcp"), **more})
-    with pytest.raises(InvalidWorkflow, match="there is no program 'sin'"):
+    with pytest.raises(InvalidWorkflowError, match="there is no program 'sin'"):
         await client.submit({**workflow(program="sin", target="hpc"), **more})
     await client.submit({**workflow(program="sim", target="hpc", options={"partition": "batch"}), **more})
 
@@ -55,19 +55,19 @@ async def test_repeating_a_submission_gives_its_run_though_its_target_is_gone(cl
     run = await client.submit(definition, key="monday")
     await client.apply_targets(FILE, after=0)
     assert (await client.submit(definition, key="monday")).id == run.id
-    with pytest.raises(InvalidWorkflow, match="there is no target 'old'"):
+    with pytest.raises(InvalidWorkflowError, match="there is no target 'old'"):
         await client.submit(definition, key="tuesday")
 
 
 async def test_a_target_is_paused_and_resumed(client: AsyncClient) -> None:
-    with pytest.raises(NotFound, match="no target 'hpc'"):
+    with pytest.raises(NotFoundError, match="no target 'hpc'"):
         await client.pause_target("hpc")
     await client.apply_targets(FILE, after=0)
     assert (await client.pause_target("hpc", reason="new disks", by="ada")).what == "target"
-    assert (await client.targets()).paused == {"hpc": "by ada: new disks"}
+    assert (await client.get_targets()).paused == {"hpc": "by ada: new disks"}
     await client.resume_target("hpc")
-    assert (await client.targets()).paused == {}
-    with pytest.raises(NotFound, match="target 'hpc' is not drained"):
+    assert (await client.get_targets()).paused == {}
+    with pytest.raises(NotFoundError, match="target 'hpc' is not drained"):
         await client.resume_target("hpc")
 
 

@@ -9,13 +9,13 @@ from unittest.mock import patch
 import pytest
 from typer.testing import CliRunner
 
-from tests.support.databases import run_row, task_row
+from tests.support.databases import make_run_row, make_task_row
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import Conflict, InvalidWorkflow, Refused
+from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError
 from warrener.core.ids import RunId
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Store
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Store
 from warrener.db.queries import tasks as queries
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.tasks import TaskChange
@@ -25,11 +25,11 @@ from warrener_services.cli.__main__ import app
 @pytest.fixture
 async def run(client: AsyncClient, store: Store) -> RunId:
     """A map with three items, and a task that needs it."""
-    row = run_row(state="running", tasks=5)
-    tasks = [task_row(row.id, 0, name="m", state=State.DEFERRED), task_row(row.id, 1, name="last")]
-    tasks += [task_row(row.id, 2 + n, name=f"m[{n}]", parent=0) for n in range(3)]
+    row = make_run_row(state="running", tasks=5)
+    tasks = [make_task_row(row.id, 0, name="m", state=TaskState.DEFERRED), make_task_row(row.id, 1, name="last")]
+    tasks += [make_task_row(row.id, 2 + n, name=f"m[{n}]", parent=0) for n in range(3)]
     maps = [MapRow(row.id, 0, 1, first=2, size=3, made=3)]
-    changes = Changes(new_runs=[row], new_tasks=tasks, new_maps=maps, needs=[(row.id, 0, 1, None)])
+    changes = ChangeSet(new_runs=[row], new_tasks=tasks, new_maps=maps, needs=[(row.id, 0, 1, None)])
     await store.transact(lambda tx: tx.write(changes))
     return row.id
 
@@ -37,39 +37,39 @@ async def run(client: AsyncClient, store: Store) -> RunId:
 async def test_a_reader_follows_changes_until_a_map_has_a_new_list(
     client: AsyncClient, store: Store, run: RunId
 ) -> None:
-    first = await client.tasks(run, limit=3)
+    first = await client.list_tasks(run, limit=3)
     assert [task.items and task.items.size for task in first.tasks] == [3, None, None]
-    failed = TaskChange(task_row(run, 2, state=State.FAILED, message="no"), State.READY, 0)
-    await store.transact(lambda tx: tx.write(Changes(tasks=[failed])))
-    rest = await client.tasks(run, after=first.next)
+    failed = TaskChange(make_task_row(run, 2, state=TaskState.FAILED, message="no"), TaskState.READY, 0)
+    await store.transact(lambda tx: tx.write(ChangeSet(tasks=[failed])))
+    rest = await client.list_tasks(run, after=first.next)
     assert ([task.name for task in rest.tasks], rest.next, rest.changed) == (["m[1]", "m[2]"], None, None)
-    news = await client.tasks(run, since=first.changed)
-    assert [(task.name, task.message) for task in news.tasks] == [("m[0]", "no")]
-    assert (await client.tasks(run, since=news.changed)).tasks == []
-    assert (await client.groups(run)).groups[1].counts == {"failed": 1, "ready": 2}
-    await store.transact(lambda tx: tx.write(Changes(new_maps=[MapRow(run, 0, 1, first=5, size=1)])))
-    with pytest.raises(Conflict, match="read its tasks anew"):
-        await client.tasks(run, since=news.changed)
+    updates = await client.list_tasks(run, since=first.changed)
+    assert [(task.name, task.message) for task in updates.tasks] == [("m[0]", "no")]
+    assert (await client.list_tasks(run, since=updates.changed)).tasks == []
+    assert (await client.list_groups(run)).groups[1].counts == {"failed": 1, "ready": 2}
+    await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[MapRow(run, 0, 1, first=5, size=1)])))
+    with pytest.raises(ConflictError, match="read its tasks anew"):
+        await client.list_tasks(run, since=updates.changed)
 
 
 async def test_an_impossible_page_is_refused_by_the_name_of_its_field(client: AsyncClient, run: RunId) -> None:
     wrong: dict[str, Any] = {"since": "9" * 30, "after": 2**40, "limit": 1001, "state": "faild", "group": "g" * 1001}
     for name, value in wrong.items():
-        with pytest.raises(Refused, match=name):
-            await client.tasks(run, **{name: value})
+        with pytest.raises(InvalidRequestError, match=name):
+            await client.list_tasks(run, **{name: value})
 
 
 async def test_a_look_at_a_task_or_its_log_reads_no_other_task(client: AsyncClient, run: RunId) -> None:
-    with patch.object(queries, "_task", wraps=queries._task) as read:
-        assert (await client.task(run, "last")).needs == ["m"]
-        await client.log_page(run, "last")
+    with patch.object(queries, "_task", wraps=queries._to_task_row) as read:
+        assert (await client.get_task(run, "last")).needs == ["m"]
+        await client.get_log_page(run, "last")
     assert [call.args[0].name for call in read.call_args_list] == ["last", "last"]
 
 
 async def test_commands_page_through_tasks_and_count_groups(settings: Settings, run: RunId) -> None:
-    async def typed(*words: str) -> str:
+    async def typed(*args: str) -> str:
         env = {"WARRENER_GATEWAY": settings.listen_url, "WARRENER_STATE": str(settings.state)}
-        done = await asyncio.to_thread(CliRunner(env=env).invoke, app, words, catch_exceptions=False)
+        done = await asyncio.to_thread(CliRunner(env=env).invoke, app, args, catch_exceptions=False)
         return " ".join(done.output.split())
 
     page = await typed("tasks", run, "--group", "m", "--state", "ready", "--after", "2", "--limit", "1")
@@ -83,18 +83,18 @@ async def test_commands_page_through_tasks_and_count_groups(settings: Settings, 
 @pytest.mark.parametrize("key", ["data/a.csv", "../why", "a/logs", "[/ ?#%"])
 async def test_an_item_is_found_whatever_its_key(client: AsyncClient, store: Store, run: RunId, key: str) -> None:
     name = f"m[{key}]"
-    await store.transact(lambda tx: tx.write(Changes(new_tasks=[task_row(run, 5, name=name, parent=0)])))
-    assert (await client.task(run, name)).name == name
-    assert (await client.why_task(run, name)).task == name
-    assert await client.logs(run, name) == ""
+    await store.transact(lambda tx: tx.write(ChangeSet(new_tasks=[make_task_row(run, 5, name=name, parent=0)])))
+    assert (await client.get_task(run, name)).name == name
+    assert (await client.explain_task(run, name)).task == name
+    assert await client.get_logs(run, name) == ""
 
 
 @pytest.mark.parametrize("output", [{"n": -1}, {"m": 1}, None, 7])
 async def test_the_skip_of_a_question_keeps_the_rules_of_its_fields(
     client: AsyncClient, store: Store, run: RunId, output: Any
 ) -> None:
-    section = '{"fields": {"n": {"type": "integer", "min": 1}}}'
-    question = task_row(run, 5, name="ask", kind="approve", section=section, state=State.DEFERRED)
-    await store.transact(lambda tx: tx.write(Changes(new_tasks=[question])))
-    with pytest.raises(InvalidWorkflow, match="output"):
+    spec = '{"fields": {"n": {"type": "integer", "min": 1}}}'
+    query = make_task_row(run, 5, name="ask", kind="approve", section=spec, state=TaskState.DEFERRED)
+    await store.transact(lambda tx: tx.write(ChangeSet(new_tasks=[query])))
+    with pytest.raises(InvalidWorkflowError, match="output"):
         await client.skip(run, "ask", succeeded=True, output=output)

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from warrener.core.ids import AttemptRef, RunId
 from warrener.targets import local
-from warrener.targets.base import Job, Resources, Seen
-from warrener.targets.cgroups import ControlGroups, find_groups
+from warrener.targets.base import Job, JobActive, JobResources
+from warrener.targets.cgroups import CgroupManager, find_cgroups
 from warrener.targets.local import LocalTarget
 
 NAME = "/warrener/jobs"
@@ -34,28 +34,30 @@ JOBS = {
 }
 
 
-async def run(target: LocalTarget, n: int, script: str, memory_bytes: int, folder: Path) -> dict[str, object]:
+async def run(target: LocalTarget, n: int, script: str, memory_bytes: int, directory: Path) -> dict[str, object]:
     """Run a job to its end."""
     ref = AttemptRef(RunId("0123456789abcdef"), n, 1)
-    job = Job(["/bin/sh", "-c", script], folder, env={"PATH": "/usr/bin:/bin"}, resources=Resources(0.5, memory_bytes))
-    started = await target.start(ref, job, note="")
-    while isinstance(end := (await target.look([started], 60))[ref], Seen):
+    job = Job(
+        ["/bin/sh", "-c", script], directory, env={"PATH": "/usr/bin:/bin"}, resources=JobResources(0.5, memory_bytes)
+    )
+    started = await target.start(ref, job, metadata="")
+    while isinstance(end := (await target.poll([started], 60))[ref], JobActive):
         pass
-    text = b"".join(piece.data for piece in target.recorded(started).read(10_000) if piece.stream == "stdout")
-    await target.forget(started)
+    text = b"".join(piece.data for piece in target.open_output(started).read(10_000) if piece.stream == "stdout")
+    await target.clean_up(started)
     return {**asdict(end), "printed": text.decode()}  # type: ignore[call-overload]
 
 
-async def jobs(groups: ControlGroups, folder: Path) -> dict[str, object]:
+async def run_jobs(groups: CgroupManager, directory: Path) -> dict[str, object]:
     """Run all jobs."""
-    target = LocalTarget(folder / "attempts", groups)
+    target = LocalTarget(directory / "attempts", groups)
     return {
-        name: await run(target, n, script, memory_bytes, folder)
+        name: await run(target, n, script, memory_bytes, directory)
         for n, (name, (script, memory_bytes)) in enumerate(JOBS.items())
     }
 
 
-def delegated() -> str:
+def find_delegated_group() -> str:
     """Be a user whose unit has `Delegate=yes` and `DelegateSubgroup=programs`; return the group that is found."""
     unit = Path("/sys/fs/cgroup/unit")
     (unit / "programs").mkdir(parents=True)
@@ -66,20 +68,20 @@ def delegated() -> str:
             os.chown(one / name, NOBODY, NOBODY)
     Path("/sys/fs/cgroup/cgroup.subtree_control").write_text("+memory +cpu")
     os.setresuid(NOBODY, NOBODY, NOBODY)
-    found = find_groups("")
-    return str(found and found.folders["memory"])
+    found = find_cgroups("")
+    return str(found and found.directories["memory"])
 
 
-def main(version: str, folder: Path) -> None:
+def main(version: str, directory: Path) -> None:
     """Tell everything in one line."""
-    local.START_WITHIN_S = 300.0  # the host of this kernel may be busy
-    groups = find_groups(NAME)
+    local.START_TIMEOUT_S = 300.0  # the host of this kernel may be busy
+    groups = find_cgroups(NAME)
     assert groups is not None
-    told = {"version": groups.version, "jobs": asyncio.run(jobs(groups, folder))}
-    told["left"] = [one.name for one in groups.folders["memory"].iterdir() if one.is_dir()]
+    report = {"version": groups.version, "jobs": asyncio.run(run_jobs(groups, directory))}
+    report["left"] = [one.name for one in groups.directories["memory"].iterdir() if one.is_dir()]
     if version == "2":
-        told["delegated"] = delegated()
-    sys.stdout.write(f"\nTOLD {json.dumps(told)}\n")
+        report["delegated"] = find_delegated_group()
+    sys.stdout.write(f"\nTOLD {json.dumps(report)}\n")
 
 
 if __name__ == "__main__":

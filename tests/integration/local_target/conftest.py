@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.attempts import ENV, end_all
+from tests.support.attempts import ENV, cancel_all
 from warrener.targets.base import Job
 from warrener.targets.local import LocalTarget
 
@@ -15,12 +15,12 @@ from warrener.targets.local import LocalTarget
 @pytest.fixture
 async def target(tmp_path: Path) -> AsyncIterator[LocalTarget]:
     yield LocalTarget(tmp_path / "attempts")
-    await end_all(LocalTarget(tmp_path / "attempts"))
+    await cancel_all(LocalTarget(tmp_path / "attempts"))
 
 
 @pytest.fixture
 def job(tmp_path: Path):
     def make(*argv: str, **fields) -> Job:
-        return Job(argv=argv, folder=tmp_path, env=ENV | fields.pop("env", {}), **fields)
+        return Job(argv=argv, directory=tmp_path, env=ENV | fields.pop("env", {}), **fields)
 
     return make

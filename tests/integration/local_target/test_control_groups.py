@@ -25,33 +25,33 @@ pytestmark = [
 ]
 
 
-async def told_by_guest(version: int) -> dict[str, Any]:
+async def run_cgroup_probe(version: int) -> dict[str, Any]:
     """Boot a kernel, and return what `guest.py` told there."""
-    guest = await asyncio.create_subprocess_exec(
+    cross_site_job = await asyncio.create_subprocess_exec(
         str(KERNEL), "mem=256M", "rootfstype=hostfs", "rootflags=/", "ro", f"init={HERE / 'guest.sh'}",
         "con=null", "con0=null,fd:1", f"GROUPS_VERSION={version}", f"GUEST_PYTHON={sys.executable}",
         f"GUEST_PROGRAM={HERE / 'guest.py'}",
         stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
     )  # fmt: skip
     try:
-        said, _ = await guest.communicate()
+        text, _ = await cross_site_job.communicate()
     finally:
-        if guest.returncode is None:
-            guest.kill()
-    line = next((line for line in said.decode(errors="replace").splitlines() if line.startswith("TOLD ")), None)
-    assert line is not None, said[-3000:].decode(errors="replace")
+        if cross_site_job.returncode is None:
+            cross_site_job.kill()
+    line = next((line for line in text.decode(errors="replace").splitlines() if line.startswith("TOLD ")), None)
+    assert line is not None, text[-3000:].decode(errors="replace")
     found: dict[str, Any] = json.loads(line.removeprefix("TOLD "))
     return found
 
 
 @pytest.mark.parametrize("version", [1, 2])
 async def test_control_groups_hold_jobs_to_their_resources(version: int) -> None:
-    told = await told_by_guest(version)
-    assert told["version"] == version
-    jobs = told["jobs"]
+    reported = await run_cgroup_probe(version)
+    assert reported["version"] == version
+    jobs = reported["jobs"]
     assert jobs["bounded"]["printed"].split()[0] == "50000"  # of 100,000 microseconds: half a core
     assert (jobs["too large"]["exit_code"], jobs["too large"]["out_of_memory"]) == (3, True)
     assert (jobs["killed"]["exit_code"], jobs["killed"]["out_of_memory"]) == (-9, False)
     assert (jobs["forgiven"]["exit_code"], jobs["forgiven"]["out_of_memory"]) == (0, True)
-    assert told["left"] == []
-    assert version == 1 or told["delegated"] == "/sys/fs/cgroup/unit"
+    assert reported["left"] == []
+    assert version == 1 or reported["delegated"] == "/sys/fs/cgroup/unit"

@@ -8,30 +8,30 @@ import pytest
 
 from tests.support.attempts import (
     REF,
-    carrying,
-    command_of,
-    end_of,
+    find_pids_with_env,
+    get_command_pid,
+    get_deadline_s,
     is_lost,
-    mean_to_start,
+    leave_unstarted_attempt,
     output_file,
-    printed,
+    read_output,
+    read_text_or_empty,
     shell,
-    soon,
     start,
-    text_of,
+    wait_for_end,
 )
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef
-from warrener.targets.base import Lost
+from warrener.targets.base import JobLost
 from warrener.targets.local import LocalTarget
 
 
 async def test_a_flood_neither_hangs_nor_fills_anything(target, job):
-    started = await start(target, job("yes", "a flood of words", timeout_s=1.0, keep_bytes=100_000))
-    ended = await end_of(target, started)
-    assert ended.stopped == "timeout"
-    kept = sum(path.stat().st_size for path in target.folder_of(started.ref).iterdir())
-    assert kept < 120_000
+    started = await start(target, job("yes", "a flood of words", timeout_s=1.0, max_log_bytes=100_000))
+    ended = await wait_for_end(target, started)
+    assert ended.stop_reason == "timeout"
+    stored = sum(path.stat().st_size for path in target.get_attempt_dir(started.ref).iterdir())
+    assert stored < 120_000
 
 
 FILES = ("spec", "note", "lease", "stop", "runner", "runner.log", "end.json", "end.json.new", "printed.0",
@@ -55,36 +55,36 @@ class TestWhatAJobDoesToItsFiles:
         script = (
             f'cd "$FOLDER" && for name in {" ".join(FILES)}; do rm -rf $name; {TRAPS[trap]}; done; echo hello; sleep 60'
         )
-        folder = tmp_path / "attempts" / REF.file_name
-        work = job(*shell(script), env={"FOLDER": str(folder)}, timeout_s=1.5, grace_s=0.1)
+        directory = tmp_path / "attempts" / REF.file_name
+        work = job(*shell(script), env={"FOLDER": str(directory)}, timeout_s=1.5, grace_s=0.1)
         started = await start(target, work, lease_s=60)
-        record = target.recorded(started)
+        record = target.open_output(started)
         async with asyncio.timeout(30):
-            waiting = asyncio.create_task(end_of(target, started))
+            waiting = asyncio.create_task(wait_for_end(target, started))
             while not waiting.done():
                 record.read(100_000)
-                await target.extend(started, soon(60))
+                await target.extend(started, get_deadline_s(60))
                 await asyncio.sleep(0.05)
-            assert isinstance(waiting.result(), Lost) or waiting.result().seconds < 15
-            await LocalTarget(tmp_path / "attempts").found()
-            record.skip(1000)
+            assert isinstance(waiting.result(), JobLost) or waiting.result().duration_s < 15
+            await LocalTarget(tmp_path / "attempts").list_jobs()
+            record.skip_to_tail(1000)
             assert sum(len(piece.data) for piece in record.read(100_000)) <= 100_000
-            await target.forget(started)
-        assert carrying(str(output_file(target, started))) == []
+            await target.clean_up(started)
+        assert find_pids_with_env(str(output_file(target, started))) == []
 
     async def test_does_not_lead_its_worker_to_other_files(self, target, job, tmp_path):
         (tmp_path / "secret").write_text("0 0\no\0\0\0\x06canary")
-        folder = tmp_path / "attempts" / REF.file_name
-        script = f"cd {folder}; rm printed.0; ln -s {tmp_path}/secret printed.0; ln -s {tmp_path}/secret stdout"
+        directory = tmp_path / "attempts" / REF.file_name
+        script = f"cd {directory}; rm printed.0; ln -s {tmp_path}/secret printed.0; ln -s {tmp_path}/secret stdout"
         started = await start(target, job(*shell(script)))
-        await end_of(target, started)
-        assert "canary" not in str(await printed(target, started))
-        assert "canary" not in str(await printed(LocalTarget(tmp_path / "attempts"), started))
+        await wait_for_end(target, started)
+        assert "canary" not in str(await read_output(target, started))
+        assert "canary" not in str(await read_output(LocalTarget(tmp_path / "attempts"), started))
 
     async def test_can_be_to_remove_them(self, target, job, tmp_path):
         started = await start(target, job(*shell(f"until rm -rf {tmp_path}/attempts {tmp_path}/out; do :; done")))
-        assert "the runner died" in (await end_of(target, started)).why
-        await target.forget(started)
+        assert "the runner died" in (await wait_for_end(target, started)).reason
+        await target.clean_up(started)
 
 
 class TestDamagedFiles:
@@ -95,66 +95,68 @@ class TestDamagedFiles:
         damaged, _ = await asyncio.gather(
             start(target, job("sleep", "60")), start(target, job("sleep", "60"), ref=other)
         )
-        await until(lambda: command_of(target.folder_of(damaged.ref)))  # by then its runner has read everything
-        (target.folder_of(damaged.ref) / name).unlink()
+        await wait_until(
+            lambda: get_command_pid(target.get_attempt_dir(damaged.ref))
+        )  # by then its runner has read everything
+        (target.get_attempt_dir(damaged.ref) / name).unlink()
         if content is not None:
-            (target.folder_of(damaged.ref) / name).write_bytes(content)
+            (target.get_attempt_dir(damaged.ref) / name).write_bytes(content)
         later = LocalTarget(tmp_path / "attempts")
-        first, second = await later.found()
-        assert (first.ref, second.ref, second.note) == (REF, other, "note")
+        first, second = await later.list_jobs()
+        assert (first.ref, second.ref, second.metadata) == (REF, other, "note")
         assert not await is_lost(later, second)
         assert await is_lost(later, first) == (name == "runner")
         for one in (first, second):
-            await target.end(one, "cancelled")
-            await end_of(target, one)
+            await target.kill(one, "cancelled")
+            await wait_for_end(target, one)
 
     @pytest.mark.parametrize("names", [["runner"], ["runner", "printed.0", "spec", "lease"]])
     async def test_missing_files_do_not_start_the_attempt_again(self, target, job, tmp_path, names):
         work = job(*shell("echo ran >> count; exec sleep 60"))
         started = await start(target, work)
-        await until(lambda: text_of(tmp_path / "count"))
+        await wait_until(lambda: read_text_or_empty(tmp_path / "count"))
         for name in names:
-            (target.folder_of(REF) / name).unlink()
+            (target.get_attempt_dir(REF) / name).unlink()
         later = LocalTarget(tmp_path / "attempts")
         await start(later, work)
-        assert await is_lost(later, started) or (target.folder_of(REF) / "end.json").exists()
-        assert carrying(str(output_file(target, started))) == []
-        assert text_of(tmp_path / "count") == "ran\n"
+        assert await is_lost(later, started) or (target.get_attempt_dir(REF) / "end.json").exists()
+        assert find_pids_with_env(str(output_file(target, started))) == []
+        assert read_text_or_empty(tmp_path / "count") == "ran\n"
 
     @pytest.mark.parametrize("rubbish", [b"\xee\0", b"argv=fals"], ids=["no text", "another command"])
     async def test_of_a_job_that_has_not_begun_are_written_anew(self, target, job, monkeypatch, rubbish):
-        await mean_to_start(target, job("true"), monkeypatch)
-        with (target.folder_of(REF) / "spec").open("r+b") as spec:
+        await leave_unstarted_attempt(target, job("true"), monkeypatch)
+        with (target.get_attempt_dir(REF) / "spec").open("r+b") as spec:
             spec.write(rubbish)
-        ended = await end_of(target, await start(target, job("true")))
+        ended = await wait_for_end(target, await start(target, job("true")))
         assert (ended.exit_code, ended.error) == (0, None)
 
 
 async def test_how_a_job_ended_is_told_though_the_disk_is_full(small_disk, tmp_path, job):
     target, begun, go = LocalTarget(small_disk / "attempts"), tmp_path / "begun", tmp_path / "go"
     started = await start(target, job(*shell(f"touch {begun}; while [ ! -e {go} ]; do sleep 0.02; done; exit 5")))
-    await until(begun.exists)
+    await wait_until(begun.exists)
     with pytest.raises(OSError, match="No space left"):
         (small_disk / "ballast").write_bytes(b"x" * 2_000_000)
     go.touch()
-    ended = await end_of(target, started)
+    ended = await wait_for_end(target, started)
     assert (ended.exit_code, ended.error) == (5, None)
 
 
-NONSENSE = (
+CORRUPT_CONTENTS = (
     '{"exit_code": 1e999, "seconds": 1, "stopped": null, "error": null}',
     '{"exit_code": 0, "seconds": 1e999, "stopped": null, "error": null}',
     '{"exit_code": 0, "seconds": 1, "stopped": {}, "error": [1]}', "[" * 50_000, "[]", "null",
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("end", NONSENSE, ids=lambda end: end[:30])
+@pytest.mark.parametrize("end", CORRUPT_CONTENTS, ids=lambda end: end[:30])
 async def test_an_end_that_no_runner_wrote_is_none(tmp_path, end):
     target = LocalTarget(tmp_path / "attempts")
-    folder = target.folder_of(REF)
-    folder.mkdir(parents=True)
-    (folder / "end.json").write_text(end)
-    (folder / "runner").write_text("99999999999999999999 1 x")
-    (folder / "spec").write_text(end)
-    [left] = await target.found()
-    assert await is_lost(target, left) or isinstance(await end_of(target, left), Lost)
+    directory = target.get_attempt_dir(REF)
+    directory.mkdir(parents=True)
+    (directory / "end.json").write_text(end)
+    (directory / "runner").write_text("99999999999999999999 1 x")
+    (directory / "spec").write_text(end)
+    [left] = await target.list_jobs()
+    assert await is_lost(target, left) or isinstance(await wait_for_end(target, left), JobLost)

@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.attempts import REF, alive, end_of, printed, runner_of, shell, start
-from tests.support.waiting import until
-from warrener.core.errors import TaskFailed
+from tests.support.attempts import REF, get_runner_pid, is_alive, read_output, shell, start, wait_for_end
+from tests.support.waiting import wait_until
+from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.targets import local
 
 NEXT = AttemptRef(REF.run, REF.n, REF.attempt + 1)
 BREAKS = f"""
 import _socket, sys
-sys.path.append({str(local.PROGRAM.parent)!r})
+sys.path.append({str(local.FORK_SERVER_SCRIPT.parent)!r})
 import starter_program
 def main(folder):
     raise ValueError("no such luck")
@@ -32,7 +32,7 @@ def field(pid: int, number: int) -> int:
 
 
 def starter_of(target, started) -> int:
-    return field(runner_of(target, started), 4)
+    return field(get_runner_pid(target, started), 4)
 
 
 class TestStarter:
@@ -40,52 +40,52 @@ class TestStarter:
         first = await start(target, job(*shell("while [ ! -e go ]; do sleep 0.02; done; exit 3")))
         killed = starter_of(target, first)
         os.kill(killed, signal.SIGKILL)
-        await until(lambda: not alive(killed))
+        await wait_until(lambda: not is_alive(killed))
         second = await start(target, job("true"), ref=NEXT)
-        assert (await end_of(target, second)).exit_code == 0
+        assert (await wait_for_end(target, second)).exit_code == 0
         (tmp_path / "go").touch()
-        assert (await end_of(target, first)).exit_code == 3
+        assert (await wait_for_end(target, first)).exit_code == 3
         assert not Path(f"/proc/{killed}").exists()
 
     async def test_that_is_frozen_is_replaced(self, target, job, monkeypatch):
         first = await start(target, job("sleep", "60"))
         os.kill(starter_of(target, first), signal.SIGSTOP)
         with monkeypatch.context() as patch:
-            patch.setattr(local, "START_WITHIN_S", 0.3)
-            with pytest.raises(TaskFailed, match=r"did nothing for 0\.3 s"):
+            patch.setattr(local, "START_TIMEOUT_S", 0.3)
+            with pytest.raises(TaskFailedError, match=r"did nothing for 0\.3 s"):
                 await start(target, job("true"), ref=NEXT)
-        assert "never started" in (await end_of(target, await start(target, job("true"), ref=NEXT))).why
+        assert "never started" in (await wait_for_end(target, await start(target, job("true"), ref=NEXT))).reason
         third = await start(target, job("true"), ref=AttemptRef(REF.run, 7, 1))
-        assert (await end_of(target, third)).exit_code == 0
+        assert (await wait_for_end(target, third)).exit_code == 0
 
     async def test_that_cannot_begin_is_told(self, target, job, tmp_path, monkeypatch):
-        monkeypatch.setattr(local, "PROGRAM", tmp_path / "missing.py")
-        with pytest.raises(TaskFailed, match="no runner could be started"):
+        monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "missing.py")
+        with pytest.raises(TaskFailedError, match="no runner could be started"):
             await start(target, job("true"))
 
     async def test_says_why_a_runner_ended_at_once(self, target, job, tmp_path, monkeypatch):
         (tmp_path / "breaks.py").write_text(BREAKS)
-        monkeypatch.setattr(local, "PROGRAM", tmp_path / "breaks.py")
-        with pytest.raises(TaskFailed, match=r"(?s)ended at once: .*no such luck"):
+        monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "breaks.py")
+        with pytest.raises(TaskFailedError, match=r"(?s)ended at once: .*no such luck"):
             await start(target, job("true"))
 
 
 class TestRunner:
     async def test_has_nothing_of_its_starter(self, target, job):
         started = await start(target, job("sleep", "60"))
-        runner, folder = runner_of(target, started), target.folder_of(started.ref)
-        await until((folder / "printed.0").exists)
+        runner, directory = get_runner_pid(target, started), target.get_attempt_dir(started.ref)
+        await wait_until((directory / "printed.0").exists)
         process = Path(f"/proc/{runner}")
-        assert (field(runner, 6), process.joinpath("cwd").resolve()) == (runner, folder)  # a session of its own
+        assert (field(runner, 6), process.joinpath("cwd").resolve()) == (runner, directory)  # a session of its own
         assert (process / "environ").read_bytes() == b""
-        assert (process / "cmdline").read_bytes().rstrip(b"\0") == b"runner " + os.fsencode(folder)
+        assert (process / "cmdline").read_bytes().rstrip(b"\0") == b"runner " + os.fsencode(directory)
         opened = [str(one.readlink()) for one in (process / "fd").iterdir()]
         assert not [name for name in opened if name.startswith("socket:") or "memfd" in name]
 
     async def test_gives_its_command_clean_signals_and_the_standard_streams_alone(self, target, job):
         script = "grep -E 'Sig(Blk|Ign)' /proc/self/status; ls /proc/self/fd"
         started = await start(target, job(*shell(script)))
-        await end_of(target, started)
-        said = (await printed(target, started))["stdout"].split()
-        assert [int(mask, 16) & 0x7FFFFFFF for mask in said[1:4:2]] == [0, 0]
-        assert said[4:] == ["0", "1", "2", "3"]  # the last one is that of `ls`
+        await wait_for_end(target, started)
+        text = (await read_output(target, started))["stdout"].split()
+        assert [int(mask, 16) & 0x7FFFFFFF for mask in text[1:4:2]] == [0, 0]
+        assert text[4:] == ["0", "1", "2", "3"]  # the last one is that of `ls`

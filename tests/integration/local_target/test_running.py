@@ -8,132 +8,132 @@ from pathlib import Path
 from tests.support.attempts import (
     ENV,
     REF,
-    alive,
-    end_of,
-    mean_to_start,
+    get_deadline_s,
+    get_runner_pid,
+    is_alive,
+    leave_unstarted_attempt,
     output_file,
-    printed,
-    runner_of,
+    read_output,
+    read_text_or_empty,
     shell,
-    soon,
     start,
-    text_of,
+    wait_for_end,
 )
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef
 from warrener.targets import attempt_dir, local
-from warrener.targets.base import Job, Seen
+from warrener.targets.base import Job, JobActive
 from warrener.targets.local import LocalTarget
 
 
 class TestEnds:
     async def test_says_which_command_does_not_exist(self, target, job):
-        ended = await end_of(target, await start(target, job("no-such-command-here")))
+        ended = await wait_for_end(target, await start(target, job("no-such-command-here")))
         assert ended.error == "the command no-such-command-here cannot be started: there is no such file"
 
     async def test_says_which_command_may_not_be_executed(self, target, job, tmp_path):
         (tmp_path / "plain").write_text("hello")
         (tmp_path / "plain").chmod(0o600)
-        ended = await end_of(target, await start(target, job("./plain")))
+        ended = await wait_for_end(target, await start(target, job("./plain")))
         assert "permission denied" in ended.error
 
     async def test_says_that_what_runs_a_script_does_not_exist(self, target, job, tmp_path):
         (tmp_path / "from-windows").write_bytes(b"#!/bin/sh\r\necho hello\r\n")
         (tmp_path / "from-windows").chmod(0o700)
-        ended = await end_of(target, await start(target, job("./from-windows")))
+        ended = await wait_for_end(target, await start(target, job("./from-windows")))
         assert "the file is there, but its interpreter is not" in ended.error
 
     async def test_says_that_the_folder_is_missing(self, target, tmp_path, monkeypatch):
-        work = Job(argv=["true"], folder=tmp_path / "away", env=ENV)
-        await mean_to_start(target, work, monkeypatch)
+        work = Job(argv=["true"], directory=tmp_path / "away", env=ENV)
+        await leave_unstarted_attempt(target, work, monkeypatch)
         (tmp_path / "away").rmdir()
-        ended = await end_of(target, await start(target, work))
+        ended = await wait_for_end(target, await start(target, work))
         assert "away cannot be entered: there is no such file" in ended.error
 
 
-class TestLooks:
+class TestPolling:
     async def test_while_it_is_still_finding_out_how_another_ended(self, target, job, monkeypatch):
         """A job may leave so much behind that clearing it away takes long."""
-        settle, cleared, slow = attempt_dir.settle, threading.Event(), AttemptRef(REF.run, 0, 1)
+        settle, cleared, slow = attempt_dir.resolve_final_state, threading.Event(), AttemptRef(REF.run, 0, 1)
 
-        def settled(folder, process):
-            if folder == target.folder_of(slow):
+        def settled(directory, process):
+            if directory == target.get_attempt_dir(slow):
                 cleared.wait(20)
-            return settle(folder, process)
+            return settle(directory, process)
 
-        monkeypatch.setattr(local.disk, "settle", settled)
+        monkeypatch.setattr(local.disk, "resolve_final_state", settled)
         first, second = await start(target, job("true"), ref=slow), await start(target, job("true"))
-        await until(lambda: not alive(runner_of(target, first)))
-        seen = await target.look([first, second], 60)
+        await wait_until(lambda: not is_alive(get_runner_pid(target, first)))
+        seen = await target.poll([first, second], 60)
         cleared.set()
-        assert (seen[first.ref], seen[second.ref].exit_code) == (Seen("running"), 0)
-        await end_of(target, first)
+        assert (seen[first.ref], seen[second.ref].exit_code) == (JobActive("running"), 0)
+        await wait_for_end(target, first)
 
     async def test_at_one_that_was_only_meant_to_run(self, target, job, monkeypatch):
-        await mean_to_start(target, job("true"), monkeypatch)
-        [found] = await target.found()
-        assert (await target.look([found], 0))[REF].phase == "waiting"
-        assert (await end_of(target, await start(target, job("true")))).exit_code == 0
+        await leave_unstarted_attempt(target, job("true"), monkeypatch)
+        [found] = await target.list_jobs()
+        assert (await target.poll([found], 0))[REF].phase == "waiting"
+        assert (await wait_for_end(target, await start(target, job("true")))).exit_code == 0
 
 
 class TestOnce:
     async def test_an_intent_without_a_runner_can_be_started(self, target, job, tmp_path, monkeypatch):
         work = job(*shell("echo ran >> count"))
-        await mean_to_start(target, work, monkeypatch)
-        (found,) = await LocalTarget(tmp_path / "attempts").found()
+        await leave_unstarted_attempt(target, work, monkeypatch)
+        (found,) = await LocalTarget(tmp_path / "attempts").list_jobs()
         assert found.ref == REF
-        ended = await end_of(target, await start(target, work))
+        ended = await wait_for_end(target, await start(target, work))
         assert ended.exit_code == 0
-        assert text_of(tmp_path / "count") == "ran\n"
+        assert read_text_or_empty(tmp_path / "count") == "ran\n"
 
     async def test_an_attempt_that_was_ended_before_it_started_never_starts(self, target, job, tmp_path, monkeypatch):
         work = job(*shell("echo ran >> count"))
-        await mean_to_start(target, work, monkeypatch)
-        [found] = await target.found()
-        await target.end(found, "cancelled")
-        assert "never started" in (await end_of(target, found)).why
-        assert "never started" in (await end_of(target, await start(target, work))).why
-        assert text_of(tmp_path / "count") == ""
+        await leave_unstarted_attempt(target, work, monkeypatch)
+        [found] = await target.list_jobs()
+        await target.kill(found, "cancelled")
+        assert "never started" in (await wait_for_end(target, found)).reason
+        assert "never started" in (await wait_for_end(target, await start(target, work))).reason
+        assert read_text_or_empty(tmp_path / "count") == ""
 
 
 class TestOutlivesItsWorker:
     async def test_forgetting_removes_everything(self, target, job, tmp_path):
         started = await start(target, job("true"))
-        await end_of(target, started)
-        await target.forget(started)
-        assert await target.found() == []
+        await wait_for_end(target, started)
+        await target.clean_up(started)
+        assert await target.list_jobs() == []
         assert list((tmp_path / "attempts").iterdir()) == []
-        await target.forget(started)
-        await target.extend(started, soon(5))
-        await target.end(started, "cancelled")
+        await target.clean_up(started)
+        await target.extend(started, get_deadline_s(5))
+        await target.kill(started, "cancelled")
 
     async def test_no_zombie_is_left(self, target, job):
         started = await start(target, job("true"))
-        pid = runner_of(target, started)
-        await end_of(target, started)
-        await until(lambda: not Path(f"/proc/{pid}").exists())
+        pid = get_runner_pid(target, started)
+        await wait_for_end(target, started)
+        await wait_until(lambda: not Path(f"/proc/{pid}").exists())
 
 
 class TestSecrets:
     async def test_reach_the_command_and_nothing_else(self, target, job, tmp_path):
         script = 'echo "$PASSWORD" > new; mv new told; while [ ! -e go ]; do sleep 0.02; done'
         started = await start(target, job(*shell(script), secrets={"PASSWORD": "canary-7261"}))
-        await until((tmp_path / "told").exists)
-        assert text_of(tmp_path / "told") == "canary-7261\n"
-        runner = Path(f"/proc/{runner_of(target, started)}")
+        await wait_until((tmp_path / "told").exists)
+        assert read_text_or_empty(tmp_path / "told") == "canary-7261\n"
+        runner = Path(f"/proc/{get_runner_pid(target, started)}")
         assert b"canary" not in (runner / "cmdline").read_bytes() + (runner / "environ").read_bytes()
         (tmp_path / "go").touch()
-        await end_of(target, started)
-        for path in (*target.folder_of(started.ref).iterdir(), *output_file(target, started).parent.iterdir()):
+        await wait_for_end(target, started)
+        for path in (*target.get_attempt_dir(started.ref).iterdir(), *output_file(target, started).parent.iterdir()):
             assert b"canary" not in path.read_bytes(), path
 
     async def test_the_folder_is_closed_to_others(self, target, job):
         started = await start(target, job("true"))
-        await end_of(target, started)
-        assert target.folder_of(started.ref).stat().st_mode & 0o777 == 0o700
+        await wait_for_end(target, started)
+        assert target.get_attempt_dir(started.ref).stat().st_mode & 0o777 == 0o700
 
     async def test_the_command_sees_nothing_of_the_workers_environment(self, target, job, monkeypatch):
         monkeypatch.setenv("WARRENER_BROKER", "amqp://user:canary@host")
         started = await start(target, job("env"))
-        await end_of(target, started)
-        assert "canary" not in str(await printed(target, started))
+        await wait_for_end(target, started)
+        assert "canary" not in str(await read_output(target, started))

@@ -7,79 +7,79 @@ import signal
 from pathlib import Path
 
 from tests.support.attempts import (
-    alive,
-    carrying,
-    command_of,
-    end_of,
+    find_pids_with_env,
+    get_command_pid,
+    get_runner_pid,
+    is_alive,
     is_lost,
     output_file,
     python,
-    runner_of,
+    read_text_or_empty,
     shell,
     start,
-    text_of,
+    wait_for_end,
 )
-from tests.support.waiting import until
-from warrener.targets.base import Lost
+from tests.support.waiting import wait_until
+from warrener.targets.base import JobLost
 from warrener.targets.local import LocalTarget
 
 
 class TestStops:
     async def test_before_the_command_started(self, target, job, tmp_path):
         started = await start(target, job(*shell("echo ran >> count")), lease_s=-1)
-        await end_of(target, started)
+        await wait_for_end(target, started)
         for name in ("runner", "end.json"):
-            (target.folder_of(started.ref) / name).unlink()
-        (target.folder_of(started.ref) / "unstarted").touch()
+            (target.get_attempt_dir(started.ref) / name).unlink()
+        (target.get_attempt_dir(started.ref) / "unstarted").touch()
         target = LocalTarget(tmp_path / "attempts")
-        await target.end(started, "cancelled")
-        assert (await end_of(target, await start(target, job("true")))).stopped == "cancelled"
-        assert text_of(tmp_path / "count") == ""
+        await target.kill(started, "cancelled")
+        assert (await wait_for_end(target, await start(target, job("true")))).stop_reason == "cancelled"
+        assert read_text_or_empty(tmp_path / "count") == ""
 
     async def test_when_the_lease_runs_out_without_any_worker(self, target, job):
         started = await start(target, job("sleep", "60"), lease_s=0.3)
-        await until((target.folder_of(started.ref) / "end.json").exists)
-        assert (await end_of(target, started)).stopped == "lease"
-        assert carrying(str(output_file(target, started))) == []
+        await wait_until((target.get_attempt_dir(started.ref) / "end.json").exists)
+        assert (await wait_for_end(target, started)).stop_reason == "lease"
+        assert find_pids_with_env(str(output_file(target, started))) == []
 
     async def test_does_not_start_what_has_no_lease_any_more(self, target, job, tmp_path):
         started = await start(target, job(*shell("echo ran >> count")), lease_s=-1)
-        assert (await end_of(target, started)).stopped == "lease"
-        assert text_of(tmp_path / "count") == ""
+        assert (await wait_for_end(target, started)).stop_reason == "lease"
+        assert read_text_or_empty(tmp_path / "count") == ""
 
     async def test_kills_what_ignores_sigterm(self, target, job, tmp_path):
         started = await start(target, job(*shell("trap '' TERM; touch set; sleep 60 & wait; sleep 60"), grace_s=0.3))
-        await until((tmp_path / "set").exists)
-        await target.end(started, "cancelled")
-        ended = await end_of(target, started)
-        assert (ended.stopped, ended.exit_code) == ("cancelled", -signal.SIGKILL)
-        assert carrying(str(output_file(target, started))) == []
+        await wait_until((tmp_path / "set").exists)
+        await target.kill(started, "cancelled")
+        ended = await wait_for_end(target, started)
+        assert (ended.stop_reason, ended.exit_code) == ("cancelled", -signal.SIGKILL)
+        assert find_pids_with_env(str(output_file(target, started))) == []
 
     async def test_a_frozen_command(self, target, job):
         started = await start(target, job(*shell("kill -STOP $$; sleep 60"), grace_s=0.5))
-        command = await until(lambda: command_of(target.folder_of(started.ref)))
-        await until(lambda: Path(f"/proc/{command}/stat").read_text().rpartition(")")[2].split()[0] == "T")
-        await target.end(started, "cancelled")
-        assert (await end_of(target, started)).stopped == "cancelled"
+        command = await wait_until(lambda: get_command_pid(target.get_attempt_dir(started.ref)))
+        await wait_until(lambda: Path(f"/proc/{command}/stat").read_text().rpartition(")")[2].split()[0] == "T")
+        await target.kill(started, "cancelled")
+        assert (await wait_for_end(target, started)).stop_reason == "cancelled"
 
     async def test_a_runner_that_its_job_has_frozen(self, target, job):
         started = await start(target, job(*shell("kill -STOP $PPID; sleep 60"), grace_s=0.5))
-        await until(lambda: state_of_runner(target, started) == "T")
-        await target.end(started, "cancelled")
-        assert (await end_of(target, started)).stopped == "cancelled"
+        await wait_until(lambda: state_of_runner(target, started) == "T")
+        await target.kill(started, "cancelled")
+        assert (await wait_for_end(target, started)).stop_reason == "cancelled"
 
     async def test_a_runner_that_its_job_freezes_again_and_again(self, target, job, monkeypatch):
-        monkeypatch.setattr("warrener.targets.local.END_WITHIN_S", 1.0)
+        monkeypatch.setattr("warrener.targets.local.STOP_TIMEOUT_S", 1.0)
         script = "trap '' TERM; while :; do kill -STOP $PPID; done"
         started = await start(target, job(*shell(script), grace_s=60))
-        await until(lambda: state_of_runner(target, started) == "T")
-        await target.end(started, "cancelled")
-        assert "the runner died" in (await end_of(target, started)).why
-        assert carrying(str(output_file(target, started))) == []
+        await wait_until(lambda: state_of_runner(target, started) == "T")
+        await target.kill(started, "cancelled")
+        assert "the runner died" in (await wait_for_end(target, started)).reason
+        assert find_pids_with_env(str(output_file(target, started))) == []
 
 
 def state_of_runner(target, started):
-    runner = int(text_of(target.folder_of(started.ref) / "runner").split()[0])
+    runner = int(read_text_or_empty(target.get_attempt_dir(started.ref) / "runner").split()[0])
     return Path(f"/proc/{runner}/stat").read_text().rpartition(")")[2].split()[0]
 
 
@@ -120,59 +120,61 @@ while time.monotonic() < end:
 
 class TestNothingIsLeft:
     async def test_of_a_daemon_when_the_command_ends(self, target, job, tmp_path):
-        ended = await end_of(target, await start(target, job(*python(DAEMON))))
+        ended = await wait_for_end(target, await start(target, job(*python(DAEMON))))
         assert ended.exit_code == 0
-        assert not alive(int(text_of(tmp_path / "daemon")))
+        assert not is_alive(int(read_text_or_empty(tmp_path / "daemon")))
 
     async def test_of_a_daemon_when_the_job_is_stopped(self, target, job, tmp_path):
         started = await start(target, job(*python(DAEMON + "\ntime.sleep(60)"), grace_s=0.2))
-        daemon = int(await until(lambda: text_of(tmp_path / "daemon")))
-        await target.end(started, "cancelled")
-        await end_of(target, started)
-        assert not alive(daemon)
+        daemon = int(await wait_until(lambda: read_text_or_empty(tmp_path / "daemon")))
+        await target.kill(started, "cancelled")
+        await wait_for_end(target, started)
+        assert not is_alive(daemon)
 
     async def test_of_a_storm_of_forks(self, target, job, tmp_path):
         started = await start(target, job(*python(STORM), grace_s=0.1))
-        await until(lambda: (tmp_path / "storm").exists() or (target.folder_of(started.ref) / "end.json").exists())
-        await target.end(started, "cancelled")
-        ended = await end_of(target, started)
+        await wait_until(
+            lambda: (tmp_path / "storm").exists() or (target.get_attempt_dir(started.ref) / "end.json").exists()
+        )
+        await target.kill(started, "cancelled")
+        ended = await wait_for_end(target, started)
         assert ended.error is None
-        assert carrying(str(output_file(target, started))) == []
+        assert find_pids_with_env(str(output_file(target, started))) == []
 
     async def test_when_the_runner_is_killed(self, target, job, tmp_path):
         script = "setsid sleep 300 & sleep 300 & echo $$ > pid; mv pid shell; wait"
         started = await start(target, job(*shell(script)))
-        await until((tmp_path / "shell").exists)
-        os.kill(runner_of(target, started), signal.SIGKILL)
-        ended = await end_of(target, started)
-        assert "the runner died" in ended.why
-        assert carrying(str(output_file(target, started))) == []
+        await wait_until((tmp_path / "shell").exists)
+        os.kill(get_runner_pid(target, started), signal.SIGKILL)
+        ended = await wait_for_end(target, started)
+        assert "the runner died" in ended.reason
+        assert find_pids_with_env(str(output_file(target, started))) == []
 
     async def test_of_a_process_with_a_new_session_and_an_empty_environment(self, target, job, tmp_path):
         escapes = "setsid env -i /bin/sh -c 'echo $$ > pid; exec /bin/sleep 300' &"
         started = await start(target, job(*shell(f"{escapes} until [ -s pid ]; do sleep 0.01; done; kill -9 $PPID")))
-        assert isinstance(await end_of(target, started), Lost)
-        assert not alive(int(text_of(tmp_path / "pid")))
+        assert isinstance(await wait_for_end(target, started), JobLost)
+        assert not is_alive(int(read_text_or_empty(tmp_path / "pid")))
 
     async def test_of_a_job_that_is_lost(self, target, job, tmp_path):
         started = await start(target, job(*shell("setsid sleep 300 & touch there; wait")))
-        await until((tmp_path / "there").exists)
+        await wait_until((tmp_path / "there").exists)
         assert not await is_lost(target, started)
-        os.kill(runner_of(target, started), signal.SIGKILL)
-        assert isinstance(await end_of(target, started), Lost)
-        assert carrying(str(output_file(target, started))) == []
+        os.kill(get_runner_pid(target, started), signal.SIGKILL)
+        assert isinstance(await wait_for_end(target, started), JobLost)
+        assert find_pids_with_env(str(output_file(target, started))) == []
 
     async def test_of_the_command_when_the_runner_is_killed_and_nobody_waits(self, target, job, tmp_path):
         started = await start(target, job("sleep", "300"))
-        command = await until(lambda: command_of(target.folder_of(started.ref)))
-        os.kill(runner_of(target, started), signal.SIGKILL)
-        await until(lambda: not alive(command))
-        assert "the runner died" in (await end_of(target, started)).why
+        command = await wait_until(lambda: get_command_pid(target.get_attempt_dir(started.ref)))
+        os.kill(get_runner_pid(target, started), signal.SIGKILL)
+        await wait_until(lambda: not is_alive(command))
+        assert "the runner died" in (await wait_for_end(target, started)).reason
 
     async def test_when_the_runner_is_told_to_end_by_somebody_else(self, target, job):
         started = await start(target, job("sleep", "300"))
-        await until(lambda: command_of(target.folder_of(started.ref)))
-        os.kill(runner_of(target, started), signal.SIGTERM)
-        ended = await end_of(target, started)
+        await wait_until(lambda: get_command_pid(target.get_attempt_dir(started.ref)))
+        os.kill(get_runner_pid(target, started), signal.SIGTERM)
+        ended = await wait_for_end(target, started)
         assert "another program than its worker" in ended.error
-        assert ended.stopped is None
+        assert ended.stop_reason is None

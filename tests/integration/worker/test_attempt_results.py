@@ -5,45 +5,53 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from tests.support.worker_harness import SITE, Life, Scripted, an_owner, for_ever, granted, virtual
-from warrener.core.errors import Cause, TaskFailed
+from tests.support.worker_harness import (
+    SITE,
+    ScriptedExecutor,
+    WorkerHarness,
+    dispatch_and_grant,
+    run_forever,
+    start_fake_scheduler,
+    virtual_time,
+)
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.core.kinds import Kind
-from warrener.messages.reports import Outcome
+from warrener.core.kinds import TaskKind
+from warrener.messages.reports import AttemptOutcome
 from warrener.worker.executor import Assignment
 
 
-@virtual
+@virtual_time
 async def test_a_stop_ends_the_work_as_its_reason_says() -> None:
-    owner, performer = await an_owner(), Scripted()
-    performer.acts = {0: for_ever, 1: for_ever}
-    async with Life(owner, performer, SITE):
-        one, two = await granted(owner, 0), await granted(owner, 1)
-        await performer.until(lambda: len(performer.begun) == 2)
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions = {0: run_forever, 1: run_forever}
+    async with WorkerHarness(owner, executor, SITE):
+        one, two = await dispatch_and_grant(owner, 0), await dispatch_and_grant(owner, 1)
+        await executor.wait_until(lambda: len(executor.started) == 2)
         await owner.stop(one.claims[0], "not yours")
         await owner.stop(two.claims[0], "cancelled")
-        report = await owner.report()
-        assert (report.n, report.outcome) == (1, Outcome.CANCELLED)
-        await performer.until(lambda: len(performer.forgotten) == 1)
-    assert dict(performer.stopped) == {one.claims[0].ref: "not yours", two.claims[0].ref: "cancelled"}
+        report = await owner.next_report()
+        assert (report.n, report.outcome) == (1, AttemptOutcome.CANCELLED)
+        await executor.wait_until(lambda: len(executor.forgotten) == 1)
+    assert dict(executor.stopped) == {one.claims[0].ref: "not yours", two.claims[0].ref: "cancelled"}
 
 
-@virtual
+@virtual_time
 async def test_a_stop_that_comes_with_the_grant_is_heeded() -> None:
-    owner, performer = await an_owner(), Scripted()
-    performer.acts[0] = for_ever
-    async with Life(owner, performer, SITE):
-        await owner.order(owner.make())
-        claims = await owner.claims()
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = run_forever
+    async with WorkerHarness(owner, executor, SITE):
+        await owner.send_dispatches(owner.make_dispatch())
+        claims = await owner.next_claims()
         await owner.stop(claims.claims[0], "cancelled")
         await owner.grant(claims)
-        assert (await owner.report()).outcome is Outcome.CANCELLED
-    assert not performer.begun
+        assert (await owner.next_report()).outcome is AttemptOutcome.CANCELLED
+    assert not executor.started
 
 
-@virtual
+@virtual_time
 async def test_success_before_the_kill_is_success() -> None:
-    owner, performer = await an_owner(), Scripted()
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
 
     async def finishes_anyway(_assignment: Assignment) -> str:
         try:
@@ -52,21 +60,21 @@ async def test_success_before_the_kill_is_success() -> None:
             return "done"
         raise AssertionError
 
-    performer.acts[0] = finishes_anyway
-    async with Life(owner, performer, SITE):
-        claims = await granted(owner)
-        await performer.until(lambda: bool(performer.begun))
+    executor.actions[0] = finishes_anyway
+    async with WorkerHarness(owner, executor, SITE):
+        claims = await dispatch_and_grant(owner)
+        await executor.wait_until(lambda: bool(executor.started))
         await owner.stop(claims.claims[0], "cancelled")
-        report = await owner.report()
-        assert (report.outcome, report.output) == (Outcome.SUCCEEDED, "done")
+        report = await owner.next_report()
+        assert (report.outcome, report.output) == (AttemptOutcome.SUCCEEDED, "done")
 
 
-@virtual
+@virtual_time
 async def test_whatever_a_performer_raises_is_a_report() -> None:
-    owner, performer = await an_owner(), Scripted(Kind.STAGE)
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.STAGE)
 
     async def fail(_assignment: Assignment) -> None:
-        raise TaskFailed(Cause.STAGE, "no such\0file", exit_code=3)
+        raise TaskFailedError(FailureCause.STAGE, "no such\0file", exit_code=3)
 
     async def break_down(_assignment: Assignment) -> None:
         raise ZeroDivisionError("by zero")
@@ -77,21 +85,27 @@ async def test_whatever_a_performer_raises_is_a_report() -> None:
     async def cancel_itself(_assignment: Assignment) -> None:
         raise asyncio.CancelledError
 
-    performer.acts = {
+    executor.actions = {
         0: fail, 1: break_down, 2: lambda _: output({1, 2}), 3: lambda _: output("x" * 70_000),
-        4: lambda _: output({"nan": float("nan")}), 5: for_ever, 6: cancel_itself,
+        4: lambda _: output({"nan": float("nan")}), 5: run_forever, 6: cancel_itself,
     }  # fmt: skip
-    async with Life(owner, performer, SITE, slots=7):
+    async with WorkerHarness(owner, executor, SITE, slots=7):
         for n in range(7):
-            order = owner.make(n, kind=Kind.STAGE, timeout_s=3.0)
-            await owner.order(order, lane="stage")
-            await owner.grant(await owner.claims())
+            dispatch = owner.make_dispatch(n, kind=TaskKind.STAGE, timeout_s=3.0)
+            await owner.send_dispatches(dispatch, task_queue="stage")
+            await owner.grant(await owner.next_claims())
         reports = {}
         while len(reports) < 7:
-            reports |= {report.n: report for report in (await owner.reports()).reports}
+            reports |= {report.n: report for report in (await owner.next_reports()).reports}
     assert [reports[n].cause for n in range(7)] == [
-        Cause.STAGE, Cause.ERROR, Cause.ERROR, Cause.ERROR, Cause.ERROR, Cause.TIMEOUT, Cause.ERROR,
-    ]  # fmt: skip
+        FailureCause.STAGE,
+        FailureCause.ERROR,
+        FailureCause.ERROR,
+        FailureCause.ERROR,
+        FailureCause.ERROR,
+        FailureCause.TIMEOUT,
+        FailureCause.ERROR,
+    ]
     assert "\0" not in reports[0].message
     assert reports[0].exit_code == 3
     assert "ZeroDivisionError: by zero" in reports[1].message
@@ -101,24 +115,24 @@ async def test_whatever_a_performer_raises_is_a_report() -> None:
     assert "timeout of 3 s" in reports[5].message
 
 
-@virtual
+@virtual_time
 async def test_an_attempt_whose_files_go_slowly_holds_up_no_other_report() -> None:
-    owner, performer = await an_owner(), Scripted()
-    gone, forget = asyncio.Event(), performer.forget
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    gone, forget = asyncio.Event(), executor.clean_up
 
     async def forget_slowly(ref: AttemptRef) -> None:
         if ref.n == 0:
             await gone.wait()
         await forget(ref)
 
-    performer.forget = forget_slowly  # type: ignore[method-assign]
-    async with Life(owner, performer, SITE):
+    executor.clean_up = forget_slowly  # type: ignore[method-assign]
+    async with WorkerHarness(owner, executor, SITE):
         for n in range(2):
-            await granted(owner, n)
+            await dispatch_and_grant(owner, n)
             async with asyncio.timeout(1):  # before anything is sent again
-                report = await owner.report()
+                report = await owner.next_report()
             assert report.n == n
-            await owner.receive(report)
+            await owner.send_receipts(report)
             await asyncio.sleep(0.1)
         gone.set()
-        await performer.until(lambda: len(performer.forgotten) == 2)
+        await executor.wait_until(lambda: len(executor.forgotten) == 2)

@@ -5,107 +5,116 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from tests.support.worker_harness import SITE, Life, Scripted, an_owner, for_ever, granted, now_s, virtual
+from tests.support.worker_harness import (
+    SITE,
+    ScriptedExecutor,
+    WorkerHarness,
+    dispatch_and_grant,
+    now_s,
+    run_forever,
+    start_fake_scheduler,
+    virtual_time,
+)
 from warrener.broker.base import Delivery
-from warrener.core.kinds import Kind
+from warrener.core.kinds import TaskKind
 from warrener.messages import topology
-from warrener.messages.reports import Claims
+from warrener.messages.reports import ClaimBatch
 
 
-@virtual
+@virtual_time
 async def test_a_forged_or_unreadable_order_is_parked_and_never_run() -> None:
-    owner, performer = await an_owner(), Scripted()
-    await owner.broker.declare([topology.PARKED_QUEUE])
-    parked = await owner.broker.subscribe([topology.PARKED_QUEUE], prefetch=10)
-    async with Life(owner, performer, SITE):
-        await owner.order(owner.make(), signature="00" * 64)
-        await owner.order(owner.make(), signature="")
-        await owner.order(owner.make(kind=Kind.ENV))
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    await owner.broker.declare([topology.DEAD_LETTER_QUEUE])
+    dead_letters = await owner.broker.subscribe([topology.DEAD_LETTER_QUEUE], prefetch=10)
+    async with WorkerHarness(owner, executor, SITE):
+        await owner.send_dispatches(owner.make_dispatch(), signature="00" * 64)
+        await owner.send_dispatches(owner.make_dispatch(), signature="")
+        await owner.send_dispatches(owner.make_dispatch(kind=TaskKind.ENV))
         found = []
         while len(found) < 3:
-            found += await parked.take(10)
-    assert not performer.begun
-    assert owner.nothing(Claims)
+            found += await dead_letters.receive(10)
+    assert not executor.started
+    assert owner.has_no_message(ClaimBatch)
     assert [delivery.headers["origin_routing_key"] for delivery in found] == ["job"] * 3
     assert "no scheduler of this deployment signed" in found[0].headers["reason"]
     assert {delivery.headers["origin_kind"] for delivery in found} == {"orders/1"}
-    assert not len(owner.queue("orders.job"))
+    assert not len(owner.get_queue("orders.job"))
 
 
-@virtual
+@virtual_time
 async def test_a_full_worker_leaves_orders_to_others() -> None:
-    owner, performer = await an_owner(), Scripted()
-    performer.acts = {0: for_ever, 1: for_ever}
-    async with Life(owner, performer, SITE):
-        ones = [await granted(owner, 0), await granted(owner, 1)]
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions = {0: run_forever, 1: run_forever}
+    async with WorkerHarness(owner, executor, SITE):
+        ones = [await dispatch_and_grant(owner, 0), await dispatch_and_grant(owner, 1)]
         for n in (2, 3, 4):
-            await owner.order(owner.make(n))
+            await owner.send_dispatches(owner.make_dispatch(n))
         await asyncio.sleep(0.2)
-        other = await owner.broker.subscribe([topology.orders("job")], prefetch=10)
-        assert len(await other.take(10)) == 3
+        other = await owner.broker.subscribe([topology.get_dispatch_queue("job")], prefetch=10)
+        assert len(await other.receive(10)) == 3
         await other.close()
-        assert owner.nothing(Claims)
+        assert owner.has_no_message(ClaimBatch)
         await owner.stop(ones[0].claims[0], "not yours")
-        claims = await owner.claims()
+        claims = await owner.next_claims()
         assert claims.claims[0].n == 2
 
 
-@virtual
+@virtual_time
 async def test_a_heavy_order_waits_for_enough_slots_and_takes_them() -> None:
-    owner, performer = await an_owner(), Scripted()
-    performer.acts = {0: for_ever, 1: for_ever}
-    async with Life(owner, performer, SITE, slots=4):
-        await granted(owner, 0, weight=3)
-        assert (await owner.heartbeat(lambda beat: bool(beat.attempts))).free == 1
-        await owner.order(owner.make(1, weight=9))
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions = {0: run_forever, 1: run_forever}
+    async with WorkerHarness(owner, executor, SITE, slots=4):
+        await dispatch_and_grant(owner, 0, weight=3)
+        assert (await owner.next_heartbeat(lambda beat: bool(beat.attempts))).free == 1
+        await owner.send_dispatches(owner.make_dispatch(1, weight=9))
         await asyncio.sleep(1)
-        assert owner.nothing(Claims)
+        assert owner.has_no_message(ClaimBatch)
 
 
-@virtual
+@virtual_time
 async def test_a_heavy_order_goes_back_seldom_and_comes_as_soon_as_it_fits() -> None:
-    owner, performer = await an_owner(), Scripted()
-    performer.acts[0] = for_ever
-    async with Life(owner, performer, SITE, slots=4) as life:
-        ones = await granted(owner, 0, weight=3)
-        await performer.until(lambda: bool(performer.begun))
-        returns = counted_returns(life)
-        await owner.order(owner.make(1, weight=4))
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = run_forever
+    async with WorkerHarness(owner, executor, SITE, slots=4) as instance:
+        ones = await dispatch_and_grant(owner, 0, weight=3)
+        await executor.wait_until(lambda: bool(executor.started))
+        returns = counted_returns(instance)
+        await owner.send_dispatches(owner.make_dispatch(1, weight=4))
         await asyncio.sleep(22)
         assert 1 <= len(returns) <= 5
         await owner.stop(ones.claims[0], "not yours")
         freed_s = now_s()
-        assert [claim.n for claim in (await owner.claims()).claims] == [1]
+        assert [claim.n for claim in (await owner.next_claims()).claims] == [1]
         assert now_s() == freed_s
 
 
-@virtual
+@virtual_time
 async def test_what_is_light_is_taken_once_another_worker_has_the_heavy_order() -> None:
-    owner, performer = await an_owner(), Scripted()
-    performer.acts[0] = for_ever
-    async with Life(owner, performer, SITE, slots=4):
-        await granted(owner, 0, weight=3)
-        await owner.order(owner.make(1, weight=4))
-        await owner.order(owner.make(2))
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = run_forever
+    async with WorkerHarness(owner, executor, SITE, slots=4):
+        await dispatch_and_grant(owner, 0, weight=3)
+        await owner.send_dispatches(owner.make_dispatch(1, weight=4))
+        await owner.send_dispatches(owner.make_dispatch(2))
         await asyncio.sleep(1)
-        other = await owner.broker.subscribe([topology.orders("job")], prefetch=10)
-        [heavy] = await other.take(1)
-        await other.settle([heavy])
+        other = await owner.broker.subscribe([topology.get_dispatch_queue("job")], prefetch=10)
+        [heavy] = await other.receive(1)
+        await other.ack([heavy])
         await other.close()
         async with asyncio.timeout(10):
-            assert [claim.n for claim in (await owner.claims()).claims] == [2]
+            assert [claim.n for claim in (await owner.next_claims()).claims] == [2]
 
 
-def counted_returns(life: Life) -> list[int]:
+def counted_returns(instance: WorkerHarness) -> list[int]:
     """Note how many deliveries this worker gives back, each time that it does."""
-    subscription, returns = life.service._intake._subscription, list[int]()
+    subscription, returns = instance.service._consumer._subscription, list[int]()
     assert subscription is not None
-    give_back = subscription.give_back
+    give_back = subscription.requeue
 
     async def noted(deliveries: Iterable[Delivery]) -> None:
         some = list(deliveries)
         returns.append(len(some))
         await give_back(some)
 
-    subscription.give_back = noted  # type: ignore[method-assign]
+    subscription.requeue = noted  # type: ignore[method-assign]
     return returns

@@ -6,122 +6,132 @@ import asyncio
 import functools
 from contextlib import suppress
 
-from tests.support.worker_harness import SITE, Life, LoopClock, Scripted, an_owner, for_ever, granted, now_s, virtual
-from warrener.messages.reports import Outcome, Reports
-from warrener.messages.usage import Progress
-from warrener.scheduling.progress import reach
+from tests.support.worker_harness import (
+    SITE,
+    LoopClock,
+    ScriptedExecutor,
+    WorkerHarness,
+    dispatch_and_grant,
+    now_s,
+    run_forever,
+    start_fake_scheduler,
+    virtual_time,
+)
+from warrener.messages.reports import AttemptOutcome, ReportBatch
+from warrener.messages.usage import ProgressReport
+from warrener.scheduling.progress import update_progress
 from warrener.worker.executor import Assignment
 
 
-@virtual
+@virtual_time
 async def test_heartbeats_list_what_is_held_and_their_answers_extend_the_leases() -> None:
-    owner, performer = await an_owner(), Scripted()
-    performer.acts[0] = for_ever
-    async with Life(owner, performer, SITE):
-        claims = await granted(owner)
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = run_forever
+    async with WorkerHarness(owner, executor, SITE):
+        claims = await dispatch_and_grant(owner)
         while now_s() < 100:
-            beat = await owner.heartbeat(lambda beat: bool(beat.attempts))
-            assert beat.attempts[0].token == owner.token(claims.claims[0])
+            beat = await owner.next_heartbeat(lambda beat: bool(beat.attempts))
+            assert beat.attempts[0].token == owner.make_token(claims.claims[0])
             assert beat.free == 1
             sent_s = now_s()
             await owner.extend(beat)
-            await performer.until(functools.partial(_extended, performer, sent_s + 30))
-        assert not performer.stopped
+            await executor.wait_until(functools.partial(_extended, executor, sent_s + 30))
+        assert not executor.stopped
         await owner.stop(claims.claims[0], "cancelled")
-        assert (await owner.report()).outcome is Outcome.CANCELLED
+        assert (await owner.next_report()).outcome is AttemptOutcome.CANCELLED
 
 
-@virtual
+@virtual_time
 async def test_heartbeats_and_the_report_say_how_far_the_work_is() -> None:
-    owner, performer, over = await an_owner(), Scripted(), asyncio.Event()
+    owner, executor, over = await start_fake_scheduler(), ScriptedExecutor(), asyncio.Event()
 
     async def half(assignment: Assignment) -> None:
-        assignment.progress = reach(None, 0.5, "half", 0.0)
+        assignment.progress = update_progress(None, 0.5, "half", 0.0)
         await over.wait()
 
-    performer.acts[0] = half
-    async with Life(owner, performer, SITE):
-        await granted(owner)
-        beat = await owner.heartbeat(lambda beat: any(held.progress for held in beat.attempts))
-        assert beat.attempts[0].progress == Progress(share=0.5, words="half")
+    executor.actions[0] = half
+    async with WorkerHarness(owner, executor, SITE):
+        await dispatch_and_grant(owner)
+        beat = await owner.next_heartbeat(lambda beat: any(held.progress for held in beat.attempts))
+        assert beat.attempts[0].progress == ProgressReport(share=0.5, words="half")
         over.set()
-        assert (await owner.report()).progress == Progress(share=0.5, words="half")
+        assert (await owner.next_report()).progress == ProgressReport(share=0.5, words="half")
 
 
-def _extended(performer: Scripted, until_s: float) -> bool:
-    return until_s in performer.extensions
+def _extended(executor: ScriptedExecutor, until_s: float) -> bool:
+    return until_s in executor.extensions
 
 
-@virtual
+@virtual_time
 async def test_without_extension_the_work_stops_before_its_lease_ends_and_nothing_is_reported() -> None:
-    owner, performer = await an_owner(), Scripted()
-    performer.acts[0] = for_ever
-    async with Life(owner, performer, SITE):
-        claims = await granted(owner)
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = run_forever
+    async with WorkerHarness(owner, executor, SITE):
+        claims = await dispatch_and_grant(owner)
         began_s = now_s()
-        await performer.until(lambda: bool(performer.forgotten))
-        assert performer.stopped == [(claims.claims[0].ref, "not yours")]
+        await executor.wait_until(lambda: bool(executor.forgotten))
+        assert executor.stopped == [(claims.claims[0].ref, "not yours")]
         assert 24 <= now_s() - began_s <= 25.1
-        await owner.heartbeat(lambda beat: bool(beat.attempts))
-        beat = await owner.heartbeat(lambda beat: not beat.attempts)
+        await owner.next_heartbeat(lambda beat: bool(beat.attempts))
+        beat = await owner.next_heartbeat(lambda beat: not beat.attempts)
         assert beat.free == 2
-    assert owner.nothing(Reports)
+    assert owner.has_no_message(ReportBatch)
 
 
-@virtual
+@virtual_time
 async def test_the_lease_also_runs_while_the_host_sleeps() -> None:
-    owner, performer, clock = await an_owner(), Scripted(), LoopClock()
-    performer.acts[0] = for_ever
-    async with Life(owner, performer, SITE, clock=clock):
-        await granted(owner)
-        await performer.until(lambda: bool(performer.begun))
+    owner, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
+    executor.actions[0] = run_forever
+    async with WorkerHarness(owner, executor, SITE, clock=clock):
+        await dispatch_and_grant(owner)
+        await executor.wait_until(lambda: bool(executor.started))
         clock.ahead_s = 3600
         woken_s = now_s()
-        await performer.until(lambda: bool(performer.stopped) or bool(performer.forgotten))
+        await executor.wait_until(lambda: bool(executor.stopped) or bool(executor.forgotten))
         assert now_s() - woken_s <= 1.1
 
 
-@virtual
+@virtual_time
 async def test_what_had_ended_well_while_the_host_slept_is_reported() -> None:
-    owner, performer, clock = await an_owner(), Scripted(), LoopClock()
+    owner, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
 
     async def ends_unheard(_assignment: Assignment) -> str:
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
         return "done"
 
-    performer.acts[0] = ends_unheard
-    async with Life(owner, performer, SITE, clock=clock):
-        await granted(owner)
-        await performer.until(lambda: bool(performer.begun))
+    executor.actions[0] = ends_unheard
+    async with WorkerHarness(owner, executor, SITE, clock=clock):
+        await dispatch_and_grant(owner)
+        await executor.wait_until(lambda: bool(executor.started))
         clock.ahead_s = 3600
-        assert (await owner.report()).output == "done"
+        assert (await owner.next_report()).output == "done"
 
 
-@virtual
+@virtual_time
 async def test_work_that_no_copy_follows_runs_on_without_a_lease() -> None:
-    owner, performer = await an_owner(), Scripted()
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     gate = asyncio.Event()
 
     async def wait(_assignment: Assignment) -> str:
         await gate.wait()
         return "done"
 
-    performer.acts[0] = wait
-    async with Life(owner, performer, SITE):
-        await granted(owner, on_lost="hold")
+    executor.actions[0] = wait
+    async with WorkerHarness(owner, executor, SITE):
+        await dispatch_and_grant(owner, on_lost="hold")
         await asyncio.sleep(100)
         gate.set()
-        assert (await owner.report()).output == "done"
+        assert (await owner.next_report()).output == "done"
 
 
-@virtual
+@virtual_time
 async def test_a_rollcall_is_answered_at_once() -> None:
-    owner, performer = await an_owner(), Scripted()
-    async with Life(owner, performer, SITE, load=lambda: 0.5):
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    async with WorkerHarness(owner, executor, SITE, load=lambda: 0.5):
         asked_s = now_s()
-        await owner.call_roll()
-        beat = await owner.heartbeat()
+        await owner.request_heartbeats()
+        beat = await owner.next_heartbeat()
         assert now_s() == asked_s
         assert (beat.worker, beat.state, beat.slots, beat.free, beat.load) == ("w1", "up", 2, 2, 0.5)
-    assert (await owner.heartbeat(lambda beat: beat.state == "leaving")).boot == beat.boot
+    assert (await owner.next_heartbeat(lambda beat: beat.state == "leaving")).boot == beat.boot

@@ -9,111 +9,113 @@ import pytest
 
 from tests.support.worker_harness import (
     SITE,
-    Life,
-    Owner,
-    Scripted,
-    an_owner,
-    for_ever,
-    granted,
-    in_virtual_time,
+    FakeScheduler,
+    ScriptedExecutor,
+    WorkerHarness,
+    dispatch_and_grant,
     now_s,
-    virtual,
+    run_forever,
+    run_in_virtual_time,
+    start_fake_scheduler,
+    virtual_time,
 )
-from warrener.core.ids import BootId
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
-from warrener.messages.reports import Reports
+from warrener.core.ids import InstanceId
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
+from warrener.messages.reports import ReportBatch
 from warrener.runtime import crash_points
 from warrener.worker.executor import Assignment
-from warrener.worker.persistence.spool import FolderSpool, MemorySpool
+from warrener.worker.persistence.spool import DirectorySpool, MemorySpool
 
 
-@virtual
+@virtual_time
 async def test_a_new_life_sends_the_spool_again_under_the_old_boot() -> None:
-    owner, performer, spool = await an_owner(), Scripted(), MemorySpool()
-    life = Life(owner, performer, SITE, spool=spool)
-    await life.__aenter__()
-    await granted(owner)
-    first = await owner.reports()
-    await life.kill()
+    owner, executor, spool = await start_fake_scheduler(), ScriptedExecutor(), MemorySpool()
+    instance = WorkerHarness(owner, executor, SITE, spool=spool)
+    await instance.__aenter__()
+    await dispatch_and_grant(owner)
+    first = await owner.next_reports()
+    await instance.kill()
     assert spool.entries
-    async with Life(owner, performer, SITE, spool=spool) as second:
-        again = await owner.reports()
+    async with WorkerHarness(owner, executor, SITE, spool=spool) as second:
+        again = await owner.next_reports()
         assert again == first
-        assert again.boot != second.service.who.boot
-        assert (await owner.heartbeat(lambda beat: bool(beat.attempts))).attempts[0].token == first.reports[0].token
-        await owner.receive(first.reports[0], boot=first.boot)  # whatever life it is meant for
-        await performer.until(lambda: performer.forgotten == [first.reports[0].ref])
+        assert again.boot != second.service.identity.instance_id
+        assert (await owner.next_heartbeat(lambda beat: bool(beat.attempts))).attempts[0].token == first.reports[
+            0
+        ].token
+        await owner.send_receipts(first.reports[0], instance_id=first.boot)  # whatever life it is meant for
+        await executor.wait_until(lambda: executor.forgotten == [first.reports[0].ref])
     assert not spool.entries
-    assert len(performer.begun) == 1
+    assert len(executor.started) == 1
 
 
-@virtual
+@virtual_time
 async def test_a_new_life_takes_back_what_an_earlier_one_left() -> None:
-    owner, performer = await an_owner(), Scripted()
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     gate = asyncio.Event()
 
     async def wait(_assignment: Assignment) -> str:
         await gate.wait()
         return "joined"
 
-    order = owner.make()
-    token = owner.token(order, "old")
-    performer.acts[0] = wait
-    performer.left = [Assignment(order, SITE, token, BootId("old"), now_s() - 5, lambda *_: None)]
-    async with Life(owner, performer, SITE):
-        await owner.call_roll()
-        beat = await owner.heartbeat()
+    dispatch = owner.make_dispatch()
+    token = owner.make_token(dispatch, "old")
+    executor.actions[0] = wait
+    executor.recoverable = [Assignment(dispatch, SITE, token, InstanceId("old"), now_s() - 5, lambda *_: None)]
+    async with WorkerHarness(owner, executor, SITE):
+        await owner.request_heartbeats()
+        beat = await owner.next_heartbeat()
         assert (beat.attempts[0].token, beat.free) == (token, 1)
         await owner.extend(beat)
         await asyncio.sleep(20)  # longer than the old lease, and than the time given to join
         gate.set()
-        reports = await owner.reports()
+        reports = await owner.next_reports()
         assert (reports.boot, reports.reports[0].token, reports.reports[0].output) == ("old", token, "joined")
 
 
-@virtual
+@virtual_time
 async def test_a_job_is_left_to_its_runner_when_its_worker_stops() -> None:
-    owner, performer = await an_owner(), Scripted()
-    performer.acts[0] = for_ever
-    async with Life(owner, performer, SITE):
-        claims = await granted(owner)
-        await performer.until(lambda: bool(performer.begun))
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = run_forever
+    async with WorkerHarness(owner, executor, SITE):
+        claims = await dispatch_and_grant(owner)
+        await executor.wait_until(lambda: bool(executor.started))
         stopped_s = now_s()
-    assert performer.stopped == [(claims.claims[0].ref, None)]
+    assert executor.stopped == [(claims.claims[0].ref, None)]
     assert now_s() == stopped_s
-    leaving = await owner.heartbeat(lambda beat: beat.state == "leaving")
+    leaving = await owner.next_heartbeat(lambda beat: beat.state == "leaving")
     assert [held.n for held in leaving.attempts] == [0]
 
 
-@virtual
+@virtual_time
 async def test_other_work_may_finish_within_the_grace_and_is_reported() -> None:
-    owner, performer = await an_owner(), Scripted(Kind.ENV)
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.ENV)
 
     async def wait(_assignment: Assignment) -> str:
         await asyncio.sleep(3)
         return "built"
 
-    performer.acts = {0: wait, 1: for_ever}
-    async with Life(owner, performer, SITE, slots=2):
+    executor.actions = {0: wait, 1: run_forever}
+    async with WorkerHarness(owner, executor, SITE, slots=2):
         for n in (0, 1):
-            await owner.order(owner.make(n, kind=Kind.ENV), lane="env")
-            await owner.grant(await owner.claims())
-        await performer.until(lambda: len(performer.begun) == 2)
-        await owner.order(owner.make(2, kind=Kind.ENV), lane="env")
-    assert (await owner.report()).output == "built"
-    assert performer.stopped[0][1] is None
+            await owner.send_dispatches(owner.make_dispatch(n, kind=TaskKind.ENV), task_queue="env")
+            await owner.grant(await owner.next_claims())
+        await executor.wait_until(lambda: len(executor.started) == 2)
+        await owner.send_dispatches(owner.make_dispatch(2, kind=TaskKind.ENV), task_queue="env")
+    assert (await owner.next_report()).output == "built"
+    assert executor.stopped[0][1] is None
     assert now_s() < 6
-    assert len(owner.queue("orders.env")) == 1
+    assert len(owner.get_queue("orders.env")) == 1
 
 
-@virtual
+@virtual_time
 async def test_an_order_in_question_goes_back_when_the_worker_stops() -> None:
-    owner, performer = await an_owner(), Scripted()
-    async with Life(owner, performer, SITE):
-        await owner.order(owner.make())
-        await owner.claims()
-    assert len(owner.queue("orders.job")) == 1
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    async with WorkerHarness(owner, executor, SITE):
+        await owner.send_dispatches(owner.make_dispatch())
+        await owner.next_claims()
+    assert len(owner.get_queue("orders.job")) == 1
 
 
 _OF_JOBS = ("worker.filled", "worker.started", "worker.moved-output")
@@ -126,70 +128,72 @@ def test_a_worker_that_dies_anywhere_loses_no_finished_attempt(point: str) -> No
     """Each attempt ends in one report of its grant, or its order is still there, or its lease will run out."""
 
     async def main() -> None:
-        owner, spool = await an_owner(), MemorySpool()
-        performer = Scripted(Kind.CALL)
+        owner, spool = await start_fake_scheduler(), MemorySpool()
+        executor = ScriptedExecutor(TaskKind.CALL)
         crashed = asyncio.Event()
 
         def die() -> None:
-            life.cut_off()
+            instance.disconnect()
             crashed.set()
             raise SystemError("killed")
 
-        life = Life(owner, performer, SITE, spool=spool)
-        await life.__aenter__()
+        instance = WorkerHarness(owner, executor, SITE, spool=spool)
+        await instance.__aenter__()
         crash_points.arm(point, die)
-        once = owner.make(0, kind=Kind.CALL)
-        await owner.order(once, lane="call.app")
-        await owner.order(owner.make(1, kind=Kind.CALL, app="app"), lane="call.app", claim=False)
-        await owner.order(owner.make(2, kind=Kind.CALL), lane="call.app", signature="")
+        once = owner.make_dispatch(0, kind=TaskKind.CALL)
+        await owner.send_dispatches(once, task_queue="call.app")
+        await owner.send_dispatches(
+            owner.make_dispatch(1, kind=TaskKind.CALL, app="app"), task_queue="call.app", claim=False
+        )
+        await owner.send_dispatches(owner.make_dispatch(2, kind=TaskKind.CALL), task_queue="call.app", signature="")
         replies = asyncio.create_task(_reply(owner))
         await crashed.wait()
         crash_points.arm(None)
-        await life.kill()
-        async with Life(owner, performer, SITE, spool=spool):
+        await instance.kill()
+        async with WorkerHarness(owner, executor, SITE, spool=spool):
             await asyncio.sleep(40)
         assert not spool.entries
-        assert not len(owner.queue("orders.call.app"))
-        assert len(owner.queue("parked")) in (1, 2)
+        assert not len(owner.get_queue("orders.call.app"))
+        assert len(owner.get_queue("parked")) in (1, 2)
         replies.cancel()
         done = {report.n for reports in _reports(owner) for report in reports.reports}
         # Granted and not finished: the scheduler's sweep places it anew; everything else was reported.
         lost = {"worker.granted": 0, "worker.settled-order": 0, "worker.performed": 0}.get(point)
         assert done | {lost} >= {0, 1}
 
-    def _reports(owner: Owner) -> list[Reports]:
-        return kept
+    def _reports(owner: FakeScheduler) -> list[ReportBatch]:
+        return stored
 
-    kept: list[Reports] = []
+    stored: list[ReportBatch] = []
 
-    async def _reply(owner: Owner) -> None:
+    async def _reply(owner: FakeScheduler) -> None:
         async def grants() -> None:
             while True:
-                await owner.grant(await owner.claims())
+                await owner.grant(await owner.next_claims())
 
         async def receipts() -> None:
             while True:
-                reports = await owner.reports()
-                kept.append(reports)
-                await owner.receive(*reports.reports)
+                reports = await owner.next_reports()
+                stored.append(reports)
+                await owner.send_receipts(*reports.reports)
 
         await asyncio.gather(grants(), receipts())
 
     try:
-        in_virtual_time(main)
+        run_in_virtual_time(main)
     finally:
         crash_points.arm(None)
 
 
 async def test_a_claimed_attempt_leaves_a_file_until_its_receipt(tmp_path: Path) -> None:
-    owner, performer = await an_owner(), Scripted()
-    site = Site("s1", tmp_path)
-    folder = site.spool("w1")  # type: ignore[arg-type]
-    async with Life(owner, performer, site, spool=FolderSpool(folder)):
-        await granted(owner)
-        report = await owner.report()
-        assert [path.name for path in folder.glob("*.json")] == [f"{report.run}-0-1.json"]
-        await owner.receive(report)
-        await performer.until(lambda: bool(performer.forgotten))
-        assert not list(folder.glob("*.json"))
+    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    site = SiteLayout("s1", tmp_path)
+    directory = site.get_spool_dir("w1")  # type: ignore[arg-type]
+    async with WorkerHarness(owner, executor, site, spool=DirectorySpool(directory)):
+        await dispatch_and_grant(owner)
+        report = await owner.next_report()
+        assert [path.name for path in directory.glob("*.json")] == [f"{report.run}-0-1.json"]
+        await owner.send_receipts(report)
+        await executor.wait_until(lambda: bool(executor.forgotten))
+        assert not list(directory.glob("*.json"))
     await owner.close()

@@ -7,12 +7,12 @@ import sqlite3
 from collections import Counter
 from typing import Any
 
-from tests.simulation.events.producers import OUTCOMES, RAW, SILENCE_S, WATCHER
+from tests.simulation.events.producers import DEBOUNCE_S, OUTCOMES, RAW, SUBSCRIPTION_TOPIC
 from tests.simulation.loop import SimLoop
-from tests.simulation.store import BEGIN
-from warrener.core.task_states import FINAL
+from tests.simulation.store import START_TIME
+from warrener.core.task_states import FINAL_TASK_STATES
 
-_CLOCKS_APART_S = 6
+_MAX_CLOCK_SKEW_S = 6
 _MET = {
     "data": "versions v WHERE v.topic || '/' || v.partition = 'data:default/' || (conditions ->> '$[0].dataset[0]')",
     "event": "entries e WHERE e.topic = 'event:default/bell' AND e.key = conditions ->> '$[0].key'",
@@ -20,7 +20,7 @@ _MET = {
     "turn at the cache": """journal WHERE name LIKE '%/cache'
         AND conditions ->> '$[0].key' NOT IN (SELECT key FROM results WHERE output IS NULL)""",
 }
-_NEVER = {
+_FORBIDDEN_ROWS = {
     **{f"{table} are left": table for table in ("memos", "wakeups", "interests", "loans", "gatherings")},
     "a wait is open": "waits WHERE is_open",
     "a key has a leader": "results WHERE output IS NULL",
@@ -32,7 +32,7 @@ _NEVER = {
     "the newest announcement has no run": """uptakes WHERE run IS NULL
         AND offset = (SELECT max(offset) FROM versions WHERE topic LIKE '%made' AND partition = '0')""",
     "a debounce has not waited for the silence": f"""uptakes u JOIN runs r ON r.id = u.run
-        WHERE r.workflow = 'calm' AND r.accepted_at < u.at + {SILENCE_S}e6""",
+        WHERE r.workflow = 'calm' AND r.accepted_at < u.at + {DEBOUNCE_S}e6""",
     "a debounce has dropped the last announcement": """uptakes WHERE outcome = 'superseded'
         AND offset = (SELECT max(offset) FROM versions WHERE topic LIKE '%drafts')""",
     "a run has taken a retracted version": """reads r JOIN versions v USING (offset)
@@ -41,7 +41,7 @@ _NEVER = {
     "a triggered run has no announcement": """runs WHERE workflow IN ('each', 'batch', 'latest', 'calm')
         AND id NOT IN (SELECT run FROM uptakes WHERE run NOT NULL)""",
 }
-_QUESTIONS = "SELECT ticket, coalesce(progress ->> '$[0].counted', conditions ->> '$[0].counted') FROM waits"
+_CACHE_LOOKUPS = "SELECT ticket, coalesce(progress ->> '$[0].counted', conditions ->> '$[0].counted') FROM waits"
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
     UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL"""
 _PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
@@ -49,65 +49,75 @@ _PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
     WHERE json_valid(section) AND section -> '$.data.produces' NOT NULL AND r.key NOT LIKE '%rescued'"""
 
 
-class DataChecks:
+class EventInvariantChecker:
     """Judges each commit, and the end."""
 
     def __init__(self, connection: sqlite3.Connection, loop: SimLoop, reopened: set[str]) -> None:
         self._connection, self._loop, self._reopened = connection, loop, reopened
-        self._questions: dict[str, str | None] = {}
+        self._cache_lookups: dict[str, str | None] = {}
         self._ended: set[tuple[str, int | None, str]] = set()
         self._ends = Counter[tuple[str, int | None, str]]()
 
-    def committed(self) -> None:
+    def check_commit(self) -> None:
         """See that no wait sleeps although it is met; note the ends, and the questions to the cache."""
-        soon = (BEGIN.timestamp() + self._loop.now_s + _CLOCKS_APART_S) * 1e6
+        soon = (START_TIME.timestamp() + self._loop.now_s + _MAX_CLOCK_SKEW_S) * 1e6
         asleep = "SELECT name FROM waits WHERE is_open AND coalesce(due_at > ?, 1)"
         for what, rows in _MET.items():
-            for (name,) in self._all(f"{asleep} AND EXISTS (SELECT 1 FROM {rows})", soon):
+            for (name,) in self._query(f"{asleep} AND EXISTS (SELECT 1 FROM {rows})", soon):
                 self._loop.violate(f"the wait {name} sleeps, and its {what} has come")
-        self._questions.update(self._all(_QUESTIONS))
-        before, self._ended = self._ended, {*self._all(_ENDS)}
+        self._cache_lookups.update(self._query(_CACHE_LOOKUPS))
+        before, self._ended = self._ended, {*self._query(_ENDS)}
         self._ends.update(self._ended - before)
 
-    def faults(self) -> list[str]:
+    def list_violations(self) -> list[str]:
         """Say what is wrong, or not done yet."""
-        found = [f"{says}: {rows[0]}" for says, its in _NEVER.items() if (rows := self._all(f"SELECT * FROM {its}"))]
-        found += [f"{what}: {has}, not {wanted}" for what, (has, wanted) in self._sums().items() if has != wanted]
-        for run, task, has_succeeded, versions in self._all(_PRODUCERS):
+        found = [
+            f"{description}: {rows[0]}"
+            for description, its in _FORBIDDEN_ROWS.items()
+            if (rows := self._query(f"SELECT * FROM {its}"))
+        ]
+        found += [
+            f"{what}: {has}, not {wanted}"
+            for what, (has, wanted) in self._get_actual_and_expected().items()
+            if has != wanted
+        ]
+        for run, task, has_succeeded, versions in self._query(_PRODUCERS):
             if versions != has_succeeded and run not in self._reopened:
                 found.append(f"{run}/{task} has announced {versions} versions")
-        return found + self._faults_of_watcher()
+        return found + self._check_subscription()
 
-    def _sums(self) -> dict[str, tuple[object, object]]:
+    def _get_actual_and_expected(self) -> dict[str, tuple[object, object]]:
         """Return pairs of what there is, and what there should be."""
-        counted = Counter(filter(None, self._questions.values()))
+        counted = Counter(filter(None, self._cache_lookups.values()))
         outcomes = "SELECT outcome FROM uptakes WHERE consumer = 'source:/' || ?"
         return {
-            "outcomes of events": ({source: self._sorted(outcomes, source) for source in OUTCOMES}, OUTCOMES),
-            "signals": (self._sorted("SELECT key FROM entries WHERE topic LIKE '%/bell'"), ["0", "1"]),
-            "versions of raw": (self._sorted("SELECT partition FROM versions WHERE topic LIKE '%/raw'"), RAW),
-            "runs of each": (len(self._all("SELECT id FROM runs WHERE workflow = 'each'")), len(RAW)),
+            "outcomes of events": ({source: self._query_sorted(outcomes, source) for source in OUTCOMES}, OUTCOMES),
+            "signals": (self._query_sorted("SELECT key FROM entries WHERE topic LIKE '%/bell'"), ["0", "1"]),
+            "versions of raw": (self._query_sorted("SELECT partition FROM versions WHERE topic LIKE '%/raw'"), RAW),
+            "runs of each": (len(self._query("SELECT id FROM runs WHERE workflow = 'each'")), len(RAW)),
             "asked, returned, waited, executed": (
-                self._all("SELECT total(asked), total(returned), total(waited), total(executed) FROM tallies")[0],
+                self._query("SELECT total(asked), total(returned), total(waited), total(executed) FROM tallies")[0],
                 (counted.total(), counted["returned"], counted["waited"], counted["executed"]),
             ),
         }
 
-    def _faults_of_watcher(self) -> list[str]:
-        bodies = self._sorted("SELECT body FROM entries WHERE topic = ?", WATCHER)
+    def _check_subscription(self) -> list[str]:
+        bodies = self._query_sorted("SELECT body FROM entries WHERE topic = ?", SUBSCRIPTION_TOPIC)
         events = [json.loads(line) for body in bodies for line in body.split("\n")]
-        told = Counter((one["run"], one.get("n"), one["state"]) for one in events if one["state"] in FINAL)
-        found = [f"the subscription misses {end}" for end in self._ends - told]
+        reported = Counter(
+            (one["run"], one.get("n"), one["state"]) for one in events if one["state"] in FINAL_TASK_STATES
+        )
+        found = [f"the subscription misses {end}" for end in self._ends - reported]
         # A task that is reopened may end again within one commit.
-        found += [f"the subscription repeats {end}" for end in told - self._ends if end[0] not in self._reopened]
+        found += [f"the subscription repeats {end}" for end in reported - self._ends if end[0] not in self._reopened]
         versions = sorted(one["offset"] for one in events if one["about"] == "data")
         retractions = "SELECT offset FROM versions WHERE state = 'retracted'"
-        if versions != self._sorted(f"SELECT offset FROM versions UNION ALL {retractions}"):
+        if versions != self._query_sorted(f"SELECT offset FROM versions UNION ALL {retractions}"):
             found.append(f"the subscription has the versions {versions}, and the store others")
         return found
 
-    def _all(self, query: str, *values: Any) -> list[Any]:
+    def _query(self, query: str, *values: Any) -> list[Any]:
         return self._connection.execute(query, values).fetchall()
 
-    def _sorted(self, query: str, *values: Any) -> list[Any]:
-        return sorted(one for (one,) in self._all(query, *values))
+    def _query_sorted(self, query: str, *values: Any) -> list[Any]:
+        return sorted(one for (one,) in self._query(query, *values))

@@ -9,38 +9,38 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from tests.simulation.store import BEGIN
+from tests.simulation.store import START_TIME
 from warrener.api.data import (
-    AnnouncementsAsked,
-    CallbackAsked,
-    DeadLettersAsked,
-    InvalidationAsked,
-    RetractionAsked,
-    SourcesAsked,
-    SubscriptionAsked,
+    AnnouncementBatchRequest,
+    ApplySourcesRequest,
+    CallbackRequest,
+    ConsumerActionRequest,
+    InvalidateCacheRequest,
+    RetractionRequest,
+    SubscriptionRequest,
 )
-from warrener.core.errors import Unavailable
-from warrener.core.json_utils import compact
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.schedules import DeployedRow, home_shard
+from warrener.core.errors import UnavailableError
+from warrener.core.json_utils import dump_json
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.schedules import DeploymentRow, get_schedule_shard
 from warrener.events.graph import link_workflow
-from warrener.events.journal import turn_at
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
-from warrener.workflow.spec.triggers import checked_sources
-from warrener_services.gateway.context import Gateway
+from warrener.events.journal import open_journal
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.spec.triggers import parse_sources
+from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import callbacks, consumers, ingestion, subscriptions
 from warrener_services.gateway.routes import cache, datasets, events
 
-WATCHER = "watch:default/all"
+SUBSCRIPTION_TOPIC = "watch:default/all"
 _CALL = {"call": {"function": "app.f"}}
-SILENCE_S = 20
+DEBOUNCE_S = 20
 _DEFERS = {"call": {"function": "app.f", "args": {"token": "{{ defer_token }}"}}, "defer": {"timeout": "1d"}}
 _TRIGGERS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "each": ({"datasets": ["raw/*"]}, {**_CALL, "produces": ["made/0"]}),
     "batch": ({"datasets": ["raw/*"], "consume": "batch", "batch": {"max": 2, "wait": "9s"}}, _CALL),
     "latest": ({"datasets": ["made/0"], "consume": "latest"}, _CALL),
-    "calm": ({"datasets": ["drafts/*"], "debounce": {"wait": SILENCE_S, "max_wait": "1h"}}, _DEFERS),
+    "calm": ({"datasets": ["drafts/*"], "debounce": {"wait": DEBOUNCE_S, "max_wait": "1h"}}, _DEFERS),
 }
 _SOURCES = {
     "feed": {"filter": "event.n >= 0", "key": "event.n", "map": {"announce": "raw/{{ event.n }}"}},
@@ -54,63 +54,68 @@ RAW = ["0", "1", "2"]
 
 def set_up(tx: Transaction, shards: int) -> None:
     """Deploy the triggers, apply the sources, and subscribe to all events."""
-    with turn_at(tx, BEGIN) as journal:
+    with open_journal(tx, START_TIME) as journal:
         for name, (on, task) in _TRIGGERS.items():
-            one = Definition.parse({"workflow": name, "on": on, "tasks": {"t0": task}})
-            version = DeployedRow(f"default/{name}", 1, one.digest, None, BEGIN, "tester", "tester", BEGIN)
-            tx.write(Changes(definitions=[definition_row(one, BEGIN)]))
-            tx.schedules.deploy(version, home_shard(version.schedule, shards))
+            one = WorkflowDefinition.parse({"workflow": name, "on": on, "tasks": {"t0": task}})
+            version = DeploymentRow(f"default/{name}", 1, one.digest, None, START_TIME, "tester", "tester", START_TIME)
+            tx.write(ChangeSet(definitions=[build_definition_row(one, START_TIME)]))
+            tx.schedules.deploy(version, get_schedule_shard(version.schedule, shards))
             link_workflow(journal, version, one.definition)
-        asked = SourcesAsked(file={"sources": _SOURCES}, by="tester")
-        consumers.apply(journal, checked_sources(asked.file), asked)
-        subscriptions.subscribe(journal, "default", WATCHER, SubscriptionAsked())
+        request = ApplySourcesRequest(file={"sources": _SOURCES}, by="tester")
+        consumers.apply_sources(journal, parse_sources(request.file), request)
+        subscriptions.subscribe(journal, "default", SUBSCRIPTION_TOPIC, SubscriptionRequest())
 
 
-async def feed(gateway: Gateway, rng: Random) -> None:
+async def send_events(gateway: GatewayContext, rng: Random) -> None:
     """Send events, announce, retract, pause a trigger and empty the cache."""
 
     async def in_turn(*requests: Callable[[], Awaitable[object]]) -> None:
         for request in requests:
             await asyncio.sleep(rng.uniform(0, 50))
-            await _insist(request)
+            await _retry_until_available(request)
 
     def announce(path: str) -> Callable[[], Awaitable[object]]:
-        asked = AnnouncementsAsked(announcements=[{"dataset": path, "key": path}], by="tester")
-        return partial(datasets.announce, asked, "default", gateway)
+        announcements = AnnouncementBatchRequest(announcements=[{"dataset": path, "key": path}], by="tester")
+        return partial(datasets.announce, announcements, "default", gateway)
 
-    retract = partial(datasets.retract, RetractionAsked(dataset="drafts/2", by="tester"), "default", gateway)
-    steer = partial(events.steer_consumer, "trigger", rng.choice([*_TRIGGERS]), project="default", gateway=gateway)
+    retract = partial(datasets.retract, RetractionRequest(dataset="drafts/2", by="tester"), "default", gateway)
+    steer = partial(events.control_consumer, "trigger", rng.choice([*_TRIGGERS]), project="default", gateway=gateway)
     await asyncio.gather(
         *(
-            in_turn(*[partial(ingestion.store, gateway, source, [_event(place, n)])] * rng.choice((1, 2)))
+            in_turn(*[partial(ingestion.store_events, gateway, source, [_make_event(place, n)])] * rng.choice((1, 2)))
             for source, numbers in EVENTS.items()
             for place, n in enumerate(numbers)
         ),
         *(in_turn(announce(path)) for path in ("raw/2", "drafts/0", "drafts/1")),
         in_turn(announce("drafts/2"), retract),
-        in_turn(*(partial(steer, what, DeadLettersAsked(by="tester")) for what in ("pause", "resume"))),
-        in_turn(*[partial(cache.invalidate, InvalidationAsked(older_than_s=0), "default", gateway)] * rng.randrange(3)),
+        in_turn(*(partial(steer, what, ConsumerActionRequest(by="tester")) for what in ("pause", "resume"))),
+        in_turn(
+            *[partial(cache.invalidate_cache, InvalidateCacheRequest(older_than_s=0), "default", gateway)]
+            * rng.randrange(3)
+        ),
     )
 
 
-async def complete(gateway: Gateway, rng: Random, tokens: list[str]) -> None:
+async def complete_deferred_tasks(gateway: GatewayContext, rng: Random, tokens: list[str]) -> None:
     """Answer each deferred task with its token, sometimes before its report; a second answer must not count."""
     while True:
         await asyncio.sleep(rng.uniform(0, 4))
         while tokens:
             token = tokens.pop(0)
             for output in (token, "a second answer"):
-                await _insist(partial(callbacks.answer, gateway, token, CallbackAsked(output=output)))
+                await _retry_until_available(
+                    partial(callbacks.handle_callback, gateway, token, CallbackRequest(output=output))
+                )
 
 
-async def _insist(request: Callable[[], Awaitable[object]]) -> None:
+async def _retry_until_available(request: Callable[[], Awaitable[object]]) -> None:
     """Repeat a request until it is answered."""
     while True:
-        with suppress(Unavailable):
+        with suppress(UnavailableError):
             await request()
             return
         await asyncio.sleep(1)
 
 
-def _event(place: int, n: int | None) -> ingestion.RawEvent:
-    return ingestion.RawEvent(b"no JSON" if n is None else compact({"n": n}).encode(), str(place), {})
+def _make_event(index: int, n: int | None) -> ingestion.RawEvent:
+    return ingestion.RawEvent(b"no JSON" if n is None else dump_json({"n": n}).encode(), str(index), {})

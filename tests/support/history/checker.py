@@ -19,8 +19,8 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Any
 
-from tests.support.history.log import Line, read
-from tests.support.history.report import Verdict
+from tests.support.history.log import HistoryEntry, read_entries
+from tests.support.history.report import CampaignReport
 
 _POISON = 3
 """How many attempts a task must have had to be poison."""
@@ -28,95 +28,95 @@ _POISON = 3
 FINAL = frozenset({"succeeded", "failed", "cancelled", "expired", "upstream_failed", "skipped"})
 
 
-def check(path: Path) -> Verdict:
+def check_history(path: Path) -> CampaignReport:
     """Read a history and judge it."""
-    judge = _Judge()
-    for line in read(path):
-        judge.hear(line)
-    judge.conclude()
-    return judge.verdict
+    checker = _HistoryChecker()
+    for entry in read_entries(path):
+        checker.handle_entry(entry)
+    checker.conclude()
+    return checker.verdict
 
 
-class _Judge:
+class _HistoryChecker:
     def __init__(self) -> None:
-        self.verdict = Verdict()
+        self.verdict = CampaignReport()
         self._expected: dict[str, list[str]] = {}
         self._runs: dict[str, set[str]] = defaultdict(set)
         self._starts: Counter[tuple[str, str, str, int]] = Counter()
-        self._stored: dict[str, Line] = {}
-        self._heard: dict[str, set[str]] = defaultdict(set)
+        self._stored: dict[str, HistoryEntry] = {}
+        self._reported_states: dict[str, set[str]] = defaultdict(set)
         self._ends: dict[str, str] = {}
         self._began: dict[tuple[str, str, int], float] = {}
         self._ended: dict[tuple[str, str, int], tuple[str, float]] = {}
-        self._again: dict[str, list[float]] = defaultdict(list)
-        self._single = self._by_events = False
+        self._restarts: dict[str, list[float]] = defaultdict(list)
+        self._forbids_retries = self._by_events = False
         self._over = False
         self._first_s: float | None = None
 
-    def hear(self, line: Line) -> None:
+    def handle_entry(self, entry: HistoryEntry) -> None:
         if self._first_s is None:
-            self._first_s = line["at"]
-        heed = getattr(self, f"_on_{line['what']}", None)
-        if heed is not None:  # faults and mails are for people
-            heed(line)
+            self._first_s = entry["at"]
+        handler = getattr(self, f"_on_{entry['what']}", None)
+        if handler is not None:  # faults and mails are for people
+            handler(entry)
 
-    def _on_campaign(self, line: Line) -> None:
-        self.verdict.campaign, self.verdict.seed = line["name"], line["seed"]
-        self._single = line.get("single", False)
-        self._by_events = line.get("witness") == "events"
+    def _on_campaign(self, entry: HistoryEntry) -> None:
+        self.verdict.campaign, self.verdict.seed = entry["name"], entry["seed"]
+        self._forbids_retries = entry.get("single", False)
+        self._by_events = entry.get("witness") == "events"
 
-    def _on_submitted(self, line: Line) -> None:
-        self._expected[line["key"]] = line["expected"]
+    def _on_submitted(self, entry: HistoryEntry) -> None:
+        self._expected[entry["key"]] = entry["expected"]
 
-    def _on_accepted(self, line: Line) -> None:
-        self._runs[line["key"]].add(line["run"])
+    def _on_accepted(self, entry: HistoryEntry) -> None:
+        self._runs[entry["key"]].add(entry["run"])
 
-    def _on_start(self, line: Line) -> None:
-        self._starts[line["kind"], line["run"], line["task"], line["attempt"]] += 1
-        self._began.setdefault((line["run"], line["task"], line["attempt"]), line["at"])
+    def _on_start(self, entry: HistoryEntry) -> None:
+        self._starts[entry["kind"], entry["run"], entry["task"], entry["attempt"]] += 1
+        self._began.setdefault((entry["run"], entry["task"], entry["attempt"]), entry["at"])
 
-    def _on_end(self, line: Line) -> None:
-        self._ended[line["run"], line["task"], line["attempt"]] = line["host"], line["at"]
+    def _on_end(self, entry: HistoryEntry) -> None:
+        self._ended[entry["run"], entry["task"], entry["attempt"]] = entry["host"], entry["at"]
 
-    def _on_again(self, line: Line) -> None:
-        self._again[line["host"]].append(line["at"])
+    def _on_again(self, entry: HistoryEntry) -> None:
+        self._restarts[entry["host"]].append(entry["at"])
 
-    def _on_heard(self, line: Line) -> None:
-        self._heard[line["key"]].add(line["state"])
+    def _on_heard(self, entry: HistoryEntry) -> None:
+        self._reported_states[entry["key"]].add(entry["state"])
 
-    def _on_over(self, line: Line) -> None:
-        self.verdict.trials += line.get("trials", 1)
+    def _on_over(self, entry: HistoryEntry) -> None:
+        self.verdict.trials += entry.get("trials", 1)
 
-    def _on_counted(self, line: Line) -> None:
-        self.verdict.counts.update(line["names"])
+    def _on_counted(self, entry: HistoryEntry) -> None:
+        self.verdict.counts.update(entry["names"])
 
-    def _on_wrong(self, line: Line) -> None:
-        self.verdict.found[line.get("kind", "unexpected")].append(line["text"])
+    def _on_wrong(self, entry: HistoryEntry) -> None:
+        self.verdict.violations[entry.get("kind", "unexpected")].append(entry["text"])
 
-    def _on_stored(self, line: Line) -> None:
-        self._stored[line["run"]] = line
+    def _on_stored(self, entry: HistoryEntry) -> None:
+        self._stored[entry["run"]] = entry
 
-    def _on_strays(self, line: Line) -> None:
-        self.verdict.strays = line["count"]
+    def _on_strays(self, entry: HistoryEntry) -> None:
+        self.verdict.stale_reports = entry["count"]
 
-    def _on_ended(self, line: Line) -> None:
+    def _on_ended(self, entry: HistoryEntry) -> None:
         self._over = True
-        self.verdict.seconds = line["at"] - (self._first_s or 0.0)
+        self.verdict.seconds = entry["at"] - (self._first_s or 0.0)
 
-    def _on_figure(self, line: Line) -> None:
-        name, value, limit = line["name"], line["value"], line.get("limit")
-        about = f"{name} of {line.get('target', '?')}"
+    def _on_figure(self, entry: HistoryEntry) -> None:
+        name, value, limit = entry["name"], entry["value"], entry.get("limit")
+        about = f"{name} of {entry.get('target', '?')}"
         if limit is not None:
             self.verdict.limits[name] = limit
         if value is None:
-            self.verdict.found["late"].append(f"{about}: never seen")
+            self.verdict.violations["late"].append(f"{about}: never seen")
             return
-        self.verdict.figures[name].append(value)
+        self.verdict.metrics[name].append(value)
         if limit is not None and value > limit:
-            self.verdict.found["late"].append(f"{about}: {value:g}, at most {limit:g}")
+            self.verdict.violations["late"].append(f"{about}: {value:g}, at most {limit:g}")
 
     def conclude(self) -> None:
-        found = self.verdict.found
+        found = self.verdict.violations
         if not self._over:
             found["unexpected"].append("the history has no end: the campaign was stopped, and nothing was audited")
         self.verdict.runs = len(self._runs)
@@ -127,9 +127,9 @@ class _Judge:
             if len(runs) > 1:
                 found["doubled"].append(f"{key} has {len(runs)} runs: {', '.join(sorted(runs))}")
             if self._by_events:
-                self._judge_events(key, runs, expected)
+                self._check_events(key, runs, expected)
             for run in runs if self._stored or not self._by_events else ():
-                self._judge_run(key, run, expected)
+                self._check_run(key, run, expected)
         for (kind, run, task, attempt), times in self._starts.items():
             if kind == "job" and times > 1:
                 found["doubled"].append(f"attempt {run}/{task}/{attempt} started {times} times")
@@ -141,30 +141,30 @@ class _Judge:
             if not attempt:
                 continue  # a call does not know it
             began_s, next_s = (self._began.get((run, task, one)) for one in (attempt, attempt + 1))
-            self.verdict.ran_on += next_s is not None and next_s < ended_s
-            self.verdict.taken_back += began_s is not None and any(
-                began_s < again_s < ended_s for again_s in self._again[host]
+            self.verdict.overlapped += next_s is not None and next_s < ended_s
+            self.verdict.recovered += began_s is not None and any(
+                began_s < again_s < ended_s for again_s in self._restarts[host]
             )
 
-    def _judge_events(self, key: str, runs: set[str], expected: list[str]) -> None:
-        found, ends = self.verdict.found, sorted(self._heard[key])
+    def _check_events(self, key: str, runs: set[str], expected: list[str]) -> None:
+        found, ends = self.verdict.violations, sorted(self._reported_states[key])
         if runs and not ends:
             found["lost"].append(f"{key}: run {min(runs)} was accepted and never ended")
         elif len(ends) > 1:
             found["doubled"].append(f"{key} ended as {' and as '.join(ends)}")
         elif runs:
-            self._judge_end(key, min(runs), ends[0], expected)
+            self._check_end(key, min(runs), ends[0], expected)
 
-    def _judge_end(self, key: str, run: str, state: str, expected: list[str]) -> None:
+    def _check_end(self, key: str, run: str, state: str, expected: list[str]) -> None:
         if self._ends.setdefault(run, state) != state:
-            told = f"{key}: a client heard that run {run} is {self._ends[run]}, and the store has {state}"
-            self.verdict.found["unexpected"].append(told)
+            message = f"{key}: a client heard that run {run} is {self._ends[run]}, and the store has {state}"
+            self.verdict.violations["unexpected"].append(message)
         elif state not in expected:
             wanted = " or ".join(expected)
-            self.verdict.found["unexpected"].append(f"{key}: run {run} is {state}; it should be {wanted}")
+            self.verdict.violations["unexpected"].append(f"{key}: run {run} is {state}; it should be {wanted}")
 
-    def _judge_run(self, key: str, run: str, expected: list[str]) -> None:
-        found, row = self.verdict.found, self._stored.get(run)
+    def _check_run(self, key: str, run: str, expected: list[str]) -> None:
+        found, row = self.verdict.violations, self._stored.get(run)
         if row is None:
             found["lost"].append(f"{key}: run {run} was accepted and is not in the store")
             return
@@ -174,22 +174,22 @@ class _Judge:
             return
         poisoned = [task for task in row["tasks"] if task[5] == "poison" and task[3] >= _POISON]
         self.verdict.poisoned += len(poisoned)
-        self._judge_end(key, run, row["state"], [*expected, "failed"] if poisoned else expected)
+        self._check_end(key, run, row["state"], [*expected, "failed"] if poisoned else expected)
         for task in row["tasks"]:
-            self._judge_task(run, task, row["n"])
+            self._check_task(run, task, row["n"])
         outputs = {task[0]: task[4] for task in row["tasks"]}
         if outputs.get("adds") and (missing := outputs["adds"]["tasks"].keys() - outputs.keys()):
             found["lost"].append(f"{key}: run {run} does not have the added task {min(missing)}")
 
-    def _judge_task(self, run: str, task: list[Any], n: int) -> None:
-        found = self.verdict.found
+    def _check_task(self, run: str, task: list[Any], n: int) -> None:
+        found = self.verdict.violations
         name, kind, state, attempt, output, _, *unclaimed = task  # the number of attempts that no worker claimed
         self.verdict.tasks += 1
-        self.verdict.anew += attempt > 1
+        self.verdict.requeued += attempt > 1
         is_repeated = (
             attempt - sum(unclaimed) > 1 or self._starts["call", run, name, 0] > 1
         )  # direct calls need no claim
-        if self._single and attempt > 1 and is_repeated:
+        if self._forbids_retries and attempt > 1 and is_repeated:
             found["doubled"].append(f"{run}/{name} was taken from a worker that lived: it has {attempt} attempts")
         if state not in FINAL:
             found["stuck"].append(f"{run}/{name} is {state} in a run that has ended")
@@ -197,14 +197,16 @@ class _Judge:
             return
         if kind == "job" and output != attempt:
             found["doubled"].append(f"{run}/{name}: attempt {attempt} has the result of attempt {output}")
-        if kind == "call" and name != "adds" and output != _right(name, n):
-            found["unexpected"].append(f"{run}/{name} has the result {output}; {_right(name, n)} is right")
+        if kind == "call" and name != "adds" and output != _get_expected_result(name, n):
+            found["unexpected"].append(
+                f"{run}/{name} has the result {output}; {_get_expected_result(name, n)} is right"
+            )
         if name in ("fourfold", "long") and kind == "call" and self._starts["call", run, name, 0] > attempt:
             times = self._starts["call", run, name, 0]
             found["doubled"].append(f"the call {run}/{name} started {times} times in {attempt} attempts")
 
 
-def _right(name: str, n: int) -> int:
+def _get_expected_result(name: str, n: int) -> int:
     """Return the right result of a call; see `load`."""
     if name in ("double", "long"):
         return 2 * n

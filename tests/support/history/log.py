@@ -28,11 +28,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 
-Line = dict[str, Any]
+HistoryEntry = dict[str, Any]
 
-SHELL_START = (
+SHELL_PREAMBLE = (
     "read HOST </proc/sys/kernel/hostname; "
     "note() { read UP _ </proc/uptime; "
     'echo "{\\"at\\":$UP,\\"what\\":\\"$1\\",\\"kind\\":\\"job\\",\\"run\\":\\"$WARRENER_RUN\\",'
@@ -48,14 +48,14 @@ def now_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def note(path: Path, what: str, **fields: object) -> None:
+def append_entry(path: Path, entry_type: str, **fields: object) -> None:
     """Append one line."""
-    line = json.dumps({"at": round(now_s(), 3), "what": what, **fields}, separators=(",", ":"))
+    line = json.dumps({"at": round(now_s(), 3), "what": entry_type, **fields}, separators=(",", ":"))
     with path.open("a") as file:
         file.write(line + "\n")
 
 
-def read(path: Path) -> Iterator[Line]:
+def read_entries(path: Path) -> Iterator[HistoryEntry]:
     """Yield the lines of a history; one that was cut short by a kill is left out."""
     with path.open(errors="replace") as file:
         for text in file:
@@ -65,19 +65,19 @@ def read(path: Path) -> Iterator[Line]:
                 continue
 
 
-class History:
+class HistoryLog:
     """Writes a history, and follows what jobs write into it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.starts: list[Line] = []
-        self.mails: list[Line] = []
+        self.starts: list[HistoryEntry] = []
+        self.mails: list[HistoryEntry] = []
         self._offset = 0
 
-    def note(self, what: str, **fields: object) -> None:
-        note(self.path, what, **fields)
+    def append(self, entry_type: str, **fields: object) -> None:
+        append_entry(self.path, entry_type, **fields)
 
-    def look(self) -> list[Line]:
+    def poll(self) -> list[HistoryEntry]:
         """Take in the starts, and the mails, that were written since the last look; return the starts."""
         if not self.path.exists():
             return []
@@ -90,21 +90,21 @@ class History:
         self.mails += [json.loads(line) for line in text.split(b"\n") if b'"what":"mail"' in line]
         return found
 
-    async def has_begun(self, starts: int, *, within_s: float = 60.0) -> None:
+    async def wait_for_starts(self, starts: int, *, within_s: float = 60.0) -> None:
         """Return when so many jobs and calls have started in all; raises TimeoutError."""
 
         def there() -> bool:
-            self.look()
+            self.poll()
             return len(self.starts) >= starts
 
-        await until(there, within_s=within_s)
+        await wait_until(there, timeout_s=within_s)
 
-    async def goes_on(self, starts: int) -> None:
+    async def wait_for_more_starts(self, starts: int) -> None:
         """Return when so many more have started."""
-        self.look()
-        await self.has_begun(len(self.starts) + starts)
+        self.poll()
+        await self.wait_for_starts(len(self.starts) + starts)
 
-    def since(self, moment_s: float) -> Iterator[Line]:
+    def list_starts_since(self, moment_s: float) -> Iterator[HistoryEntry]:
         """Yield what started after a moment, the latest first."""
         for line in reversed(self.starts):
             if line["at"] < moment_s - 1:  # lines of different hosts are nearly in order
@@ -113,7 +113,7 @@ class History:
                 yield line
 
 
-def stored_where(condition: str) -> str:
+def build_stored_runs_query(condition: str) -> str:
     """Return the query for the `stored` lines of the runs `r` that meet a condition, each as a text of JSON."""
     return f"""
 SELECT json_build_object('run', r.id, 'key', r.key, 'state', r.state, 'n', (r.params::json->>'n')::int,

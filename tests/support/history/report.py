@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-ENDS = ("succeeded", "failed", "cancelled")
-_SHOWN = 30
+FINAL_STATES = ("succeeded", "failed", "cancelled")
+_MAX_PRINTED = 30
 
 
 @dataclass(slots=True)
-class Verdict:
+class CampaignReport:
     """The verdict on a history."""
 
     campaign: str = ""
@@ -22,22 +22,22 @@ class Verdict:
     runs: int = 0
     tasks: int = 0
     trials: int = 0
-    anew: int = 0
+    requeued: int = 0
     """Tasks that needed more than one attempt: without any, nothing was put to the test."""
     ends: Counter[str] = field(default_factory=Counter)
     """How the runs ended."""
-    taken_back: int = 0
+    recovered: int = 0
     """Jobs that ran on while their worker was killed, and ended under the same attempt."""
-    ran_on: int = 0
+    overlapped: int = 0
     """Attempts that still worked when the next one had begun: a paused host may run on briefly after it wakes."""
     poisoned: int = 0
     """Tasks whose workers were killed three times: they are quarantined, as they should be."""
-    strays: int = 0
+    stale_reports: int = 0
     """Late and strange reports that were kept as evidence and not applied."""
-    found: dict[str, list[str]] = field(
+    violations: dict[str, list[str]] = field(
         default_factory=lambda: {kind: [] for kind in ("lost", "doubled", "stuck", "unexpected", "late")}
     )
-    figures: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
+    metrics: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     counts: Counter[str] = field(default_factory=Counter)
     """The campaign's own counts, such as its faults of each kind."""
     limits: dict[str, float] = field(default_factory=dict)
@@ -45,7 +45,7 @@ class Verdict:
 
     @property
     def failures(self) -> int:
-        return sum(len(some) for some in self.found.values())
+        return sum(len(some) for some in self.violations.values())
 
     @property
     def bound(self) -> float | None:
@@ -53,66 +53,73 @@ class Verdict:
         return min(1.0, 3 / self.trials) if self.trials and not self.failures else None
 
     @property
-    def complaints(self) -> list[str]:
+    def messages(self) -> list[str]:
         """A sentence for everything that is not as it should be."""
-        return [f"{kind}: {sentence}" for kind, some in self.found.items() for sentence in some]
+        return [f"{kind}: {sentence}" for kind, some in self.violations.items() for sentence in some]
 
-    def line(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """Return it for the one line of JSON."""
-        figures = {
-            name: {"n": len(some), "p50": _at(some, 0.5), "max": _at(some, 1.0), "limit": self.limits.get(name)}
-            for name, some in self.figures.items()
+        metrics = {
+            name: {
+                "n": len(some),
+                "p50": _get_quantile(some, 0.5),
+                "max": _get_quantile(some, 1.0),
+                "limit": self.limits.get(name),
+            }
+            for name, some in self.metrics.items()
         }
         return {
             "campaign": self.campaign,
             "seed": self.seed,
             "trials": self.trials,
-            **{kind: len(some) for kind, some in self.found.items()},
+            **{kind: len(some) for kind, some in self.violations.items()},
             **({"counts": dict(sorted(self.counts.items()))} if self.counts else {}),
             "bound_95": None if self.bound is None else round(self.bound, 5),
             "runs": self.runs,
-            **{end: self.ends[end] for end in ENDS},
+            **{end: self.ends[end] for end in FINAL_STATES},
             "tasks": self.tasks,
-            "placed_anew": self.anew,
-            "taken_back": self.taken_back,
-            "ran_on": self.ran_on,
+            "placed_anew": self.requeued,
+            "taken_back": self.recovered,
+            "ran_on": self.overlapped,
             "poisoned": self.poisoned,
-            "strays": self.strays,
-            "figures": figures,
+            "strays": self.stale_reports,
+            "figures": metrics,
             "seconds": round(self.seconds, 1),
         }
 
-    def table(self) -> str:
+    def format_table(self) -> str:
         """Return it for people."""
         bound = "-" if self.bound is None else f"{100 * self.bound:.2g} %"
-        rows = [("trials", f"{self.trials}"), *((kind, f"{len(some)}") for kind, some in self.found.items())]
+        rows = [("trials", f"{self.trials}"), *((kind, f"{len(some)}") for kind, some in self.violations.items())]
         rows += [("failures below (95 %)", bound), ("runs, tasks", f"{self.runs:,}, {self.tasks:,}")]
-        rows += [("ended as", ", ".join(f"{end} {self.ends[end]:,}" for end in ENDS))]
-        rows += [("taken back by a new worker", f"{self.taken_back:,}")]
-        rows += [("tasks placed anew", f"{self.anew:,}"), ("of which ran on meanwhile", f"{self.ran_on:,}")]
+        rows += [("ended as", ", ".join(f"{end} {self.ends[end]:,}" for end in FINAL_STATES))]
+        rows += [("taken back by a new worker", f"{self.recovered:,}")]
+        rows += [("tasks placed anew", f"{self.requeued:,}"), ("of which ran on meanwhile", f"{self.overlapped:,}")]
         rows += [("quarantined as poison", f"{self.poisoned:,}")]
-        rows += [("late reports, not applied", f"{self.strays:,}")]
+        rows += [("late reports, not applied", f"{self.stale_reports:,}")]
         rows += [(name.replace("_", " "), f"{count:,}") for name, count in sorted(self.counts.items())]
-        for name, some in self.figures.items():
+        for name, some in self.metrics.items():
             limit = f", at most {self.limits[name]:g}" if name in self.limits else ""
-            rows.append((name, f"p50 {_at(some, 0.5):g}, max {_at(some, 1.0):g} of {len(some)}{limit}"))
+            rows.append(
+                (name, f"p50 {_get_quantile(some, 0.5):g}, max {_get_quantile(some, 1.0):g} of {len(some)}{limit}")
+            )
         rows.append(("seconds", f"{self.seconds:.0f}"))
         width = max(len(name) for name, _ in rows)
         title = f"{self.campaign}, seed {self.seed}"
         return "\n".join([title, "-" * len(title), *(f"{name:<{width}}  {value}" for name, value in rows)])
 
-    def say(self, path: Path) -> int:
+    def print_report(self, path: Path) -> int:
         """Print it for people and, as the last line, for programs; return the exit code."""
-        for kind, sentences in self.found.items():
-            for sentence in sentences[:_SHOWN]:
+        for kind, sentences in self.violations.items():
+            for sentence in sentences[:_MAX_PRINTED]:
                 print(f"{kind}: {sentence}", file=sys.stderr)
-            if len(sentences) > _SHOWN:
-                print(f"{kind}: and {len(sentences) - _SHOWN} more; see {path}", file=sys.stderr)
-        print(self.table(), file=sys.stderr)
-        print(json.dumps(self.line()), flush=True)
+            if len(sentences) > _MAX_PRINTED:
+                print(f"{kind}: and {len(sentences) - _MAX_PRINTED} more; see {path}", file=sys.stderr)
+        print(self.format_table(), file=sys.stderr)
+        print(json.dumps(self.to_dict()), flush=True)
         return 1 if self.failures else 0
 
 
-def _at(values: list[float], share: float) -> float:
-    ordered = sorted(values)
-    return round(ordered[min(len(ordered) - 1, int(len(ordered) * share))], 2)
+def _get_quantile(values: list[float], share: float) -> float:
+    ascending = sorted(values)
+    return round(ascending[min(len(ascending) - 1, int(len(ascending) * share))], 2)

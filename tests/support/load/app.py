@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.support.history.log import note
+from tests.support.history.log import append_entry
 from warrener import Worker
 
 worker = Worker("load")
@@ -21,10 +21,10 @@ worker = Worker("load")
 async def double(n: int, run: str, task: str, history: str, seconds: float = 0.0) -> int:
     """Return 2n, after some seconds."""
     about = {"kind": "call", "run": run, "task": task, "attempt": 0, "host": socket.gethostname()}
-    note(Path(history), "start", **about)
+    append_entry(Path(history), "start", **about)
     if seconds:
         await asyncio.sleep(seconds)
-        note(Path(history), "end", **about)
+        append_entry(Path(history), "end", **about)
     return 2 * n
 
 

@@ -8,27 +8,27 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from warrener.db.base import Changes, Store, Transaction
-from warrener.db.rows.schedules import DeployedRow, home_shard, schedule_name
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
-from warrener.workflow.spec.schedule import rule_text
+from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.rows.schedules import DeploymentRow, build_schedule_name, get_schedule_shard
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.spec.schedule import serialize_schedule
 
 
-async def deploy(store: Store, workflows: Iterable[Mapping[str, Any]], since: datetime) -> list[str]:
+async def deploy_workflows(store: Store, workflows: Iterable[Mapping[str, Any]], since: datetime) -> list[str]:
     """Deploy new workflows, which fire after a moment; return the names of their schedules."""
-    left, names = map(Definition.parse, workflows), []
+    left, names = map(WorkflowDefinition.parse, workflows), []
     while some := [*islice(left, 200)]:
-        names += await store.transact(partial(_write, some, since))
+        names += await store.transact(partial(_write_deployments, some, since))
     return names
 
 
-def _write(definitions: Sequence[Definition], since: datetime, tx: Transaction) -> list[str]:
-    shards, names = len(tx.shards.all()), [schedule_name("default", one.name) for one in definitions]
-    homes = [(home_shard(name, shards), name) for name in names]
-    tx.write(Changes(definitions=[definition_row(one, since) for one in definitions], stirred=homes))
+def _write_deployments(definitions: Sequence[WorkflowDefinition], since: datetime, tx: Transaction) -> list[str]:
+    shards, names = len(tx.shards.list_all()), [build_schedule_name("default", one.name) for one in definitions]
+    homes = [(get_schedule_shard(name, shards), name) for name in names]
+    tx.write(ChangeSet(definitions=[build_definition_row(one, since) for one in definitions], schedule_refreshes=homes))
     for one, (shard, name) in zip(definitions, homes, strict=True):
         tx.schedules.deploy(
-            DeployedRow(name, 1, one.digest, rule_text(one.definition), since, "clock", "", since), shard
+            DeploymentRow(name, 1, one.digest, serialize_schedule(one.definition), since, "clock", "", since), shard
         )
     return names

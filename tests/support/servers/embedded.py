@@ -12,7 +12,7 @@ from warrener import Worker
 from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
 from warrener.config.settings import Settings
-from warrener.messages.signing import make_keys
+from warrener.messages.signing import create_keys
 from warrener_services.data_staging.__main__ import run as data_staging
 from warrener_services.env_setup.__main__ import run as env_setup
 from warrener_services.job_submission.__main__ import run as job_submission
@@ -20,7 +20,7 @@ from warrener_services.scheduler.__main__ import run as scheduler
 
 
 @dataclass(frozen=True, slots=True)
-class Embedded:
+class EmbeddedInstallation:
     """A deployment that runs: its broker, and the settings of programs that take part."""
 
     broker: Broker
@@ -28,27 +28,27 @@ class Embedded:
 
 
 @asynccontextmanager
-async def embedded(
+async def start_embedded(
     state: Path, *, slots: int, apps: Sequence[Worker] = (), with_gateway: bool = False
-) -> AsyncIterator[Embedded]:
+) -> AsyncIterator[EmbeddedInstallation]:
     """Run scheduler and workers, and the workers of these apps, until the context ends."""
     settings = Settings.read(
         state=state, slots=slots, broker="memory://", store="", gossip="static://",
         honour_load=False,  # it shares the machine with those who watch it
     )  # fmt: skip
     state.mkdir(parents=True, exist_ok=True)
-    make_keys(settings.keys_folder)
+    create_keys(settings.keys_dir)
     broker = open_broker(settings.broker, name="embedded")
-    programs = [run(settings, broker) for run in (scheduler, env_setup, data_staging, job_submission)]
-    programs += [app.serve(settings, broker) for app in apps]
+    services = [run(settings, broker) for run in (scheduler, env_setup, data_staging, job_submission)]
+    services += [app.serve(settings, broker) for app in apps]
     if with_gateway:
         from warrener_services.gateway.__main__ import run as gateway  # late: benchmarks measure this process
 
-        programs.append(gateway(settings, broker))
+        services.append(gateway(settings, broker))
     try:
         async with asyncio.TaskGroup() as tasks:
-            running = [tasks.create_task(program) for program in programs]
-            yield Embedded(broker, settings)
+            running = [tasks.create_task(service) for service in services]
+            yield EmbeddedInstallation(broker, settings)
             for task in running:
                 task.cancel()
     finally:

@@ -17,16 +17,16 @@ from pathlib import Path
 from typing import Literal, Self
 
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.servers.process import Process
+from tests.support.servers.process import ManagedProcess
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.servers.serf import SerfAgent
-from warrener.messages.signing import make_keys
+from warrener.messages.signing import create_keys
 
 SERVICES = ("scheduler", "env_setup", "data_staging", "job_submission", "gossip", "gateway")
 WORKERS = ("env_setup", "data_staging", "job_submission")
 
 
-class Fleet:
+class LocalInstallation:
     """Private servers and the programs on them, below one folder.
 
     `with_serf` gives every worker program an agent beside it. `settings` are added to every program's environment; with
@@ -35,26 +35,26 @@ class Fleet:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         *,
         database: Literal["postgresql", "sqlite"] = "postgresql",
         with_serf: bool = False,
         settings: Mapping[str, str] | None = None,
     ) -> None:
-        self.folder = folder
-        self.state = folder / "state"
+        self.directory = directory
+        self.state = directory / "state"
         self._database, self._with_serf = database, with_serf
         self._settings = dict(settings or {})
-        self._programs: dict[str, Process] = {}
+        self._processes: dict[str, ManagedProcess] = {}
         self._commands: dict[str, Sequence[str]] = {}
         self._agents: dict[str, SerfAgent] = {}
         self._servers = ExitStack()
-        self.rabbitmq = RabbitMQNode(folder / "rabbitmq")
-        self.postgresql = PostgreSQLServer(folder / "postgresql") if database == "postgresql" else None
+        self.rabbitmq = RabbitMQNode(directory / "rabbitmq")
+        self.postgresql = PostgreSQLServer(directory / "postgresql") if database == "postgresql" else None
 
     def __enter__(self) -> Self:
-        self.folder.mkdir(parents=True, exist_ok=True)
-        self.folder.chmod(0o755)  # PostgreSQL's own user must be able to reach its folder
+        self.directory.mkdir(parents=True, exist_ok=True)
+        self.directory.chmod(0o755)  # PostgreSQL's own user must be able to reach its folder
         self.state.mkdir(exist_ok=True)
         with ExitStack() as starting:
             if "WARRENER_BROKER" not in self._settings:
@@ -66,14 +66,14 @@ class Fleet:
             if self._with_serf:
                 starting.callback(self._stop_agents)
                 self._start_agents()
-            make_keys(self.state / "keys")
+            create_keys(self.state / "keys")
             self._servers = starting.pop_all()
         return self
 
     def __exit__(self, *exc_info: object) -> None:
         try:
-            for name in reversed(list(self._programs)):
-                self._programs[name].stop()
+            for name in reversed(list(self._processes)):
+                self._processes[name].stop()
         finally:
             self._servers.close()
 
@@ -102,54 +102,54 @@ class Fleet:
         """Start any command as a program of the fleet, under a name."""
         self._commands[name] = command
         worker = name.replace("_", "-").replace("@", "-")
-        own = {"WARRENER_WORKER": worker, "WARRENER_GOSSIP": self._gossip_of(name), **settings}
-        log = self.folder / f"{name}.log"
-        self._programs[name] = Process.start(name, command, log=log, env={**self.settings, **own})
+        own = {"WARRENER_WORKER": worker, "WARRENER_GOSSIP": self._get_gossip_url(name), **settings}
+        log = self.directory / f"{name}.log"
+        self._processes[name] = ManagedProcess.start(name, command, log=log, env={**self.settings, **own})
 
     def command(self, name: str) -> Sequence[str]:
         """Return what a program was started with."""
         return self._commands[name]
 
-    def again(self, name: str) -> None:
+    def restart(self, name: str) -> None:
         """Start a program anew that ended or was killed, by the same command, with the settings of the fleet alone."""
         self.run(name, self._commands[name])
 
     def kill(self, name: str) -> None:
         """Kill -9 one program alone: what it started (runners of jobs) lives on, as it would."""
-        program = self._programs[name]
-        if program.running:
-            os.kill(program.pid, signal.SIGKILL)
-            program.reap()
+        process = self._processes[name]
+        if process.running:
+            os.kill(process.pid, signal.SIGKILL)
+            process.reap()
 
     def signal(self, name: str, number: signal.Signals) -> None:
         """Send a signal to a program and all that it has started."""
-        self._programs[name].send(number)
+        self._processes[name].send_signal(number)
 
     def stop(self, name: str) -> None:
-        self._programs[name].stop()
+        self._processes[name].stop()
 
-    def started(self, name: str) -> bool:
+    def was_started(self, name: str) -> bool:
         """Tell whether a program was ever started under this name."""
-        return name in self._programs
+        return name in self._processes
 
-    def running(self, name: str) -> bool:
-        return self._programs[name].running
+    def is_running(self, name: str) -> bool:
+        return self._processes[name].running
 
     def wait_until(self, name: str, ready: Callable[[], bool]) -> None:
         """Wait for what a program brings about; FleetError, with the end of its log, if it ends instead."""
-        self._programs[name].wait_until(ready)
+        self._processes[name].wait_until(ready)
 
     def returncode(self, name: str) -> int | None:
         """Return how a program ended; None while it runs."""
-        return self._programs[name].returncode
+        return self._processes[name].returncode
 
     def pid(self, name: str) -> int:
-        return self._programs[name].pid
+        return self._processes[name].pid
 
-    def log_of(self, name: str) -> str:
-        return (self.folder / f"{name}.log").read_text(errors="replace")
+    def read_log(self, name: str) -> str:
+        return (self.directory / f"{name}.log").read_text(errors="replace")
 
-    def _gossip_of(self, name: str) -> str:
+    def _get_gossip_url(self, name: str) -> str:
         agent = self._agents.get(name) or self._agents.get("gossip")
         return agent.rpc_url if agent else "static://"
 
@@ -157,7 +157,7 @@ class Fleet:
         first: SerfAgent | None = None
         for name in ("gossip", *WORKERS):
             agent = SerfAgent(
-                self.folder / f"serf-{name}", f"{name.replace('_', '-')}-host", join=first.address if first else None
+                self.directory / f"serf-{name}", f"{name.replace('_', '-')}-host", join=first.address if first else None
             )
             agent.start()
             self._agents[name] = agent

@@ -23,45 +23,45 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, Self, TypeVar
 
-from tests.support.servers.reaper import guard
+from tests.support.servers.reaper import register_session
 
 HOST = "127.0.0.1"
 _POLL_S = 0.05
-_MOST_RESERVED = 100
+_MAX_RESERVED_PORTS = 100
 _reserved: deque[int] = deque()
 
 
-def end_with_all_that_was_started() -> None:
+def install_cleanup_signal_handlers() -> None:
     """Let SIGTERM and Ctrl-C end this program alike, its `finally` and all; also in the background of a shell."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
 
 
-class FleetError(RuntimeError):
+class ServerError(RuntimeError):
     """A private server could not be started; says which, why, and where its log is."""
 
 
-class MissingProgramError(FleetError):
+class MissingProgramError(ServerError):
     """A server's program is not installed; the message names its package."""
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class NetworkLocation:
     """Where a server runs: an address of its own, and the words before a command that bring it there."""
 
     address: str = HOST
     prefix: tuple[str, ...] = ()
 
-    def command(self, words: Sequence[object], user: str | None = None) -> list[str]:
+    def wrap_command(self, args: Sequence[object], user: str | None = None) -> list[str]:
         """Return a command that runs at this place; a change of user comes after the change of place."""
         if not self.prefix:
-            return [str(word) for word in words]
+            return [str(token) for token in args]
         entry = pwd.getpwnam(user) if user else None
         ids = ("-S", str(entry.pw_uid), "-G", str(entry.pw_gid)) if entry else ()
-        return [*self.prefix, *ids, "--", *(str(word) for word in words)]
+        return [*self.prefix, *ids, "--", *(str(token) for token in args)]
 
 
-LOOPBACK = Place()
+LOOPBACK = NetworkLocation()
 
 
 class Server(Protocol):
@@ -80,7 +80,7 @@ S = TypeVar("S", bound=Server)
 
 
 @asynccontextmanager
-async def aside(server: S) -> AsyncIterator[S]:
+async def run_server(server: S) -> AsyncIterator[S]:
     """Start a server without blocking the loop, and stop it in the end."""
     try:
         await asyncio.to_thread(server.start)
@@ -89,7 +89,7 @@ async def aside(server: S) -> AsyncIterator[S]:
         await asyncio.to_thread(server.stop)
 
 
-class Process:
+class ManagedProcess:
     """A running child; made by `start`."""
 
     def __init__(self, name: str, child: subprocess.Popen[bytes], log: Path) -> None:
@@ -107,14 +107,14 @@ class Process:
         env: Mapping[str, str] | None = None,
         cwd: Path | None = None,
         user: str | None = None,
-        place: Place = LOOPBACK,
+        location: NetworkLocation = LOOPBACK,
     ) -> Self:
         """Start a command; its output is appended to `log`. `env` is added to this process's environment."""
-        words = place.command(command, user)
-        user = None if place.prefix else user  # that of the prefix is needed to get there
+        argv = location.wrap_command(command, user)
+        user = None if location.prefix else user  # that of the prefix is needed to get there
         with log.open("ab") as output:
             child = subprocess.Popen(
-                words,
+                argv,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
@@ -125,7 +125,7 @@ class Process:
                 extra_groups=[] if user else None,
                 start_new_session=True,
             )
-        guard(child.pid)
+        register_session(child.pid)
         return cls(name, child, log)
 
     @property
@@ -148,9 +148,9 @@ class Process:
             if ready():
                 return
             if not ran:
-                raise FleetError(f"{self.name} ended with {self.returncode} while starting; {self._last_words()}")
+                raise ServerError(f"{self.name} ended with {self.returncode} while starting; {self._read_log_tail()}")
             if time.monotonic() > deadline:
-                raise FleetError(f"{self.name} was not ready within {timeout_s:g} s; {self._last_words()}")
+                raise ServerError(f"{self.name} was not ready within {timeout_s:g} s; {self._read_log_tail()}")
             time.sleep(_POLL_S)
 
     def reap(self) -> None:
@@ -160,12 +160,12 @@ class Process:
     def wait(self, timeout_s: float = 60.0) -> None:
         """Wait for a process that ends by itself; FleetError, with the end of its log, if it fails."""
         if self._child.wait(timeout_s):
-            raise FleetError(f"{self.name} ended with {self.returncode}; {self._last_words()}")
+            raise ServerError(f"{self.name} ended with {self.returncode}; {self._read_log_tail()}")
 
-    def send(self, number: signal.Signals) -> None:
+    def send_signal(self, number: signal.Signals) -> None:
         """Send a signal to the process and all its descendants."""
         if self.running:
-            for pid in [*descendants(self.pid), self.pid]:
+            for pid in [*list_descendants(self.pid), self.pid]:
                 with suppress(ProcessLookupError):
                     os.kill(pid, number)
 
@@ -173,48 +173,48 @@ class Process:
         """Stop it with all its descendants; return when none of their threads runs any more."""
 
         def is_frozen() -> bool:
-            self.send(signal.SIGSTOP)  # each time: a child may be born while the others are being counted
-            return all(map(_stands_still, [*descendants(self.pid), self.pid]))
+            self.send_signal(signal.SIGSTOP)  # each time: a child may be born while the others are being counted
+            return all(map(_is_stopped, [*list_descendants(self.pid), self.pid]))
 
         self.wait_until(is_frozen)
 
     def thaw(self) -> None:
         """Let what is frozen go on."""
-        self.send(signal.SIGCONT)
+        self.send_signal(signal.SIGCONT)
 
     def kill(self) -> None:
         """End it at once, as a power cut would, with all its descendants."""
-        self.send(signal.SIGSTOP)  # so that no descendant has a child while they are being counted
-        self.send(signal.SIGKILL)
+        self.send_signal(signal.SIGSTOP)  # so that no descendant has a child while they are being counted
+        self.send_signal(signal.SIGKILL)
         self._child.wait()
 
     def stop(self, *, number: signal.Signals = signal.SIGTERM, grace_s: float = 15.0) -> None:
         """Ask it to end, and kill it when the grace is over."""
         if not self.running:
             return
-        self.send(signal.SIGCONT)
+        self.send_signal(signal.SIGCONT)
         self._child.send_signal(number)
         try:
             self._child.wait(grace_s)
         except subprocess.TimeoutExpired:
             self.kill()
 
-    def _last_words(self) -> str:
+    def _read_log_tail(self) -> str:
         lines = self.log.read_text(errors="replace").splitlines()[-12:] if self.log.exists() else []
         return f"the end of {self.log}:\n" + "\n".join(lines)
 
 
-def output_of(
-    command: Sequence[str], *, what: str, env: Mapping[str, str] | None = None, cwd: Path | None = None
+def run_command(
+    command: Sequence[str], *, description: str, env: Mapping[str, str] | None = None, cwd: Path | None = None
 ) -> str:
     """Run a command to its end and return what it prints; FleetError, with its complaint, if it fails."""
     done = subprocess.run(command, env=env, cwd=cwd, capture_output=True, text=True, timeout=180, check=False)
     if done.returncode:
-        raise FleetError(f"{what} failed: {done.stderr.strip() or done.stdout.strip()}")
+        raise ServerError(f"{description} failed: {done.stderr.strip() or done.stdout.strip()}")
     return done.stdout
 
 
-def descendants(pid: int) -> list[int]:
+def list_descendants(pid: int) -> list[int]:
     """Return the ids of a process's children, their children, and so on; the deepest first."""
     parents: dict[int, list[int]] = {}
     for entry in Path("/proc").iterdir():
@@ -231,7 +231,7 @@ def descendants(pid: int) -> list[int]:
     return found[::-1]
 
 
-def _stands_still(pid: int) -> bool:
+def _is_stopped(pid: int) -> bool:
     """Tell whether every thread of a process is stopped, or has ended."""
     try:
         threads = [(thread / "stat").read_text(errors="replace") for thread in Path(f"/proc/{pid}/task").iterdir()]
@@ -240,9 +240,9 @@ def _stands_still(pid: int) -> bool:
     return all(thread.rpartition(")")[2].split()[0] in "TtZX" for thread in threads)
 
 
-def find_program(name: str, *, package: str, places: Sequence[Path] = ()) -> Path:
+def find_program(name: str, *, package: str, search_dirs: Sequence[Path] = ()) -> Path:
     """Return where a program is; FleetError names the package that brings it."""
-    for place in places:
+    for place in search_dirs:
         if (place / name).exists():
             return place / name
     found = shutil.which(name)
@@ -251,17 +251,17 @@ def find_program(name: str, *, package: str, places: Sequence[Path] = ()) -> Pat
     return Path(found)
 
 
-def free_port() -> int:
+def find_free_port() -> int:
     """Return a port of 127.0.0.1 that nothing uses, neither TCP nor UDP.
 
     From below the kernel's ephemeral range: no outgoing connection takes it before the server does.
     """
-    chance = random.SystemRandom()
+    rng = random.SystemRandom()
     for _ in range(1000):
-        port = chance.randrange(20_000, 32_000)
+        port = rng.randrange(20_000, 32_000)
         if _reserve(port) and _is_free(port, socket.SOCK_STREAM) and _is_free(port, socket.SOCK_DGRAM):
             return port
-    raise FleetError(f"no free port between 20000 and 32000 on {HOST}")
+    raise ServerError(f"no free port between 20000 and 32000 on {HOST}")
 
 
 def _reserve(port: int) -> bool:
@@ -275,7 +275,7 @@ def _reserve(port: int) -> bool:
         except OSError:
             return False
         _reserved.append(name.detach())
-    if len(_reserved) > _MOST_RESERVED:
+    if len(_reserved) > _MAX_RESERVED_PORTS:
         os.close(_reserved.popleft())
     return True
 
@@ -289,13 +289,13 @@ def _is_free(port: int, kind: socket.SocketKind) -> bool:
         return True
 
 
-def answers(port: int, *, say: bytes = b"", address: str = HOST) -> bool:
+def is_listening(port: int, *, probe: bytes = b"", address: str = HOST) -> bool:
     """Tell whether a TCP server accepts on this port; with `say`, whether it also answers that."""
     try:
         with socket.create_connection((address, port), timeout=2.0) as connection:
-            if not say:
+            if not probe:
                 return True
-            connection.sendall(say)
+            connection.sendall(probe)
             return bool(connection.recv(1))
     except OSError:
         return False

@@ -8,12 +8,12 @@ import struct
 from contextlib import suppress
 from typing import Self
 
-from tests.support.servers.process import HOST, free_port
+from tests.support.servers.process import HOST, find_free_port
 
 _READ_BYTES = 64 * 1024
 
 
-class Proxy:
+class FaultyProxy:
     """Stands before a port of the loopback, within an event loop: `async with Proxy(port) as proxy`.
 
     What is cut is not closed: bytes wait, as they do in a network that retransmits, and pass when it is healed. A
@@ -21,17 +21,17 @@ class Proxy:
     """
 
     def __init__(self, target_port: int) -> None:
-        self.port = free_port()
+        self.port = find_free_port()
         self.delay_s = 0.0
         self._target_port = target_port
-        self._passes = {"out": asyncio.Event(), "back": asyncio.Event()}
+        self._gates = {"out": asyncio.Event(), "back": asyncio.Event()}
         self.heal()
         self._tasks: set[asyncio.Task[None]] = set()
         self._clients: set[asyncio.StreamWriter] = set()
         self._server: asyncio.Server | None = None
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._connected, HOST, self.port)
+        self._server = await asyncio.start_server(self._handle_connection, HOST, self.port)
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
@@ -49,11 +49,11 @@ class Proxy:
     def cut(self, *directions: str) -> None:
         """Let nothing pass any more, silently: `out` (to the target), `back`, or both."""
         for direction in directions or ("out", "back"):
-            self._passes[direction].clear()
+            self._gates[direction].clear()
 
     def heal(self) -> None:
         """Let everything pass again."""
-        for passes in self._passes.values():
+        for passes in self._gates.values():
             passes.set()
 
     def reset(self) -> None:
@@ -64,30 +64,30 @@ class Proxy:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             writer.transport.abort()
 
-    def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.create_task(self._pass_on(reader, writer))
+    def _handle_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        task = asyncio.create_task(self._forward(reader, writer))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._clients.add(writer)
-        there: asyncio.StreamWriter | None = None
+        upstream: asyncio.StreamWriter | None = None
         try:
-            await self._passes["out"].wait()
-            back, there = await asyncio.open_connection(HOST, self._target_port)
+            await self._gates["out"].wait()
+            back, upstream = await asyncio.open_connection(HOST, self._target_port)
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._pump(reader, there, "out"))
+                tasks.create_task(self._pump(reader, upstream, "out"))
                 tasks.create_task(self._pump(back, writer, "back"))
         except* OSError:
             pass
         finally:
             self._clients.discard(writer)
-            for end in (there, writer):
+            for end in (upstream, writer):
                 if end is not None:
                     end.transport.abort()
 
     async def _pump(self, source: asyncio.StreamReader, drain: asyncio.StreamWriter, direction: str) -> None:
-        passes = self._passes[direction]
+        passes = self._gates[direction]
         while data := await source.read(_READ_BYTES):
             if self.delay_s:
                 await asyncio.sleep(self.delay_s)

@@ -17,18 +17,18 @@ from typing import Self
 from tests.support.servers.process import (  # fmt: skip
     HOST,
     LOOPBACK,
-    FleetError,
-    Place,
-    Process,
-    answers,
+    ManagedProcess,
+    NetworkLocation,
+    ServerError,
+    find_free_port,
     find_program,
-    free_port,
-    output_of,
+    is_listening,
+    run_command,
 )
 
 USER = "warrener"
 PASSWORD = "rabbits"  # noqa: S105 - of a throw-away node on the loopback
-_PLACES = [Path("/usr/lib/rabbitmq/bin")]  # Debian's own scripts on the path insist on one user and one folder
+_SEARCH_DIRS = [Path("/usr/lib/rabbitmq/bin")]  # Debian's own scripts on the path insist on one user and one folder
 _PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 _VHOSTS_AT_A_TIME = 8
 _IN_TREE = Path("/srv")
@@ -39,13 +39,13 @@ tree=$1; shift 2; exec chroot "$tree" "$@"
 
 
 @dataclass(frozen=True, slots=True)
-class Release:
+class RabbitMQRelease:
     """A RabbitMQ to run; `tree`: a Debian of its own, None: that of this system."""
 
     name: str
     tree: Path | None = None
 
-    def missing(self) -> str:
+    def get_skip_reason(self) -> str:
         """Say why it cannot be used here; empty if it can."""
         if self.tree is None:
             return ""
@@ -56,8 +56,8 @@ class Release:
         return ""
 
 
-INSTALLED = Release("of this system")
-RABBITMQ_4 = Release("4.0", Path(__file__).parents[3] / ".warrener/rabbitmq4")
+INSTALLED = RabbitMQRelease("of this system")
+RABBITMQ_4 = RabbitMQRelease("4.0", Path(__file__).parents[3] / ".warrener/rabbitmq4")
 
 
 class RabbitMQNode:
@@ -65,61 +65,63 @@ class RabbitMQNode:
 
     def __init__(
         self,
-        folder: Path,
-        release: Release = INSTALLED,
+        directory: Path,
+        release: RabbitMQRelease = INSTALLED,
         *,
-        place: Place = LOOPBACK,
-        cluster: Cluster | None = None,
-        more: str = "",
+        location: NetworkLocation = LOOPBACK,
+        cluster: RabbitMQCluster | None = None,
+        extra_config: str = "",
     ) -> None:
         """`more`: further lines of its configuration, which go before those that it has."""
-        self.folder, self.place, self._more = folder, place, more
+        self.directory, self.location, self._extra_config = directory, location, extra_config
         self.release = release
-        self.port = free_port()
+        self.port = find_free_port()
         self.name = f"warrener{self.port}@localhost"
         self._cluster = cluster
-        self._home = folder if release.tree is None else _IN_TREE  # as the node sees it
-        self._epmd_port = cluster.epmd_port if cluster else free_port()
-        self._dist_port = free_port()
-        self._node: Process | None = None
-        self._epmd: Process | None = None
+        self._home = directory if release.tree is None else _IN_TREE  # as the node sees it
+        self._epmd_port = cluster.epmd_port if cluster else find_free_port()
+        self._dist_port = find_free_port()
+        self._node: ManagedProcess | None = None
+        self._epmd: ManagedProcess | None = None
         self._vhosts_made = 0
         self._vhosts_left: list[str] = []
 
     @property
     def url(self) -> str:
-        return f"amqp://{USER}:{PASSWORD}@{self.place.address}:{self.port}/"
+        return f"amqp://{USER}:{PASSWORD}@{self.location.address}:{self.port}/"
 
     @property
     def pid(self) -> int:
         """The wrapper that was started; the server is its child."""
-        return self._running().pid
+        return self._get_process().pid
 
     def start(self) -> None:
-        self.begin()
+        self.start_nowait()
         self.wait()
 
-    def begin(self) -> None:
+    def start_nowait(self) -> None:
         """Start it, and return at once."""
         server = self._command("rabbitmq-server")
         self._write_configuration()
         if self._cluster is None and (self._epmd is None or not self._epmd.running):
-            self._epmd = start_epmd(self.folder, self._epmd_port, self.place)
-        log = self.folder / "rabbitmq.log"
-        self._node = Process.start(
-            "RabbitMQ", server, log=log, env=self._environment(), cwd=self.folder, place=self.place
+            self._epmd = start_epmd(self.directory, self._epmd_port, self.location)
+        log = self.directory / "rabbitmq.log"
+        self._node = ManagedProcess.start(
+            "RabbitMQ", server, log=log, env=self._environment(), cwd=self.directory, location=self.location
         )
 
     def wait(self) -> None:
         """Wait until it can be used."""
-        where = self.place.address
-        self._running().wait_until(lambda: answers(self.port, say=_PROTOCOL_HEADER, address=where), timeout_s=90.0)
+        where = self.location.address
+        self._get_process().wait_until(
+            lambda: is_listening(self.port, probe=_PROTOCOL_HEADER, address=where), timeout_s=90.0
+        )
 
     def stop(self) -> None:
         if self._node is not None and self._node.running:
             # Straight to the Erlang machine, which then closes in order: its shell wrapper would only wait.
             self._node.thaw()
-            self._node.send(signal.SIGTERM)
+            self._node.send_signal(signal.SIGTERM)
             self._node.stop(grace_s=20.0)
         self._stop_epmd()
 
@@ -131,19 +133,19 @@ class RabbitMQNode:
 
     def pause(self) -> None:
         """Freeze it: connections stay open and silent."""
-        self._running().freeze()
+        self._get_process().freeze()
 
     def unpause(self) -> None:
         """Let a frozen node go on."""
-        self._running().thaw()
+        self._get_process().thaw()
 
-    def ctl(self, *words: str) -> str:
+    def ctl(self, *args: str) -> str:
         """Run rabbitmqctl on this node (takes about a second) and return what it prints."""
-        command = self.place.command(self._command("rabbitmqctl", "-q", *words))
+        command = self.location.wrap_command(self._command("rabbitmqctl", "-q", *args))
         env = {**os.environ, **self._environment()}
-        return output_of(command, what=f"rabbitmqctl {' '.join(words)}", env=env, cwd=self.folder)
+        return run_command(command, description=f"rabbitmqctl {' '.join(args)}", env=env, cwd=self.directory)
 
-    def fresh_vhost(self) -> str:
+    def create_vhost(self) -> str:
         """Return the URL of an empty virtual host; they are made several at a time: rabbitmqctl is slow."""
         if not self._vhosts_left:
             first = self._vhosts_made
@@ -169,27 +171,27 @@ class RabbitMQNode:
         )
         return url.replace(f"//{USER}:", f"//{name}:")
 
-    def _running(self) -> Process:
+    def _get_process(self) -> ManagedProcess:
         if self._node is None:
-            raise FleetError("this RabbitMQ node has not been started")
+            raise ServerError("this RabbitMQ node has not been started")
         return self._node
 
     def _stop_epmd(self) -> None:
         if self._epmd is not None:
             self._epmd.kill()
 
-    def _command(self, program: str, *words: str) -> list[str]:
+    def _command(self, program: str, *args: str) -> list[str]:
         """Return the command that runs one of RabbitMQ's programs, of this release."""
         if self.release.tree is None:
-            return [str(find_program(program, package="rabbitmq-server", places=_PLACES)), *words]
-        inside = [f"{_PLACES[0]}/{program}", *words]
-        return ["unshare", "--mount", "sh", "-c", _ENTER, "sh", str(self.release.tree), str(self.folder), *inside]
+            return [str(find_program(program, package="rabbitmq-server", search_dirs=_SEARCH_DIRS)), *args]
+        inside = [f"{_SEARCH_DIRS[0]}/{program}", *args]
+        return ["unshare", "--mount", "sh", "-c", _ENTER, "sh", str(self.release.tree), str(self.directory), *inside]
 
     def _write_configuration(self) -> None:
-        self.folder.mkdir(parents=True, exist_ok=True)
-        (self.folder / "plugins").write_text("[].\n")
-        (self.folder / "rabbitmq.conf").write_text(
-            f"listeners.tcp.1 = {self.place.address}:{self.port}\n"
+        self.directory.mkdir(parents=True, exist_ok=True)
+        (self.directory / "plugins").write_text("[].\n")
+        (self.directory / "rabbitmq.conf").write_text(
+            f"listeners.tcp.1 = {self.location.address}:{self.port}\n"
             f"default_user = {USER}\n"
             f"default_pass = {PASSWORD}\n"
             "log.console = true\n"
@@ -197,7 +199,7 @@ class RabbitMQNode:
             "log.file = false\n"
             "vm_memory_high_watermark.absolute = 800MB\n"
             f"{self._cluster.configuration() if self._cluster else ''}"
-            f"{self._more}"
+            f"{self._extra_config}"
         )
 
     def _environment(self) -> dict[str, str]:
@@ -205,11 +207,11 @@ class RabbitMQNode:
         return {
             "HOME": str(home),  # the Erlang cookie lies here
             "ERL_EPMD_PORT": str(self._epmd_port),
-            "ERL_EPMD_ADDRESS": self.place.address,
+            "ERL_EPMD_ADDRESS": self.location.address,
             "RABBITMQ_NODENAME": self.name,
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+S 1:1" if self._cluster else "",
             "RABBITMQ_NODE_PORT": str(self.port),
-            "RABBITMQ_NODE_IP_ADDRESS": self.place.address,
+            "RABBITMQ_NODE_IP_ADDRESS": self.location.address,
             "RABBITMQ_DIST_PORT": str(self._dist_port),
             "RABBITMQ_MNESIA_BASE": str(home / "data"),
             "RABBITMQ_LOG_BASE": str(home / "logs"),
@@ -223,24 +225,24 @@ class RabbitMQNode:
         }
 
 
-def start_epmd(folder: Path, port: int, place: Place = LOOPBACK) -> Process:
+def start_epmd(directory: Path, port: int, location: NetworkLocation = LOOPBACK) -> ManagedProcess:
     """Start a port mapper in the foreground: the one that Erlang starts by itself outlives its node."""
     epmd = find_program("epmd", package="erlang-base")
-    command = [epmd, "-port", str(port), "-address", place.address]
-    process = Process.start("epmd", command, log=folder / "epmd.log", place=place)
-    process.wait_until(lambda: answers(port, address=place.address))
+    command = [epmd, "-port", str(port), "-address", location.address]
+    process = ManagedProcess.start("epmd", command, log=directory / "epmd.log", location=location)
+    process.wait_until(lambda: is_listening(port, address=location.address))
     return process
 
 
-class Cluster:
+class RabbitMQCluster:
     """Nodes of one cluster, on this machine: `with Cluster(folder, RABBITMQ_4) as cluster`."""
 
-    def __init__(self, folder: Path, release: Release, *, size: int = 3) -> None:
-        self.folder = folder
-        self.epmd_port = free_port()
-        self._epmd: Process | None = None
+    def __init__(self, directory: Path, release: RabbitMQRelease, *, size: int = 3) -> None:
+        self.directory = directory
+        self.epmd_port = find_free_port()
+        self._epmd: ManagedProcess | None = None
         self.nodes: Sequence[RabbitMQNode] = [
-            RabbitMQNode(folder / f"node{number}", release, cluster=self) for number in range(size)
+            RabbitMQNode(directory / f"node{number}", release, cluster=self) for number in range(size)
         ]
 
     def __enter__(self) -> Self:
@@ -258,15 +260,15 @@ class Cluster:
 
     def start(self) -> None:
         """Start all nodes; return when they have found one another."""
-        self.folder.mkdir(parents=True, exist_ok=True)
-        self._epmd = start_epmd(self.folder, self.epmd_port)
+        self.directory.mkdir(parents=True, exist_ok=True)
+        self._epmd = start_epmd(self.directory, self.epmd_port)
         try:
             for node in self.nodes:
                 self._share_cookie(node)
-                node.begin()
+                node.start_nowait()
             for node in self.nodes:
                 node.wait()
-            self.wait_until_whole()
+            self.wait_for_all_nodes()
         except BaseException:
             self.stop()
             raise
@@ -278,7 +280,7 @@ class Cluster:
         if self._epmd is not None:
             self._epmd.kill()
 
-    def wait_until_whole(self) -> None:
+    def wait_for_all_nodes(self) -> None:
         """Wait until every node runs and is known to the others."""
         first = self.nodes[0]
         for node in self.nodes:
@@ -293,8 +295,8 @@ class Cluster:
         )
 
     def _share_cookie(self, node: RabbitMQNode) -> None:
-        node.folder.mkdir(parents=True, exist_ok=True)
-        cookie = node.folder / ".erlang.cookie"
+        node.directory.mkdir(parents=True, exist_ok=True)
+        cookie = node.directory / ".erlang.cookie"
         if not cookie.exists():
             cookie.write_text("WARRENERCLUSTER")
             cookie.chmod(0o400)

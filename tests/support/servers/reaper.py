@@ -15,11 +15,11 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-_LOOKS = 20
-_LOOK_EVERY_S = 0.1
+_MAX_POLLS = 20
+_POLL_INTERVAL_S = 0.1
 
 
-class Seen(NamedTuple):
+class ProcessInfo(NamedTuple):
     """A process as the kernel shows it; `started` is in the kernel's ticks, and tells processes of one id apart."""
 
     parent: int
@@ -27,16 +27,16 @@ class Seen(NamedTuple):
     started: int
 
 
-def guard(leader: int) -> None:
+def register_session(leader: int) -> None:
     """End a session, and whatever descends from it, after the end of this program. `leader` was just started."""
-    seen = _seen(leader)
+    seen = _read_process_info(leader)
     if seen is not None:
         with suppress(BrokenPipeError):  # somebody has killed the guard
-            os.write(_pipe(os.getpid()), f"{leader} {seen.started}\n".encode())
+            os.write(_get_reaper_pipe(os.getpid()), f"{leader} {seen.started}\n".encode())
 
 
 @cache
-def _pipe(_of: int) -> int:
+def _get_reaper_pipe(_of: int) -> int:
     """Start the guard of this process, and return where it reads."""
     ours, its = os.pipe()[::-1]
     nowhere = os.open(os.devnull, os.O_WRONLY)
@@ -47,17 +47,17 @@ def _pipe(_of: int) -> int:
     return ours
 
 
-def _seen(pid: int) -> Seen | None:
+def _read_process_info(pid: int) -> ProcessInfo | None:
     try:
         fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
     except OSError:
         return None
-    return None if fields[0] == "Z" else Seen(int(fields[1]), int(fields[3]), int(fields[19]))
+    return None if fields[0] == "Z" else ProcessInfo(int(fields[1]), int(fields[3]), int(fields[19]))
 
 
-def left_of(leaders: dict[int, int]) -> set[int]:
+def list_survivors(leaders: dict[int, int]) -> set[int]:
     """Return the processes that live of these sessions (their leaders, with their starts), and their descendants."""
-    seen = {int(name): one for name in os.listdir("/proc") if name.isdigit() and (one := _seen(int(name)))}  # noqa: PTH208
+    seen = {int(name): one for name in os.listdir("/proc") if name.isdigit() and (one := _read_process_info(int(name)))}  # noqa: PTH208
     taken = {pid for pid, started in leaders.items() if pid in seen and seen[pid].started != started}
     left = {pid for pid, one in seen.items() if one.session in leaders.keys() - taken}
     while more := {pid for pid, one in seen.items() if one.parent in left} - left:
@@ -70,14 +70,14 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     leaders = {int(pid): int(started) for pid, started in map(str.split, sys.stdin)}
-    for _ in range(_LOOKS):
-        left = left_of(leaders)
+    for _ in range(_MAX_POLLS):
+        left = list_survivors(leaders)
         if not left:
             return
         for pid in left:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        time.sleep(_LOOK_EVERY_S)
+        time.sleep(_POLL_INTERVAL_S)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,15 @@ from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import quote
 
-from tests.support.servers.process import LOOPBACK, FleetError, Place, Process, answers, find_program, free_port
+from tests.support.servers.process import (
+    LOOPBACK,
+    ManagedProcess,
+    NetworkLocation,
+    ServerError,
+    find_free_port,
+    find_program,
+    is_listening,
+)
 
 RPC_AUTH = "clover"
 
@@ -21,7 +29,7 @@ class SerfAgent:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         name: str,
         *,
         join: str | None = None,
@@ -29,18 +37,18 @@ class SerfAgent:
         encrypt_key: str = "",
         profile: str = "lan",
         tags: Mapping[str, str] | None = None,
-        place: Place = LOOPBACK,
+        location: NetworkLocation = LOOPBACK,
         port: int = 0,
         rpc_port: int = 0,
         coordinates: bool = False,
     ) -> None:
-        self.folder = folder
+        self.directory = directory
         self.name = name
         self.rpc_auth = rpc_auth
-        self.place = place
-        self.port = port or free_port()
-        self.rpc_port = rpc_port or free_port()
-        self._more = {
+        self.location = location
+        self.port = port or find_free_port()
+        self.rpc_port = rpc_port or find_free_port()
+        self._extra_config = {
             "profile": profile,
             "tags": dict(tags or {}),
             "disable_coordinates": not coordinates,
@@ -48,24 +56,24 @@ class SerfAgent:
             **({"rpc_auth": rpc_auth} if rpc_auth else {}),
         }
         self._join = [join] if join else []
-        self._agent: Process | None = None
+        self._agent: ManagedProcess | None = None
 
     @property
     def address(self) -> str:
         """Where other agents join it."""
-        return f"{self.place.address}:{self.port}"
+        return f"{self.location.address}:{self.port}"
 
     @property
     def rpc_url(self) -> str:
         key = f"{quote(self.rpc_auth, safe='')}@" if self.rpc_auth else ""
-        return f"serf://{key}{self.place.address}:{self.rpc_port}"
+        return f"serf://{key}{self.location.address}:{self.rpc_port}"
 
     def start(self) -> None:
         serf = find_program("serf", package="serf")
         command = [serf, "agent", f"-config-file={self._write_configuration()}"]
-        log = self.folder / f"{self.name}.log"
-        self._agent = Process.start(f"Serf agent {self.name}", command, log=log, place=self.place)
-        self._agent.wait_until(lambda: answers(self.rpc_port, address=self.place.address), timeout_s=30.0)
+        log = self.directory / f"{self.name}.log"
+        self._agent = ManagedProcess.start(f"Serf agent {self.name}", command, log=log, location=self.location)
+        self._agent.wait_until(lambda: is_listening(self.rpc_port, address=self.location.address), timeout_s=30.0)
 
     def stop(self) -> None:
         """Leave the cluster as planned, then end."""
@@ -79,31 +87,31 @@ class SerfAgent:
 
     def pause(self) -> None:
         """Freeze it: the others see it fail, and come back after `unpause`."""
-        self._running().freeze()
+        self._get_process().freeze()
 
     def unpause(self) -> None:
         """Let a frozen agent go on."""
-        self._running().thaw()
+        self._get_process().thaw()
 
-    def _running(self) -> Process:
+    def _get_process(self) -> ManagedProcess:
         if self._agent is None:
-            raise FleetError(f"the Serf agent {self.name} has not been started")
+            raise ServerError(f"the Serf agent {self.name} has not been started")
         return self._agent
 
     def _write_configuration(self) -> Path:
-        self.folder.mkdir(parents=True, exist_ok=True)
-        path = self.folder / f"{self.name}.json"
+        self.directory.mkdir(parents=True, exist_ok=True)
+        path = self.directory / f"{self.name}.json"
         path.touch(mode=0o600)
         path.chmod(0o600)  # the keys are in it, not on the command line
         settings = {
             "node_name": self.name,
             "bind": self.address,
-            "rpc_addr": f"{self.place.address}:{self.rpc_port}",
+            "rpc_addr": f"{self.location.address}:{self.rpc_port}",
             "log_level": "info",
             # Later, those that it joins may be down themselves, and must not keep it from starting.
             "start_join" if self._agent is None else "retry_join": self._join,
             "retry_interval": "1s",
-            **self._more,
+            **self._extra_config,
         }
         path.write_text(json.dumps(settings, indent=2))
         return path

@@ -15,11 +15,11 @@ import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.support.servers.process import HOST, FleetError, Process, find_program, free_port, output_of
+from tests.support.servers.process import HOST, ManagedProcess, ServerError, find_free_port, find_program, run_command
 
-_PACKAGES = "slurmdbd mariadb-server"
+_ACCOUNTING_PACKAGES = "slurmdbd mariadb-server"
 _SBIN = (Path("/usr/sbin"),)
-_CONFIGURATION = """\
+_SLURMDBD_CONFIGURATION = """\
 AuthType=auth/munge
 AuthInfo=socket={folder}/munge/socket
 DbdHost={host}
@@ -36,14 +36,14 @@ PidFile={folder}/slurmdbd.pid
 """
 
 
-class Accounting:
+class SlurmAccounting:
     """The daemon and its database, for the Slurm in this folder. The daemon can be ended, and started again."""
 
-    def __init__(self, folder: Path, host: str) -> None:
-        self._folder, self._host = folder, host
-        self._port, self._database_port = free_port(), free_port()
-        self._database: Process | None = None
-        self._daemon: Process | None = None
+    def __init__(self, directory: Path, host: str) -> None:
+        self._directory, self._host = directory, host
+        self._port, self._database_port = find_free_port(), find_free_port()
+        self._database: ManagedProcess | None = None
+        self._daemon: ManagedProcess | None = None
 
     @property
     def settings(self) -> Mapping[str, object]:
@@ -52,20 +52,20 @@ class Accounting:
             "AccountingStorageType": "accounting_storage/slurmdbd",
             "AccountingStorageHost": HOST,
             "AccountingStoragePort": self._port,
-            "AccountingStoragePass": self._folder / "munge" / "socket",
+            "AccountingStoragePass": self._directory / "munge" / "socket",
         }
 
     def start(self) -> None:
         if self._database is None:
             self._start_database()
-        command = [find_program("slurmdbd", package=_PACKAGES, places=_SBIN), "-D"]
-        env = {"SLURM_CONF": str(self._folder / "slurm.conf")}
-        self._daemon = Process.start("slurmdbd", command, log=self._folder / "slurmdbd.log", env=env)
+        command = [find_program("slurmdbd", package=_ACCOUNTING_PACKAGES, search_dirs=_SBIN), "-D"]
+        env = {"SLURM_CONF": str(self._directory / "slurm.conf")}
+        self._daemon = ManagedProcess.start("slurmdbd", command, log=self._directory / "slurmdbd.log", env=env)
 
     @property
-    def daemon(self) -> Process:
+    def daemon(self) -> ManagedProcess:
         if self._daemon is None:
-            raise FleetError("this accounting has not been started")
+            raise ServerError("this accounting has not been started")
         return self._daemon
 
     def stop_daemon(self) -> None:
@@ -81,37 +81,37 @@ class Accounting:
             self._database = None
 
     def _start_database(self) -> None:
-        place, password = self._folder / "database", secrets.token_hex(16)
-        place.mkdir(mode=0o700)
-        shutil.chown(place, "mysql", "mysql")
-        install = find_program("mariadb-install-db", package=_PACKAGES, places=_SBIN)
-        options = ["--no-defaults", f"--datadir={place}", "--user=mysql"]
+        data_dir, password = self._directory / "database", secrets.token_hex(16)
+        data_dir.mkdir(mode=0o700)
+        shutil.chown(data_dir, "mysql", "mysql")
+        install = find_program("mariadb-install-db", package=_ACCOUNTING_PACKAGES, search_dirs=_SBIN)
+        options = ["--no-defaults", f"--datadir={data_dir}", "--user=mysql"]
         subprocess.run([install, *options, "--skip-test-db"], check=True, capture_output=True)
-        first = self._folder / "first.sql"
+        first = self._directory / "first.sql"
         first.write_text(f"CREATE USER slurm IDENTIFIED BY '{password}';\nGRANT ALL ON slurm.* TO slurm;\n")
         shutil.chown(first, "mysql", "mysql")
         first.chmod(0o400)
-        server = find_program("mariadbd", package=_PACKAGES, places=_SBIN)
+        server = find_program("mariadbd", package=_ACCOUNTING_PACKAGES, search_dirs=_SBIN)
         command = [
-            server, *options, f"--bind-address={HOST}", f"--port={self._database_port}", f"--socket={place}/socket",
-            f"--pid-file={place}/pid", f"--init-file={first}", "--innodb-lock-wait-timeout=900",
+            server, *options, f"--bind-address={HOST}", f"--port={self._database_port}", f"--socket={data_dir}/socket",
+            f"--pid-file={data_dir}/pid", f"--init-file={first}", "--innodb-lock-wait-timeout=900",
             "--innodb-flush-log-at-trx-commit=0", "--skip-name-resolve",
         ]  # fmt: skip
-        self._database = Process.start("mariadbd", command, log=self._folder / "mariadbd.log")
-        self._database.wait_until((place / "socket").exists)
-        configuration = self._folder / "slurmdbd.conf"
+        self._database = ManagedProcess.start("mariadbd", command, log=self._directory / "mariadbd.log")
+        self._database.wait_until((data_dir / "socket").exists)
+        configuration = self._directory / "slurmdbd.conf"
         configuration.touch(0o600)
-        text = _CONFIGURATION.format(
-            folder=self._folder, host=self._host, address=HOST, port=self._port, password=password,
+        text = _SLURMDBD_CONFIGURATION.format(
+            folder=self._directory, host=self._host, address=HOST, port=self._port, password=password,
             database_port=self._database_port,
         )  # fmt: skip
         configuration.write_text(text)
 
 
-_WANTS_NO_GROUPS = 23
+_FIRST_CGROUP_CONF_VERSION = 23
 """From this release on, a node has to be told that it has no control groups; earlier ones do not know the word."""
-_PACKAGES_SLURM = "slurmctld slurmd slurm-client munge"
-_CONFIGURATION_SLURM = """\
+_PACKAGES = "slurmctld slurmd slurm-client munge"
+_CONFIGURATION = """\
 ClusterName=trial
 SlurmctldHost={host}({address})
 SlurmctldPort={port}
@@ -146,32 +146,32 @@ class SlurmServer:
     """
 
     def __init__(
-        self, folder: Path, *, nodes: int = 1, cpus: int = 8, more: Mapping[str, object] | None = None,
+        self, directory: Path, *, nodes: int = 1, cpus: int = 8, extra_config: Mapping[str, object] | None = None,
         accounts: bool = False, requeue_s: int = 120,
     ) -> None:  # fmt: skip
-        self.folder, self._nodes, self._cpus = folder, nodes, cpus
-        self.accounting = Accounting(folder, _host()) if accounts else None
-        settings = {**(more or {}), **(self.accounting.settings if self.accounting is not None else {})}
+        self.directory, self._nodes, self._cpus = directory, nodes, cpus
+        self.accounting = SlurmAccounting(directory, _get_hostname()) if accounts else None
+        settings = {**(extra_config or {}), **(self.accounting.settings if self.accounting is not None else {})}
         self._requeue_s = requeue_s
-        self._more = "\n".join(f"{name}={value}" for name, value in settings.items())
-        self._munged: Process | None = None
-        self._controller: Process | None = None
-        self._daemons: list[Process] = []
+        self._extra_config = "\n".join(f"{name}={value}" for name, value in settings.items())
+        self._munged: ManagedProcess | None = None
+        self._controller: ManagedProcess | None = None
+        self._daemons: list[ManagedProcess] = []
 
     @property
     def env(self) -> dict[str, str]:
         """The variable that leads Slurm's commands here."""
-        return {"SLURM_CONF": str(self.folder / "slurm.conf")}
+        return {"SLURM_CONF": str(self.directory / "slurm.conf")}
 
     def start(self) -> None:
         if os.geteuid() != 0:
-            raise FleetError("a private Slurm needs root: its nodes become the user of each job")
+            raise ServerError("a private Slurm needs root: its nodes become the user of each job")
         if self._munged is None:
             self._configure()
             self._start_munge()
             if self.accounting is not None:
                 self.accounting.start()
-                self.accounting.daemon.wait_until(self._knows_the_cluster)
+                self.accounting.daemon.wait_until(self._register_cluster)
         self.start_controller()
         if not self._daemons:
             self._daemons = [self._start_node(f"n{number}") for number in range(1, self._nodes + 1)]
@@ -188,66 +188,70 @@ class SlurmServer:
 
     def start_controller(self) -> None:
         """Start the controller with the state that an earlier one has left."""
-        command = [_program("slurmctld"), "-D", "-f", self.folder / "slurm.conf"]
-        self._controller = Process.start("slurmctld", command, log=self.folder / "slurmctld.log", env=self.env)
+        command = [_find_binary("slurmctld"), "-D", "-f", self.directory / "slurm.conf"]
+        self._controller = ManagedProcess.start(
+            "slurmctld", command, log=self.directory / "slurmctld.log", env=self.env
+        )
 
     @property
-    def controller(self) -> Process:
+    def controller(self) -> ManagedProcess:
         if self._controller is None:
-            raise FleetError("this Slurm has not been started")
+            raise ServerError("this Slurm has not been started")
         return self._controller
 
     def run(self, *command: str) -> str:
         """Run one of Slurm's commands, and return what it prints."""
-        return output_of([str(_program(command[0])), *command[1:]], what=command[0], env={**os.environ, **self.env})
+        return run_command(
+            [str(_find_binary(command[0])), *command[1:]], description=command[0], env={**os.environ, **self.env}
+        )
 
     def _configure(self) -> None:
-        (self.folder / "state").mkdir(parents=True, exist_ok=True)
-        ports = [free_port() for _ in range(self._nodes)]
+        (self.directory / "state").mkdir(parents=True, exist_ok=True)
+        ports = [find_free_port() for _ in range(self._nodes)]
         names = [f"n{number}" for number in range(1, self._nodes + 1)]
-        text = _CONFIGURATION_SLURM.format(
-            host=_host(), address=HOST, port=free_port(), folder=self.folder,
-            nodes=",".join(names), ports=",".join(map(str, ports)), cpus=self._cpus, more=self._more,
+        text = _CONFIGURATION.format(
+            host=_get_hostname(), address=HOST, port=find_free_port(), folder=self.directory,
+            nodes=",".join(names), ports=",".join(map(str, ports)), cpus=self._cpus, more=self._extra_config,
             requeue_s=self._requeue_s,
         )  # fmt: skip
-        (self.folder / "slurm.conf").write_text(text)
-        version = output_of([str(_program("slurmctld")), "-V"], what="slurmctld -V").split()[-1]
-        if int(version.split(".")[0]) >= _WANTS_NO_GROUPS:
-            (self.folder / "cgroup.conf").write_text("CgroupPlugin=disabled\n")
+        (self.directory / "slurm.conf").write_text(text)
+        version = run_command([str(_find_binary("slurmctld")), "-V"], description="slurmctld -V").split()[-1]
+        if int(version.split(".")[0]) >= _FIRST_CGROUP_CONF_VERSION:
+            (self.directory / "cgroup.conf").write_text("CgroupPlugin=disabled\n")
 
     def _start_munge(self) -> None:
-        place = self.folder / "munge"
-        place.mkdir(mode=0o755)
-        key = place / "key"
+        munge_dir = self.directory / "munge"
+        munge_dir.mkdir(mode=0o755)
+        key = munge_dir / "key"
         key.write_bytes(secrets.token_bytes(64))
         key.chmod(0o400)
         command = [
-            _program("munged"), "--foreground", "--force", f"--key-file={key}", f"--socket={place}/socket",
-            f"--pid-file={place}/pid", f"--log-file={place}/log", f"--seed-file={place}/seed",
+            _find_binary("munged"), "--foreground", "--force", f"--key-file={key}", f"--socket={munge_dir}/socket",
+            f"--pid-file={munge_dir}/pid", f"--log-file={munge_dir}/log", f"--seed-file={munge_dir}/seed",
         ]  # fmt: skip
-        self._munged = Process.start("munged", command, log=self.folder / "munged.log")
-        self._munged.wait_until((place / "socket").exists)
+        self._munged = ManagedProcess.start("munged", command, log=self.directory / "munged.log")
+        self._munged.wait_until((munge_dir / "socket").exists)
 
-    def _start_node(self, name: str) -> Process:
-        (self.folder / f"spool-{name}").mkdir(exist_ok=True)
-        command = [_program("slurmd"), "-D", "-N", name, "-f", self.folder / "slurm.conf"]
-        return Process.start("slurmd", command, log=self.folder / f"slurmd-{name}.log", env=self.env)
+    def _start_node(self, name: str) -> ManagedProcess:
+        (self.directory / f"spool-{name}").mkdir(exist_ok=True)
+        command = [_find_binary("slurmd"), "-D", "-N", name, "-f", self.directory / "slurm.conf"]
+        return ManagedProcess.start("slurmd", command, log=self.directory / f"slurmd-{name}.log", env=self.env)
 
-    def _knows_the_cluster(self) -> bool:
+    def _register_cluster(self) -> bool:
         """Let the accounting know this cluster; return whether it does."""
-        command = [str(_program("sacctmgr")), "-i", "add", "cluster", "trial"]
+        command = [str(_find_binary("sacctmgr")), "-i", "add", "cluster", "trial"]
         answer = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
         return "already exists" in answer.stdout or answer.returncode == 0
 
     def _is_ready(self) -> bool:
-        command = [str(_program("sinfo")), "-h", "-o", "%t %D"]
+        command = [str(_find_binary("sinfo")), "-h", "-o", "%t %D"]
         answer = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
         return answer.stdout.strip() == f"idle {self._nodes}"
 
 
-def _host() -> str:
+def _get_hostname() -> str:
     return socket.gethostname().partition(".")[0]
 
 
-def _program(name: str) -> Path:
-    return find_program(name, package=_PACKAGES_SLURM, places=[Path("/usr/sbin")])
+def _find_binary(name: str) -> Path:
+    return find_program(name, package=_PACKAGES, search_dirs=[Path("/usr/sbin")])

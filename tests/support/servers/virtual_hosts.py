@@ -23,16 +23,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-from tests.support.servers.process import FleetError, Place, output_of
+from tests.support.servers.process import NetworkLocation, ServerError, run_command
 
 NETWORK = "10.98.0"
 DRIVER = f"{NETWORK}.254"
 """The address of the program that made the hosts; it is on their network."""
 
 _INSIDE = "FLEET_HOSTS_INSIDE"
-_MOST = 200
+_MAX_HOSTS = 200
 _NAMESPACES = Path("/run/netns")
-_NEEDED = {
+_REQUIRED_PROGRAMS = {
     "ip": "iproute2",
     "iptables": "iptables",
     "nsenter": "util-linux",
@@ -41,13 +41,15 @@ _NEEDED = {
 }
 
 
-def missing() -> str:
+def get_skip_reason() -> str:
     """Say why this machine cannot have hosts; empty if it can."""
     if sys.platform != "linux":
         return "network namespaces are a thing of Linux"
     if os.geteuid() != 0:
         return "hosts in network namespaces need root"
-    absent = " ".join(sorted({package for program, package in _NEEDED.items() if shutil.which(program) is None}))
+    absent = " ".join(
+        sorted({package for program, package in _REQUIRED_PROGRAMS.items() if shutil.which(program) is None})
+    )
     if absent:
         return f"not installed: {absent}; as root: apt-get install {absent}"
     probe = ["unshare", "--net", "--mount", "--pid", "--fork", "true"]
@@ -55,23 +57,23 @@ def missing() -> str:
     return f"this machine does not allow namespaces: {done.stderr.strip()}" if done.returncode else ""
 
 
-def isolated(module: str) -> None:
+def reexec_in_namespaces(module: str) -> None:
     """Begin this program (`python -m module` and its arguments) anew in a world of its own; returns inside it only.
 
     FleetError if the machine cannot do it.
     """
     if os.environ.get(_INSIDE) is None:
-        why = missing()
+        why = get_skip_reason()
         if why:
-            raise FleetError(why)
+            raise ServerError(why)
         _NAMESPACES.mkdir(parents=True, exist_ok=True)
-        sys.exit(_live_beside([sys.executable, "-m", module, *sys.argv[1:]]))
+        sys.exit(_run_in_namespaces([sys.executable, "-m", module, *sys.argv[1:]]))
     elif os.getpid() == 1:
         _init()
     # the child of `_init` goes on
 
 
-def _live_beside(command: Sequence[str]) -> int:
+def _run_in_namespaces(command: Sequence[str]) -> int:
     """Run a command in new namespaces; the end of either of us is the end of them."""
     namespaces = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     inside = subprocess.Popen(
@@ -100,15 +102,15 @@ def _init() -> None:
                 os._exit(code if code >= 0 else 128 - code)
 
 
-class Hosts:
+class VirtualNetwork:
     """The network, and the hosts on it. Only within `isolated`."""
 
     def __init__(self) -> None:
-        self._hosts: dict[str, Host] = {}
+        self._hosts: dict[str, VirtualHost] = {}
 
     def __enter__(self) -> Self:
         if os.environ.get(_INSIDE) is None:
-            raise FleetError("hosts are made inside `isolated` only, so that nothing of them can be left behind")
+            raise ServerError("hosts are made inside `isolated` only, so that nothing of them can be left behind")
         _run("ip", "link", "add", "br0", "type", "bridge", "forward_delay", "0")
         _run("ip", "link", "set", "br0", "up")
         _run("ip", "address", "add", f"{DRIVER}/24", "dev", "br0")
@@ -120,19 +122,19 @@ class Hosts:
             host.remove()
         _run("ip", "link", "delete", "br0")
 
-    def __iter__(self) -> Iterator[Host]:
+    def __iter__(self) -> Iterator[VirtualHost]:
         return iter(self._hosts.values())
 
-    def add(self, name: str) -> Host:
+    def add(self, name: str) -> VirtualHost:
         """Make a host; its name is at most eleven characters long."""
         number = len(self._hosts) + 1
-        if number > _MOST:
-            raise FleetError(f"at most {_MOST} hosts")
-        self._hosts[name] = Host(name, f"{NETWORK}.{number}")
+        if number > _MAX_HOSTS:
+            raise ServerError(f"at most {_MAX_HOSTS} hosts")
+        self._hosts[name] = VirtualHost(name, f"{NETWORK}.{number}")
         return self._hosts[name]
 
 
-class Host:
+class VirtualHost:
     """One host. What its faults do to packets, they do silently: no program on it is told."""
 
     def __init__(self, name: str, address: str) -> None:
@@ -148,11 +150,11 @@ class Host:
         self._uts.touch()
         _run("unshare", f"--uts={self._uts}", "hostname", name)
         self._inode = (_NAMESPACES / name).stat().st_ino
-        self.place = Place(address, ("nsenter", f"--net={_NAMESPACES / name}", f"--uts={self._uts}"))
+        self.location = NetworkLocation(address, ("nsenter", f"--net={_NAMESPACES / name}", f"--uts={self._uts}"))
 
-    def run(self, *words: str) -> str:
+    def run(self, *args: str) -> str:
         """Run a command on this host and return what it prints."""
-        return _run(*self.place.prefix, *words)
+        return _run(*self.location.prefix, *args)
 
     # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -179,10 +181,10 @@ class Host:
                 self.run("iptables", "-w", "-A", "INPUT", "-i", "eth0", *rule)
                 self.run("iptables", "-w", "-A", "OUTPUT", "-o", "eth0", *rule)
 
-    def lose(self, share: float) -> None:
+    def drop_packets(self, share: float) -> None:
         """Lose this share (0 to 1) of the packets that reach it."""
-        chance = ["-m", "statistic", "--mode", "random", "--probability", f"{share:.4f}"]
-        self.run("iptables", "-w", "-A", "INPUT", "-i", "eth0", *chance, "-j", "DROP")
+        match_args = ["-m", "statistic", "--mode", "random", "--probability", f"{share:.4f}"]
+        self.run("iptables", "-w", "-A", "INPUT", "-i", "eth0", *match_args, "-j", "DROP")
 
     def heal(self) -> None:
         """Undo all of this."""
@@ -230,5 +232,5 @@ def _is_zombie(entry: Path) -> bool:
     return (entry / "stat").read_text(errors="replace").rpartition(")")[2].split()[0] == "Z"
 
 
-def _run(*words: str) -> str:
-    return output_of(words, what=" ".join(words))
+def _run(*args: str) -> str:
+    return run_command(args, description=" ".join(args))

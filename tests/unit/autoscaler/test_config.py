@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import InvalidSettings
-from warrener_services.autoscaler.config import Processes, Rules, read_rules
+from warrener.core.errors import InvalidSettingsError
+from warrener_services.autoscaler.config import AutoscalerConfig, ProcessDriverConfig, read_autoscaler_config
 
 GOOD = """\
 every: 500ms
@@ -29,28 +29,28 @@ pools:
 """
 
 
-def read(tmp_path: Path, text: str) -> Rules:
+def read(tmp_path: Path, text: str) -> AutoscalerConfig:
     path = tmp_path / "elastic.yaml"
     path.write_text(text)
-    return read_rules(path)
+    return read_autoscaler_config(path)
 
 
 def test_rules_are_read(tmp_path: Path) -> None:
     rules = read(tmp_path, GOOD)
     assert rules.every == timedelta(seconds=0.5)
     jobs, images = rules.pools["jobs"], rules.pools["images"]
-    assert (jobs.serves, jobs.processes) == (("job",), Processes())
+    assert (jobs.serves, jobs.processes) == (("job",), ProcessDriverConfig())
     assert images.serves == ("call.images", "call.text")
-    rule = images.rule(8)
-    assert (rule.minimum, rule.slots, rule.drain_within_s, rule.wait_at_most_s) == (1, 8, 30, 10)
+    rule = images.build_policy(8)
+    assert (rule.minimum, rule.slots, rule.drain_within_s, rule.max_wait_s) == (1, 8, 30, 10)
 
 
 def test_the_example_is_right() -> None:
-    assert read_rules(Path(__file__).parents[3] / "examples" / "elastic.yaml").pools
+    assert read_autoscaler_config(Path(__file__).parents[3] / "examples" / "elastic.yaml").pools
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "says"),
+    ("old", "new", "description"),
     [
         ("maximum: 4", "maximun: 4", "elastic.yaml:3: pools.jobs: the field 'maximum' is missing"),
         ("maximum: 4", "maximun: 4", "unknown field 'maximun'; did you mean 'maximum'?"),
@@ -74,12 +74,12 @@ def test_the_example_is_right() -> None:
         (GOOD, "pools: {}", "pools: must not be empty"),
     ],
 )  # fmt: skip
-def test_what_is_wrong_is_named(tmp_path: Path, old: str, new: str, says: str) -> None:
-    with pytest.raises(InvalidSettings) as caught:
+def test_what_is_wrong_is_named(tmp_path: Path, old: str, new: str, description: str) -> None:
+    with pytest.raises(InvalidSettingsError) as caught:
         read(tmp_path, GOOD.replace(old, new))
-    assert says in str(caught.value)
+    assert description in str(caught.value)
 
 
 def test_a_missing_file_is_named(tmp_path: Path) -> None:
-    with pytest.raises(InvalidSettings, match=r"nowhere\.yaml: cannot be read: No such file"):
-        read_rules(tmp_path / "nowhere.yaml")
+    with pytest.raises(InvalidSettingsError, match=r"nowhere\.yaml: cannot be read: No such file"):
+        read_autoscaler_config(tmp_path / "nowhere.yaml")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from benchmarks.__main__ import main
-from benchmarks.compare_commits import GOAL_MISSED, compared
+from benchmarks.compare_commits import EXIT_GOAL_MISSED, compare_results
 
 
 def lines(*tasks_per_s: float) -> list[list[dict[str, object]]]:
@@ -13,7 +13,7 @@ def lines(*tasks_per_s: float) -> list[list[dict[str, object]]]:
 
 
 def test_the_ratio_is_that_of_the_medians_here_to_there() -> None:
-    (line,) = compared(lines(10, 300, 200), lines(100, 90, 5_000))
+    (line,) = compare_results(lines(10, 300, 200), lines(100, 90, 5_000))
     assert line["bench"] == "throughput"
     assert (line["here"], line["there"]) == ({"tasks_per_s": 200, "idle": 0}, {"tasks_per_s": 100, "idle": 0})
     assert line["ratios"] == {"tasks_per_s": 2.0}  # and none to nothing
@@ -22,7 +22,7 @@ def test_the_ratio_is_that_of_the_medians_here_to_there() -> None:
 def test_every_line_of_a_benchmark_is_compared_with_its_own() -> None:
     here = [[{"file": "a", "ratio": 1.0}, {"file": "b", "ratio": 4.0}]]
     there = [[{"file": "a", "ratio": 2.0}, {"file": "b", "ratio": 2.0}]]
-    assert [(line["file"], line["ratios"]) for line in compared(here, there)] == [
+    assert [(line["file"], line["ratios"]) for line in compare_results(here, there)] == [
         ("a", {"ratio": 0.5}),
         ("b", {"ratio": 2.0}),
     ]
@@ -46,12 +46,12 @@ def test_a_commit_that_is_not_there_is_said_in_one_line(monkeypatch: pytest.Monk
 
 def test_the_points_of_a_curve_are_compared_one_by_one() -> None:
     here, there = ([[{"curve": [{"start_s": 1}, {"start_s": last}]}]] for last in (3, 2))
-    assert compared(here, there)[0]["ratios"] == {"curve.0.start_s": 1.0, "curve.1.start_s": 1.5}
+    assert compare_results(here, there)[0]["ratios"] == {"curve.0.start_s": 1.0, "curve.1.start_s": 1.5}
 
 
-@pytest.mark.parametrize(("figures", "code"), [({"met": False}, GOAL_MISSED), ({"met": True}, 0), ({}, 0)])
+@pytest.mark.parametrize(("figures", "code"), [({"met": False}, EXIT_GOAL_MISSED), ({"met": True}, 0), ({}, 0)])
 def test_a_missed_goal_sets_the_exit_code(figures: dict[str, bool], code: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("benchmarks.placement.place", lambda _: figures)
+    monkeypatch.setattr("benchmarks.placement.measure_placement", lambda _: figures)
     monkeypatch.setattr("benchmarks.__main__.configure_logs", lambda _: None)
     monkeypatch.setattr("sys.argv", ["bench", "place"])
     assert main() == code

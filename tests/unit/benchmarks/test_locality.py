@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from benchmarks.locality import heft_s
+from benchmarks.locality import compute_heft_makespan_s
 
 
 def test_the_example_of_the_paper_takes_80() -> None:
@@ -14,4 +14,4 @@ def test_the_example_of_the_paper_takes_80() -> None:
         {}, {0: 18}, {0: 12}, {0: 9}, {0: 11}, {0: 14}, {2: 23}, {1: 19, 3: 27, 5: 15}, {1: 16, 3: 23, 4: 13},
         {6: 17, 7: 11, 8: 13},
     ]  # fmt: skip
-    assert heft_s(seconds, needs, range(3)) == 80
+    assert compute_heft_makespan_s(seconds, needs, range(3)) == 80

@@ -9,21 +9,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.broker.base import Message, Queue
-from warrener.broker.memory import MemoryBroker, topic_matches
-from warrener.messages.topology import ORDERS, orders
+from warrener.broker.base import Message, QueueDeclaration
+from warrener.broker.memory import MemoryBroker, matches_topic
+from warrener.messages.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 
-JOBS = orders("job")
+JOBS = get_dispatch_queue("job")
 
 
 def order(text: str, priority: int = 0, key: str = "job") -> Message:
-    return Message(ORDERS, key, "orders/1", text.encode(), text, priority=priority)
+    return Message(DISPATCH_EXCHANGE, key, "orders/1", text.encode(), text, priority=priority)
 
 
 async def test_a_wake_up_that_a_cancelled_take_cannot_use_goes_to_the_next():
     broker = MemoryBroker()
     first, second = [await broker.subscribe([JOBS], prefetch=1) for _ in range(2)]
-    cancelled, other = asyncio.create_task(first.take(1)), asyncio.create_task(second.take(1))
+    cancelled, other = asyncio.create_task(first.receive(1)), asyncio.create_task(second.receive(1))
     await asyncio.sleep(0)
     await broker.publish(order("a"))
     cancelled.cancel()
@@ -34,7 +34,7 @@ async def test_a_wake_up_that_a_cancelled_take_cannot_use_goes_to_the_next():
 async def test_a_wake_up_that_a_paused_subscription_cannot_use_goes_to_the_next():
     broker = MemoryBroker()
     first, second = [await broker.subscribe([JOBS], prefetch=1) for _ in range(2)]
-    paused, other = asyncio.create_task(first.take(1)), asyncio.create_task(second.take(1))
+    paused, other = asyncio.create_task(first.receive(1)), asyncio.create_task(second.receive(1))
     await asyncio.sleep(0)
     await broker.publish(order("a"))
     await first.pause()
@@ -49,7 +49,7 @@ async def test_a_wake_up_that_a_paused_subscription_cannot_use_goes_to_the_next(
 async def test_waiting_subscriptions_take_turns():
     broker = MemoryBroker()
     subscriptions = [await broker.subscribe([JOBS], prefetch=10) for _ in range(3)]
-    takes = [asyncio.create_task(subscription.take(1)) for subscription in subscriptions]
+    takes = [asyncio.create_task(subscription.receive(1)) for subscription in subscriptions]
     await asyncio.sleep(0)
     for text in "abc":
         await broker.publish(order(text))
@@ -59,12 +59,12 @@ async def test_waiting_subscriptions_take_turns():
 
 async def test_a_busy_queue_does_not_starve_another_of_the_same_subscription():
     broker = MemoryBroker()
-    busy, calm = JOBS, orders("stage")
+    busy, calm = JOBS, get_dispatch_queue("stage")
     subscription = await broker.subscribe([busy, calm], prefetch=100)
     for number in range(10):
         await broker.publish(order(f"busy {number}"))
     await broker.publish(order("calm", key="stage"))
-    assert [(await subscription.take(1))[0].body for _ in range(2)] == [b"busy 0", b"calm"]
+    assert [(await subscription.receive(1))[0].body for _ in range(2)] == [b"busy 0", b"calm"]
 
 
 async def test_publishing_in_a_loop_lets_others_run():
@@ -87,7 +87,7 @@ async def test_publishing_in_a_loop_lets_others_run():
 
 async def test_the_brokers_of_a_url_end_with_their_last_connection():
     broker = MemoryBroker.connect("memory://here")
-    await broker.declare([Queue("kept", [(ORDERS, "kept")])])
+    await broker.declare([QueueDeclaration("kept", [(DISPATCH_EXCHANGE, "kept")])])
     await MemoryBroker.connect("memory://here").publish(order("a", key="kept"))
     await broker.close()
     del broker
@@ -106,17 +106,17 @@ def test_whatever_is_given_back_the_order_stays(steps):
         for number, (priority, _) in enumerate(steps):
             await broker.publish(order(str(number), priority=priority))
         left = {number: priority for number, (priority, _) in enumerate(steps)}
-        taken = list(await subscription.take(1000)) if steps else []
+        taken = list(await subscription.receive(1000)) if steps else []
         for delivery in taken:
             number = int(delivery.body)
             if steps[number][1] == "settle":
                 del left[number]
-                await subscription.settle([delivery])
+                await subscription.ack([delivery])
             elif steps[number][1] == "give back":
-                await subscription.give_back([delivery])
+                await subscription.requeue([delivery])
         await subscription.close()
         again = await broker.subscribe([JOBS], prefetch=1000)
-        got = [int(delivery.body) for delivery in await again.take(1000)] if left else []
+        got = [int(delivery.body) for delivery in await again.receive(1000)] if left else []
         assert got == sorted(left, key=lambda number: (-left[number], number))
 
     asyncio.run(scenario())
@@ -125,7 +125,7 @@ def test_whatever_is_given_back_the_order_stays(steps):
 @given(st.lists(st.sampled_from(["a", "b", "c"]), max_size=5))
 def test_a_topic_pattern_takes_itself_and_everything_takes_all(words):
     key = ".".join(words)
-    assert topic_matches("#", key)
-    assert topic_matches(key, key)
-    assert topic_matches(".".join("*" for _ in words), key)
-    assert not topic_matches(key + ".d" if key else "d", key)
+    assert matches_topic("#", key)
+    assert matches_topic(key, key)
+    assert matches_topic(".".join("*" for _ in words), key)
+    assert not matches_topic(key + ".d" if key else "d", key)

@@ -56,18 +56,18 @@ def _checked() -> Iterator[str]:
                 yield f"{name} {param.opts[0]}=x" if is_option else arguments
 
 
-@pytest.mark.parametrize("words", [*_checked(), "runs --limit=0", "submit --priority=10"])
-def test_values_that_cannot_be_are_refused_in_our_own_words(words: str) -> None:
-    refused = CliRunner().invoke(app, words.split())
+@pytest.mark.parametrize("args", [*_checked(), "runs --limit=0", "submit --priority=10"])
+def test_values_that_cannot_be_are_refused_in_our_own_words(args: str) -> None:
+    refused = CliRunner().invoke(app, args.split())
     assert refused.exit_code == 2
     assert re.search("expected|must be|is not one of", refused.stderr)
     assert not re.search("Input should|unable to|Value error", refused.stderr)
 
 
 def test_a_shell_completes_commands(tmp_path: Path) -> None:
-    asked = {"_WARRENER_COMPLETE": "complete_bash", "COMP_WORDS": "warrener sta", "COMP_CWORD": "1"}
+    request = {"_WARRENER_COMPLETE": "complete_bash", "COMP_WORDS": "warrener sta", "COMP_CWORD": "1"}
     command = [str(Path(sys.executable).with_name("warrener"))]
-    done = subprocess.run(command, env=os.environ | asked, cwd=tmp_path, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, env=os.environ | request, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.stdout.split() == ["status"]
 
 

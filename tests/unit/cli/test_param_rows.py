@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener.workflow.planning.definition import Definition
-from warrener_services.cli.sweep import MAX_LINE, ParamRow, read_rows
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener_services.cli.sweep import MAX_LINE_CHARS, ParamRow, read_param_rows
 
-PARAMS = Definition.parse(
+PARAMS = WorkflowDefinition.parse(
     {
         "workflow": "plots",
         "params": {
@@ -27,7 +27,7 @@ PARAMS = Definition.parse(
 
 def rows(file: Path, text: str | bytes) -> list[ParamRow]:
     file.write_bytes(text if isinstance(text, bytes) else text.encode())
-    return list(read_rows(file, PARAMS))
+    return list(read_param_rows(file, PARAMS))
 
 
 def test_cells_are_read_by_the_type_of_their_parameter(tmp_path: Path) -> None:
@@ -55,16 +55,16 @@ def test_lines_of_json_have_their_types(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "description"),
     [
         ("dya,n\nx,1\n", "rows.csv:1: the first line names .* has no 'dya'; did you mean 'day'"),
         ("day,day\nx,1\n", "rows.csv:1: day is there twice"),
         ('day,n\nx,1\n"y,2\nz,3\n', "rows.csv:3: this row is no CSV"),
-        ("day\n" + "x" * (MAX_LINE + 1), "rows.csv:2: the line is longer"),
+        ("day\n" + "x" * (MAX_LINE_CHARS + 1), "rows.csv:2: the line is longer"),
     ],
 )  # fmt: skip
-def test_a_table_that_cannot_be_read_is_told_with_the_line(tmp_path: Path, text: str, says: str) -> None:
-    with pytest.raises(InvalidWorkflow, match=says):
+def test_a_table_that_cannot_be_read_is_told_with_the_line(tmp_path: Path, text: str, description: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=description):
         rows(tmp_path / "rows.csv", text)
 
 
@@ -74,19 +74,19 @@ def test_a_row_of_another_length_is_told(tmp_path: Path) -> None:
 
 
 def test_a_file_of_another_sort_is_refused(tmp_path: Path) -> None:
-    for name, content, says in (
+    for name, content, description in (
         ("rows.xlsx", b"", "name it .csv"), ("rows.csv", b"day\n\xff\xfe\n", "no text in UTF-8"),
     ):  # fmt: skip
-        with pytest.raises(Refused, match=says):
+        with pytest.raises(InvalidRequestError, match=description):
             rows(tmp_path / name, content)
-    with pytest.raises(Refused, match="cannot be read: No such file"):
-        list(read_rows(tmp_path / "none.csv", PARAMS))
+    with pytest.raises(InvalidRequestError, match="cannot be read: No such file"):
+        list(read_param_rows(tmp_path / "none.csv", PARAMS))
 
 
 def test_a_file_without_end_is_read_row_by_row(tmp_path: Path) -> None:
     endless = tmp_path / "endless.jsonl"
     endless.write_text('{"n": 1}\n' * 200_000)
-    assert len(list(islice(read_rows(endless, PARAMS), 3))) == 3
+    assert len(list(islice(read_param_rows(endless, PARAMS), 3))) == 3
 
 
 @given(st.text(alphabet='ab1,"\n\r [{:}]*&!', max_size=60))
@@ -94,5 +94,5 @@ def test_every_text_is_rows_or_a_sentence(tmp_path_factory: pytest.TempPathFacto
     for name in ("rows.csv", "rows.jsonl"):
         try:
             rows(tmp_path_factory.getbasetemp() / name, f"day,any\n{text}" if name == "rows.csv" else text)
-        except InvalidWorkflow as error:
+        except InvalidWorkflowError as error:
             assert error.problems  # noqa: PT017 - most texts are right

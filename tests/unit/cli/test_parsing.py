@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener.workflow.planning.definition import Definition
-from warrener_services.cli.options import split_task
-from warrener_services.cli.parsing import read_definition, read_mapping, read_moment, read_params
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener_services.cli.options import split_run_and_task
+from warrener_services.cli.parsing import parse_datetime, read_definition, read_mapping, read_params
 
-DEFINITION = Definition.parse(
+DEFINITION = WorkflowDefinition.parse(
     {
         "workflow": "plots",
         "params": {"day": {"type": "string"}, "n": {"type": "integer"}, "sizes": [1], "deep": True},
@@ -25,17 +25,17 @@ DEFINITION = Definition.parse(
 
 
 def test_a_task_is_named_behind_its_run() -> None:
-    assert split_task("01h8xk2m/plot") == ("01h8xk2m", "plot")
-    assert split_task("01h8xk2m") == ("01h8xk2m", None)
-    assert split_task("01h8xk2m", "plot") == ("01h8xk2m", "plot")
-    with pytest.raises(Refused, match="names a task already"):
-        split_task("01h8xk2m/plot", "table")
+    assert split_run_and_task("01h8xk2m/plot") == ("01h8xk2m", "plot")
+    assert split_run_and_task("01h8xk2m") == ("01h8xk2m", None)
+    assert split_run_and_task("01h8xk2m", "plot") == ("01h8xk2m", "plot")
+    with pytest.raises(InvalidRequestError, match="names a task already"):
+        split_run_and_task("01h8xk2m/plot", "table")
 
 
 @pytest.mark.parametrize("text", ["/plot", "01h8xk2m/", "/"])
 def test_half_a_name_is_refused(text: str) -> None:
-    with pytest.raises(Refused, match="RUN or RUN/TASK"):
-        split_task(text)
+    with pytest.raises(InvalidRequestError, match="RUN or RUN/TASK"):
+        split_run_and_task(text)
 
 
 def test_values_are_read_as_the_type_of_their_parameter_says() -> None:
@@ -54,28 +54,28 @@ def test_what_is_typed_wins_over_the_file(tmp_path: Path) -> None:
 
 
 def test_a_moment_has_an_offset_and_a_place_in_the_calendar() -> None:
-    assert read_moment("2026-12-23T07:00+01:00") == datetime(2026, 12, 23, 6, tzinfo=UTC)
+    assert parse_datetime("2026-12-23T07:00+01:00") == datetime(2026, 12, 23, 6, tzinfo=UTC)
     for wrong in ("2026-12-23T06:00", "tomorrow", "0001-01-01T00:00+14:00", ""):
-        with pytest.raises(Refused, match="is no moment"):
-            read_moment(wrong)
+        with pytest.raises(InvalidRequestError, match="is no moment"):
+            parse_datetime(wrong)
 
 
 def test_a_parameter_without_a_value_is_refused() -> None:
-    with pytest.raises(Refused, match="name=value"):
+    with pytest.raises(InvalidRequestError, match="name=value"):
         read_params(DEFINITION, ["day"], None)
 
 
 def test_a_file_of_parameters_must_be_there_and_a_mapping(tmp_path: Path) -> None:
-    with pytest.raises(Refused, match="No such file"):
+    with pytest.raises(InvalidRequestError, match="No such file"):
         read_params(DEFINITION, [], tmp_path / "nope.yaml")
     listed = tmp_path / "list.yaml"
     listed.write_text("- 1\n")
-    with pytest.raises(Refused, match="mapping"):
+    with pytest.raises(InvalidRequestError, match="mapping"):
         read_params(DEFINITION, [], listed)
 
 
 def test_a_folder_is_no_workflow(tmp_path: Path) -> None:
-    with pytest.raises(InvalidWorkflow, match="is a folder"):
+    with pytest.raises(InvalidWorkflowError, match="is a folder"):
         read_definition(str(tmp_path))
 
 
@@ -90,7 +90,7 @@ def test_stdin_is_read_as_a_file_is(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'\xef\xbb\xbf{"a": "\\ud83d\\ude00"}'), "utf-8"))
     assert read_mapping("-", is_json=True) == {"a": "\N{GRINNING FACE}"}
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"workflow: \xff"), "utf-8"))
-    with pytest.raises(InvalidWorkflow, match=r"stdin: is no text in UTF-8 \(byte 10\)"):
+    with pytest.raises(InvalidWorkflowError, match=r"stdin: is no text in UTF-8 \(byte 10\)"):
         read_definition("-")
 
 
@@ -98,5 +98,5 @@ def test_stdin_that_cannot_be_read_is_said_so(monkeypatch: pytest.MonkeyPatch) -
     with os.fdopen(os.open(os.devnull, os.O_WRONLY), encoding="utf-8") as for_writing:
         for stdin in (None, for_writing):
             monkeypatch.setattr("sys.stdin", stdin)
-            with pytest.raises(InvalidWorkflow, match="stdin: cannot be read"):
+            with pytest.raises(InvalidWorkflowError, match="stdin: cannot be read"):
                 read_definition("-")

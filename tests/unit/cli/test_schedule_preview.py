@@ -12,34 +12,34 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from warrener.core.errors import Refused
-from warrener.scheduling.retries import read_duration
-from warrener.workflow.loader import read_yaml
+from warrener.core.errors import InvalidRequestError
+from warrener.scheduling.retries import parse_duration
+from warrener.workflow.loader import parse_yaml
 from warrener_services.cli.__main__ import app
 
-CASES = read_yaml(Path(__file__).with_name("schedules_of_others.yaml").read_text(), "cases")[0]
+CASES = parse_yaml(Path(__file__).with_name("schedules_of_others.yaml").read_text(), "cases")[0]
 
 
-def preview(*words: str) -> Any:
-    return CliRunner().invoke(app, ["schedules", "preview", *words], catch_exceptions=False)
+def preview(*args: str) -> Any:
+    return CliRunner().invoke(app, ["schedules", "preview", *args], catch_exceptions=False)
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.get('cron')} {case.get('zone', '')}")
 def test_a_schedule_of_others_fires_as_they_meant_it(case: dict[str, Any]) -> None:
     lines = [case["cron"]] if isinstance(case.get("cron"), str) else case.get("cron", [])
-    words = [f"--cron={line}" for line in lines] or [f"--every={case['every']}"]
-    words += [f"--{name}={case[name]}" for name in ("zone", "days", "from", "to", "anchor") if name in case]
+    args = [f"--cron={line}" for line in lines] or [f"--every={case['every']}"]
+    args += [f"--{name}={case[name]}" for name in ("zone", "days", "from", "to", "anchor") if name in case]
     if "refused" in case:
-        with pytest.raises(Refused, match=re.escape(case["refused"])):
-            preview(*words)
+        with pytest.raises(InvalidRequestError, match=re.escape(case["refused"])):
+            preview(*args)
         return
-    result = preview(*words, "--json")
+    result = preview(*args, "--json")
     fires = [one.removesuffix(":00Z") + "Z" for one in json.loads(result.stdout)["fires"]]
     found = {"fires": fires, "count": len(fires), "first": fires[0], "last": fires[-1]}
     assert found | case == case | found
     assert ("warning" in result.stderr) == case.get("warned", False)
     if "every" in case:
-        assert {b - a for a, b in pairwise(map(datetime.fromisoformat, fires))} == {read_duration(case["every"])}
+        assert {b - a for a, b in pairwise(map(datetime.fromisoformat, fires))} == {parse_duration(case["every"])}
 
 
 def test_a_file_is_previewed_in_its_zone_and_a_last_date_is_included(tmp_path: Path) -> None:
@@ -52,7 +52,7 @@ def test_a_file_is_previewed_in_its_zone_and_a_last_date_is_included(tmp_path: P
 
 
 @pytest.mark.parametrize(
-    ("words", "says"),
+    ("args", "description"),
     [
         ([], "either the FILE"),
         (["w.yaml", "--zone=UTC"], "either the FILE"),
@@ -61,6 +61,6 @@ def test_a_file_is_previewed_in_its_zone_and_a_last_date_is_included(tmp_path: P
         (["--every=1h", "--zone=Europe/Berln"], "--zone: .* 'Europe/Berlin'"),
     ],
 )
-def test_wrong_options_are_explained(words: list[str], says: str) -> None:
-    with pytest.raises(Refused, match=says):
-        preview(*words)
+def test_wrong_options_are_explained(args: list[str], description: str) -> None:
+    with pytest.raises(InvalidRequestError, match=description):
+        preview(*args)

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.waiting import until
-from warrener.api.runs import RunAsked
-from warrener.client.batching import Together
-from warrener.client.requests import Ask
-from warrener.core.errors import GatewayUnavailable, InvalidWorkflow
+from tests.support.waiting import wait_until
+from warrener.api.runs import RunRequest
+from warrener.client.batching import SubmissionBatcher
+from warrener.client.requests import HttpRequest
+from warrener.core.errors import GatewayUnavailableError, InvalidWorkflowError
 
 WORKFLOW = '{"workflow":"w","tasks":{}}'
 
@@ -23,27 +23,27 @@ class Gateway:
     def __init__(self) -> None:
         self.requests: list[list[str]] = []
 
-    async def __call__(self, ask: Ask) -> Any:
-        body = json.loads(ask.body)
+    async def __call__(self, make_request: HttpRequest) -> Any:
+        body = json.loads(make_request.body)
         runs = body.get("runs", [body])
         self.requests.append([run["key"] for run in runs])
         await asyncio.sleep(0)
         bad = [n for n, run in enumerate(runs) if "bad" in run["key"]]
         if bad:
-            raise InvalidWorkflow([f"runs[{n}]: params.x: no" if "runs" in body else "params.x: no" for n in bad])
+            raise InvalidWorkflowError([f"runs[{n}]: params.x: no" if "runs" in body else "params.x: no" for n in bad])
         return {"runs": [{"id": f"id-{run['key']}", "key": run["key"]} for run in runs]}
 
 
-async def submitted(together: Together, *keys: str, workflow: str = WORKFLOW) -> list[Any]:
-    asked = (together.submit(workflow, "ada", RunAsked(key=key)) for key in keys)
-    return await asyncio.gather(*asked, return_exceptions=True)
+async def submitted(together: SubmissionBatcher, *keys: str, workflow: str = WORKFLOW) -> list[Any]:
+    request = (together.submit(workflow, "ada", RunRequest(key=key)) for key in keys)
+    return await asyncio.gather(*request, return_exceptions=True)
 
 
 async def test_what_comes_while_a_request_is_under_way_goes_into_the_next_one() -> None:
     gateway = Gateway()
-    together = Together(gateway)
-    first = asyncio.create_task(together.submit(WORKFLOW, "ada", RunAsked(key="first")))
-    await until(lambda: gateway.requests)
+    together = SubmissionBatcher(gateway)
+    first = asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key="first")))
+    await wait_until(lambda: gateway.requests)
     answers = await submitted(together, *map(str, range(50)))
     assert [answer.id for answer in answers] == [f"id-{n}" for n in range(50)]
     assert (await first).id == "id-first"
@@ -52,53 +52,55 @@ async def test_what_comes_while_a_request_is_under_way_goes_into_the_next_one() 
 
 async def test_a_run_that_is_refused_keeps_no_other_out() -> None:
     gateway = Gateway()
-    good, bad, other = await submitted(Together(gateway), "a", "bad", "b")
+    good, bad, other = await submitted(SubmissionBatcher(gateway), "a", "bad", "b")
     assert (good.id, other.id) == ("id-a", "id-b")
-    assert isinstance(bad, InvalidWorkflow)
+    assert isinstance(bad, InvalidWorkflowError)
     assert bad.problems == ("params.x: no",)  # as if it had come alone
     assert gateway.requests == [["a", "bad", "b"], ["a", "b"]]
 
 
 async def test_an_error_of_the_whole_request_is_everybodys() -> None:
-    async def away(_ask: Ask) -> Any:
-        raise GatewayUnavailable("away")
+    async def unavailable(_ask: HttpRequest) -> Any:
+        raise GatewayUnavailableError("away")
 
-    assert [type(one) for one in await submitted(Together(away), "a", "b")] == [GatewayUnavailable] * 2
+    assert [type(one) for one in await submitted(SubmissionBatcher(unavailable), "a", "b")] == [
+        GatewayUnavailableError
+    ] * 2
 
 
 async def test_long_runs_do_not_make_a_request_too_large() -> None:
     gateway = Gateway()
-    together = Together(gateway)
-    runs = [RunAsked(key=str(n), params={"x": "x" * 100_000}) for n in range(5)]
+    together = SubmissionBatcher(gateway)
+    runs = [RunRequest(key=str(n), params={"x": "x" * 100_000}) for n in range(5)]
     await asyncio.gather(*(together.submit(WORKFLOW, "ada", run) for run in runs))
     assert gateway.requests == [["0", "1"], ["2", "3"], ["4"]]
 
 
 async def test_whoever_waits_when_the_client_is_closed_does_not_wait_for_ever() -> None:
-    async def never(_ask: Ask) -> Any:
+    async def never(_ask: HttpRequest) -> Any:
         await asyncio.Event().wait()
 
-    together = Together(never)
-    waiting = asyncio.create_task(together.submit(WORKFLOW, "ada", RunAsked(key="a")))
+    together = SubmissionBatcher(never)
+    waiting = asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key="a")))
     await asyncio.sleep(0)
     await together.close()
-    with pytest.raises(GatewayUnavailable, match="closed"):  # nobody cancelled whoever waits
+    with pytest.raises(GatewayUnavailableError, match="closed"):  # nobody cancelled whoever waits
         await waiting
 
 
 async def test_an_error_that_nobody_expected_is_raised_where_the_run_was_submitted() -> None:
-    async def broken(_ask: Ask) -> Any:
+    async def broken(_ask: HttpRequest) -> Any:
         raise RuntimeError("broken")
 
-    assert [type(one) for one in await submitted(Together(broken), "a", "b")] == [RuntimeError] * 2
+    assert [type(one) for one in await submitted(SubmissionBatcher(broken), "a", "b")] == [RuntimeError] * 2
 
 
 async def test_whoever_gives_up_before_its_run_was_sent_has_submitted_nothing() -> None:
     gateway = Gateway()
-    together = Together(gateway)
-    first = asyncio.create_task(together.submit(WORKFLOW, "ada", RunAsked(key="first")))
-    await until(lambda: gateway.requests)
-    late = [asyncio.create_task(together.submit(WORKFLOW, "ada", RunAsked(key=key))) for key in ("gone", "stays")]
+    together = SubmissionBatcher(gateway)
+    first = asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key="first")))
+    await wait_until(lambda: gateway.requests)
+    late = [asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key=key))) for key in ("gone", "stays")]
     await asyncio.sleep(0)
     late[0].cancel()
     assert (await late[1]).id == "id-stays"
@@ -109,16 +111,16 @@ async def test_whoever_gives_up_before_its_run_was_sent_has_submitted_nothing() 
 @pytest.mark.parametrize("value", ["\ud800", json.loads("[" * 240 + "]" * 240)], ids=["half a character", "depth"])
 async def test_a_run_that_no_json_can_hold_keeps_no_other_out(value: Any) -> None:
     gateway = Gateway()
-    together = Together(gateway)
-    runs = [RunAsked(key="a"), RunAsked.model_construct(key="b", params={"x": value})]
+    together = SubmissionBatcher(gateway)
+    runs = [RunRequest(key="a"), RunRequest.model_construct(key="b", params={"x": value})]
     good, bad = await asyncio.gather(*(together.submit(WORKFLOW, "ada", run) for run in runs), return_exceptions=True)
     assert good.id == "id-a"  # type: ignore[union-attr]
-    assert isinstance(bad, InvalidWorkflow)
+    assert isinstance(bad, InvalidWorkflowError)
     assert gateway.requests == [["a"]]
 
 
 async def test_a_strange_field_of_the_workflow_is_everybodys() -> None:
-    async def strict(_ask: Ask) -> Any:
-        raise InvalidWorkflow(["runs[5]: unknown field 'runs[5]'"])
+    async def strict(_ask: HttpRequest) -> Any:
+        raise InvalidWorkflowError(["runs[5]: unknown field 'runs[5]'"])
 
-    assert [type(one) for one in await submitted(Together(strict), "a", "b")] == [InvalidWorkflow] * 2
+    assert [type(one) for one in await submitted(SubmissionBatcher(strict), "a", "b")] == [InvalidWorkflowError] * 2

@@ -12,10 +12,10 @@ import pytest
 from pydantic import ValidationError
 
 from warrener.config.base import PRESETS
-from warrener.config.dynamic import LIVE, configure, live
-from warrener.config.reference import meanings, value_text
+from warrener.config.dynamic import DYNAMIC_SETTINGS, get_effective_settings, set_overrides
+from warrener.config.reference import format_value, get_descriptions
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 
 
 @pytest.fixture(autouse=True)
@@ -23,28 +23,28 @@ def _as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     for name in [name for name in os.environ if name.startswith("WARRENER_")]:
         monkeypatch.delenv(name)
     yield
-    configure({})
+    set_overrides({})
 
 
 def test_what_is_configured_goes_before_a_programs_own_settings_until_it_is_not() -> None:
     settings = Settings(keep_runs="7d", load_from=5, state="/s")  # type: ignore[arg-type]
-    assert live(settings) is settings
-    assert configure({"keep_runs": "30d", "slots": "99", "burrow": "deep"})
-    assert live(settings).keep_runs == timedelta(days=30)
-    assert live(settings).model_copy(update={"keep_runs": settings.keep_runs}) == settings
-    assert not configure({"keep_runs": "30d"})
-    assert configure({})
-    assert live(settings) is settings
+    assert get_effective_settings(settings) is settings
+    assert set_overrides({"keep_runs": "30d", "slots": "99", "burrow": "deep"})
+    assert get_effective_settings(settings).keep_runs == timedelta(days=30)
+    assert get_effective_settings(settings).model_copy(update={"keep_runs": settings.keep_runs}) == settings
+    assert not set_overrides({"keep_runs": "30d"})
+    assert set_overrides({})
+    assert get_effective_settings(settings) is settings
 
 
 def test_a_value_that_cannot_be_is_told_to_whoever_asks() -> None:
-    configure({"load_from": "much"})
+    set_overrides({"load_from": "much"})
     with pytest.raises(ValidationError):
-        live(Settings())
+        get_effective_settings(Settings())
 
 
 def test_live_settings_are_settings() -> None:
-    assert Settings.model_fields.keys() >= LIVE
+    assert Settings.model_fields.keys() >= DYNAMIC_SETTINGS
 
 
 def test_a_preset_is_less_than_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,13 +57,13 @@ def test_a_preset_is_less_than_the_environment(monkeypatch: pytest.MonkeyPatch) 
 
 def test_runs_can_be_kept_forever_under_a_preset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_PRESET", "lab")
-    configure({"keep_runs": "forever"})
-    assert live(Settings.read()).keep_runs is None
+    set_overrides({"keep_runs": "forever"})
+    assert get_effective_settings(Settings.read()).keep_runs is None
     monkeypatch.setenv("WARRENER_KEEP_RUNS", "forever")
     assert Settings.read().keep_runs is None
 
 
-@pytest.mark.parametrize("name", sorted(LIVE))
+@pytest.mark.parametrize("name", sorted(DYNAMIC_SETTINGS))
 def test_no_live_setting_takes_a_number_that_no_database_can_hold(name: str) -> None:
     with pytest.raises(ValidationError):
         Settings.model_validate({name: "9" * 30})
@@ -82,7 +82,7 @@ def test_an_empty_variable_is_not_the_current_folder(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize(
-    ("name", "given", "shown"),
+    ("name", "given", "displayed"),
     [
         ("gossip", "serf://canary@127.0.0.1:7373", "serf://***@127.0.0.1:7373"),
         ("store", "postgresql://u:can/ary@h/db", "postgresql://u:***@h/db"),
@@ -96,8 +96,8 @@ def test_an_empty_variable_is_not_the_current_folder(monkeypatch: pytest.MonkeyP
         ("keep_runs", "forever", "forever"),
     ],
 )
-def test_a_value_is_shown_exactly_but_without_its_secret(name: str, given: str, shown: str) -> None:
-    assert value_text(name, getattr(Settings.model_validate({name: given}), name)) == shown
+def test_a_value_is_shown_exactly_but_without_its_secret(name: str, given: str, displayed: str) -> None:
+    assert format_value(name, getattr(Settings.model_validate({name: given}), name)) == displayed
 
 
 @pytest.mark.parametrize("preset", PRESETS)
@@ -110,7 +110,7 @@ def test_every_preset_can_be_read(monkeypatch: pytest.MonkeyPatch, preset: str) 
 
 def test_a_preset_that_does_not_exist_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_PRESET", "flet")
-    with pytest.raises(InvalidSettings, match="did you mean 'fleet'"):
+    with pytest.raises(InvalidSettingsError, match="did you mean 'fleet'"):
         Settings.read()
 
 
@@ -122,4 +122,4 @@ TUNED = (int, float, timedelta)
              and not isinstance(getattr(Settings(), name), bool)]
 )  # fmt: skip
 def test_every_number_says_what_more_of_it_costs(name: str) -> None:
-    assert re.search(r"(More|Longer|Larger|Smaller): ", meanings()[name])
+    assert re.search(r"(More|Longer|Larger|Smaller): ", get_descriptions()[name])

@@ -10,7 +10,7 @@ import pytest
 
 from warrener.config import secret_files as setting_files
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 
 
 @pytest.fixture(autouse=True)
@@ -39,7 +39,7 @@ def test_a_setting_is_read_from_its_file_without_what_surrounds_it(
 def test_a_variable_and_its_file_exclude_each_other(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "abc")))
     monkeypatch.setenv("WARRENER_TOKEN", "def")
-    with pytest.raises(InvalidSettings, match=r"^WARRENER_TOKEN_FILE: WARRENER_TOKEN is set too"):
+    with pytest.raises(InvalidSettingsError, match=r"^WARRENER_TOKEN_FILE: WARRENER_TOKEN is set too"):
         Settings.read()
 
 
@@ -70,7 +70,7 @@ def test_a_file_that_will_not_do_is_refused(
 ) -> None:
     path = _written(tmp_path / "token", text, mode)
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(path))
-    with pytest.raises(InvalidSettings, match="^WARRENER_TOKEN_FILE: .*" + re.escape(sentence.format(path=path))):
+    with pytest.raises(InvalidSettingsError, match="^WARRENER_TOKEN_FILE: .*" + re.escape(sentence.format(path=path))):
         Settings.read()
 
 
@@ -80,7 +80,7 @@ def test_no_file_no_text_and_a_folder_are_named_plainly(monkeypatch: pytest.Monk
     monkeypatch.setenv("WARRENER_BROKER_FILE", str(tmp_path / "nothing"))
     monkeypatch.setenv("WARRENER_STORE_FILE", str(tmp_path))
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(tmp_path / "bytes"))
-    with pytest.raises(InvalidSettings) as caught:
+    with pytest.raises(InvalidSettingsError) as caught:
         Settings.read()
     assert str(caught.value).splitlines() == [
         f"WARRENER_BROKER_FILE: there is no file {tmp_path}/nothing",
@@ -93,17 +93,19 @@ def test_the_group_may_read_and_engines_mount_secrets_open(monkeypatch: pytest.M
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "abc", 0o640)))
     assert Settings.read().token == "abc"
     (tmp_path / "token").chmod(0o444)
-    monkeypatch.setattr(setting_files, "MOUNTED", tmp_path)
+    monkeypatch.setattr(setting_files, "MOUNTED_SECRETS_DIR", tmp_path)
     assert Settings.read().token == "abc"
 
 
 def test_a_wrong_value_names_the_variable_of_its_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("WARRENER_SHARDS_FILE", str(_written(tmp_path / "shards", "many")))
-    with pytest.raises(InvalidSettings, match=r"^WARRENER_SHARDS_FILE: "):
+    with pytest.raises(InvalidSettingsError, match=r"^WARRENER_SHARDS_FILE: "):
         Settings.read()
 
 
 def test_a_file_of_no_setting_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_TOKN_FILE", "/x")
-    with pytest.raises(InvalidSettings, match=r"WARRENER_TOKN_FILE: there is no such setting; did you mean .*_FILE\?"):
+    with pytest.raises(
+        InvalidSettingsError, match=r"WARRENER_TOKN_FILE: there is no such setting; did you mean .*_FILE\?"
+    ):
         Settings.read()

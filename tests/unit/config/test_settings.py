@@ -9,7 +9,7 @@ import pytest
 from pydantic import ValidationError
 
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 
 
 @pytest.fixture(autouse=True)
@@ -24,9 +24,9 @@ def test_everything_has_a_default_for_one_machine() -> None:
     settings = Settings.read(state=Path("/s"))
     assert settings.store_url == "sqlite:////s/warrener.db"
     assert settings.broker == "memory://"
-    assert settings.keys_folder == Path("/s/keys")
-    assert settings.site_folder == Path("/s/site")
-    assert settings.secrets_folder == Path("/s/secrets")
+    assert settings.keys_dir == Path("/s/keys")
+    assert settings.site_dir == Path("/s/site")
+    assert settings.secrets_dir == Path("/s/secrets")
     assert settings.listen_url == settings.gateway_url == "unix:/s/gateway.sock"
 
 
@@ -39,7 +39,7 @@ def test_variables_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
     assert settings.store_url == "postgresql://h/d"
     assert settings.lease == timedelta(seconds=45)
     assert settings.shards == 8
-    assert settings.keys_folder == Path("/k")
+    assert settings.keys_dir == Path("/k")
     assert settings.stage_roots == (Path("/a"), Path("/b"))
 
 
@@ -74,14 +74,14 @@ def test_what_is_given_wins(monkeypatch: pytest.MonkeyPatch) -> None:
 )
 def test_a_wrong_value_names_its_variable(monkeypatch: pytest.MonkeyPatch, variable: str, value: str) -> None:
     monkeypatch.setenv(f"WARRENER_{variable}", value)
-    with pytest.raises(InvalidSettings, match=rf"^WARRENER_{variable}:? "):
+    with pytest.raises(InvalidSettingsError, match=rf"^WARRENER_{variable}:? "):
         Settings.read()
 
 
 def test_every_problem_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_SHARDS", "0")
     monkeypatch.setenv("WARRENER_SLOTS", "0")
-    with pytest.raises(InvalidSettings) as caught:
+    with pytest.raises(InvalidSettingsError) as caught:
         Settings.read()
     assert set(str(caught.value).splitlines()) == {
         "WARRENER_SHARDS must be at least 1, not 0",

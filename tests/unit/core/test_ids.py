@@ -15,12 +15,12 @@ from warrener.core.ids import (
     RunId,
     RunKey,
     TaskRef,
-    is_name,
+    choose_shard,
+    get_run_shard,
     is_project_name,
+    is_valid_name,
     new_run_id,
     new_token,
-    shard_for,
-    shard_of,
 )
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -32,7 +32,7 @@ def test_a_run_id_gives_its_shard_back(moment: datetime) -> None:
     for shard in range(MAX_SHARDS):
         run = new_run_id(moment, shard, rng)
         assert len(run) == 16
-        assert shard_of(run) == shard
+        assert get_run_shard(run) == shard
 
 
 @given(st.datetimes(datetime(1971, 1, 1), datetime(2100, 1, 1)), st.integers(1, 10**9), st.randoms())  # noqa: DTZ001 - made aware below
@@ -51,14 +51,14 @@ def test_ids_of_one_millisecond_differ() -> None:
 
 @given(st.text(max_size=50), st.text(max_size=50), st.integers(1, MAX_SHARDS))
 def test_the_same_owner_and_key_have_the_same_shard(owner: str, key: str, shards: int) -> None:
-    shard = shard_for(RunKey(owner, key), shards)
+    shard = choose_shard(RunKey(owner, key), shards)
     assert 0 <= shard < shards
-    assert shard == shard_for(RunKey(owner, key), shards)
+    assert shard == choose_shard(RunKey(owner, key), shards)
 
 
 def test_a_key_of_another_project_is_another() -> None:
     keys = [RunKey("me", str(number)) for number in range(64)]
-    assert [shard_for(key._replace(project="flora"), 64) for key in keys] != [shard_for(key, 64) for key in keys]
+    assert [choose_shard(key._replace(project="flora"), 64) for key in keys] != [choose_shard(key, 64) for key in keys]
 
 
 def test_a_project_is_never_taken_for_a_run() -> None:
@@ -68,17 +68,17 @@ def test_a_project_is_never_taken_for_a_run() -> None:
 
 
 def test_keys_spread_over_all_shards() -> None:
-    assert {shard_for(RunKey("me", str(number)), 64) for number in range(2_000)} == set(range(64))
+    assert {choose_shard(RunKey("me", str(number)), 64) for number in range(2_000)} == set(range(64))
 
 
 @pytest.mark.parametrize("text", ["a", "0", "node-1", "a" * 64, "a-b-c"])
 def test_a_name_may_have(text: str) -> None:
-    assert is_name(text)
+    assert is_valid_name(text)
 
 
 @pytest.mark.parametrize("text", ["", "-a", "a-", "A", "a_b", "a.b", "a" * 65, "a b", "a\n", "ä", "../x"])
 def test_a_name_may_not_be(text: str) -> None:
-    assert not is_name(text)
+    assert not is_valid_name(text)
 
 
 def test_references_are_read_by_people() -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.core.lru_cache import Recent
+from warrener.core.lru_cache import LruCache
 
 
-def counted(characters: int) -> tuple[Recent[int], list[str]]:
+def counted(characters: int) -> tuple[LruCache[int], list[str]]:
     made: list[str] = []
 
     def make(text: str) -> int:
@@ -16,7 +16,7 @@ def counted(characters: int) -> tuple[Recent[int], list[str]]:
         made.append(text)
         return len(text)
 
-    return Recent(make, characters=characters), made
+    return LruCache(make, capacity_chars=characters), made
 
 
 def test_the_same_text_is_made_once() -> None:

@@ -8,13 +8,13 @@ from traceback import format_exception
 import pytest
 
 from warrener.broker.factory import open_broker
-from warrener.client.address import read_address
-from warrener.core.errors import Refused
-from warrener.db.postgresql import PostgreSQL
-from warrener.db.store import open_store, read_url
-from warrener.membership.factory import open_gossip
-from warrener_services.gossip.alerting.routes import webhook
-from warrener_services.gossip.alerting.smtp import read_server
+from warrener.client.address import resolve_gateway_address
+from warrener.core.errors import InvalidRequestError
+from warrener.db.postgresql import PostgresqlDriver
+from warrener.db.store import open_store, parse_database_url
+from warrener.membership.factory import open_membership
+from warrener_services.gossip.alerting.routes import validate_webhook_url
+from warrener_services.gossip.alerting.smtp import parse_server_url
 
 
 def broker(url: str) -> None:
@@ -22,7 +22,7 @@ def broker(url: str) -> None:
 
 
 def gateway(url: str) -> None:
-    read_address(url, "")
+    resolve_gateway_address(url, "")
 
 
 @pytest.mark.parametrize(
@@ -38,24 +38,24 @@ def gateway(url: str) -> None:
         (broker, "sesame@rabbit:5672"),
         (broker, "amqp://hare:sesame/x@rabbit/"),
         (broker, "amqp://hare:sesame@rabbit:99999/"),
-        (open_gossip, "serf://sesame/x@127.0.0.1:7373"),
-        (open_gossip, "sesame@127.0.0.1:7373"),
-        (read_server, "smtp://hare:sesame/x@mail"),
-        (read_server, "mail://hare:sesame@mail"),
+        (open_membership, "serf://sesame/x@127.0.0.1:7373"),
+        (open_membership, "sesame@127.0.0.1:7373"),
+        (parse_server_url, "smtp://hare:sesame/x@mail"),
+        (parse_server_url, "mail://hare:sesame@mail"),
         (gateway, "hare:sesame@gateway"),
-        (webhook, "http://hare:sesame@hook/x"),
-        (webhook, "https://hare:sesame\N{CARE OF}@hook/x"),
+        (validate_webhook_url, "http://hare:sesame@hook/x"),
+        (validate_webhook_url, "https://hare:sesame\N{CARE OF}@hook/x"),
     ],
 )
 def test_what_is_no_url_is_refused_without_its_password(read: Callable[[str], object], url: str) -> None:
-    with pytest.raises((Refused, ValueError)) as caught:
+    with pytest.raises((InvalidRequestError, ValueError)) as caught:
         read(url)
-    kept = [part for part in format_exception(caught.value) if not part.startswith("  File")]  # those quote this file
-    assert "sesame" not in "".join(kept)
+    stored = [part for part in format_exception(caught.value) if not part.startswith("  File")]  # those quote this file
+    assert "sesame" not in "".join(stored)
 
 
 async def test_what_is_shown_of_a_url_that_is_understood_has_no_password() -> None:
-    database = PostgreSQL(read_url("postgresql://hare:sesame@db/warrener?sslmode=require"))
-    assert database.where == "the database postgresql://hare:***@db/warrener"
+    database = PostgresqlDriver(parse_database_url("postgresql://hare:sesame@db/warrener?sslmode=require"))
+    assert database.description == "the database postgresql://hare:***@db/warrener"
     await database.close()
-    assert read_address("https://hare:sesame@gateway/", "").shown == "https://hare:***@gateway/"
+    assert resolve_gateway_address("https://hare:sesame@gateway/", "").display_name == "https://hare:***@gateway/"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import StoreRefused, StoreUnavailable
+from warrener.core.errors import StoreRejectedError, StoreUnavailableError
 from warrener.db.base import Store, Transaction
 from warrener.db.store import open_store
 
@@ -31,13 +31,15 @@ async def store(path: Path) -> AsyncIterator[Store]:
 
 
 def beat(tx: Transaction) -> None:
-    tx.schedulers.beat("one", "life")
+    tx.schedulers.record_heartbeat("one", "life")
 
 
 async def test_nothing_is_written_to_a_deleted_database_and_it_may_come_back(store: Store, path: Path) -> None:
     moved = path.rename(path.with_suffix(".away"))
-    for use in (store.transact(beat), store.read(lambda tx: tx.schedulers.all())):
-        with pytest.raises(StoreUnavailable, match=r"was deleted or moved while Warrener has it open.*start again"):
+    for use in (store.transact(beat), store.read(lambda tx: tx.schedulers.list_all())):
+        with pytest.raises(
+            StoreUnavailableError, match=r"was deleted or moved while Warrener has it open.*start again"
+        ):
             await use
     moved.rename(path)
     await store.transact(beat)
@@ -45,14 +47,14 @@ async def test_nothing_is_written_to_a_deleted_database_and_it_may_come_back(sto
 
 async def test_nothing_is_written_when_the_folder_of_the_database_was_renamed(store: Store, path: Path) -> None:
     path.parent.rename(path.parent.with_name("old"))
-    with pytest.raises(StoreUnavailable, match="was deleted or moved"):
+    with pytest.raises(StoreUnavailableError, match="was deleted or moved"):
         await store.transact(beat)
 
 
 async def test_a_backup_that_is_put_in_place_under_a_running_program_is_not_mixed_up(store: Store, path: Path) -> None:
     (path.parent / "backup").write_bytes(path.read_bytes())
     (path.parent / "backup").replace(path)
-    with pytest.raises(StoreUnavailable, match="was replaced by another file"):
+    with pytest.raises(StoreUnavailableError, match="was replaced by another file"):
         await store.transact(beat)
 
 
@@ -60,9 +62,9 @@ async def test_a_damaged_letter_in_a_text_is_told_once_and_read_all_the_same(sto
     await store.transact(beat)
     with closing(sqlite3.connect(path)) as other, other:
         other.execute("UPDATE schedulers SET life = CAST(x'6cff' AS TEXT)")
-    with pytest.raises(StoreUnavailable, match="Could not decode"):
-        await store.read(lambda tx: tx.schedulers.all())
-    assert [row.life for row in await store.read(lambda tx: tx.schedulers.all())] == ["l\ufffd"]
+    with pytest.raises(StoreUnavailableError, match="Could not decode"):
+        await store.read(lambda tx: tx.schedulers.list_all())
+    assert [row.life for row in await store.read(lambda tx: tx.schedulers.list_all())] == ["l\ufffd"]
 
 
 @pytest.mark.parametrize("content", [b"hello, I am no database at all\n" * 200, None])
@@ -73,13 +75,13 @@ async def test_a_damaged_database_is_refused_at_the_start_with_what_to_do(path: 
     raw = path.read_bytes()
     path.write_bytes(content or raw[:4096] + bytes(len(raw) - 4096))
     store = open_store(f"sqlite:///{path}")
-    with pytest.raises(StoreRefused, match=r"is damaged or no database .* put a backup in its place"):
+    with pytest.raises(StoreRejectedError, match=r"is damaged or no database .* put a backup in its place"):
         await store.migrate(shards=2)
     await store.close()
 
 
 async def test_the_stores_of_one_process_write_in_the_order_of_their_requests(tmp_path: Path) -> None:
-    url, order = f"sqlite:///{tmp_path / 'state.db'}", list[str]()
+    url, dispatch = f"sqlite:///{tmp_path / 'state.db'}", list[str]()
     async with open_store(url) as busy, open_store(url) as other:
         await busy.migrate(shards=1)
         released = threading.Event()
@@ -87,8 +89,8 @@ async def test_the_stores_of_one_process_write_in_the_order_of_their_requests(tm
         writes = [asyncio.ensure_future(busy.transact(lambda _: released.wait(30)))]
         for name in names:
             store = busy if name == "busy" else other
-            writes.append(asyncio.ensure_future(store.transact(lambda _, name=name: order.append(name))))
+            writes.append(asyncio.ensure_future(store.transact(lambda _, name=name: dispatch.append(name))))
         await other.read(lambda _: None)  # meanwhile, all writes have been requested
         released.set()
         await asyncio.gather(*writes)
-    assert order == names
+    assert dispatch == names

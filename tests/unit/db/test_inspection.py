@@ -20,4 +20,4 @@ def test_a_slow_answer_makes_no_clock_wrong(monkeypatch: pytest.MonkeyPatch, ahe
     monkeypatch.setattr(inspection, "datetime", SimpleNamespace(now=lambda _: next(ours)))
     answer = SimpleNamespace(scalar_one=lambda: NOW + (2 + ahead_s) * SECOND)
     connection: Any = SimpleNamespace(execute=lambda _: answer)
-    assert inspection._ahead_s(connection) == ahead_s
+    assert inspection._measure_clock_skew_s(connection) == ahead_s

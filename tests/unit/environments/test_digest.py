@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from warrener.environments.interpreter import Interpreter
-from warrener.environments.venv import digest_of
-from warrener.workflow.spec.kinds import EnvSection
+from warrener.environments.interpreter import PythonInterpreter
+from warrener.environments.venv import compute_digest
+from warrener.workflow.spec.kinds import EnvSpec
 
-PYTHON = Interpreter("/usr/bin/python3.11", "3.11.2", '{"libc": "glibc 2.36"}', has_ensurepip=True)
-NEWER = Interpreter("/usr/bin/python3.11", "3.11.3", '{"libc": "glibc 2.37"}', has_ensurepip=True)
+PYTHON = PythonInterpreter("/usr/bin/python3.11", "3.11.2", '{"libc": "glibc 2.36"}', has_ensurepip=True)
+NEWER = PythonInterpreter("/usr/bin/python3.11", "3.11.3", '{"libc": "glibc 2.37"}', has_ensurepip=True)
 
 
-def digest(python: Interpreter = PYTHON, **recipe: object) -> str:
-    return digest_of(EnvSection.model_validate(recipe), python)
+def digest(python: PythonInterpreter = PYTHON, **recipe: object) -> str:
+    return compute_digest(EnvSpec.model_validate(recipe), python)
 
 
 def test_order_and_repetition_of_requirements_do_not_matter() -> None:
@@ -30,7 +30,7 @@ def test_packages_lock_and_platform_matter() -> None:
 
 
 def test_how_the_python_was_named_does_not_matter() -> None:
-    assert digest(python=PYTHON) == digest_of(EnvSection(python="3.11"), PYTHON)
+    assert digest(python=PYTHON) == compute_digest(EnvSpec(python="3.11"), PYTHON)
 
 
 def test_a_lock_wins_over_requirements() -> None:

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.events_harness import Mill
+from tests.support.events_harness import EventsHarness
 
 
 @pytest.fixture
-def mill() -> Iterator[Mill]:
-    mill = Mill()
-    yield mill
-    mill.check()
-    assert mill.alerted("row-aside") == []
+def events_harness() -> Iterator[EventsHarness]:
+    events_harness = EventsHarness()
+    yield events_harness
+    events_harness.check_invariants()
+    assert events_harness.list_alerts("row-aside") == []

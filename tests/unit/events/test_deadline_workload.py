@@ -11,13 +11,13 @@ from random import Random
 
 import pytest
 
-from tests.support.cluster_harness import Yard, nap
-from tests.support.events_harness import Mill
-from tests.support.scheduler_harness import at_once
+from tests.support.cluster_harness import ClusterHarness, sleep_job
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import run_sync
 from warrener.db.base import Transaction
 from warrener.events.datasets import Announcement, announce
-from warrener.events.journal import turn_at
-from warrener.events.processor import Dispatcher
+from warrener.events.journal import open_journal
+from warrener.events.processor import EventProcessor
 
 GRANULES = int(os.environ.get("TEST_GRANULES", "100"))
 DUE = round(GRANULES * 3_000 / 9_225)
@@ -26,47 +26,49 @@ DAY_S = 1.1 * DUE * 600 / SLOTS
 WITHIN_S, STEP_S = 7_200, 20
 
 
-def deploy_forward(yard: Yard) -> None:
+def deploy_forward(cluster: ClusterHarness) -> None:
     """Let each announced granule start a run; its partition is its number and its seconds of work."""
-    mill = Mill()
-    mill.store = yard.rig.store
+    events_harness = EventsHarness()
+    events_harness.store = cluster.first_scheduler.store
     on = {"datasets": ["granules/*"], "params": {"seconds": "{{ announcement.segments[1] }}", "n": "{{ partition }}"}}
     task = {"job": {"argv": ["sleep", "{{ params.seconds }}", "{{ params.n }}"]}, "deadline": "2h"}
-    mill.client.deploy({"workflow": "forward", "params": {"seconds": "", "n": ""}, "on": on, "tasks": {"due": task}})
+    events_harness.client.deploy(
+        {"workflow": "forward", "params": {"seconds": "", "n": ""}, "on": on, "tasks": {"due": task}}
+    )
 
 
-def pass_day(yard: Yard, created_s: dict[str, float]) -> None:
-    rig, coming = yard.rig, sorted(created_s, key=created_s.__getitem__)
-    dispatcher = Dispatcher(rig.store, lambda: rig.now, rig.terms.shards, rig.terms.rng)
+def pass_day(cluster: ClusterHarness, created_s: dict[str, float]) -> None:
+    harness, coming = cluster.first_scheduler, sorted(created_s, key=created_s.__getitem__)
+    dispatcher = EventProcessor(harness.store, lambda: harness.now, harness.config.shards, harness.config.rng)
 
     def announce_next(tx: Transaction) -> None:
-        with turn_at(tx, rig.now) as journal:
+        with open_journal(tx, harness.now) as journal:
             announce(journal, "default", [Announcement(f"granules/{coming.pop(0)}", "satellite")])
 
     while coming:
-        yard.work(created_s[coming[0]] - yard.now_s)
-        rig.do(announce_next)
-        at_once(dispatcher.step())
-    yard.work(WITHIN_S, until=lambda: sum(one.order.task_name == "due" for one in yard.starts) == DUE)
+        cluster.run_for(created_s[coming[0]] - cluster.now_s)
+        harness.transact(announce_next)
+        run_sync(dispatcher.step())
+    cluster.run_for(WITHIN_S, until=lambda: sum(one.dispatch.task_name == "due" for one in cluster.starts) == DUE)
 
 
 @pytest.mark.timeout(60 + GRANULES // 5)
 @pytest.mark.slow
 def test_no_due_granule_is_late_while_the_bulk_moves() -> None:
-    rng, yard = Random(1), Yard(step_s=STEP_S)
-    yard.hire("cluster", SLOTS)
-    deploy_forward(yard)
+    rng, cluster = Random(1), ClusterHarness(step_s=STEP_S)
+    cluster.add_worker("cluster", SLOTS)
+    deploy_forward(cluster)
     for first in range(DUE, GRANULES, 100):
-        tasks = {f"old{n}": nap(rng.randint(300, 900)) for n in range(first, min(first + 100, GRANULES))}
-        yard.submit(tasks, task_class="batch")
+        tasks = {f"old{n}": sleep_job(rng.randint(300, 900)) for n in range(first, min(first + 100, GRANULES))}
+        cluster.submit(tasks, task_class="batch")
     created_s = {f"{n}/{rng.randint(300, 900)}": rng.uniform(0, DAY_S) for n in range(DUE)}
 
-    pass_day(yard, created_s)
+    pass_day(cluster, created_s)
 
-    due = [one for one in yard.starts if one.order.task_name == "due"]
-    assert sorted(one.order.body["argv"][2] for one in due) == sorted(created_s)
-    slowest_s = max(one.ends_s - created_s[one.order.body["argv"][2]] for one in due)
-    bulk_s = [one.at_s for one in yard.starts if one.order.task_name != "due" and one.at_s < DAY_S]
+    due = [one for one in cluster.starts if one.dispatch.task_name == "due"]
+    assert sorted(one.dispatch.body["argv"][2] for one in due) == sorted(created_s)
+    slowest_s = max(one.ends_s - created_s[one.dispatch.body["argv"][2]] for one in due)
+    bulk_s = [one.at_s for one in cluster.starts if one.dispatch.task_name != "due" and one.at_s < DAY_S]
     rest_s = max(after - before for before, after in pairwise([*bulk_s, DAY_S]))
     print(f"{DUE} due, the slowest in {slowest_s:.0f} s; {len(bulk_s)} of the bulk, {rest_s:.0f} s apart at most")  # noqa: T201 - for the log of the trial
     assert slowest_s <= WITHIN_S

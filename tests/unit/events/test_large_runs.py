@@ -4,31 +4,37 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.events_harness import Mill
-from tests.support.scheduler_harness import call, in_parts
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import call, force_chunking
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
 
 
-def test_a_subscription_hears_of_the_tasks_that_end_with_a_skip(mill: Mill, monkeypatch: pytest.MonkeyPatch) -> None:
-    mill.client.subscribe("all", about=["tasks"], states=["skipped"])
-    mill.later(seconds=2)
-    run = mill.begin({"a": call(), "b": call(needs=["a"])})
-    mill.end(cause="error")
-    with in_parts(monkeypatch):
-        mill.wish(run, "skip", tasks=["a"], succeeded=False)
-    assert sorted(one["task"] for one in mill.client.events("all").events) == ["a", "b"]
+def test_a_subscription_hears_of_the_tasks_that_end_with_a_skip(
+    events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events_harness.client.subscribe("all", about=["tasks"], states=["skipped"])
+    events_harness.advance_and_settle(seconds=2)
+    run = events_harness.start_run({"a": call(), "b": call(needs=["a"])})
+    events_harness.finish_attempts(cause="error")
+    with force_chunking(monkeypatch):
+        events_harness.send_command(run, "skip", tasks=["a"], succeeded=False)
+    assert sorted(one["task"] for one in events_harness.client.poll_events("all").events) == ["a", "b"]
 
 
-def test_no_wait_is_lost_by_a_crash_between_parts(mill: Mill, monkeypatch: pytest.MonkeyPatch) -> None:
-    run = mill.begin({"a": call(cache=True), "b": call(), "c": call()})
-    mill.end(cause="error")
-    with in_parts(monkeypatch):
-        mill.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", mill.now)])))
+def test_no_wait_is_lost_by_a_crash_between_parts(
+    events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run = events_harness.start_run({"a": call(cache=True), "b": call(), "c": call()})
+    events_harness.finish_attempts(cause="error")
+    with force_chunking(monkeypatch):
+        events_harness.transact(
+            lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", events_harness.now)]))
+        )
         for _ in range(3):
-            mill.wait(seconds=1)
-        assert mill.run(run).reopens
-        mill.crash()
-        mill.later()
-    mill.end()
-    assert mill.states(run) == dict.fromkeys("abc", "succeeded")
+            events_harness.advance(seconds=1)
+        assert events_harness.get_run(run).is_reopening
+        events_harness.crash()
+        events_harness.advance_and_settle()
+    events_harness.finish_attempts()
+    assert events_harness.get_states(run) == dict.fromkeys("abc", "succeeded")

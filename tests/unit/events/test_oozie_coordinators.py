@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from tests.support.events_harness import Mill
-from tests.support.scheduler_harness import jobber
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener.fs.confined import Folder
-from warrener.workflow.importers.base import Imported
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import make_job_worker
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.fs.confined import ConfinedDirectory
+from warrener.workflow.importers.base import ImportResult
 from warrener.workflow.importers.oozie.coordinator import import_application
 from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import Budget, Effort, TemplateProblem
+from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
 
 APACHE = Path(__file__).parents[1] / "workflows/imports/oozie/apache"
 GIVEN = {
@@ -32,12 +32,12 @@ COORDINATOR = """<coordinator-app name="c" frequency="${every}" start="${start}"
 </property></configuration></workflow></action></coordinator-app>"""
 
 
-def imported(folder: Path, parts: str = "", **given: str) -> Imported:
-    (folder / "w").mkdir()
-    (folder / "w/workflow.xml").write_text(WORKFLOW)
-    (folder / "c.xml").write_text(COORDINATOR % parts)
+def imported(directory: Path, parts: str = "", **given: str) -> ImportResult:
+    (directory / "w").mkdir()
+    (directory / "w/workflow.xml").write_text(WORKFLOW)
+    (directory / "c.xml").write_text(COORDINATOR % parts)
     return import_application(
-        "c.xml", Folder(folder), given=GIVEN | {"every": "60", "zone": "UTC", "value": "x"} | given
+        "c.xml", ConfinedDirectory(directory), given=GIVEN | {"every": "60", "zone": "UTC", "value": "x"} | given
     )
 
 
@@ -50,41 +50,47 @@ def inputs(**events: str) -> str:
     return f"<input-events>{every}</input-events>"
 
 
-def fire(mill: Mill, made: Imported) -> None:
-    mill.hire(jobber("j", slots=9))
-    mill.client.deploy(made.definition)
-    mill.later(hours=1)
+def fire(events_harness: EventsHarness, made: ImportResult) -> None:
+    events_harness.add_workers(make_job_worker("j", slots=9))
+    events_harness.client.deploy(made.definition)
+    events_harness.advance_and_settle(hours=1)
 
 
-def work(mill: Mill, *days: str) -> list[str]:
+def work(events_harness: EventsHarness, *days: str) -> list[str]:
     """Announce days and end the tasks that waited; return the arguments of the actions that then run."""
     for day in days:
-        mill.client.announce(f"d/2026-{day[:2]}-{day[2:]}T00:00Z")
-    mill.settle()
-    while any(one.body["argv"] == ["true"] for one in mill.flying()):
-        mill.end()
-    return [one.body["argv"][-1] for one in mill.flying()]
+        events_harness.client.announce(f"d/2026-{day[:2]}-{day[2:]}T00:00Z")
+    events_harness.settle()
+    while any(one.body["argv"] == ["true"] for one in events_harness.list_in_flight()):
+        events_harness.finish_attempts()
+    return [one.body["argv"][-1] for one in events_harness.list_in_flight()]
 
 
 @pytest.mark.parametrize(
     "file", ["aggregator/coordinator", "aggregator/coordinator-with-offset", "sla/coordinator", "bundle/bundle"]
 )
-def test_the_examples_of_apache_wait_for_three_done_marks_and_announce(mill: Mill, file: str) -> None:
-    made = import_application(f"{file}.xml", Folder(APACHE), given=GIVEN)
+def test_the_examples_of_apache_wait_for_three_done_marks_and_announce(
+    events_harness: EventsHarness, file: str
+) -> None:
+    made = import_application(f"{file}.xml", ConfinedDirectory(APACHE), given=GIVEN)
     assert made.definition["tasks"]["action"].get("deadline") == ("30m" if "sla" in file else None)
-    fire(mill, made)
-    assert not mill.flying()
-    assert sorted(f"{one.at}/{one.done}" for one in mill.see("there")) == [
+    fire(events_harness, made)
+    assert not events_harness.list_in_flight()
+    assert sorted(f"{one.at}/{one.done}" for one in events_harness.answer_sensor_checks("there")) == [
         f"file:///user/ada/x/input-data/rawLogs/2026/03/01/{time}/_SUCCESS" for time in ("12/20", "12/40", "13/00")
     ]
-    work(mill)
-    mill.end()
-    assert mill.client.dataset("aggregated-logs/2026-03-01T13:00Z").newest[0].uri.endswith("Logs/2026/03/01/13")
+    work(events_harness)
+    events_harness.finish_attempts()
+    assert (
+        events_harness.client.get_dataset("aggregated-logs/2026-03-01T13:00Z")
+        .newest[0]
+        .uri.endswith("Logs/2026/03/01/13")
+    )
 
 
 def test_an_input_that_is_named_twice_is_refused() -> None:
-    with pytest.raises(InvalidWorkflow, match=r"xml:\d+: there is a <data-in> 'input' already"):
-        import_application("tests/coord-dataset-endOfMonths.xml", Folder(APACHE), given={})
+    with pytest.raises(InvalidWorkflowError, match=r"xml:\d+: there is a <data-in> 'input' already"):
+        import_application("tests/coord-dataset-endOfMonths.xml", ConfinedDirectory(APACHE), given={})
 
 
 @pytest.mark.parametrize(
@@ -96,31 +102,33 @@ def test_an_input_that_is_named_twice_is_refused() -> None:
         ("latest(0)", "0226"), ("latest(-1)..latest(0)", "0228 0225"), ("future(0, 5)..future(1, 5)", "0302 0304"),
     ],
 )  # fmt: skip
-def test_the_action_waits_for_its_instances_and_gets_them(mill: Mill, tmp_path: Path, calls: str, days: str) -> None:
-    fire(mill, imported(tmp_path, inputs(a=calls), value="${coord:dataIn('a')}"))
-    assert work(mill, *days.split()[1:]) == []
-    assert work(mill, days[:4]) == [",".join(f"s3:{day}" for day in days.split())]
+def test_the_action_waits_for_its_instances_and_gets_them(
+    events_harness: EventsHarness, tmp_path: Path, calls: str, days: str
+) -> None:
+    fire(events_harness, imported(tmp_path, inputs(a=calls), value="${coord:dataIn('a')}"))
+    assert work(events_harness, *days.split()[1:]) == []
+    assert work(events_harness, days[:4]) == [",".join(f"s3:{day}" for day in days.split())]
 
 
 @pytest.mark.parametrize("root", ["s3:", "/data/"])
-def test_instances_before_the_first_are_not_awaited(mill: Mill, tmp_path: Path, root: str) -> None:
+def test_instances_before_the_first_are_not_awaited(events_harness: EventsHarness, tmp_path: Path, root: str) -> None:
     value = "${coord:formatTime(coord:dateOffset(coord:nominalTime(), -1, 'DAY'), \"yyyyMMdd'T'HH\")}"
-    fire(mill, imported(tmp_path, inputs(a="current(-20)"), value=value, root=root))
-    assert work(mill) == ["20260228T13"]
+    fire(events_harness, imported(tmp_path, inputs(a="current(-20)"), value=value, root=root))
+    assert work(events_harness) == ["20260228T13"]
 
 
 @pytest.mark.parametrize("minutes", [0, 2])
 @pytest.mark.parametrize("state", ["succeeded", "failed"])
-def test_one_input_of_an_or_is_enough(mill: Mill, tmp_path: Path, state: str, minutes: int) -> None:
+def test_one_input_of_an_or_is_enough(events_harness: EventsHarness, tmp_path: Path, state: str, minutes: int) -> None:
     logic = '<input-logic><or><data-in dataset="a" min="2"/><data-in dataset="b"/></or></input-logic>'
     controls = "<controls><timeout>1</timeout></controls>"
-    fire(mill, imported(tmp_path, controls + inputs(a="current(-2)..current(0)", b="current(5)") + logic))
-    assert (work(mill, "0227"), work(mill, "0301")) == ([], ["x"])
+    fire(events_harness, imported(tmp_path, controls + inputs(a="current(-2)..current(0)", b="current(5)") + logic))
+    assert (work(events_harness, "0227"), work(events_harness, "0301")) == ([], ["x"])
     for _ in range(3 * minutes):
-        mill.later(seconds=20)
+        events_harness.advance_and_settle(seconds=20)
     for _ in range(3):
-        mill.end(**({"cause": "exit", "exit_code": 1} if state == "failed" else {"exit_code": 0}))
-    assert mill.runs_of("c")[0].state == state
+        events_harness.finish_attempts(**({"cause": "exit", "exit_code": 1} if state == "failed" else {"exit_code": 0}))
+    assert events_harness.list_runs_of("c")[0].state == state
 
 
 @pytest.mark.parametrize(
@@ -137,35 +145,37 @@ def test_a_frequency_becomes_a_schedule(tmp_path: Path, every: str, fields: Any)
 
 
 @pytest.mark.parametrize(
-    ("parts", "says"),
+    ("parts", "description"),
     [
         ("<input-logic><combine/></input-logic>", "<combine>"), (inputs(a="current(n)"), "-D n=VALUE"),
         (inputs(a="current(coord:tzOffset())"), "only Oozie knows"),
         ("<datasets><include>/etc/d.xml</include></datasets>", "below the folder"),
     ],
 )  # fmt: skip
-def test_a_lost_line_is_named_and_the_action_fails(tmp_path: Path, parts: str, says: str) -> None:
+def test_a_lost_line_is_named_and_the_action_fails(tmp_path: Path, parts: str, description: str) -> None:
     made = imported(tmp_path, parts)
-    assert [str(one.line) for one in made.verdicts if one.answer == "no"] == ["c.xml:4"]
-    assert says in made.definition["tasks"]["action"]["job"]["shell"]
+    assert [str(one.line) for one in made.report if one.status == "no"] == ["c.xml:4"]
+    assert description in made.definition["tasks"]["action"]["job"]["shell"]
 
 
-def test_a_data_set_may_have_one_place_for_all_times(mill: Mill, tmp_path: Path) -> None:
+def test_a_data_set_may_have_one_place_for_all_times(events_harness: EventsHarness, tmp_path: Path) -> None:
     imported(tmp_path)
     (tmp_path / "c.xml").write_text(COORDINATOR.replace("${MONTH}${DAY}", "all") % inputs(a="current(0)"))
     given = GIVEN | {"every": "60", "zone": "UTC", "value": "${coord:dataIn('a')}"}
-    fire(mill, import_application("c.xml", Folder(tmp_path), given=given))
-    assert work(mill, "0301") == ["s3:all"]
+    fire(events_harness, import_application("c.xml", ConfinedDirectory(tmp_path), given=given))
+    assert work(events_harness, "0301") == ["s3:all"]
 
 
-def test_concurrency_bounds_the_runs(mill: Mill, tmp_path: Path) -> None:
-    fire(mill, imported(tmp_path, "<controls><concurrency>2</concurrency></controls>" + inputs(a="current(0)")))
-    mill.later(hours=4)
-    assert len(mill.runs_of("c")) == 2
-    work(mill, "0301")
-    mill.end()
-    mill.later()
-    assert [one.state for one in mill.fires("default/c")] == ["started"] * 4 + ["waiting"]
+def test_concurrency_bounds_the_runs(events_harness: EventsHarness, tmp_path: Path) -> None:
+    fire(
+        events_harness, imported(tmp_path, "<controls><concurrency>2</concurrency></controls>" + inputs(a="current(0)"))
+    )
+    events_harness.advance_and_settle(hours=4)
+    assert len(events_harness.list_runs_of("c")) == 2
+    work(events_harness, "0301")
+    events_harness.finish_attempts()
+    events_harness.advance_and_settle()
+    assert [one.state for one in events_harness.list_occurrences("default/c")] == ["started"] * 4 + ["waiting"]
 
 
 @pytest.mark.parametrize(
@@ -176,54 +186,58 @@ def test_concurrency_bounds_the_runs(mill: Mill, tmp_path: Path) -> None:
         ("LAST_ONLY", 2, "started skipped skipped skipped started"),
     ],
 )  # fmt: skip
-def test_controls_shape_the_queue(mill: Mill, tmp_path: Path, execution: str, throttle: int, states: str) -> None:
+def test_controls_shape_the_queue(
+    events_harness: EventsHarness, tmp_path: Path, execution: str, throttle: int, states: str
+) -> None:
     controls = f"<controls><execution>{execution}</execution><throttle>{throttle}</throttle></controls>"
-    fire(mill, imported(tmp_path, controls))
-    mill.later(hours=4)
-    mill.end()
-    mill.later()
-    assert [one.state for one in mill.fires("default/c")] == states.split()
+    fire(events_harness, imported(tmp_path, controls))
+    events_harness.advance_and_settle(hours=4)
+    events_harness.finish_attempts()
+    events_harness.advance_and_settle()
+    assert [one.state for one in events_harness.list_occurrences("default/c")] == states.split()
 
 
-def test_a_bundle_is_paused_and_resumed_as_one(mill: Mill, tmp_path: Path) -> None:
-    mill.client.deploy(imported(tmp_path).definition)
+def test_a_bundle_is_paused_and_resumed_as_one(events_harness: EventsHarness, tmp_path: Path) -> None:
+    events_harness.client.deploy(imported(tmp_path).definition)
     member = f"""<coordinator name="%s" enabled="%s"><app-path>/{tmp_path.name}/c.xml</app-path><configuration>
     <property><name>value</name><value>%s</value></property></configuration></coordinator>"""
     members = "".join(member % (name, name != "off", name) for name in ("a", "b", "off"))
     (tmp_path / "b.xml").write_text(f'<bundle-app name="all">{members}</bundle-app>')
-    for one in import_application("b.xml", Folder(tmp_path), given=GIVEN | {"every": "60", "zone": "UTC"}).bundle:
-        mill.client.deploy(one)
-    assert [one.workflow for one in mill.client.steer_schedules("all", "pause")] == ["all-a", "all-b"]
-    mill.hire(jobber("j", slots=9))
-    mill.later(hours=1)
-    assert work(mill) == ["x"]
-    mill.client.steer_schedules("all", "resume")
-    mill.later()
-    assert sorted(work(mill)) == ["a", "b", "x"]
-    with pytest.raises(Refused, match="no schedule has the label"):
-        mill.client.steer_schedules("al", "pause")
+    for one in import_application(
+        "b.xml", ConfinedDirectory(tmp_path), given=GIVEN | {"every": "60", "zone": "UTC"}
+    ).bundle:
+        events_harness.client.deploy(one)
+    assert [one.workflow for one in events_harness.client.control_schedules("all", "pause")] == ["all-a", "all-b"]
+    events_harness.add_workers(make_job_worker("j", slots=9))
+    events_harness.advance_and_settle(hours=1)
+    assert work(events_harness) == ["x"]
+    events_harness.client.control_schedules("all", "resume")
+    events_harness.advance_and_settle()
+    assert sorted(work(events_harness)) == ["a", "b", "x"]
+    with pytest.raises(InvalidRequestError, match="no schedule has the label"):
+        events_harness.client.control_schedules("al", "pause")
 
 
 def test_days_keep_the_wall_time_and_hours_do_not() -> None:
     def moved(how: str) -> Any:
-        return compile_expression(f"'2026-03-29T10:00Z' | {how}").render({}, Budget(Effort()))
+        return compile_expression(f"'2026-03-29T10:00Z' | {how}").render({}, RenderBudget(EvaluationBudget()))
 
     assert moved("shift(-1, 'days', 'Europe/Berlin')") == "2026-03-28T12:00:00+01:00"
     assert moved("shift(-24, 'hours', 'Europe/Berlin')") == "2026-03-28T11:00:00+01:00"
     assert moved("shift(-1, 'months') | date") == "2026-02-28"
     many = "back_to('2000-01-01', {'every': 1, 'unit': 'minutes', 'anchor': '2000-01-01'})"
     for wrong in ("shift(99999999999, 'days')", "shift(1, 'day')", "shift('1', 'days')", "step(0, {})", many):
-        with pytest.raises(TemplateProblem, match="the filter"):
+        with pytest.raises(TemplateError, match="the filter"):
             moved(wrong)
 
 
-def test_values_that_mean_never_become_no_limit(mill: Mill, tmp_path: Path) -> None:
+def test_values_that_mean_never_become_no_limit(events_harness: EventsHarness, tmp_path: Path) -> None:
     controls = "".join(f"<{name}>2147483647</{name}>" for name in ("timeout", "concurrency", "throttle"))
     made = imported(tmp_path, f"<controls>{controls}</controls>" + inputs(a="current(0)"), end="2999-01-01T00:00Z")
     assert "until" not in made.definition["schedule"]
     assert made.definition["schedule"]["overlap"] == "allow"
-    fire(mill, made)
-    assert work(mill, "0301") == ["x"]
+    fire(events_harness, made)
+    assert work(events_harness, "0301") == ["x"]
 
 
 def test_hour_24_is_the_end_of_the_day(tmp_path: Path) -> None:
@@ -247,7 +261,10 @@ def test_the_lengths_of_months_and_days_follow_the_zone(
     tmp_path: Path, call: str, zone: str, time: str, expected: str
 ) -> None:
     template = imported(tmp_path, value=f"${{coord:{call}}}", zone=zone).definition["tasks"]["action"]["params"]["got"]
-    assert compile_expression(template[2:-2]).render({"run": {"logical_time": time}}, Budget(Effort())) == expected
+    assert (
+        compile_expression(template[2:-2]).render({"run": {"logical_time": time}}, RenderBudget(EvaluationBudget()))
+        == expected
+    )
 
 
 @pytest.mark.parametrize(
@@ -257,8 +274,10 @@ def test_the_lengths_of_months_and_days_follow_the_zone(
         "user() == 'x' ? coord:current(0) : coord:current((coord:daysInMonth(0) * 24 - 24) / 24)",
     ],
 )
-def test_a_coordinator_waits_for_every_day_of_its_month(mill: Mill, tmp_path: Path, end: str) -> None:
-    fire(mill, imported(tmp_path, inputs(a=f"current(0)..{end}"), value="${coord:dataIn('a')}"))
+def test_a_coordinator_waits_for_every_day_of_its_month(
+    events_harness: EventsHarness, tmp_path: Path, end: str
+) -> None:
+    fire(events_harness, imported(tmp_path, inputs(a=f"current(0)..{end}"), value="${coord:dataIn('a')}"))
     days = [f"03{day:02}" for day in range(1, 32)]
-    assert work(mill, *days[:-1]) == []
-    assert work(mill, days[-1]) == [",".join(f"s3:{day}" for day in reversed(days))]
+    assert work(events_harness, *days[:-1]) == []
+    assert work(events_harness, days[-1]) == [",".join(f"s3:{day}" for day in reversed(days))]

@@ -11,21 +11,21 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.support.events_harness import Mill
-from tests.support.scheduler_harness import Hand, call, jobber
-from warrener.core.errors import Refused
-from warrener.core.kinds import Kind
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import FakeWorker, call, make_job_worker
+from warrener.core.errors import InvalidRequestError
+from warrener.core.kinds import TaskKind
 from warrener_services.cli.commands.provenance import write_document
-from warrener_services.gateway.provenance.collector import MOST
+from warrener_services.gateway.provenance.collector import RECORD_LIMITS
 
 BUILT = {"path": "/e", "python": "/e/python", "site_packages": "/e/lib", "digest": "e" * 64}
 
 
 @pytest.fixture
-def run(mill: Mill) -> str:
-    mill.hire(jobber("north"))
-    mill.hire(Hand("builder", Kind.ENV))
-    mill.client.announce("raw/1", digest="abc")
+def run(events_harness: EventsHarness) -> str:
+    events_harness.add_workers(make_job_worker("north"))
+    events_harness.add_workers(FakeWorker("builder", TaskKind.ENV))
+    events_harness.client.announce("raw/1", digest="abc")
     tasks = {
         "fit": {"job": {"argv": ["fit"], "environment": "python"}, "retry": 1, "awaits": {"dataset": "raw/1"}},
         "python": {"env": {"requirements": ["numpy"]}},
@@ -33,22 +33,24 @@ def run(mill: Mill) -> str:
         "inner": {"needs": ["fit"], "workflow": "other"},
         "never": call(when="params.n > 1"),
     }
-    run = mill.begin(tasks, top={"params": {"n": 0}, "workflows": {"other": {"tasks": {"a": call(produces="map/1")}}}})
-    mill.end(output=BUILT)
-    mill.end(cause="exit", exit_code=3, message="broken")
-    mill.later(minutes=5)
-    mill.end()
-    mill.end()
-    assert mill.run(run).state == "succeeded"
+    run = events_harness.start_run(
+        tasks, top={"params": {"n": 0}, "workflows": {"other": {"tasks": {"a": call(produces="map/1")}}}}
+    )
+    events_harness.finish_attempts(output=BUILT)
+    events_harness.finish_attempts(cause="exit", exit_code=3, message="broken")
+    events_harness.advance_and_settle(minutes=5)
+    events_harness.finish_attempts()
+    events_harness.finish_attempts()
+    assert events_harness.get_run(run).state == "succeeded"
     return run
 
 
-def entities(mill: Mill, run: str) -> dict[str, Any]:
-    return {one["@id"]: one for one in mill.client.provenance(run)["@graph"]}
+def entities(events_harness: EventsHarness, run: str) -> dict[str, Any]:
+    return {one["@id"]: one for one in events_harness.client.get_provenance(run)["@graph"]}
 
 
-def test_a_crate_has_attempts_workers_environments_and_versions(mill: Mill, run: str) -> None:
-    crate = entities(mill, run)
+def test_a_crate_has_attempts_workers_environments_and_versions(events_harness: EventsHarness, run: str) -> None:
+    crate = entities(events_harness, run)
     failed, second = (crate[one["@id"]] for one in crate["#control/fit"]["object"])
     assert (failed["error"], second["actionStatus"]) == ("exit: 3: broken", "http://schema.org/CompletedActionStatus")
     assert crate[second["location"]["@id"]]["name"] == "north"
@@ -65,8 +67,8 @@ def test_a_crate_has_attempts_workers_environments_and_versions(mill: Mill, run:
     assert "creativeWorkStatus" not in crate["./"]
 
 
-def test_prov_json_relates_the_same(mill: Mill, run: str) -> None:
-    prov = mill.client.provenance(run, "prov-json")
+def test_prov_json_relates_the_same(events_harness: EventsHarness, run: str) -> None:
+    prov = events_harness.client.get_provenance(run, "prov-json")
     labels = {key: one.get("prov:label") for sort in ("entity", "activity", "agent") for key, one in prov[sort].items()}
 
     def related(sort: str) -> list[list[str]]:
@@ -78,9 +80,11 @@ def test_prov_json_relates_the_same(mill: Mill, run: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_validator_accepts_a_crate_and_refuses_a_damaged_one(mill: Mill, run: str, tmp_path: Path) -> None:
+def test_the_validator_accepts_a_crate_and_refuses_a_damaged_one(
+    events_harness: EventsHarness, run: str, tmp_path: Path
+) -> None:
     """The validator knows RO-Crate 1.3, but the run profiles only as 0.5: for these the versions are set back."""
-    text = json.dumps(mill.client.provenance(run))
+    text = json.dumps(events_harness.client.get_provenance(run))
     older = text.replace('/0.6"', '/0.5"').replace("ro-crate/1.1", "ro-crate/1.0").replace("crate/1.3", "crate/1.1")
     cases = [
         (text, "ro-crate-1.3"), (older, "provenance-run-crate-0.5"),
@@ -90,32 +94,35 @@ def test_the_validator_accepts_a_crate_and_refuses_a_damaged_one(mill: Mill, run
     for n, (crate, profile) in enumerate(cases):
         write_document(json.loads(crate), tmp_path / str(n))
         argv += [str(tmp_path / str(n)), profile]
-    said = subprocess.run(argv, stdout=subprocess.PIPE, text=True, check=True).stdout
-    as_it_is, set_back, damaged = json.loads(said.splitlines()[0])
+    output = subprocess.run(argv, stdout=subprocess.PIPE, text=True, check=True).stdout
+    as_it_is, set_back, damaged = json.loads(output.splitlines()[0])
     assert (as_it_is, set_back) == ([], [])
     assert "A HowToStep must refer to its corresponding tool via workExample" in damaged
 
 
-def test_secrets_and_tokens_stay_out(mill: Mill) -> None:
+def test_secrets_and_tokens_stay_out(events_harness: EventsHarness) -> None:
     args = {"t": "{{ defer_token }}", "argv": ["--password", "hush-1", "https://me:hush-2@host/seen?sig=hush-3"]}
     tasks = {"a": call(args=args, defer=True), "b": call(args={"x": "{{ params.api_key }}"})}
-    run = mill.begin(tasks, top={"params": {"api_key": "hush-4"}}, params={"api_key": "hush-5"})
-    (token,) = (one.body["args"]["t"] for one in mill.flying() if "t" in one.body["args"])
-    mill.end(cause="error", message=f"told {token} and hush-5")
+    run = events_harness.start_run(tasks, top={"params": {"api_key": "hush-4"}}, params={"api_key": "hush-5"})
+    (token,) = (one.body["args"]["t"] for one in events_harness.list_in_flight() if "t" in one.body["args"])
+    events_harness.finish_attempts(cause="error", message=f"told {token} and hush-5")
     for form in ("ro-crate", "prov-json"):
-        text = json.dumps(mill.client.provenance(run, form))
-        assert [word for word in ("hush", token, "host/seen", "told ***") if word in text] == ["host/seen", "told ***"]
+        text = json.dumps(events_harness.client.get_provenance(run, form))
+        assert [secret_text for secret_text in ("hush", token, "host/seen", "told ***") if secret_text in text] == [
+            "host/seen",
+            "told ***",
+        ]
 
 
-def test_a_large_run_says_what_is_left_out(mill: Mill, run: str) -> None:
-    whole = str(entities(mill, run)).count("@id")
-    for what in [*MOST]:
-        with patch.dict(MOST, {what: int(what != "derivations")}):
-            crate = entities(mill, run)
+def test_a_large_run_says_what_is_left_out(events_harness: EventsHarness, run: str) -> None:
+    whole = str(entities(events_harness, run)).count("@id")
+    for what in [*RECORD_LIMITS]:
+        with patch.dict(RECORD_LIMITS, {what: int(what != "derivations")}):
+            crate = entities(events_harness, run)
         assert f"leaves out {what} beyond" in crate["./"]["creativeWorkStatus"]
         assert str(crate).count("@id") < whole
 
 
-def test_a_run_that_has_not_begun_has_none(mill: Mill) -> None:
-    with pytest.raises(Refused, match=r"409.*has no provenance"):
-        mill.client.provenance(mill.begin({"a": call(awaits={"event": "go"})}))
+def test_a_run_that_has_not_begun_has_none(events_harness: EventsHarness) -> None:
+    with pytest.raises(InvalidRequestError, match=r"409.*has no provenance"):
+        events_harness.client.get_provenance(events_harness.start_run({"a": call(awaits={"event": "go"})}))

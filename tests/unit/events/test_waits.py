@@ -7,39 +7,39 @@ from typing import Any
 
 import pytest
 
-from tests.support.events_harness import Mill
-from tests.support.scheduler_harness import call, job, jobber
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener.messages.heartbeats import Held
-from warrener.messages.usage import Progress
-from warrener.workflow.planning.definition import Definition
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import call, job, make_job_worker
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.messages.heartbeats import HeldAttempt
+from warrener.messages.usage import ProgressReport
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 GOT = {"got": "{{ awaited }}"}
 
 
-def test_a_window_of_partitions_is_met_by_enough_usable_ones(mill: Mill) -> None:
-    run = mill.begin(
+def test_a_window_of_partitions_is_met_by_enough_usable_ones(events_harness: EventsHarness) -> None:
+    run = events_harness.start_run(
         {"a": call(args=GOT)}, top={"awaits": {"dataset": "a/{{ day }}", "days": "TODAY-2..TODAY", "at_least": 2}}
     )
-    mill.client.announce("a/2026-02-27")
-    mill.client.announce("a/2026-02-28", checks={"range": "failed"})
-    mill.settle()
-    assert "a/2026-02-28 (blocked), a/2026-03-01 (not announced) (1 of 3 are there)" in mill.why(run)
-    mill.client.announce("a/2026-02-28")
-    mill.settle()
-    assert [one["version"] for one in mill.take_order().body["args"]["got"][0]] == [1, 2]
+    events_harness.client.announce("a/2026-02-27")
+    events_harness.client.announce("a/2026-02-28", checks={"range": "failed"})
+    events_harness.settle()
+    assert "a/2026-02-28 (blocked), a/2026-03-01 (not announced) (1 of 3 are there)" in events_harness.explain(run)
+    events_harness.client.announce("a/2026-02-28")
+    events_harness.settle()
+    assert [one["version"] for one in events_harness.last_dispatch().body["args"]["got"][0]] == [1, 2]
 
 
-def test_data_that_is_retracted_during_a_wait_is_awaited_again(mill: Mill) -> None:
-    mill.client.announce("a")
-    run = mill.begin({"a": call(awaits=[{"dataset": "a"}, {"event": "go"}])})
-    mill.client.retract("a")
-    mill.client.signal("go")
-    mill.later(hours=2)
-    assert mill.task(run).state == "deferred"
-    mill.client.announce("a")
-    mill.settle()
-    assert mill.task(run).state == "ordered"
+def test_data_that_is_retracted_during_a_wait_is_awaited_again(events_harness: EventsHarness) -> None:
+    events_harness.client.announce("a")
+    run = events_harness.start_run({"a": call(awaits=[{"dataset": "a"}, {"event": "go"}])})
+    events_harness.client.retract("a")
+    events_harness.client.signal("go")
+    events_harness.advance_and_settle(hours=2)
+    assert events_harness.get_task(run).state == "deferred"
+    events_harness.client.announce("a")
+    events_harness.settle()
+    assert events_harness.get_task(run).state == "ordered"
 
 
 @pytest.mark.parametrize(
@@ -51,154 +51,164 @@ def test_data_that_is_retracted_during_a_wait_is_awaited_again(mill: Mill) -> No
         ([{"event": "x"}] * 3, [1, 2, 4]),
     ],
 )  # fmt: skip
-def test_events_count_from_the_look_back_and_each_once(mill: Mill, awaits: Any, got: Any) -> None:
+def test_events_count_from_the_look_back_and_each_once(events_harness: EventsHarness, awaits: Any, got: Any) -> None:
     for n, name in enumerate("xxxyx"):
         if n == 2:
-            mill.begin({"a": call(awaits=awaits, args=GOT)}, top={"params": {"n": 2}})
-        mill.client.signal(name, n, key=f"k{n}")
-        mill.later(seconds=1 if n else 7200)
-    assert [one.body["args"]["got"] for one in mill.orders] == [got]
+            events_harness.start_run({"a": call(awaits=awaits, args=GOT)}, top={"params": {"n": 2}})
+        events_harness.client.signal(name, n, key=f"k{n}")
+        events_harness.advance_and_settle(seconds=1 if n else 7200)
+    assert [one.body["args"]["got"] for one in events_harness.dispatches] == [got]
 
 
-def test_why_tells_of_the_events_that_did_not_match(mill: Mill) -> None:
-    run = mill.begin({"a": call(awaits={"event": "x", "match": "event.n > 5"})})
-    assert "did not match" not in mill.why(run)
+def test_why_tells_of_the_events_that_did_not_match(events_harness: EventsHarness) -> None:
+    run = events_harness.start_run({"a": call(awaits={"event": "x", "match": "event.n > 5"})})
+    assert "did not match" not in events_harness.explain(run)
     for n, name in enumerate("xxy"):
-        mill.client.signal(name, {"n": n})
-        mill.later()
-    assert '(2 did not match, the last at 2026-03-01T12:00:01Z: {"n":1})' in mill.why(run)
+        events_harness.client.signal(name, {"n": n})
+        events_harness.advance_and_settle()
+    assert '(2 did not match, the last at 2026-03-01T12:00:01Z: {"n":1})' in events_harness.explain(run)
 
 
-def test_items_wait_each_for_its_own_and_a_map_for_all(mill: Mill) -> None:
+def test_items_wait_each_for_its_own_and_a_map_for_all(events_harness: EventsHarness) -> None:
     tasks = {
         name: call(for_each=[1, 2], awaits={"dataset": path}, args=GOT)
         for name, path in (("a", "d/{{ item }}"), ("b", "d/2"))
     }
-    mill.begin(tasks)
-    mill.client.announce("d/2")
-    mill.settle()
-    assert sorted(one.task_name for one in mill.orders) == ["a[1]", "b[0]", "b[1]"]
+    events_harness.start_run(tasks)
+    events_harness.client.announce("d/2")
+    events_harness.settle()
+    assert sorted(one.task_name for one in events_harness.dispatches) == ["a[1]", "b[0]", "b[1]"]
 
 
 @pytest.mark.parametrize("what", ["cancel", "skip"])
-def test_a_task_that_leaves_its_wait_leaves_nothing_behind(mill: Mill, what: str) -> None:
-    run = mill.begin({"a": call(awaits={"dataset": "a"}, produces="b")})
-    mill.wish(run, what, tasks=["a"])
-    assert mill.run(run).finished_at
-    assert mill.do(lambda tx: tx.dispatch.interests.find(9)) == []
+def test_a_task_that_leaves_its_wait_leaves_nothing_behind(events_harness: EventsHarness, what: str) -> None:
+    run = events_harness.start_run({"a": call(awaits={"dataset": "a"}, produces="b")})
+    events_harness.send_command(run, what, tasks=["a"])
+    assert events_harness.get_run(run).finished_at
+    assert events_harness.transact(lambda tx: tx.events.interests.find(9)) == []
 
 
-def test_a_file_counts_once_it_has_rested_and_waiters_share_their_looks(mill: Mill) -> None:
-    runs = [mill.begin({"a": call(awaits={"file": "/f", "every": 10, "stable": 15})}) for _ in range(2)]
+def test_a_file_counts_once_it_has_rested_and_waiters_share_their_looks(events_harness: EventsHarness) -> None:
+    runs = [events_harness.start_run({"a": call(awaits={"file": "/f", "every": 10, "stable": 15})}) for _ in range(2)]
     for state, mark in [("absent", ""), ("there", "1"), ("there", "2"), ("down", ""), ("there", "2")]:
-        assert not mill.orders
-        assert len(mill.see(state, mark=mark)) == 1
-        mill.later(seconds=10)
-    assert {one.run for one in mill.orders} == {*runs}
+        assert not events_harness.dispatches
+        assert len(events_harness.answer_sensor_checks(state, mark=mark)) == 1
+        events_harness.advance_and_settle(seconds=10)
+    assert {one.run for one in events_harness.dispatches} == {*runs}
 
 
-def test_a_host_that_cannot_be_asked_opens_its_circuit_and_one_without_the_file_does_not(mill: Mill) -> None:
-    run = mill.begin({"a": call(awaits={"http": "https://podaac/x", "every": 1})})
+def test_a_host_that_cannot_be_asked_opens_its_circuit_and_one_without_the_file_does_not(
+    events_harness: EventsHarness,
+) -> None:
+    run = events_harness.start_run({"a": call(awaits={"http": "https://podaac/x", "every": 1})})
     for state in ["absent"] * 6 + ["down"] * 5:
-        assert mill.see(state)
-        mill.later()
-    assert not mill.see("there")
-    assert "blocked: host:podaac down since" in mill.why(run)
-    mill.later(seconds=4)
-    mill.see("there")
-    assert (mill.task(run).state, mill.client.circuits()) == ("ordered", [])
+        assert events_harness.answer_sensor_checks(state)
+        events_harness.advance_and_settle()
+    assert not events_harness.answer_sensor_checks("there")
+    assert "blocked: host:podaac down since" in events_harness.explain(run)
+    events_harness.advance_and_settle(seconds=4)
+    events_harness.answer_sensor_checks("there")
+    assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("ordered", [])
 
 
-def deferring(mill: Mill, **more: Any) -> tuple[str, str]:
-    run = mill.begin({"a": call(defer={"timeout": "1h"}, args={"token": "{{ defer_token }}"}, **more)})
-    return run, mill.take_order().body["args"]["token"]
+def deferring(events_harness: EventsHarness, **more: Any) -> tuple[str, str]:
+    run = events_harness.start_run({"a": call(defer={"timeout": "1h"}, args={"token": "{{ defer_token }}"}, **more)})
+    return run, events_harness.last_dispatch().body["args"]["token"]
 
 
 @pytest.mark.parametrize("is_early", [True, False])
-def test_the_first_answer_ends_a_deferred_task(mill: Mill, is_early: bool) -> None:
-    run, token = deferring(mill, produces="a/{{ output }}")
+def test_the_first_answer_ends_a_deferred_task(events_harness: EventsHarness, is_early: bool) -> None:
+    run, token = deferring(events_harness, produces="a/{{ output }}")
     if not is_early:
-        mill.end(output={"deferred": True})
-        assert (mill.task(run).state, mill.flying()) == ("deferred", [])
-    with pytest.raises(Refused, match="404"):
-        mill.client.complete(token[:-8] + "0" * 8)
-    assert [mill.client.complete(token, n).fate for n in (1, 2)] == ["taken", "double"]
-    mill.end(output={"deferred": True})
-    assert (mill.task(run).output, mill.client.dataset("a/1").versions) == ("1", 1)
+        events_harness.finish_attempts(output={"deferred": True})
+        assert (events_harness.get_task(run).state, events_harness.list_in_flight()) == ("deferred", [])
+    with pytest.raises(InvalidRequestError, match="404"):
+        events_harness.client.complete(token[:-8] + "0" * 8)
+    assert [events_harness.client.complete(token, n).fate for n in (1, 2)] == ["taken", "double"]
+    events_harness.finish_attempts(output={"deferred": True})
+    assert (events_harness.get_task(run).output, events_harness.client.get_dataset("a/1").versions) == ("1", 1)
 
 
-def test_a_late_answer_is_kept_and_does_not_end_the_next_try(mill: Mill) -> None:
-    run, token = deferring(mill, retry=1)
-    mill.end(output={"deferred": True})
-    mill.later(hours=1)
-    mill.later(seconds=30)
-    mill.end(output={"deferred": True})
-    assert (mill.client.complete(token).fate, mill.strays(run)) == ("late", ["its answer came too late"])
-    mill.client.complete(mill.take_order().body["args"]["token"], error="spilt")
-    mill.settle()
-    assert (mill.task(run).state, mill.task(run).message) == ("failed", "spilt")
+def test_a_late_answer_is_kept_and_does_not_end_the_next_try(events_harness: EventsHarness) -> None:
+    run, token = deferring(events_harness, retry=1)
+    events_harness.finish_attempts(output={"deferred": True})
+    events_harness.advance_and_settle(hours=1)
+    events_harness.advance_and_settle(seconds=30)
+    events_harness.finish_attempts(output={"deferred": True})
+    assert (events_harness.client.complete(token).fate, events_harness.list_stale_reasons(run)) == (
+        "late",
+        ["its answer came too late"],
+    )
+    events_harness.client.complete(events_harness.last_dispatch().body["args"]["token"], error="spilt")
+    events_harness.settle()
+    assert (events_harness.get_task(run).state, events_harness.get_task(run).message) == ("failed", "spilt")
 
 
 @pytest.mark.parametrize("state", ["cancelled", "failed"])
-def test_the_job_of_a_framework_is_killed_until_it_is_seen_gone(mill: Mill, state: str) -> None:
-    run = mill.begin({"a": {"framework": {"name": "demo"}, "timeout": "1h"}})
-    mill.end(output={"deferred": True, "id": "j7", "job": {}})
-    assert mill.see("running")[0].what == "job"
-    mill.wish(run, "cancel") if state == "cancelled" else mill.later(hours=1)
+def test_the_job_of_a_framework_is_killed_until_it_is_seen_gone(events_harness: EventsHarness, state: str) -> None:
+    run = events_harness.start_run({"a": {"framework": {"name": "demo"}, "timeout": "1h"}})
+    events_harness.finish_attempts(output={"deferred": True, "id": "j7", "job": {}})
+    assert events_harness.answer_sensor_checks("running")[0].what == "job"
+    events_harness.send_command(run, "cancel") if state == "cancelled" else events_harness.advance_and_settle(hours=1)
     for seen in ("running", "down", "absent"):
-        assert mill.task(run).state == "deferred"
-        assert [(one.what, one.at) for one in mill.see(seen)] == [("end", "j7")]
-        mill.later(seconds=2)
-    assert mill.run(run).state == state
+        assert events_harness.get_task(run).state == "deferred"
+        assert [(one.what, one.at) for one in events_harness.answer_sensor_checks(seen)] == [("end", "j7")]
+        events_harness.advance_and_settle(seconds=2)
+    assert events_harness.get_run(run).state == state
 
 
-def test_a_call_cannot_outlast_a_cancel_as_the_job_of_a_framework(mill: Mill) -> None:
-    run, _ = deferring(mill)
-    mill.end(output={"deferred": True, "id": "j7", "job": {}})
-    mill.wish(run, "cancel")
-    assert (mill.run(run).state, mill.see("running")) == ("cancelled", [])
+def test_a_call_cannot_outlast_a_cancel_as_the_job_of_a_framework(events_harness: EventsHarness) -> None:
+    run, _ = deferring(events_harness)
+    events_harness.finish_attempts(output={"deferred": True, "id": "j7", "job": {}})
+    events_harness.send_command(run, "cancel")
+    assert (events_harness.get_run(run).state, events_harness.answer_sensor_checks("running")) == ("cancelled", [])
 
 
-def test_an_open_circuit_lets_one_probe_through_and_costs_no_retry(mill: Mill) -> None:
-    runs, probes = [mill.begin({"a": call()}) for _ in range(5)], []
-    mill.end(cause="target_down", message="503")
+def test_an_open_circuit_lets_one_probe_through_and_costs_no_retry(events_harness: EventsHarness) -> None:
+    runs, probes = [events_harness.start_run({"a": call()}) for _ in range(5)], []
+    events_harness.finish_attempts(cause="target_down", message="503")
     for second in range(1, 45):
-        mill.later()
-        probes += [second] * len(mill.flying())
-        mill.end(cause="target_down", message="503")
+        events_harness.advance_and_settle()
+        probes += [second] * len(events_harness.list_in_flight())
+        events_harness.finish_attempts(cause="target_down", message="503")
     assert probes == [6, 16, 36]
-    assert "blocked: framework:demo down since 2026-03-01 12:00:00 UTC (503), next try 12:01:15" in mill.why(runs[0])
+    assert (
+        "blocked: framework:demo down since 2026-03-01 12:00:00 UTC (503), next try 12:01:15"
+        in events_harness.explain(runs[0])
+    )
     for seconds in (31, 1, 1):
-        mill.later(seconds=seconds)
-        mill.end()
-    assert [(mill.task(run).state, mill.task(run).tries) for run in runs] == [("succeeded", 0)] * 5
-    assert [over for _, over in mill.alerted("circuit-open")] == [False, True]
+        events_harness.advance_and_settle(seconds=seconds)
+        events_harness.finish_attempts()
+    assert [(events_harness.get_task(run).state, events_harness.get_task(run).tries) for run in runs] == [
+        ("succeeded", 0)
+    ] * 5
+    assert [over for _, over in events_harness.list_alerts("circuit-open")] == [False, True]
 
 
-def test_a_task_that_alone_has_faults_fails_in_the_end(mill: Mill) -> None:
-    run = mill.begin({"a": call()})
+def test_a_task_that_alone_has_faults_fails_in_the_end(events_harness: EventsHarness) -> None:
+    run = events_harness.start_run({"a": call()})
     for _ in range(10):
-        mill.end(run, cause="target_down")
-        mill.end(mill.begin({"a": call()}))
-        mill.later(seconds=2)
-    assert (mill.task(run).state, mill.task(run).cause) == ("failed", "target_down")
+        events_harness.finish_attempts(run, cause="target_down")
+        events_harness.finish_attempts(events_harness.start_run({"a": call()}))
+        events_harness.advance_and_settle(seconds=2)
+    assert (events_harness.get_task(run).state, events_harness.get_task(run).cause) == ("failed", "target_down")
 
 
-def test_a_person_opens_a_circuit_until_a_person_closes_it(mill: Mill) -> None:
-    mill.hire(jobber("j"))
-    mill.client.steer_circuit("target:here", "open")
-    mill.later()
-    run = mill.begin({"a": job()})
-    mill.later(hours=1)
-    mill.later()
-    assert mill.task(run).state == "ready"
-    mill.client.steer_circuit("target:here", "close")
-    mill.later()
-    assert mill.task(run).state == "ordered"
+def test_a_person_opens_a_circuit_until_a_person_closes_it(events_harness: EventsHarness) -> None:
+    events_harness.add_workers(make_job_worker("j"))
+    events_harness.client.control_circuit("target:here", "open")
+    events_harness.advance_and_settle()
+    run = events_harness.start_run({"a": job()})
+    events_harness.advance_and_settle(hours=1)
+    events_harness.advance_and_settle()
+    assert events_harness.get_task(run).state == "ready"
+    events_harness.client.control_circuit("target:here", "close")
+    events_harness.advance_and_settle()
+    assert events_harness.get_task(run).state == "ordered"
 
 
 @pytest.mark.parametrize(
-    ("fields", "says"),
+    ("fields", "description"),
     [
         ({"awaits": "sst"}, "awaits[0]: expected a mapping with exactly one of"),
         ({"awaits": {"workflow": "x", "runs": "TODAY..TODAY-1"}}, "ends before it begins"),
@@ -215,42 +225,46 @@ def test_a_person_opens_a_circuit_until_a_person_closes_it(mill: Mill) -> None:
         ({"cache": True, "args": {"n": "$WARRENER_RUN"}}, "no part of its key"),
     ],
 )
-def test_mistakes_are_placed(fields: Any, says: str) -> None:
-    with pytest.raises(InvalidWorkflow) as caught:
-        Definition.parse({"workflow": "w", "on": {"datasets": "loop"}, "tasks": {"a": call(**fields)}})
+def test_mistakes_are_placed(fields: Any, description: str) -> None:
+    with pytest.raises(InvalidWorkflowError) as caught:
+        WorkflowDefinition.parse({"workflow": "w", "on": {"datasets": "loop"}, "tasks": {"a": call(**fields)}})
     (problem,) = caught.value.problems
     assert problem.startswith("tasks.a.")
-    assert says in problem
+    assert description in problem
 
 
 @pytest.mark.parametrize("by_report", [True, False])
-def test_a_job_that_cannot_reach_its_host_opens_the_circuit_and_is_its_probe(mill: Mill, by_report: bool) -> None:
-    mill.hire(hand := jobber("j", slots=2))
-    _, grant = mill.start(hand)
-    del mill.hands["j"]
+def test_a_job_that_cannot_reach_its_host_opens_the_circuit_and_is_its_probe(
+    events_harness: EventsHarness, by_report: bool
+) -> None:
+    events_harness.add_workers(worker := make_job_worker("j", slots=2))
+    _, grant = events_harness.start_job(worker)
+    del events_harness.workers["j"]
 
     def beat(**progress: Any) -> None:
-        mill.deliver(hand.beat(attempts=[Held(**dict(grant), progress=Progress(**progress))]))
-        mill.later(seconds=2)
+        events_harness.deliver(
+            worker.heartbeat(attempts=[HeldAttempt(**dict(grant), progress=ProgressReport(**progress))])
+        )
+        events_harness.advance_and_settle(seconds=2)
 
     for n in range(12):
         if n == 5:
-            run = mill.begin({"a": job()})
+            run = events_harness.start_run({"a": job()})
         beat(words="refused", down=True)
-    assert "blocked: target:here down since" in mill.why(run)
-    mill.deliver(hand.report(grant)) if by_report else beat()
-    mill.later()
-    assert (mill.task(run).state, mill.client.circuits()) == ("ordered", [])
+    assert "blocked: target:here down since" in events_harness.explain(run)
+    events_harness.deliver(worker.report(grant)) if by_report else beat()
+    events_harness.advance_and_settle()
+    assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("ordered", [])
 
 
-def test_a_wait_goes_into_the_archive_with_its_run_and_comes_back(mill: Mill) -> None:
-    mill.client.announce("a")
-    mill.end(run := mill.begin({"a": call(awaits={"dataset": "a"})}))
-    mill.later()
-    shard = mill.run(run).shard
-    rows = mill.do(lambda tx: tx.past.find(shard, mill.now, 99))
-    mill.do(lambda tx: tx.past.drop(rows, mill.now))
-    assert mill.do(lambda tx: tx.dispatch.waits.count(9)) == 0
+def test_a_wait_goes_into_the_archive_with_its_run_and_comes_back(events_harness: EventsHarness) -> None:
+    events_harness.client.announce("a")
+    events_harness.finish_attempts(run := events_harness.start_run({"a": call(awaits={"dataset": "a"})}))
+    events_harness.advance_and_settle()
+    shard = events_harness.get_run(run).shard
+    rows = events_harness.transact(lambda tx: tx.retention.find_expired_rows(shard, events_harness.now, 99))
+    events_harness.transact(lambda tx: tx.retention.delete_rows(rows, events_harness.now))
+    assert events_harness.transact(lambda tx: tx.events.waits.count(9)) == 0
     lines = json.loads(json.dumps([{"table": row.table, **row.fields} for row in rows]))
-    mill.do(lambda tx: tx.past.bring_back(run, lines, mill.now))
-    assert "It has awaited a." in mill.why(run)
+    events_harness.transact(lambda tx: tx.retention.restore_run(run, lines, events_harness.now))
+    assert "It has awaited a." in events_harness.explain(run)

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.external_job_harness import Served
-from warrener.client.requests import Ask
+from tests.support.external_job_harness import ExternalJobHarness
+from warrener.client.requests import HttpRequest
 
 
 class Jobs(BaseHTTPRequestHandler):
@@ -46,69 +46,78 @@ def service() -> Iterator[Any]:
         server.shutdown()
 
 
-def served(folder: Path, service: Any, **more: Any) -> Served:
+def served(directory: Path, service: Any, **more: Any) -> ExternalJobHarness:
     url = f"http://127.0.0.1:{service.server_port}/jobs"
-    return Served(folder, "http-lab", {"launch": url, "look": url + "/{id}", "id_field": "job.id", **more})
+    return ExternalJobHarness(
+        directory, "http-lab", {"launch": url, "look": url + "/{id}", "id_field": "job.id", **more}
+    )
 
 
 def test_one_job_is_polled_to_its_end_through_faults_of_its_service(tmp_path: Path, service: Any) -> None:
-    mill, service.status = served(tmp_path, service), 503
-    run = mill.order({"n": "{{ 1 + 1 }}"})
+    events_harness, service.status = served(tmp_path, service), 503
+    run = events_harness.submit_external({"n": "{{ 1 + 1 }}"})
     for _ in range(5):
-        mill.launch()
-        mill.later(seconds=2)
-    assert "blocked: framework:http-lab down" in mill.why(run)
+        events_harness.launch()
+        events_harness.advance_and_settle(seconds=2)
+    assert "blocked: framework:http-lab down" in events_harness.explain(run)
     service.status = 200
-    mill.later(seconds=10)
-    mill.later()
-    mill.launch()
+    events_harness.advance_and_settle(seconds=10)
+    events_harness.advance_and_settle()
+    events_harness.launch()
     for service.status in (200, 503, 401):
-        assert mill.poll(run) == "deferred"
+        assert events_harness.poll(run) == "deferred"
     service.status, service.jobs["/jobs/0"]["state"] = 200, "SUCCEEDED"
-    assert (mill.poll(run), mill.task(run).output, len(service.jobs)) == ("succeeded", '{"n":2}', 1)
+    assert (events_harness.poll(run), events_harness.get_task(run).output, len(service.jobs)) == (
+        "succeeded",
+        '{"n":2}',
+        1,
+    )
 
 
 def test_a_callback_ends_a_job_that_cannot_be_polled(tmp_path: Path, service: Any) -> None:
-    mill = served(tmp_path, service, look="")
-    run = mill.order()
-    mill.launch()
-    assert mill.poll(run) == "deferred"
-    mill.client._ask(Ask("POST", service.heard["X-Warrener-Callback"], body={"output": 7}))
-    assert (mill.poll(run), mill.task(run).output) == ("succeeded", "7")
+    events_harness = served(tmp_path, service, look="")
+    run = events_harness.submit_external()
+    events_harness.launch()
+    assert events_harness.poll(run) == "deferred"
+    events_harness.client._send(HttpRequest("POST", service.heard["X-Warrener-Callback"], body={"output": 7}))
+    assert (events_harness.poll(run), events_harness.get_task(run).output) == ("succeeded", "7")
 
 
 @pytest.mark.parametrize("is_gone", [False, True])
 def test_a_cancel_deletes_the_job(tmp_path: Path, service: Any, is_gone: bool) -> None:
-    mill = served(tmp_path, service)
-    run = mill.order()
-    assert mill.launch() == "0"
+    events_harness = served(tmp_path, service)
+    run = events_harness.submit_external()
+    assert events_harness.launch() == "0"
     if is_gone:
         service.jobs.clear()
-    mill.wish(run, "cancel")
-    assert (mill.poll(run), service.jobs) == ("cancelled", {})
+    events_harness.send_command(run, "cancel")
+    assert (events_harness.poll(run), service.jobs) == ("cancelled", {})
 
 
 def test_a_notification_may_come_before_the_launch_has_ended(tmp_path: Path, service: Any) -> None:
-    mill = served(tmp_path, service)
-    mill.client.apply_sources({"sources": {"s": {"map": {"framework": "http-lab"}}}})
-    run = mill.order()
-    mill.client.ingest("s", ['{"id": 0, "state": "failed", "error": "spilt", "announce": "logs/0"}'])
-    mill.later()
-    mill.launch()
-    assert (mill.task(run).message, mill.client.dataset("logs/0").versions) == ("spilt", 1)
+    events_harness = served(tmp_path, service)
+    events_harness.client.apply_sources({"sources": {"s": {"map": {"framework": "http-lab"}}}})
+    run = events_harness.submit_external()
+    events_harness.client.ingest("s", ['{"id": 0, "state": "failed", "error": "spilt", "announce": "logs/0"}'])
+    events_harness.advance_and_settle()
+    events_harness.launch()
+    assert (events_harness.get_task(run).message, events_harness.client.get_dataset("logs/0").versions) == ("spilt", 1)
 
 
 def test_a_refusal_fails_the_task_and_tells_no_secret(tmp_path: Path, service: Any) -> None:
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text("Bearer hush")
-    mill, service.status = served(tmp_path, service, headers={"Authorization": "secret://key"}), 403
-    run = mill.order()
-    mill.launch()
-    assert mill.task(run).message == '127.0.0.1 has answered HTTP 403: {"job": {"id": 0}, "by": "Bearer ***"}'
+    events_harness, service.status = served(tmp_path, service, headers={"Authorization": "secret://key"}), 403
+    run = events_harness.submit_external()
+    events_harness.launch()
+    assert (
+        events_harness.get_task(run).message
+        == '127.0.0.1 has answered HTTP 403: {"job": {"id": 0}, "by": "Bearer ***"}'
+    )
 
 
 def test_a_private_address_has_to_be_allowed(tmp_path: Path, service: Any) -> None:
-    mill = served(tmp_path, service, launch=f"http://localhost:{service.server_port}/jobs")
-    run = mill.order()
-    mill.launch()
-    assert (mill.task(run).state, service.jobs) == ("failed", {})
+    events_harness = served(tmp_path, service, launch=f"http://localhost:{service.server_port}/jobs")
+    run = events_harness.submit_external()
+    events_harness.launch()
+    assert (events_harness.get_task(run).state, service.jobs) == ("failed", {})

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener.fs.safe_io import MAX_INPUT_BYTES, read_text
-from warrener.workflow.loader import read_workflow
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.fs.safe_io import MAX_INPUT_BYTES, read_text_limited
+from warrener.workflow.loader import load_workflow
 from warrener_services.cli.commands import events
 from warrener_services.cli.commands.archive import import_
 from warrener_services.cli.parsing import read_definition, read_mapping
@@ -39,20 +39,20 @@ class Endless(io.RawIOBase):
         lambda: read_definition("-"),
         lambda: read_mapping("-"),
         lambda: import_(Path("-")),
-        lambda: [*events._stdin_lines()],
-        lambda: read_workflow(Path("/dev/zero")),
+        lambda: [*events._read_stdin_lines()],
+        lambda: load_workflow(Path("/dev/zero")),
         lambda: read_mapping("/dev/zero"),
     ],
 )
 def test_endless_input_is_refused(monkeypatch: pytest.MonkeyPatch, read: Callable[[], object]) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(Endless(), 1 << 20)))
-    with pytest.raises((InvalidWorkflow, Refused), match="longer than the limit"):
+    with pytest.raises((InvalidWorkflowError, InvalidRequestError), match="longer than the limit"):
         read()
 
 
 def test_the_limit_is_exact_and_line_endings_are_normalised() -> None:
-    assert read_text(io.BytesIO(b"a\r\nb"), 4) == "a\nb"
+    assert read_text_limited(io.BytesIO(b"a\r\nb"), 4) == "a\nb"
     stream = io.BytesIO(b"abcdefgh")
     with pytest.raises(OSError, match="limit of 4 bytes"):
-        read_text(stream, 4)
+        read_text_limited(stream, 4)
     assert stream.tell() == 5

@@ -11,21 +11,21 @@ from typing import Any
 
 import pytest
 
-from warrener.client.endpoints.code_packages import luggage_of
-from warrener.core.errors import Refused
-from warrener.fs.code_package import MOST_BYTES, NOTE, files_in, pack
+from warrener.client.endpoints.code_packages import prepare_attachments
+from warrener.core.errors import InvalidRequestError
+from warrener.fs.code_package import MAX_PACKAGE_BYTES, PACKAGE_MARKER_FILE, build_package, list_package_files
 
 
-def filled(folder: Path, *names: str) -> Path:
+def filled(directory: Path, *names: str) -> Path:
     for name in names:
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(name)
-    return folder
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(name)
+    return directory
 
 
-def git(folder: Path, *words: str) -> str:
-    command = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org", *words]
-    return subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True).stdout.strip()
+def git(directory: Path, *args: str) -> str:
+    command = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org", *args]
+    return subprocess.run(command, cwd=directory, check=True, capture_output=True, text=True).stdout.strip()
 
 
 def head(name: str, **fields: Any) -> bytes:
@@ -39,9 +39,9 @@ def test_the_same_files_give_the_same_digest_and_tar_reads_them(tmp_path: Path) 
     one, other = filled(tmp_path / "1", "a", "b/ü"), filled(tmp_path / "2", "b/ü", "a")
     os.utime(other / "a", (1, 1))
     (other / "a").chmod(0o600)
-    assert pack(one).digest == pack(other).digest
+    assert build_package(one).digest == build_package(other).digest
     (other / "a").chmod(0o700)
-    with tarfile.open(fileobj=io.BytesIO(pack(other).content)) as archive:
+    with tarfile.open(fileobj=io.BytesIO(build_package(other).content)) as archive:
         assert [(file.name, file.mode) for file in archive] == [("a", 0o755), ("b/ü", 0o644)]
 
 
@@ -51,29 +51,32 @@ def test_secrets_and_ignored_files_stay_at_home(tmp_path: Path) -> None:
     (tmp_path / ".gitignore").write_text("secret\n")
     (tmp_path / "link").symlink_to("a")
     git(tmp_path, "init")
-    assert {one.name: bytes(one.content) for one in files_in(pack(tmp_path).content)} == {"a": b"a", "link": b"a"}
+    assert {one.name: bytes(one.content) for one in list_package_files(build_package(tmp_path).content)} == {
+        "a": b"a",
+        "link": b"a",
+    }
 
 
 @pytest.mark.parametrize(
-    ("make", "says"),
+    ("make", "description"),
     [
         (lambda path: path.symlink_to("/etc/passwd"), "x is neither"),
         (lambda path: path.symlink_to("x"), "x is neither"),
         (os.mkfifo, "x is neither"),
         (Path.mkdir, "has no files"),
         (lambda path: path.with_name("x" * 101).touch(), "rename it"),
-        (lambda path: path.touch() or os.truncate(path, MOST_BYTES), "with x, the pack has more than 64 MiB"),
+        (lambda path: path.touch() or os.truncate(path, MAX_PACKAGE_BYTES), "with x, the pack has more than 64 MiB"),
     ],
 )
-def test_a_file_that_cannot_travel_is_named(tmp_path: Path, make: Any, says: str) -> None:
+def test_a_file_that_cannot_travel_is_named(tmp_path: Path, make: Any, description: str) -> None:
     make(tmp_path / "x")
-    with pytest.raises(Refused, match=says):
-        pack(tmp_path)
+    with pytest.raises(InvalidRequestError, match=description):
+        build_package(tmp_path)
 
 
 def test_hostile_archives_are_refused() -> None:
     for content in (
-        *(head(name) for name in ("/etc/x", "../x", "a/../../x", "a//b", ".", "", NOTE, "x" * 200)),
+        *(head(name) for name in ("/etc/x", "../x", "a/../../x", "a//b", ".", "", PACKAGE_MARKER_FILE, "x" * 200)),
         *(head("x", type=bytes([kind]), linkname="/etc") for kind in b"123456xgS"),
         *(head("x", size=size) for size in (-512, 1024, 2**40)),
         head("x") * 2,
@@ -82,50 +85,53 @@ def test_hostile_archives_are_refused() -> None:
         b"".join(head(f"{n}{'/a' * 45}") for n in range(200)),
         b"\x1f\x8b" * 256,
     ):
-        with pytest.raises(Refused, match="the pack"):
-            files_in(content + bytes(1024))
-    assert files_in(head("x", mode=0o6777) + bytes(1024))[0].mode == 0o755
+        with pytest.raises(InvalidRequestError, match="the pack"):
+            list_package_files(content + bytes(1024))
+    assert list_package_files(head("x", mode=0o6777) + bytes(1024))[0].mode == 0o755
 
 
 def test_a_commit_is_packed_as_it_was_by_any_of_its_names(tmp_path: Path) -> None:
-    digest, url = pack(filled(tmp_path, "a")).digest, f"git+file://{tmp_path}"
-    for words in ("init", "add a", "commit -m one", "tag -am one v1", "mv a b", "commit -m two"):
-        git(tmp_path, *words.split())
+    digest, url = build_package(filled(tmp_path, "a")).digest, f"git+file://{tmp_path}"
+    for args in ("init", "add a", "commit -m one", "tag -am one v1", "mv a b", "commit -m two"):
+        git(tmp_path, *args.split())
     commit = git(tmp_path, "rev-parse", "HEAD~")
     for name in (commit, commit[:8], "v1"):
-        with luggage_of(f"{url}@{name}", None) as luggage:
-            assert luggage.top == {"code": {"digest": digest, "source": f"{url}@{commit}"}}
-            with pytest.raises(Refused, match="has no file"):
-                luggage.path_of("/etc/passwd")
+        with prepare_attachments(f"{url}@{name}", None) as attachments:
+            assert attachments.workflow_fields == {"code": {"digest": digest, "source": f"{url}@{commit}"}}
+            with pytest.raises(InvalidRequestError, match="has no file"):
+                attachments.resolve_path("/etc/passwd")
     for wrong in (url, f"{url}@v2", f"{url}@--upload-pack=x", "git+ext::sh@a", "git+http://a:hush@127.0.0.1:1/x@a"):
-        with pytest.raises(Refused) as told, luggage_of(wrong, None):
+        with pytest.raises(InvalidRequestError) as reported, prepare_attachments(wrong, None):
             pass
-        assert "hush" not in str(told.value)
+        assert "hush" not in str(reported.value)
 
 
 @pytest.mark.parametrize("outer", ["submodule", "nested", "no repository"])
 def test_files_that_an_inner_repository_ignores_are_left_out(tmp_path: Path, outer: str) -> None:
     inner = filled(tmp_path / "deep/lib", "a.py", "keys/prod.pem")
     (inner / ".gitignore").write_text("*.pem\n")
-    for words in ("init", "add .", "commit -m one"):
-        git(inner, *words.split())
+    for args in ("init", "add .", "commit -m one"):
+        git(inner, *args.split())
     if outer != "no repository":
         git(tmp_path, "init")
     if outer == "submodule":
         git(tmp_path, "add", "deep/lib")
-    assert [file.name for file in files_in(pack(tmp_path).content)] == ["deep/lib/.gitignore", "deep/lib/a.py"]
+    assert [file.name for file in list_package_files(build_package(tmp_path).content)] == [
+        "deep/lib/.gitignore",
+        "deep/lib/a.py",
+    ]
 
 
 @pytest.mark.parametrize("packed", [".", "lib", "lib/jobs"])
 def test_nothing_is_packed_where_git_cannot_tell(tmp_path: Path, packed: str) -> None:
     filled(tmp_path, "lib/jobs/prod.pem", "lib/.git")
-    with pytest.raises(Refused, match="git cannot tell"):
-        pack(tmp_path / packed)
+    with pytest.raises(InvalidRequestError, match="git cannot tell"):
+        build_package(tmp_path / packed)
 
 
 def test_directory_that_git_ignores_entirely_is_not_packed(tmp_path: Path) -> None:
     filled(tmp_path, "keys/prod.pem")
     (tmp_path / ".gitignore").write_text("keys\n")
     git(tmp_path, "init")
-    with pytest.raises(Refused, match="ignores"):
-        pack(tmp_path / "keys")
+    with pytest.raises(InvalidRequestError, match="ignores"):
+        build_package(tmp_path / "keys")

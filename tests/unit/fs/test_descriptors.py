@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from warrener.environments.lifecycle import locked_now
-from warrener.worker.host.site_cleaner import _turn
-from warrener_services.cli.launch.up import _alone
+from warrener.environments.lifecycle import try_build_lock
+from warrener.worker.host.site_cleaner import _try_cleanup_lock
+from warrener_services.cli.launch.up import _lock_state_dir
 
 Held = Callable[[Path], AbstractContextManager[bool]]
 
@@ -42,7 +42,11 @@ def left() -> Iterator[Callable[[], None]]:
 
 @pytest.mark.parametrize(
     "hold",
-    [_alone, lambda folder: locked_now(folder / "env"), lambda folder: _turn(folder, 0.0)],
+    [
+        _lock_state_dir,
+        lambda directory: try_build_lock(directory / "env"),
+        lambda directory: _try_cleanup_lock(directory, 0.0),
+    ],
     ids=["up", "environment", "cleaning"],
 )
 def test_what_is_left_behind_keeps_no_lock(hold: Held, left: Callable[[], None], tmp_path: Path) -> None:

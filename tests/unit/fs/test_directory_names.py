@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from warrener.config.settings import Settings
-from warrener.core.errors import GossipUnavailable
+from warrener.core.errors import MembershipUnavailableError
 from warrener.db.store import open_store
-from warrener.membership.factory import open_gossip
+from warrener.membership.factory import open_membership
 
 NAMES = [
     b"st?run=1", b"st?run=2", b"a#b", b"50%41", b"%2F", b"me@home:80", b" two  words ", b"'\"$HOME`;&", b"new\nline",
@@ -30,9 +30,9 @@ async def test_each_folder_has_a_database_of_its_own(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 async def test_an_agent_is_found_in_its_folder(tmp_path: Path, name: bytes) -> None:
-    folder = tmp_path / os.fsdecode(name)
-    gossip = open_gossip(f"agent://{folder}")
-    with pytest.raises(GossipUnavailable) as raised:
-        await gossip.members()
-    assert str(folder) in str(raised.value)
+    directory = tmp_path / os.fsdecode(name)
+    gossip = open_membership(f"agent://{directory}")
+    with pytest.raises(MembershipUnavailableError) as raised:
+        await gossip.list_members()
+    assert str(directory) in str(raised.value)
     await gossip.close()

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import TaskFailed
+from warrener.core.errors import TaskFailedError
 from warrener.fs import job_files
 from warrener.targets.base import JobFile
 
 
 def copy(source: Path, names: list[str], into: Path) -> None:
-    deque(job_files.copied(source, job_files.found(source, names).values(), into), maxlen=0)
+    deque(job_files.copy_files(source, job_files.collect_files(source, names).values(), into), maxlen=0)
 
 
 def socket_at(path: Path) -> None:
@@ -34,8 +34,8 @@ def test_a_copy_has_the_same_names_bytes_modes_and_links(tmp_path: Path) -> None
     (there / "data/run").chmod(0o555)
     (there / "data/latest").symlink_to("./run")
     copy(there, ["data"], tmp_path / "copy")
-    found = job_files.found(tmp_path / "copy", ["data"])
-    assert found == job_files.found(there, ["data"])
+    found = job_files.collect_files(tmp_path / "copy", ["data"])
+    assert found == job_files.collect_files(there, ["data"])
     assert (found["data/run"].mode, found["data/empty"].mode, found["data/latest"].link) == (0o755, 0o750, "./run")
 
 
@@ -74,14 +74,14 @@ def test_where_files_cannot_share_their_bytes_they_are_copied(tmp_path: Path, mo
 
 def test_a_file_that_changes_while_it_is_copied_is_refused(tmp_path: Path) -> None:
     (tmp_path / "log").write_text("one")
-    copying = job_files.copied(tmp_path, job_files.found(tmp_path, ["log"]).values(), tmp_path / "copy")
+    copying = job_files.copy_files(tmp_path, job_files.collect_files(tmp_path, ["log"]).values(), tmp_path / "copy")
     next(copying)
     (tmp_path / "log").write_text("one, two")
-    with pytest.raises(TaskFailed, match="log has changed while it was copied; let the job need the task"):
+    with pytest.raises(TaskFailedError, match="log has changed while it was copied; let the job need the task"):
         deque(copying, maxlen=0)
 
 
-@pytest.mark.parametrize(("leave", "says"), [
+@pytest.mark.parametrize(("leave", "description"), [
     (os.mkfifo, "done/x is a pipe, a socket or a device"),
     (socket_at, "done/x is a pipe, a socket or a device"),
     (lambda path: path.symlink_to("/etc/passwd"), "done/x is a link to /etc/passwd, which is not among the files"),
@@ -92,23 +92,23 @@ def test_a_file_that_changes_while_it_is_copied_is_refused(tmp_path: Path) -> No
     (lambda path: [(path / str(n)).mkdir(parents=True) for n in range(20)], "done has more than 20 files; pack them"),
 ])  # fmt: skip
 def test_what_other_places_could_not_have_is_refused_by_its_name(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leave: Callable[[Path], None], says: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leave: Callable[[Path], None], description: str
 ) -> None:
-    monkeypatch.setattr(job_files, "MOST_FILES", 20)
+    monkeypatch.setattr(job_files, "MAX_JOB_FILES", 20)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "done").mkdir()
     (tmp_path / "done/fine").touch()
     (tmp_path / "secret").touch()
     leave(Path("done/x"))
-    with pytest.raises(TaskFailed) as refused:
-        job_files.found(tmp_path, ["done"])
-    assert says in str(refused.value)
+    with pytest.raises(TaskFailedError) as refused:
+        job_files.collect_files(tmp_path, ["done"])
+    assert description in str(refused.value)
 
 
 def test_folders_within_folders_without_end_are_refused(tmp_path: Path) -> None:
     (tmp_path / "/".join(["done"] * 110)).mkdir(parents=True)
-    with pytest.raises(TaskFailed, match="folders within folders"):
-        job_files.found(tmp_path, ["done"])
+    with pytest.raises(TaskFailedError, match="folders within folders"):
+        job_files.collect_files(tmp_path, ["done"])
 
 
 def test_no_name_leads_through_a_link(tmp_path: Path) -> None:
@@ -116,9 +116,9 @@ def test_no_name_leads_through_a_link(tmp_path: Path) -> None:
     (tmp_path / "secret").mkdir()
     (tmp_path / "secret/key").touch()
     (tmp_path / "run/way").symlink_to("../secret")
-    assert job_files.matching(tmp_path / "run", "way/key") == job_files.matching(tmp_path / "run", "way/*") == []
+    assert job_files.expand_glob(tmp_path / "run", "way/key") == job_files.expand_glob(tmp_path / "run", "way/*") == []
     with pytest.raises(OSError, match="no path below"):
-        job_files.matching(tmp_path / "run", "../secret/key")
+        job_files.expand_glob(tmp_path / "run", "../secret/key")
 
 
 @pytest.mark.parametrize(("name", "names"), [
@@ -135,35 +135,35 @@ def test_a_star_stands_for_any_letters_but_a_slash(tmp_path: Path, name: str, na
     (tmp_path / "plots").mkdir()
     for one in ("plots/a.png", "plots/b.png", "plots/.c.png", "words", "what?", ".hidden", "a" * 200):
         (tmp_path / one).touch()
-    found = [one for one in job_files.matching(tmp_path, name) if one != "a" * 200]
+    found = [one for one in job_files.expand_glob(tmp_path, name) if one != "a" * 200]
     assert found == names
     within = [JobFile(f"{one}/within", "file") for one in names]
-    assert job_files.belonging(within, [name]) == within
+    assert job_files.filter_by_names(within, [name]) == within
 
 
 def test_a_file_belongs_to_its_name_and_to_its_folders() -> None:
     files = [JobFile(name, "file") for name in ("done/deep/x", "done", "done2/x")]
-    assert job_files.belonging(files, ["done"]) == files[:2]
-    assert job_files.belonging(files, ["done/deep"]) == files[:1]
+    assert job_files.filter_by_names(files, ["done"]) == files[:2]
+    assert job_files.filter_by_names(files, ["done/deep"]) == files[:1]
 
 
 def test_a_file_is_taken_from_elsewhere_only_if_it_is_the_same(tmp_path: Path) -> None:
     (tmp_path / "here").mkdir()
     (tmp_path / "here/x").write_text("right")
-    right = job_files.described(tmp_path / "here", JobFile("x", "file", 0o640))
+    right = job_files.hash_file(tmp_path / "here", JobFile("x", "file", 0o640))
     for text, is_same in (("wrong", False), ("right", True), ("longer than that", False)):
         (tmp_path / "here/x").write_text(text)
-        assert job_files.brought(tmp_path / "here", "x", tmp_path / "there", right) is is_same
+        assert job_files.copy_if_identical(tmp_path / "here", "x", tmp_path / "there", right) is is_same
 
 
 def test_a_file_is_read_again_only_after_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    read, digest, known = [], job_files._digest, dict[job_files.Stamp, str]()
-    monkeypatch.setattr(job_files, "_digest", lambda file: read.append(file) or digest(file))
-    monkeypatch.setattr(job_files, "_SETTLED_S", -1)  # as if it had been written long ago
+    read, digest, known = [], job_files._compute_digest, dict[job_files.StatSignature, str]()
+    monkeypatch.setattr(job_files, "_compute_digest", lambda file: read.append(file) or digest(file))
+    monkeypatch.setattr(job_files, "_MIN_STABLE_AGE_S", -1)  # as if it had been written long ago
     for text in ("one", "one", "two"):
         if not (tmp_path / "x").exists() or (tmp_path / "x").read_text() != text:
             (tmp_path / "x").write_text(text)
-        found = job_files.described(tmp_path, JobFile("x", "file"), known)
+        found = job_files.hash_file(tmp_path, JobFile("x", "file"), known)
         assert found.sha256 == sha256(text.encode()).hexdigest()
     assert len(read) == 2
 
@@ -171,35 +171,37 @@ def test_a_file_is_read_again_only_after_a_change(tmp_path: Path, monkeypatch: p
 @pytest.mark.usefixtures("wrong_clock")
 def test_the_digest_of_a_file_that_was_just_written_is_not_kept(tmp_path: Path) -> None:
     (tmp_path / "x").touch()
-    known: dict[job_files.Stamp, str] = {}
-    job_files.described(tmp_path, JobFile("x", "file"), known)
+    known: dict[job_files.StatSignature, str] = {}
+    job_files.hash_file(tmp_path, JobFile("x", "file"), known)
     assert known == {}
 
 
 def test_a_file_does_not_settle_while_it_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def slowly(_: object) -> str:
-        monkeypatch.setattr(job_files, "_SETTLED_S", -1)  # as if the reading took long
+        monkeypatch.setattr(job_files, "_MIN_STABLE_AGE_S", -1)  # as if the reading took long
         return "0" * 64
 
     (tmp_path / "x").touch()
-    monkeypatch.setattr(job_files, "_digest", slowly)
-    known: dict[job_files.Stamp, str] = {}
-    job_files.described(tmp_path, JobFile("x", "file"), known)
+    monkeypatch.setattr(job_files, "_compute_digest", slowly)
+    known: dict[job_files.StatSignature, str] = {}
+    job_files.hash_file(tmp_path, JobFile("x", "file"), known)
     assert known == {}
 
 
 def test_a_star_is_compared_with_a_bounded_number_of_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(job_files, "_MOST_NAMES", 3)
+    monkeypatch.setattr(job_files, "_MAX_GLOB_ENTRIES", 3)
     for name in "abcd":
         (tmp_path / name).touch()
-    assert job_files.matching(tmp_path, "a") == ["a"]
-    with pytest.raises(TaskFailed, match="more than 3 names"):
-        job_files.matching(tmp_path, "a*")
+    assert job_files.expand_glob(tmp_path, "a") == ["a"]
+    with pytest.raises(TaskFailedError, match="more than 3 names"):
+        job_files.expand_glob(tmp_path, "a*")
 
 
 def test_a_folder_that_is_named_often_is_read_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "data").mkdir()
-    read, all_of = [], job_files._all_of
-    monkeypatch.setattr(job_files, "_all_of", lambda folder, name: read.append(name) or all_of(folder, name))
-    job_files.found(tmp_path, ["data"] * 1_000)
+    read, all_of = [], job_files._walk_entries
+    monkeypatch.setattr(
+        job_files, "_walk_entries", lambda directory, name: read.append(name) or all_of(directory, name)
+    )
+    job_files.collect_files(tmp_path, ["data"] * 1_000)
     assert read == ["data"]

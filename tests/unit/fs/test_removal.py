@@ -9,18 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from warrener.fs.removal import Measured, empty_aside, measure, set_aside
-from warrener.maintenance.site_cleanup import Stopped
+from warrener.fs.removal import DiskUsage, empty_trash, measure_disk_usage, move_to_trash
+from warrener.maintenance.site_cleanup import CleanupStoppedError
 
 
 def nothing() -> None:
     """Let the work go on."""
 
 
-def remove(folder: Path, name: str) -> int:
-    assert set_aside(folder, name)
-    assert not (folder / name).exists()
-    return empty_aside(folder, nothing)
+def remove(directory: Path, name: str) -> int:
+    assert move_to_trash(directory, name)
+    assert not (directory / name).exists()
+    return empty_trash(directory, nothing)
 
 
 def test_links_go_and_what_they_lead_to_stays(tmp_path: Path) -> None:
@@ -48,7 +48,7 @@ def test_folders_within_folders_without_end_go(tmp_path: Path) -> None:
         above, inside = inside, os.open("a" * 200, os.O_RDONLY, dir_fd=inside)
         os.close(above)
     os.close(inside)
-    measure(tmp_path, "a" * 200, taken := Measured(), nothing)
+    measure_disk_usage(tmp_path, "a" * 200, taken := DiskUsage(), nothing)
     assert taken.files >= 100
     assert remove(tmp_path, "a" * 200) == 0
     assert list(tmp_path.iterdir()) == []
@@ -62,13 +62,13 @@ def test_what_was_interrupted_is_finished_later(tmp_path: Path) -> None:
 
     def step() -> None:
         if next(left, None) is None:
-            raise Stopped
+            raise CleanupStoppedError
 
-    set_aside(tmp_path, "run")
-    with pytest.raises(Stopped):
-        empty_aside(tmp_path, step)
+    move_to_trash(tmp_path, "run")
+    with pytest.raises(CleanupStoppedError):
+        empty_trash(tmp_path, step)
     assert len(list(tmp_path.glob(".gone-*/*"))) == 50
-    assert empty_aside(tmp_path, nothing) == 0
+    assert empty_trash(tmp_path, nothing) == 0
     assert list(tmp_path.iterdir()) == []
 
 
@@ -78,7 +78,7 @@ def test_folders_without_rights_go_too(tmp_path: Path) -> None:
     program = """
 import ctypes, os, sys
 from pathlib import Path
-from warrener.fs.removal import empty_aside, set_aside
+from warrener.fs.removal import empty_trash, move_to_trash
 top = Path(sys.argv[1])
 if os.getuid() == 0:  # whom no rights stop
     os.chown(top, 65534, 65534)
@@ -106,7 +106,7 @@ def test_a_mount_stays_with_what_is_in_it(tmp_path: Path) -> None:
     program = """
 import subprocess, sys
 from pathlib import Path
-from warrener.fs.removal import empty_aside, set_aside
+from warrener.fs.removal import empty_trash, move_to_trash
 top = Path(sys.argv[1])
 subprocess.run(["mount", "--bind", top / "precious", top / "runs/one/deep/mount"], check=True)
 set_aside(top / "runs", "one")

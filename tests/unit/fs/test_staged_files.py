@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.ids import BootId, RunId
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
+from warrener.core.ids import InstanceId, RunId
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
 from warrener.fs.work_directory import remove_stale_outputs
-from warrener.messages.dispatches import Order
+from warrener.messages.dispatches import Dispatch
 from warrener.transfers.factory import open_transfers
 from warrener.worker.executor import Assignment
-from warrener_services.data_staging.executor import StagePerformer
+from warrener_services.data_staging.executor import StageExecutor
 
 RUN = RunId("0123456789abcdef")
 
@@ -22,9 +22,9 @@ RUN = RunId("0123456789abcdef")
 class Staging:
     """A source directory, and the run directory that it is staged into."""
 
-    def __init__(self, folder: Path) -> None:
-        self.site, self._source = Site("here", folder / "site"), folder / "source"
-        self.run = self.site.run_folder(RUN)
+    def __init__(self, directory: Path) -> None:
+        self.site, self._source = SiteLayout("here", directory / "site"), directory / "source"
+        self.run = self.site.get_run_dir(RUN)
         self.run.mkdir(parents=True)
 
     @property
@@ -37,12 +37,14 @@ class Staging:
         self._source.mkdir()
         for name in names:
             (self._source / name).write_text(name)
-        order = Order(
-            run=RUN, n=n, attempt=attempt, iteration=iteration, task_name="get", workflow="w", task_kind=Kind.STAGE,
+        dispatch = Dispatch(
+            run=RUN, n=n, attempt=attempt, iteration=iteration, task_name="get", workflow="w", task_kind=TaskKind.STAGE,
             body={"items": [{"from": f"file:{self._source}/", "to": "in/"}]},
         )  # fmt: skip
         transfers = open_transfers(self.site, roots=[self._source])
-        await StagePerformer(transfers).perform(Assignment(order, self.site, "", BootId("b"), None, lambda *_: None))
+        await StageExecutor(transfers).execute(
+            Assignment(dispatch, self.site, "", InstanceId("b"), None, lambda *_: None)
+        )
         for transfer in set(transfers.values()):
             await transfer.close()
 
@@ -75,5 +77,5 @@ async def test_iterations_add_files_until_the_loop_starts_over(staging: Staging)
 
 async def test_files_of_a_replaced_item_are_removed_unless_a_new_item_has_staged_them(staging: Staging) -> None:
     await staging.stage("b", n=1)
-    remove_stale_outputs(staging.site.work, RUN, staging.run, [(0, 0, 1)])
+    remove_stale_outputs(staging.site.work_dir, RUN, staging.run, [(0, 0, 1)])
     assert staging.files == "b"

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from warrener.fs.threads import held, in_thread
+from warrener.fs.threads import acquire_in_thread, run_in_thread
 
 
 class Gate:
@@ -27,7 +27,7 @@ class Gate:
 
 async def test_a_cancelled_caller_leaves_only_after_the_work() -> None:
     gate = Gate()
-    working = asyncio.create_task(in_thread(gate.work))
+    working = asyncio.create_task(run_in_thread(gate.work))
     await asyncio.to_thread(gate.begun.wait)
     for _ in range(2):
         working.cancel()
@@ -43,7 +43,7 @@ async def test_what_was_acquired_while_being_cancelled_is_released() -> None:
     gate, released = Gate(), []
 
     async def hold() -> None:
-        async with held(gate.work, released.append):
+        async with acquire_in_thread(gate.work, released.append):
             pytest.fail("never held")
 
     holding = asyncio.create_task(hold())
@@ -60,7 +60,7 @@ async def test_what_fails_in_the_thread_fails_here() -> None:
         raise OSError("no")
 
     with pytest.raises(OSError, match="no"):
-        await in_thread(fail)
+        await run_in_thread(fail)
     with pytest.raises(OSError, match="no"):
-        async with held(fail, print):
+        async with acquire_in_thread(fail, print):
             pytest.fail("never held")

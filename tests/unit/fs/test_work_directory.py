@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.fs.work_directory import OwnFolder, _move, remove_stale_outputs
+from warrener.fs.work_directory import AttemptWorkDirectory, _move_output, remove_stale_outputs
 
 RUN = RunId("0123456789abcdef")
 STEPS = ("rename", "mkdir", "rmdir", "unlink")
@@ -23,17 +23,17 @@ NEW = {
 }  # fmt: skip
 
 
-class Place:
+class WorkDirTestbed:
     """A run's folder with older files, and an attempt that has succeeded."""
 
-    def __init__(self, folder: Path) -> None:
-        self.run, self.work = folder / "run", folder / "work"
+    def __init__(self, directory: Path) -> None:
+        self.run, self.work = directory / "run", directory / "work"
         write(self.run, OLD)
-        self.own(1).begin(self.run)
-        write(self.own(1).files, {"done/x": "new", "table": "new", "new/deep/file": "new", "waste": "new"})
+        self.own(1).prepare(self.run)
+        write(self.own(1).files_dir, {"done/x": "new", "table": "new", "new/deep/file": "new", "waste": "new"})
 
-    def own(self, attempt: int) -> OwnFolder:
-        return OwnFolder(self.work, AttemptRef(RUN, 3, attempt))
+    def own(self, attempt: int) -> AttemptWorkDirectory:
+        return AttemptWorkDirectory(self.work, AttemptRef(RUN, 3, attempt))
 
     @property
     def files(self) -> dict[str, str | None]:
@@ -43,34 +43,34 @@ class Place:
         }  # fmt: skip
 
 
-def write(folder: Path, files: dict[str, str | None]) -> None:
+def write(directory: Path, files: dict[str, str | None]) -> None:
     for name, text in files.items():
         if text is not None:
-            (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            (folder / name).write_text(text)
+            (directory / name).parent.mkdir(parents=True, exist_ok=True)
+            (directory / name).write_text(text)
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return Place(tmp_path)
+def testbed(tmp_path: Path) -> WorkDirTestbed:
+    return WorkDirTestbed(tmp_path)
 
 
-def moves(place: Place) -> None:
-    place.own(1).move_outputs(OUTPUTS, place.run)
+def moves(testbed: WorkDirTestbed) -> None:
+    testbed.own(1).commit_outputs(OUTPUTS, testbed.run)
 
 
-def moves_some(place: Place) -> None:
-    moving = place.own(1)._begin_to_move(OUTPUTS, place.run, (), 1)
+def moves_some(testbed: WorkDirTestbed) -> None:
+    moving = testbed.own(1)._create_manifest(OUTPUTS, testbed.run, (), 1)
     for number, name in enumerate(moving.names[:2]):
-        _move(place.own(1).folder, number, name, place.run)
+        _move_output(testbed.own(1).directory, number, name, testbed.run)
 
 
 def killed_at_each_step(
-    folder: Path, work: Callable[[Place], None], before: Callable[[Place], None] = lambda _: None
-) -> Iterator[Place]:
+    directory: Path, work: Callable[[WorkDirTestbed], None], before: Callable[[WorkDirTestbed], None] = lambda _: None
+) -> Iterator[WorkDirTestbed]:
     """Yield a place for each step at which a process that does this work was killed."""
     for last in count():
-        place = Place(folder / str(last))
+        place = WorkDirTestbed(directory / str(last))
         before(place)
         child = os.fork()
         if not child:
@@ -103,68 +103,70 @@ def test_a_worker_that_was_killed_finishes_what_it_began(tmp_path: Path) -> None
 
 def test_without_a_next_life_all_outputs_are_there_or_none(tmp_path: Path) -> None:
     for place in killed_at_each_step(tmp_path, moves):
-        place.own(1).undo(place.run)
+        place.own(1).roll_back_outputs(place.run)
         assert place.files in (OLD, NEW)
 
 
 def test_undoing_can_be_killed_as_well(tmp_path: Path) -> None:
-    for place in killed_at_each_step(tmp_path, lambda place: place.own(1).undo(place.run), before=moves_some):
-        place.own(1).undo(place.run)
+    for place in killed_at_each_step(
+        tmp_path, lambda place: place.own(1).roll_back_outputs(place.run), before=moves_some
+    ):
+        place.own(1).roll_back_outputs(place.run)
         assert place.files == OLD
 
 
 def test_another_attempt_undoes_what_was_half_done_and_the_first_one_changes_nothing_any_more(tmp_path: Path) -> None:
-    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).begin(place.run), before=moves_some):
-        place.own(2).begin(place.run)
-        with pytest.raises(TaskFailed) as late:
+    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).prepare(place.run), before=moves_some):
+        place.own(2).prepare(place.run)
+        with pytest.raises(TaskFailedError) as late:
             moves(place)
-        assert late.value.cause is Cause.LOST
+        assert late.value.cause is FailureCause.LOST
         assert place.files == OLD
         place.own(2).remove()
         assert list(place.work.iterdir()) == []
 
 
-def test_an_attempt_that_was_lost_does_not_begin_behind_its_successor(place: Place) -> None:
-    place.own(3).begin(place.run)
-    with pytest.raises(TaskFailed, match="another attempt of the task has begun"):
-        place.own(2).begin(place.run)
+def test_an_attempt_that_was_lost_does_not_begin_behind_its_successor(testbed: WorkDirTestbed) -> None:
+    testbed.own(3).prepare(testbed.run)
+    with pytest.raises(TaskFailedError, match="another attempt of the task has begun"):
+        testbed.own(2).prepare(testbed.run)
 
 
-def test_without_one_of_its_outputs_none_appears(place: Place) -> None:
-    with pytest.raises(TaskFailed, match="its output forgotten is not there"):
-        place.own(1).move_outputs([*OUTPUTS, "forgotten"], place.run)
-    assert place.files == OLD
+def test_without_one_of_its_outputs_none_appears(testbed: WorkDirTestbed) -> None:
+    with pytest.raises(TaskFailedError, match="its output forgotten is not there"):
+        testbed.own(1).commit_outputs([*OUTPUTS, "forgotten"], testbed.run)
+    assert testbed.files == OLD
 
 
-def test_an_output_within_another_one_goes_with_it(place: Place) -> None:
-    place.own(1).move_outputs(["done/x", "done", "*ble"], place.run)
-    assert place.files == {"done": None, "done/x": "new", "table": "new", "other": "old"}
+def test_an_output_within_another_one_goes_with_it(testbed: WorkDirTestbed) -> None:
+    testbed.own(1).commit_outputs(["done/x", "done", "*ble"], testbed.run)
+    assert testbed.files == {"done": None, "done/x": "new", "table": "new", "other": "old"}
 
 
-def test_an_attempt_begins_without_removing_what_others_have_left(place: Place) -> None:
-    place.own(1).begin(place.run)
-    gone = {path.name for path in place.work.glob(".gone-*")}
-    OwnFolder(place.work, AttemptRef(RUN, 4, 1)).begin(place.run)
-    assert gone == {path.name for path in place.work.glob(".gone-*")} != set()
-    place.own(1).remove()
-    assert not list(place.work.glob(".gone-*"))
+def test_an_attempt_begins_without_removing_what_others_have_left(testbed: WorkDirTestbed) -> None:
+    testbed.own(1).prepare(testbed.run)
+    gone = {path.name for path in testbed.work.glob(".gone-*")}
+    AttemptWorkDirectory(testbed.work, AttemptRef(RUN, 4, 1)).prepare(testbed.run)
+    assert gone == {path.name for path in testbed.work.glob(".gone-*")} != set()
+    testbed.own(1).remove()
+    assert not list(testbed.work.glob(".gone-*"))
 
 
-def replaces_inputs(place: Place) -> None:
-    place.own(1).move_outputs(OUTPUTS, place.run, inputs=["table"])
-    place.own(1).remove()
+def replaces_inputs(testbed: WorkDirTestbed) -> None:
+    testbed.own(1).commit_outputs(OUTPUTS, testbed.run, inputs=["table"])
+    testbed.own(1).remove()
 
 
 def test_next_attempt_finds_the_original_files_wherever_the_first_was_killed(tmp_path: Path) -> None:
     for place in killed_at_each_step(tmp_path, replaces_inputs):
-        place.own(2).begin(place.run)
+        place.own(2).prepare(place.run)
         assert place.files == OLD
 
 
 def test_interrupted_rollback_is_finished_by_the_following_attempt(tmp_path: Path) -> None:
-    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).begin(place.run), before=replaces_inputs):
+    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).prepare(place.run), before=replaces_inputs):
         place.own(2).remove()
-        place.own(3).begin(place.run)
+        place.own(3).prepare(place.run)
         assert place.files == OLD
 
 
@@ -173,103 +175,107 @@ def test_interrupted_rollback_is_finished_by_the_following_attempt(tmp_path: Pat
     [("table", True), ("./ta*", True), ("done/stale", True), ("d*/x", True), ("new", True), ("other", False),
      ("new/deep/sibling", False)],
 )  # fmt: skip
-def test_replaced_files_are_retained_only_if_outputs_overlap_inputs(place: Place, name: str, is_input: bool) -> None:
-    place.own(1).move_outputs(OUTPUTS, place.run, inputs=[name])
-    place.own(1).remove()
-    assert not list(place.run.parent.rglob("waste"))
-    place.own(2).begin(place.run)
-    assert place.files == (OLD if is_input else NEW)
+def test_replaced_files_are_retained_only_if_outputs_overlap_inputs(
+    testbed: WorkDirTestbed, name: str, is_input: bool
+) -> None:
+    testbed.own(1).commit_outputs(OUTPUTS, testbed.run, inputs=[name])
+    testbed.own(1).remove()
+    assert not list(testbed.run.parent.rglob("waste"))
+    testbed.own(2).prepare(testbed.run)
+    assert testbed.files == (OLD if is_input else NEW)
 
 
-def test_next_iteration_builds_on_the_outputs_of_the_previous_one(place: Place) -> None:
-    replaces_inputs(place)
-    place.own(2).begin(place.run, iteration=2)
-    assert place.files == NEW
+def test_next_iteration_builds_on_the_outputs_of_the_previous_one(testbed: WorkDirTestbed) -> None:
+    replaces_inputs(testbed)
+    testbed.own(2).prepare(testbed.run, iteration=2)
+    assert testbed.files == NEW
 
 
-def test_rollback_keeps_what_another_task_has_written_since(place: Place) -> None:
-    replaces_inputs(place)
-    write(place.run, {"table": "newer", "done/y": "newer"})
-    place.own(2).begin(place.run)
-    assert place.files == {"done": None, "done/x": "new", "done/y": "newer", "table": "newer", "other": "old"}
+def test_rollback_keeps_what_another_task_has_written_since(testbed: WorkDirTestbed) -> None:
+    replaces_inputs(testbed)
+    write(testbed.run, {"table": "newer", "done/y": "newer"})
+    testbed.own(2).prepare(testbed.run)
+    assert testbed.files == {"done": None, "done/x": "new", "done/y": "newer", "table": "newer", "other": "old"}
 
 
-def test_stale_attempt_does_not_roll_back_its_finished_successor(place: Place) -> None:
-    replaces_inputs(place)
-    with pytest.raises(TaskFailed, match="another attempt of the task has begun"):
-        place.own(0).begin(place.run)
-    assert place.files == NEW
+def test_stale_attempt_does_not_roll_back_its_finished_successor(testbed: WorkDirTestbed) -> None:
+    replaces_inputs(testbed)
+    with pytest.raises(TaskFailedError, match="another attempt of the task has begun"):
+        testbed.own(0).prepare(testbed.run)
+    assert testbed.files == NEW
 
 
-def test_rerun_removes_the_outputs_that_the_job_no_longer_produces(place: Place) -> None:
-    moves(place)
-    place.own(1).remove()
-    write(place.run, {"done/y": "written by another task"})
-    place.own(2).begin(place.run)
-    write(place.own(2).files, {"table": "newer"})
-    place.own(2).move_outputs(["table"], place.run)
+def test_rerun_removes_the_outputs_that_the_job_no_longer_produces(testbed: WorkDirTestbed) -> None:
+    moves(testbed)
+    testbed.own(1).remove()
+    write(testbed.run, {"done/y": "written by another task"})
+    testbed.own(2).prepare(testbed.run)
+    write(testbed.own(2).files_dir, {"table": "newer"})
+    testbed.own(2).commit_outputs(["table"], testbed.run)
     expected = {"done": None, "done/x": "new", "done/y": "written by another task", "table": "newer", "other": "old"}
-    assert place.files == expected
+    assert testbed.files == expected
 
 
 @pytest.mark.parametrize(
     ("ranges", "is_stale"), [([(0, 1, 9), (2, 3, 1)], True), ([(4, 9, 9)], False), ([(3, 3, 0)], False)]
 )
 def test_outputs_of_other_tasks_are_removed_only_if_they_are_stale(
-    place: Place, ranges: list[tuple[int, int, int]], is_stale: bool
+    testbed: WorkDirTestbed, ranges: list[tuple[int, int, int]], is_stale: bool
 ) -> None:
-    moves(place)
-    place.own(1).remove()
-    remove_stale_outputs(place.work, RUN, place.run, ranges)
-    assert place.files == ({"other": "old"} if is_stale else NEW)
+    moves(testbed)
+    testbed.own(1).remove()
+    remove_stale_outputs(testbed.work, RUN, testbed.run, ranges)
+    assert testbed.files == ({"other": "old"} if is_stale else NEW)
 
 
-def test_removing_stale_outputs_restores_inputs_that_were_changed_in_place(place: Place) -> None:
-    replaces_inputs(place)
-    remove_stale_outputs(place.work, RUN, place.run, [(3, 3, 1)])
-    assert place.files == OLD
+def test_removing_stale_outputs_restores_inputs_that_were_changed_in_place(testbed: WorkDirTestbed) -> None:
+    replaces_inputs(testbed)
+    remove_stale_outputs(testbed.work, RUN, testbed.run, [(3, 3, 1)])
+    assert testbed.files == OLD
 
 
-def iterate(place: Place, attempt: int, iteration: int) -> None:
+def iterate(testbed: WorkDirTestbed, attempt: int, iteration: int) -> None:
     """Run an iteration that changes `table` in place and adds a file of its own."""
-    own, name = place.own(attempt), f"parts/{iteration}"
-    own.begin(place.run, iteration)
-    write(own.files, {"table": f"iteration {iteration}", name: "new"})
-    own.move_outputs(["table", name], place.run, inputs=["table"], iteration=iteration)
+    own, name = testbed.own(attempt), f"parts/{iteration}"
+    own.prepare(testbed.run, iteration)
+    write(own.files_dir, {"table": f"iteration {iteration}", name: "new"})
+    own.commit_outputs(["table", name], testbed.run, inputs=["table"], iteration=iteration)
     own.remove()
 
 
-def loops(place: Place) -> None:
-    replaces_inputs(place)
-    iterate(place, 2, 2)
-    iterate(place, 3, 3)
+def loops(testbed: WorkDirTestbed) -> None:
+    replaces_inputs(testbed)
+    iterate(testbed, 2, 2)
+    iterate(testbed, 3, 3)
 
 
 @pytest.mark.parametrize("last_iteration_fails", [False, True])
 def test_loop_that_starts_over_finds_the_inputs_of_its_first_iteration(
-    place: Place, last_iteration_fails: bool
+    testbed: WorkDirTestbed, last_iteration_fails: bool
 ) -> None:
-    loops(place)
+    loops(testbed)
     if last_iteration_fails:
-        place.own(4).begin(place.run, 4)
-        place.own(4).remove()
-    place.own(5).begin(place.run)
-    assert place.files == OLD
+        testbed.own(4).prepare(testbed.run, 4)
+        testbed.own(4).remove()
+    testbed.own(5).prepare(testbed.run)
+    assert testbed.files == OLD
 
 
-def test_another_attempt_of_an_iteration_finds_the_outputs_of_the_previous_iteration(place: Place) -> None:
-    loops(place)
-    place.own(4).begin(place.run, 3)
-    assert place.files == NEW | {"table": "iteration 2", "parts": None, "parts/2": "new"}
+def test_another_attempt_of_an_iteration_finds_the_outputs_of_the_previous_iteration(testbed: WorkDirTestbed) -> None:
+    loops(testbed)
+    testbed.own(4).prepare(testbed.run, 3)
+    assert testbed.files == NEW | {"table": "iteration 2", "parts": None, "parts/2": "new"}
 
 
 def test_loop_can_start_over_wherever_an_iteration_was_killed(tmp_path: Path) -> None:
-    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).begin(place.run, 2), before=replaces_inputs):
-        place.own(3).begin(place.run)
+    for place in killed_at_each_step(
+        tmp_path, lambda place: place.own(2).prepare(place.run, 2), before=replaces_inputs
+    ):
+        place.own(3).prepare(place.run)
         assert place.files == OLD
 
 
-def test_removing_the_stale_outputs_of_a_loop_restores_its_first_inputs(place: Place) -> None:
-    loops(place)
-    remove_stale_outputs(place.work, RUN, place.run, [(3, 3, 3)])
-    assert place.files == OLD
+def test_removing_the_stale_outputs_of_a_loop_restores_its_first_inputs(testbed: WorkDirTestbed) -> None:
+    loops(testbed)
+    remove_stale_outputs(testbed.work, RUN, testbed.run, [(3, 3, 3)])
+    assert testbed.files == OLD

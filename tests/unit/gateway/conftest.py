@@ -8,12 +8,14 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import SHARDS, Rig
-from warrener_services.gateway.context import Gateway
+from tests.support.scheduler_harness import SHARDS, SchedulerHarness
+from warrener_services.gateway.context import GatewayContext
 
 
 @pytest.fixture
-def gateway(rig: Rig) -> Gateway:
-    clock: Any = SimpleNamespace(now=lambda: rig.now)
+def gateway(harness: SchedulerHarness) -> GatewayContext:
+    clock: Any = SimpleNamespace(now=lambda: harness.now)
     no_broker: Any = None
-    return Gateway(rig.store, no_broker, clock, Random(7), "gateway", shards=SHARDS, cpu_clock=rig.terms.cpu_clock)
+    return GatewayContext(
+        harness.store, no_broker, clock, Random(7), "gateway", shards=SHARDS, cpu_clock=harness.config.cpu_clock
+    )

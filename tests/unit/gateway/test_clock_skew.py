@@ -11,14 +11,14 @@ from random import Random
 import pytest
 
 from tests.support.scheduler_harness import memory_store
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 from warrener.broker.memory import MemoryBroker
-from warrener.core.clock import SharedClock
+from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.ids import RunId
 from warrener.db.store import SqlStore
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.middleware.auth import HOLDER
-from warrener_services.gateway.submissions.admission import accept
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
+from warrener_services.gateway.submissions.admission import accept_submission
 
 
 class WrongClock:
@@ -30,7 +30,7 @@ class WrongClock:
     def now(self) -> datetime:
         return datetime.now(UTC) + self._ahead
 
-    def boot_s(self) -> float:
+    def uptime_s(self) -> float:
         return 0.0
 
 
@@ -42,13 +42,15 @@ def store() -> Iterator[SqlStore]:
 
 @pytest.mark.parametrize("ahead", [timedelta(days=-800), timedelta(hours=-1), timedelta(days=1)], ids=str)
 async def test_a_run_is_accepted_at_the_time_of_the_database(store: SqlStore, ahead: timedelta) -> None:
-    gateway = Gateway(store, MemoryBroker(), SharedClock(WrongClock(ahead), store.now), Random(1), "gateway-1")
-    beside = [asyncio.create_task(work) for work in (gateway.open(shards=4), gateway.intake.keep_writing())]
+    gateway = GatewayContext(
+        store, MemoryBroker(), DatabaseSyncedClock(WrongClock(ahead), store.now), Random(1), "gateway-1"
+    )
+    beside = [asyncio.create_task(work) for work in (gateway.open(shards=4), gateway.submission_writer.run())]
     async with asyncio.timeout(30):
-        await until(lambda: gateway.shards is not None)
+        await wait_until(lambda: gateway.shards is not None)
         workflow = {"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}}}}
-        submitted = await accept(
-            gateway, HOLDER, json.dumps({"owner": "ada", "workflow": workflow, "runs": [{}]}).encode()
+        submitted = await accept_submission(
+            gateway, TOKEN_HOLDER, json.dumps({"owner": "ada", "workflow": workflow, "runs": [{}]}).encode()
         )
     for task in beside:
         task.cancel()

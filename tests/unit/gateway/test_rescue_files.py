@@ -6,13 +6,18 @@ from typing import Any
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.task_states import State
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import Plan, RunFacts
-from warrener.workflow.planning.revision import with_all_added
-from warrener_services.gateway.rescue_files import digests, done_in, rescued, still_done
+from warrener.core.task_states import TaskState
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext, RunPlan
+from warrener.workflow.planning.revision import add_all_generated_tasks
+from warrener_services.gateway.rescue_files import (
+    compute_task_digests,
+    get_reusable_outputs,
+    list_completed_tasks,
+    plan_rescue,
+)
 
 TASKS: dict[str, Any] = {
     "a": {"call": {"function": "demo.f", "args": {"x": "{{ params.x }}"}}},
@@ -22,13 +27,13 @@ TASKS: dict[str, Any] = {
 }
 
 
-def plan(tasks: dict[str, Any], x: int = 1) -> Plan:
+def plan(tasks: dict[str, Any], x: int = 1) -> RunPlan:
     definition = {"workflow": "w", "params": {"x": 1}, "tasks": tasks}
-    return Definition.parse(definition).plan({"x": x}, run=RunFacts("r1", "me"))
+    return WorkflowDefinition.parse(definition).plan({"x": x}, run=RunContext("r1", "me"))
 
 
 def rescue() -> dict[str, Json]:
-    known = digests(plan(TASKS))
+    known = compute_task_digests(plan(TASKS))
     return {"workflow": "w", "tasks": {name: {"digest": digest, "output": name} for name, digest in known.items()}}
 
 
@@ -45,7 +50,7 @@ def rescue() -> dict[str, Json]:
     ],
 )
 def test_a_task_is_done_as_long_as_it_and_its_needs_say_the_same(tasks: dict[str, Any], x: int, left: str) -> None:
-    assert still_done(plan(tasks, x), rescue()) == {name: name for name in left}
+    assert get_reusable_outputs(plan(tasks, x), rescue()) == {name: name for name in left}
 
 
 @pytest.mark.parametrize(
@@ -56,14 +61,18 @@ def test_a_task_is_done_as_long_as_it_and_its_needs_say_the_same(tasks: dict[str
     ],
 )  # fmt: skip
 def test_another_file_is_refused(wrong: dict[str, Json]) -> None:
-    with pytest.raises(InvalidWorkflow, match="rescue: "):
-        still_done(plan(TASKS), wrong)
+    with pytest.raises(InvalidWorkflowError, match="rescue: "):
+        get_reusable_outputs(plan(TASKS), wrong)
 
 
 def test_a_long_chain_has_digests() -> None:
     call = {"call": {"function": "demo.f"}}
     assert (
-        len(digests(plan({f"t{n}": {**call, "needs": [f"t{n + 1}"] if n < 4_999 else []} for n in range(5_000)})))
+        len(
+            compute_task_digests(
+                plan({f"t{n}": {**call, "needs": [f"t{n + 1}"] if n < 4_999 else []} for n in range(5_000)})
+            )
+        )
         == 5_000
     )
 
@@ -71,19 +80,19 @@ def test_a_long_chain_has_digests() -> None:
 def test_a_map_behind_another_says_the_same_wherever_it_stands() -> None:
     call = {"call": {"function": "demo.f"}}
     maps = {"one": {**call, "for_each": [1]}, "two": {**call, "needs": [{"task": "one", "each": True}]}}
-    assert digests(plan(maps)).items() <= digests(plan({"new": call, **maps})).items()
+    assert compute_task_digests(plan(maps)).items() <= compute_task_digests(plan({"new": call, **maps})).items()
 
 
 def test_an_output_is_no_longer_than_that_of_a_worker() -> None:
-    known = digests(plan(TASKS))
+    known = compute_task_digests(plan(TASKS))
     given: dict[str, Json] = {"a": {"digest": known["a"], "output": "x" * 70_000}}
-    with pytest.raises(InvalidWorkflow, match="output: it has 70,002 bytes as JSON, and 65,536 at most"):
-        still_done(plan(TASKS), {"workflow": "w", "tasks": given})
+    with pytest.raises(InvalidWorkflowError, match="output: it has 70,002 bytes as JSON, and 65,536 at most"):
+        get_reusable_outputs(plan(TASKS), {"workflow": "w", "tasks": given})
 
 
 def test_an_output_is_as_long_as_a_worker_counts_it() -> None:
-    given: dict[str, Json] = {"a": {"digest": digests(plan(TASKS))["a"], "output": "é" * 30_000}}
-    assert still_done(plan(TASKS), {"workflow": "w", "tasks": given}) == {"a": "é" * 30_000}
+    given: dict[str, Json] = {"a": {"digest": compute_task_digests(plan(TASKS))["a"], "output": "é" * 30_000}}
+    assert get_reusable_outputs(plan(TASKS), {"workflow": "w", "tasks": given}) == {"a": "é" * 30_000}
 
 
 @pytest.mark.parametrize("output", ["two", None, ["one"], {}])
@@ -92,8 +101,8 @@ def test_a_switch_chooses_anew_if_its_output_is_none_of_its_cases(output: Json) 
     its = plan({"s": switch, "b": {**CALL, "needs": [{"task": "s", "case": "one"}]}, "c": CALL})
 
     def done(case: Json) -> set[str]:
-        tasks = {name: {"digest": digest, "output": case} for name, digest in digests(its).items()}
-        return {*still_done(its, {"workflow": "w", "tasks": tasks})}
+        tasks = {name: {"digest": digest, "output": case} for name, digest in compute_task_digests(its).items()}
+        return {*get_reusable_outputs(its, {"workflow": "w", "tasks": tasks})}
 
     assert (done("one"), done(output)) == ({"s", "b", "c"}, {"c"})
 
@@ -113,37 +122,37 @@ MADE = {
     ("ends", "left"),
     [
         ({}, {"make", "use", "drop", "list", "cut", "other"}),
-        ({"use": State.FAILED}, {"list", "cut", "other"}),
-        ({"cut": State.FAILED}, {"make", "use", "drop", "other"}),
+        ({"use": TaskState.FAILED}, {"list", "cut", "other"}),
+        ({"cut": TaskState.FAILED}, {"make", "use", "drop", "other"}),
     ],
 )
-def test_what_was_cleaned_up_is_not_done(ends: dict[str, State], left: set[str]) -> None:
-    states = {**dict.fromkeys(MADE, State.SUCCEEDED), **ends}
-    began = {name for name, state in states.items() if state is not State.SKIPPED}
-    assert done_in(plan(MADE), states, began) == left
+def test_what_was_cleaned_up_is_not_done(ends: dict[str, TaskState], left: set[str]) -> None:
+    states = {**dict.fromkeys(MADE, TaskState.SUCCEEDED), **ends}
+    began = {name for name, state in states.items() if state is not TaskState.SKIPPED}
+    assert list_completed_tasks(plan(MADE), states, began) == left
 
 
 def test_a_map_is_done_again_for_those_that_follow_its_items() -> None:
-    known = digests(plan(MADE))
-    kept = {"workflow": "w", "tasks": {name: {"digest": known[name]} for name in MADE if name != "tell"}}
+    known = compute_task_digests(plan(MADE))
+    stored = {"workflow": "w", "tasks": {name: {"digest": known[name]} for name in MADE if name != "tell"}}
     mended = {**MADE, "cut": {**MADE["cut"], "call": {"function": "demo.g"}}}
-    assert still_done(plan(mended), kept).keys() == {"make", "use", "drop", "other"}
+    assert get_reusable_outputs(plan(mended), stored).keys() == {"make", "use", "drop", "other"}
     mended = {**MADE, "new": {**CALL, "needs": ["make"]}}
-    assert still_done(plan(mended), kept).keys() == {"list", "cut", "other"}
+    assert get_reusable_outputs(plan(mended), stored).keys() == {"list", "cut", "other"}
 
 
 def after(tasks: dict[str, Any], failed: str, mended: Any = None, outputs: Any = None, **top: Any) -> tuple[str, str]:
     """Return the tasks of the run that follows a failed one, and those of them that are done."""
 
-    def planned(definition: Definition) -> Plan:
-        return definition.plan({}, run=RunFacts("r1", "me"))
+    def planned(definition: WorkflowDefinition) -> RunPlan:
+        return definition.plan({}, run=RunContext("r1", "me"))
 
     written, outputs = {"workflow": "w", "tasks": tasks, **top}, outputs or {}
-    old = planned(Definition.parse(with_all_added(written, outputs)))
-    known = digests(old)
-    done = done_in(old, dict.fromkeys(known, State.SUCCEEDED) | {failed: State.FAILED}, known)
+    old = planned(WorkflowDefinition.parse(add_all_generated_tasks(written, outputs)))
+    known = compute_task_digests(old)
+    done = list_completed_tasks(old, dict.fromkeys(known, TaskState.SUCCEEDED) | {failed: TaskState.FAILED}, known)
     file = {"workflow": "w", "tasks": {name: {"digest": known[name], "output": outputs.get(name)} for name in done}}
-    new = rescued(Definition.parse({**written, "tasks": mended or tasks}), file, planned)
+    new = plan_rescue(WorkflowDefinition.parse({**written, "tasks": mended or tasks}), file, planned)
     return "".join(new.definition.task_names), "".join(new.done)
 
 

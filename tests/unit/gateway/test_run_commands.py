@@ -8,14 +8,21 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, begin, call, finish
-from warrener.api.runs import AnswerAsked, ChangeAsked, InterventionAsked, RerunAsked, RunDetail, SkipAsked
-from warrener.core.errors import Conflict, StoreUnavailable
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
+from warrener.api.runs import (
+    ApprovalRequest,
+    ChangeRunRequest,
+    RerunRequest,
+    RunCommandRequest,
+    RunDetailView,
+    SkipTaskRequest,
+)
+from warrener.core.errors import ConflictError, StoreUnavailableError
 from warrener.core.ids import RunId
 from warrener_services.gateway import run_commands
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.middleware.auth import HOLDER
-from warrener_services.gateway.queries.runs import find_run, run_detail
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
+from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.gateway.routes.revisions import change
 from warrener_services.gateway.routes.run_commands import approve, pause, rerun, skip
 from warrener_services.gateway.routes.runs import retry
@@ -23,85 +30,97 @@ from warrener_services.gateway.routes.runs import retry
 CHAIN = {"a": call(), "b": call(needs=["a"], timeout="1h")}
 
 
-async def answers(rig: Rig, *requests: Awaitable[Any]) -> list[Any]:
+async def answers(harness: SchedulerHarness, *requests: Awaitable[Any]) -> list[Any]:
     """Let the scheduler look at intents until all requests have their answers, or their errors."""
-    asking = asyncio.gather(*requests, return_exceptions=True)
-    while not asking.done():
-        await asyncio.wait([asking], timeout=0.01)
-        rig.engine.book.look_by(rig.now)
-        rig.deliver()
-    return asking.result()
+    requester = asyncio.gather(*requests, return_exceptions=True)
+    while not requester.done():
+        await asyncio.wait([requester], timeout=0.01)
+        harness.engine.state.schedule_poll(harness.now)
+        harness.deliver()
+    return requester.result()
 
 
-def status(rig: Rig, run: RunId) -> RunDetail:
-    return rig.do(lambda tx: run_detail(tx, find_run(tx, run)))
+def status(harness: SchedulerHarness, run: RunId) -> RunDetailView:
+    return harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run)))
 
 
-async def test_each_refusal_of_the_scheduler_is_the_answer(rig: Rig, caller: Hand, gateway: Gateway) -> None:
-    run = begin(rig, CHAIN)
-    finish(rig, caller, "a")
-    told = await answers(
-        rig,
-        rerun(run, RerunAsked(tasks=["a"]), HOLDER, gateway),
-        skip(run, SkipAsked(task="a"), gateway),
-        approve(run, AnswerAsked(task="b"), gateway),
-        change(run, ChangeAsked(task="a", fields={"timeout": 5}), HOLDER, gateway),
+async def test_each_refusal_of_the_scheduler_is_the_answer(
+    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
+) -> None:
+    run = submit_run(harness, CHAIN)
+    finish_call(harness, call_worker, "a")
+    reported = await answers(
+        harness,
+        rerun(run, RerunRequest(tasks=["a"]), TOKEN_HOLDER, gateway),
+        skip(run, SkipTaskRequest(task="a"), gateway),
+        approve(run, ApprovalRequest(task="b"), gateway),
+        change(run, ChangeRunRequest(task="a", fields={"timeout": 5}), TOKEN_HOLDER, gateway),
     )
-    assert {type(one) for one in told} == {Conflict}
-    problems = [one.problem for one in status(rig, run).interventions]
-    assert [*map(str, told)] == [f"run {run} stays as it is: {problem}" for problem in problems]
+    assert {type(one) for one in reported} == {ConflictError}
+    problems = [one.problem for one in status(harness, run).interventions]
+    assert [*map(str, reported)] == [f"run {run} stays as it is: {problem}" for problem in problems]
 
 
-async def test_equal_requests_at_the_same_moment_get_each_their_own_answer(rig: Rig, gateway: Gateway) -> None:
-    run = begin(rig, CHAIN)
-    first, second = await answers(rig, *(skip(run, SkipAsked(task="b", name="ada"), gateway) for _ in range(2)))
+async def test_equal_requests_at_the_same_moment_get_each_their_own_answer(
+    harness: SchedulerHarness, gateway: GatewayContext
+) -> None:
+    run = submit_run(harness, CHAIN)
+    first, second = await answers(
+        harness, *(skip(run, SkipTaskRequest(task="b", name="ada"), gateway) for _ in range(2))
+    )
     assert (first.pending, first.unfinished) == ("", 1)
     assert str(second).endswith("b is skipped")
-    assert [one.ticket == first.ticket for one in status(rig, run).interventions] == [True, False]
+    assert [one.ticket == first.ticket for one in status(harness, run).interventions] == [True, False]
 
 
 @pytest.mark.parametrize("what", ["retry", "rerun", "skip"])
 async def test_a_run_is_not_over_while_an_intent_waits_that_lets_it_go_on(
-    rig: Rig, caller: Hand, gateway: Gateway, monkeypatch: pytest.MonkeyPatch, what: str
+    harness: SchedulerHarness,
+    call_worker: FakeWorker,
+    gateway: GatewayContext,
+    monkeypatch: pytest.MonkeyPatch,
+    what: str,
 ) -> None:
-    monkeypatch.setattr(run_commands, "PATIENCE_S", 0.01)
-    run = begin(rig, CHAIN)
-    finish(rig, caller, "a", code=1)
-    assert status(rig, run).is_over
+    monkeypatch.setattr(run_commands, "COMMAND_TIMEOUT_S", 0.01)
+    run = submit_run(harness, CHAIN)
+    finish_call(harness, call_worker, "a", code=1)
+    assert status(harness, run).is_finished
     answer = await {
         "retry": lambda: retry(run, gateway),
-        "rerun": lambda: rerun(run, RerunAsked(), HOLDER, gateway),
-        "skip": lambda: skip(run, SkipAsked(task="a", succeeded=True), gateway),
+        "rerun": lambda: rerun(run, RerunRequest(), TOKEN_HOLDER, gateway),
+        "skip": lambda: skip(run, SkipTaskRequest(task="a", succeeded=True), gateway),
     }[what]()
     assert "stored, but not carried out yet: its scheduler needs more time" in answer.pending
-    assert (answer.state, answer.is_over, status(rig, run).is_over) == ("failed", False, False)
-    rig.wait(seconds=1)
-    assert (status(rig, run).state, status(rig, run).goes_on) == ("running", False)
+    assert (answer.state, answer.is_finished, status(harness, run).is_finished) == ("failed", False, False)
+    harness.advance(seconds=1)
+    assert (status(harness, run).state, status(harness, run).goes_on) == ("running", False)
 
 
-async def test_without_a_scheduler_the_answer_comes_at_once(rig: Rig, gateway: Gateway) -> None:
-    run = begin(rig, CHAIN)
-    rig.do(lambda tx: tx.shards.release(rig.epochs))
+async def test_without_a_scheduler_the_answer_comes_at_once(harness: SchedulerHarness, gateway: GatewayContext) -> None:
+    run = submit_run(harness, CHAIN)
+    harness.transact(lambda tx: tx.shards.release(harness.epochs))
     async with asyncio.timeout(0):
-        answer = await pause(run, InterventionAsked(), gateway)
+        answer = await pause(run, RunCommandRequest(), gateway)
     assert "the run has no scheduler now" in answer.pending
 
 
 async def test_a_stored_intent_is_not_asked_for_again_when_the_store_goes_away(
-    rig: Rig, gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, gateway: GatewayContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def away(*_: object) -> None:
-        raise StoreUnavailable("it is away")
+    async def unavailable(*_: object) -> None:
+        raise StoreUnavailableError("it is away")
 
-    monkeypatch.setattr(run_commands, "PATIENCE_S", 0.01)
-    monkeypatch.setattr(Gateway, "read", away)
-    assert (await pause(begin(rig, CHAIN), InterventionAsked(), gateway)).pending
+    monkeypatch.setattr(run_commands, "COMMAND_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(GatewayContext, "read", unavailable)
+    assert (await pause(submit_run(harness, CHAIN), RunCommandRequest(), gateway)).pending
 
 
-async def test_a_change_keeps_the_old_fields_and_the_name_as_claimed(rig: Rig, gateway: Gateway) -> None:
-    run = begin(rig, CHAIN)
-    asked = ChangeAsked(task="b", fields={"timeout": "2h", "priority": 9}, name="root")
-    await answers(rig, change(run, asked, HOLDER, gateway))
-    (done,) = status(rig, run).interventions
+async def test_a_change_keeps_the_old_fields_and_the_name_as_claimed(
+    harness: SchedulerHarness, gateway: GatewayContext
+) -> None:
+    run = submit_run(harness, CHAIN)
+    request = ChangeRunRequest(task="b", fields={"timeout": "2h", "priority": 9}, name="root")
+    await answers(harness, change(run, request, TOKEN_HOLDER, gateway))
+    (done,) = status(harness, run).interventions
     assert (done.who, done.problem) == ("token (claims to be 'root')", None)
     assert done.detail["was"]["fields"] == {"timeout": "1h", "priority": None}

@@ -5,159 +5,163 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from warrener.core.kinds import Kind
+from warrener.core.kinds import TaskKind
 from warrener.membership import tags
-from warrener.messages.control import Members, MemberSeen
-from warrener.messages.heartbeats import HEARD_FOR, Attributes, Heartbeat
-from warrener_services.gateway.registries import ASK_AGAIN_AFTER, FORGOTTEN_AFTER, Roll
+from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
+from warrener_services.gateway.registries import DESCRIBE_RETRY_AFTER, WORKER_EXPIRES_AFTER, WorkerDirectory
 
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 
 def beat(**fields: Any) -> Heartbeat:
     whole = {
-        "worker": "job-a", "boot": "b1", "seq": 5, "task_kind": Kind.JOB, "site": "local", "host": "a", "slots": 4,
+        "worker": "job-a", "boot": "b1", "seq": 5, "task_kind": TaskKind.JOB, "site": "local", "host": "a", "slots": 4,
         "free": 3,
     }  # fmt: skip
     return Heartbeat(**(whole | fields))
 
 
 def test_a_worker_is_silent_when_it_was_not_heard_for_long() -> None:
-    roll = Roll()
-    roll.hear(beat(), NOW)
-    (fresh,) = roll.call(NOW + HEARD_FOR)
-    (silent,) = roll.call(NOW + HEARD_FOR + timedelta(seconds=1))
+    roll = WorkerDirectory()
+    roll.record_heartbeat(beat(), NOW)
+    (fresh,) = roll.list_workers(NOW + HEARTBEAT_TTL)
+    (silent,) = roll.list_workers(NOW + HEARTBEAT_TTL + timedelta(seconds=1))
     assert (fresh.state, fresh.free) == ("up", 3)
     assert (silent.state, silent.free) == ("silent", 0)
 
 
 def test_a_worker_that_says_goodbye_is_gone_and_later_forgotten() -> None:
-    roll = Roll()
-    roll.hear(beat(state="leaving"), NOW)
-    assert roll.call(NOW)[0].state == "gone"
-    assert roll.call(NOW + FORGOTTEN_AFTER + timedelta(seconds=1)) == []
+    roll = WorkerDirectory()
+    roll.record_heartbeat(beat(state="leaving"), NOW)
+    assert roll.list_workers(NOW)[0].state == "gone"
+    assert roll.list_workers(NOW + WORKER_EXPIRES_AFTER + timedelta(seconds=1)) == []
 
 
 def test_workers_that_come_and_go_are_forgotten_though_nobody_asks() -> None:
-    roll = Roll()
+    roll = WorkerDirectory()
     for n in range(5):
-        roll.hear(beat(worker="stays", seq=n), NOW + n * FORGOTTEN_AFTER / 2)
-        roll.hear(beat(worker=f"container-{n}", attributes=Attributes()), NOW + n * FORGOTTEN_AFTER / 2)
-    assert list(roll._heard) == ["container-2", "container-3", "stays", "container-4"]
+        roll.record_heartbeat(beat(worker="stays", seq=n), NOW + n * WORKER_EXPIRES_AFTER / 2)
+        roll.record_heartbeat(
+            beat(worker=f"container-{n}", attributes=HostAttributes()), NOW + n * WORKER_EXPIRES_AFTER / 2
+        )
+    assert list(roll._heartbeats) == ["container-2", "container-3", "stays", "container-4"]
     assert list(roll._attributes) == ["container-2", "container-3", "container-4"]
 
 
 def test_how_many_workers_are_known_can_change() -> None:
-    most = [1]
-    roll = Roll(lambda: most[0])
+    maximum = [1]
+    roll = WorkerDirectory(lambda: maximum[0])
     for name in ("a", "b"):
-        roll.hear(beat(worker=name), NOW)
-    assert [one.name for one in roll.call(NOW)] == ["a"]
-    most[0] = 2
-    roll.hear(beat(worker="b"), NOW)
-    assert [one.name for one in roll.call(NOW)] == ["a", "b"]
+        roll.record_heartbeat(beat(worker=name), NOW)
+    assert [one.name for one in roll.list_workers(NOW)] == ["a"]
+    maximum[0] = 2
+    roll.record_heartbeat(beat(worker="b"), NOW)
+    assert [one.name for one in roll.list_workers(NOW)] == ["a", "b"]
 
 
 def test_an_older_heartbeat_of_the_same_boot_changes_nothing() -> None:
-    roll = Roll()
-    roll.hear(beat(), NOW)
-    roll.hear(beat(seq=4, free=0), NOW)
-    assert roll.call(NOW)[0].free == 3
-    roll.hear(beat(boot="b2", seq=1, free=1), NOW)
-    assert roll.call(NOW)[0].free == 1
+    roll = WorkerDirectory()
+    roll.record_heartbeat(beat(), NOW)
+    roll.record_heartbeat(beat(seq=4, free=0), NOW)
+    assert roll.list_workers(NOW)[0].free == 3
+    roll.record_heartbeat(beat(boot="b2", seq=1, free=1), NOW)
+    assert roll.list_workers(NOW)[0].free == 1
 
 
 def test_a_heartbeat_from_far_ahead_hides_the_next_ones_for_no_time() -> None:
     """Anybody may number one as they like; the worker's own come every few seconds."""
-    roll = Roll()
-    roll.hear(beat(seq=2**53, free=0), NOW)
-    roll.hear(beat(seq=6, free=2), NOW)
-    assert roll.call(NOW)[0].free == 2
+    roll = WorkerDirectory()
+    roll.record_heartbeat(beat(seq=2**53, free=0), NOW)
+    roll.record_heartbeat(beat(seq=6, free=2), NOW)
+    assert roll.list_workers(NOW)[0].free == 2
 
 
 def test_workers_are_listed_by_kind_and_name() -> None:
-    roll = Roll()
-    for name, kind in (("z", Kind.ENV), ("b", Kind.JOB), ("a", Kind.JOB)):
-        roll.hear(beat(worker=name, task_kind=kind), NOW)
-    assert [worker.name for worker in roll.call(NOW)] == ["z", "a", "b"]
+    roll = WorkerDirectory()
+    for name, kind in (("z", TaskKind.ENV), ("b", TaskKind.JOB), ("a", TaskKind.JOB)):
+        roll.record_heartbeat(beat(worker=name, task_kind=kind), NOW)
+    assert [worker.name for worker in roll.list_workers(NOW)] == ["z", "a", "b"]
 
 
 # ── gossip and attributes ────────────────────────────────────────────────────────────────────────────────────────
 
 
-HAS = Attributes(cores=8, software=["git"])
+HAS = HostAttributes(cores=8, software=["git"])
 
 
-def seen(status: Any = "alive", **told: str) -> MemberSeen:
-    return MemberSeen(name="hare-1", status=status, address="10.0.0.1:7946", tags=told)
+def seen(status: Any = "alive", **reported: str) -> MemberInfo:
+    return MemberInfo(name="hare-1", status=status, address="10.0.0.1:7946", tags=reported)
 
 
-def tag_of(boot: str = "b1", digest: str = HAS.digest) -> str:
-    return tags.write(tags.WorkerTag(Kind.JOB, "up", boot, 2, 4, site="local", load=0.7, digest=digest))
+def tag_of(instance_id: str = "b1", digest: str = HAS.digest) -> str:
+    return tags.format_worker_tag(
+        tags.WorkerTag(TaskKind.JOB, "up", instance_id, 2, 4, site="local", load=0.7, digest=digest)
+    )
 
 
 def test_what_gossip_thinks_of_the_host_is_shown_beside_the_worker_with_its_moment() -> None:
-    roll = Roll()
-    roll.hear(beat(member="hare-1"), NOW)
-    roll.hear_gossip(Members(members=[seen(**{"w:job-a": tag_of()})], full=True), NOW)
-    (alive,) = roll.call(NOW)
+    roll = WorkerDirectory()
+    roll.record_heartbeat(beat(member="hare-1"), NOW)
+    roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], full=True), NOW)
+    (alive,) = roll.list_workers(NOW)
     assert (alive.gossip, alive.gossip_since) == ("alive", NOW)
     assert alive.tag is not None
     assert (alive.tag.free, alive.tag.load) == (2, 0.7)
     later = NOW + timedelta(seconds=7)
-    roll.hear_gossip(Members(members=[seen("failed")]), later)
-    roll.hear_gossip(Members(members=[seen("failed")], full=True), later + timedelta(seconds=9))
-    (failed,) = roll.call(later)
+    roll.record_members(MembershipUpdate(members=[seen("failed")]), later)
+    roll.record_members(MembershipUpdate(members=[seen("failed")], full=True), later + timedelta(seconds=9))
+    (failed,) = roll.list_workers(later)
     assert (failed.gossip, failed.gossip_since, failed.state) == ("failed", later, "up")
 
 
 def test_a_tag_of_an_earlier_life_says_nothing_of_this_one() -> None:
-    roll = Roll()
-    roll.hear(beat(member="hare-1", boot="b2"), NOW)
-    roll.hear_gossip(Members(members=[seen(**{"w:job-a": tag_of(boot="b1")})]), NOW)
-    assert roll.call(NOW)[0].tag is None
+    roll = WorkerDirectory()
+    roll.record_heartbeat(beat(member="hare-1", boot="b2"), NOW)
+    roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of(instance_id="b1")})]), NOW)
+    assert roll.list_workers(NOW)[0].tag is None
 
 
 def test_members_that_failed_or_left_are_shown_for_a_while_with_their_workers() -> None:
-    roll = Roll()
-    roll.hear_gossip(Members(members=[seen(**{"w:job-a": tag_of()})], full=True), NOW)
-    roll.hear_gossip(Members(members=[seen("failed")]), NOW)
-    (member,) = roll.members(NOW + timedelta(hours=23))
+    roll = WorkerDirectory()
+    roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], full=True), NOW)
+    roll.record_members(MembershipUpdate(members=[seen("failed")]), NOW)
+    (member,) = roll.list_members(NOW + timedelta(hours=23))
     assert (member.status, member.workers) == ("failed", ["job-a"])
-    assert roll.members(NOW + timedelta(hours=25)) == []
-    roll.hear_gossip(Members(members=[], full=True), NOW)
-    assert roll.members(NOW) == []
+    assert roll.list_members(NOW + timedelta(hours=25)) == []
+    roll.record_members(MembershipUpdate(members=[], full=True), NOW)
+    assert roll.list_members(NOW) == []
 
 
 def test_a_member_that_only_asks_is_shown_as_that() -> None:
-    roll = Roll()
-    seen = [MemberSeen(name="a", status="alive"), MemberSeen(name="find-b", status="alive", tags={"asks": "1"})]
-    roll.hear_gossip(Members(members=seen, full=True), NOW)
-    assert [(member.name, member.asks) for member in roll.members(NOW)] == [("a", False), ("find-b", True)]
+    roll = WorkerDirectory()
+    seen = [MemberInfo(name="a", status="alive"), MemberInfo(name="find-b", status="alive", tags={"asks": "1"})]
+    roll.record_members(MembershipUpdate(members=seen, full=True), NOW)
+    assert [(member.name, member.asks) for member in roll.list_members(NOW)] == [("a", False), ("find-b", True)]
 
 
 def test_attributes_are_asked_for_when_they_are_unknown_or_others() -> None:
-    roll = Roll()
-    roll.hear(beat(digest=HAS.digest), NOW)
-    assert roll.to_describe(NOW) == ["job-a"]
-    assert roll.to_describe(NOW + ASK_AGAIN_AFTER / 2) == [], "not before the answer had its time"
-    assert roll.to_describe(NOW + ASK_AGAIN_AFTER) == ["job-a"]
-    roll.hear(beat(digest=HAS.digest, attributes=HAS, seq=6), NOW)
-    assert roll.to_describe(NOW + 2 * ASK_AGAIN_AFTER) == []
-    assert roll.call(NOW)[0].attributes == HAS
-    roll.hear(beat(digest="other", boot="b2"), NOW)
-    assert roll.to_describe(NOW + 3 * ASK_AGAIN_AFTER) == ["job-a"]
+    roll = WorkerDirectory()
+    roll.record_heartbeat(beat(digest=HAS.digest), NOW)
+    assert roll.take_workers_to_describe(NOW) == ["job-a"]
+    assert roll.take_workers_to_describe(NOW + DESCRIBE_RETRY_AFTER / 2) == [], "not before the answer had its time"
+    assert roll.take_workers_to_describe(NOW + DESCRIBE_RETRY_AFTER) == ["job-a"]
+    roll.record_heartbeat(beat(digest=HAS.digest, attributes=HAS, seq=6), NOW)
+    assert roll.take_workers_to_describe(NOW + 2 * DESCRIBE_RETRY_AFTER) == []
+    assert roll.list_workers(NOW)[0].attributes == HAS
+    roll.record_heartbeat(beat(digest="other", boot="b2"), NOW)
+    assert roll.take_workers_to_describe(NOW + 3 * DESCRIBE_RETRY_AFTER) == ["job-a"]
 
 
 def test_a_digest_that_gossip_tells_of_first_is_asked_for_too() -> None:
-    roll = Roll()
-    roll.hear(beat(digest=HAS.digest, attributes=HAS, member="hare-1"), NOW)
-    roll.hear_gossip(Members(members=[seen(**{"w:job-a": tag_of(digest="newer")})]), NOW)
-    assert roll.to_describe(NOW) == ["job-a"]
+    roll = WorkerDirectory()
+    roll.record_heartbeat(beat(digest=HAS.digest, attributes=HAS, member="hare-1"), NOW)
+    roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of(digest="newer")})]), NOW)
+    assert roll.take_workers_to_describe(NOW) == ["job-a"]
 
 
 def test_workers_without_attributes_and_those_that_leave_are_not_asked() -> None:
-    roll = Roll()
-    roll.hear(beat(), NOW)
-    roll.hear(beat(worker="job-b", state="leaving", digest="d"), NOW)
-    assert roll.to_describe(NOW) == []
+    roll = WorkerDirectory()
+    roll.record_heartbeat(beat(), NOW)
+    roll.record_heartbeat(beat(worker="job-b", state="leaving", digest="d"), NOW)
+    assert roll.take_workers_to_describe(NOW) == []

@@ -11,30 +11,30 @@ from random import Random
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.waiting import until
-from warrener.broker.base import MAX_BODY_BYTES, Message, Queue
+from tests.support.waiting import wait_until
+from warrener.broker.base import MAX_BODY_BYTES, Message, QueueDeclaration
 from warrener.broker.memory import MemoryBroker
-from warrener.core.errors import BrokerUnavailable, GossipUnavailable
-from warrener.membership.base import Change, Member, Status
+from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableError
+from warrener.membership.base import Member, MembershipChange, MemberStatus
 from warrener.messages.base import decode, encode
-from warrener.messages.control import Members
-from warrener.messages.heartbeats import RollCall
-from warrener.messages.topology import CONTROL, control
-from warrener_services.gossip.listener import Absence, NoEar
-from warrener_services.gossip.publisher import Bulletin, Edition, GossipService, bodies_of
+from warrener.messages.control import MembershipUpdate
+from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
+from warrener_services.gossip.listener import NullHealthListener, OutageTracker
+from warrener_services.gossip.publisher import MembershipPublisher, MembershipUpdateBuffer, PendingUpdate, encode_update
 
-A, B = Member("a", Status.ALIVE, "10.0.0.1:7946"), Member("b", Status.ALIVE, "10.0.0.2:7946", {"free": "1"})
-B_FAILED = Member("b", Status.FAILED, "10.0.0.2:7946", {"free": "1"})
+A, B = Member("a", MemberStatus.ALIVE, "10.0.0.1:7946"), Member("b", MemberStatus.ALIVE, "10.0.0.2:7946", {"free": "1"})
+B_FAILED = Member("b", MemberStatus.FAILED, "10.0.0.2:7946", {"free": "1"})
 
 
-class ScriptedGossip:
+class ScriptedMembership:
     """Gossip that says what a test puts in; an exception is raised from `changes`."""
 
     def __init__(self) -> None:
-        self.script: asyncio.Queue[Change | Exception] = asyncio.Queue()
+        self.script: asyncio.Queue[MembershipChange | Exception] = asyncio.Queue()
         self.begun = 0
 
-    async def changes(self) -> AsyncIterator[Change]:
+    async def watch_changes(self) -> AsyncIterator[MembershipChange]:
         self.begun += 1
         while True:
             step = await self.script.get()
@@ -42,13 +42,13 @@ class ScriptedGossip:
                 raise step
             yield step
 
-    async def members(self) -> Sequence[Member]:
+    async def list_members(self) -> Sequence[Member]:
         return ()
 
-    async def own_name(self) -> str | None:
+    async def get_local_name(self) -> str | None:
         return None
 
-    async def tell(self, tags: Mapping[str, str | None]) -> None:
+    async def set_tags(self, tags: Mapping[str, str | None]) -> None:
         return
 
     async def close(self) -> None:
@@ -65,45 +65,45 @@ class FlakyBroker(MemoryBroker):
         self.refused = asyncio.Semaphore(0)
 
     async def publish(self, message: Message) -> None:
-        if self.refuse_publishing and message.kind == Members.KIND:
+        if self.refuse_publishing and message.kind == MembershipUpdate.KIND:
             self.refuse_publishing -= 1
             self.refused.release()
-            raise BrokerUnavailable("no confirm")
+            raise BrokerUnavailableError("no confirm")
         await super().publish(message)
 
-    async def subscribe(self, queues: Sequence[Queue], *, prefetch: int, lost: object = None):
+    async def subscribe(self, queues: Sequence[QueueDeclaration], *, prefetch: int, on_queue_lost: object = None):
         if self.refuse_subscribing and queues[0].name == "control.gossip-1":
             self.refuse_subscribing -= 1
             self.refused.release()
-            raise BrokerUnavailable("no connection")
+            raise BrokerUnavailableError("no connection")
         return await super().subscribe(queues, prefetch=prefetch)
 
 
-class Listening(NoEar):
+class RecordingListener(NullHealthListener):
     """Remembers what it hears of parts."""
 
     def __init__(self) -> None:
-        self.heard: list[str] = []
+        self.received: list[str] = []
 
-    def away(self, part: str, reason: str) -> None:
-        self.heard.append("away")
+    def on_unavailable(self, component: str, reason: str) -> None:
+        self.received.append("away")
 
-    def back(self, part: str) -> None:
-        self.heard.append("back")
+    def on_available(self, component: str) -> None:
+        self.received.append("back")
 
 
 @dataclass
-class World:
+class GossipTestbed:
     """A running service, and a scheduler's ear."""
 
-    gossip: ScriptedGossip = field(default_factory=ScriptedGossip)
+    gossip: ScriptedMembership = field(default_factory=ScriptedMembership)
     broker: FlakyBroker = field(default_factory=FlakyBroker)
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator[World]:
-        self.ear = await self.broker.subscribe([control("scheduler-1", "member")], prefetch=1000)
-        service = GossipService(
-            gossip=self.gossip, broker=self.broker, who="gossip-1", rng=Random(1), first_pause_s=0.001
+    async def running(self) -> AsyncIterator[GossipTestbed]:
+        self.subscription = await self.broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=1000)
+        service = MembershipPublisher(
+            membership=self.gossip, broker=self.broker, process_id="gossip-1", rng=Random(1), initial_backoff_s=0.001
         )
         running = asyncio.create_task(service.run())
         try:
@@ -114,33 +114,35 @@ class World:
                 await running
             await self.broker.close()
 
-    def says(self, *members: Member, full: bool = False) -> None:
-        self.gossip.script.put_nowait(Change(members, full=full))
+    def emit_change(self, *members: Member, full: bool = False) -> None:
+        self.gossip.script.put_nowait(MembershipChange(members, is_snapshot=full))
 
-    async def heard(self) -> Members:
+    async def next_message(self) -> MembershipUpdate:
         async with asyncio.timeout(10):
-            (delivery,) = await self.ear.take(1)
-        await self.ear.settle([delivery])
-        return decode(delivery.kind, delivery.body, Members)
+            (delivery,) = await self.subscription.receive(1)
+        await self.subscription.ack([delivery])
+        return decode(delivery.kind, delivery.body, MembershipUpdate)
 
     async def call(self) -> None:
-        body = encode(RollCall())
-        await self.broker.publish(Message(CONTROL, "rollcall", RollCall.KIND, body, "m1", mandatory=False))
+        body = encode(HeartbeatRequest())
+        await self.broker.publish(
+            Message(CONTROL_EXCHANGE, "rollcall", HeartbeatRequest.KIND, body, "m1", mandatory=False)
+        )
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[World]:
-    async with World().running() as world:
+async def world() -> AsyncIterator[GossipTestbed]:
+    async with GossipTestbed().running() as world:
         yield world
 
 
-def names(message: Members) -> dict[str, str]:
+def names(message: MembershipUpdate) -> dict[str, str]:
     return {member.name: member.status for member in message.members}
 
 
 async def test_a_full_picture_is_published_as_one(world):
-    world.says(A, B, full=True)
-    message = await world.heard()
+    world.emit_change(A, B, full=True)
+    message = await world.next_message()
     assert message.full
     assert [member.model_dump() for member in message.members] == [
         {"name": "a", "status": "alive", "address": "10.0.0.1:7946", "tags": {}},
@@ -149,59 +151,59 @@ async def test_a_full_picture_is_published_as_one(world):
 
 
 async def test_a_change_is_published_at_once_and_alone(world):
-    world.says(A, B, full=True)
-    await world.heard()
-    world.says(B_FAILED)
-    message = await world.heard()
+    world.emit_change(A, B, full=True)
+    await world.next_message()
+    world.emit_change(B_FAILED)
+    message = await world.next_message()
     assert not message.full
     assert names(message) == {"b": "failed"}
 
 
 async def test_what_is_no_news_is_not_published(world):
-    world.says(A, B, full=True)
-    await world.heard()
-    world.says(A)
-    world.says(B_FAILED)
-    assert names(await world.heard()) == {"b": "failed"}
+    world.emit_change(A, B, full=True)
+    await world.next_message()
+    world.emit_change(A)
+    world.emit_change(B_FAILED)
+    assert names(await world.next_message()) == {"b": "failed"}
 
 
 async def test_each_full_picture_is_published_although_nothing_changed(world):
-    world.says(A, full=True)
-    first = await world.heard()
-    world.says(A, full=True)
-    assert await world.heard() == first
+    world.emit_change(A, full=True)
+    first = await world.next_message()
+    world.emit_change(A, full=True)
+    assert await world.next_message() == first
 
 
 async def test_a_roll_call_is_answered_with_the_full_picture(world):
-    world.says(A, B, full=True)
-    await world.heard()
-    world.says(B_FAILED)
-    await world.heard()
+    world.emit_change(A, B, full=True)
+    await world.next_message()
+    world.emit_change(B_FAILED)
+    await world.next_message()
     await world.call()
-    message = await world.heard()
+    message = await world.next_message()
     assert message.full
     assert names(message) == {"a": "alive", "b": "failed"}
 
 
 async def test_changes_are_hints_that_need_no_reader_and_no_disk(world):
-    world.says(A, full=True)
-    (delivery,) = await world.ear.take(1)
-    assert (delivery.exchange, delivery.routing_key) == (CONTROL, "member")
-    await world.ear.close()
-    world.says(A, full=True)  # nobody listens: nothing is returned, nothing raised
-    world.ear = await world.broker.subscribe([control("scheduler-2", "member")], prefetch=10)
-    world.says(B_FAILED)
-    while names(await world.heard()).get("b") != "failed":
+    world.emit_change(A, full=True)
+    (delivery,) = await world.subscription.receive(1)
+    assert (delivery.exchange, delivery.routing_key) == (CONTROL_EXCHANGE, "member")
+    await world.subscription.close()
+    world.emit_change(A, full=True)  # nobody listens: nothing is returned, nothing raised
+    world.subscription = await world.broker.subscribe([get_control_queue("scheduler-2", "member")], prefetch=10)
+    world.emit_change(B_FAILED)
+    while names(await world.next_message()).get("b") != "failed":
         pass
 
 
 async def test_gossip_that_is_away_is_said_once_and_tried_again():
     with capture_logs() as logs:
-        async with World().running() as world:
+        async with GossipTestbed().running() as world:
             for _ in range(4):
-                world.gossip.script.put_nowait(GossipUnavailable("the agent cannot be reached"))
-            world.says(A, full=True)
-            assert names(await world.heard()) == {"a": "alive"}
+                world.gossip.script.put_nowait(MembershipUnavailableError("the agent cannot be reached"))
+            world.emit_change(A, full=True)
+            assert names(await world.next_message()) == {"a": "alive"}
             assert world.gossip.begun == 5
     about = [line for line in logs if line.get("part") == "gossip"]
     assert [line["log_level"] for line in about] == ["warning", "info"]
@@ -209,108 +211,110 @@ async def test_gossip_that_is_away_is_said_once_and_tried_again():
 
 
 async def test_a_roll_call_while_gossip_is_away_is_not_answered_with_an_old_picture(world):
-    world.says(A, B, full=True)
-    await world.heard()
-    world.gossip.script.put_nowait(GossipUnavailable("gone"))
-    await until(lambda: world.gossip.begun >= 2)
+    world.emit_change(A, B, full=True)
+    await world.next_message()
+    world.gossip.script.put_nowait(MembershipUnavailableError("gone"))
+    await wait_until(lambda: world.gossip.begun >= 2)
     await world.call()
-    (calls,) = world.broker.node.route(CONTROL, "rollcall")
-    await until(lambda: not len(calls))
-    world.says(A, full=True)
-    assert names(await world.heard()) == {"a": "alive"}
+    (calls,) = world.broker.node.route(CONTROL_EXCHANGE, "rollcall")
+    await wait_until(lambda: not len(calls))
+    world.emit_change(A, full=True)
+    assert names(await world.next_message()) == {"a": "alive"}
 
 
 async def test_what_happened_while_gossip_was_away_is_logged(world):
-    world.says(A, B, full=True)
-    await world.heard()
+    world.emit_change(A, B, full=True)
+    await world.next_message()
     with capture_logs() as logs:
-        world.gossip.script.put_nowait(GossipUnavailable("gone"))
-        world.says(A, B_FAILED, full=True)
-        await world.heard()
+        world.gossip.script.put_nowait(MembershipUnavailableError("gone"))
+        world.emit_change(A, B_FAILED, full=True)
+        await world.next_message()
     assert [(line["member"], line["news"]) for line in logs if "news" in line] == [("b", "failed")]
 
 
 async def test_a_broker_that_is_away_is_said_once_and_gets_the_full_picture_when_it_is_back():
     with capture_logs() as logs:
-        async with World().running() as world:
-            world.says(A, B, full=True)
-            await world.heard()
+        async with GossipTestbed().running() as world:
+            world.emit_change(A, B, full=True)
+            await world.next_message()
             world.broker.refuse_publishing = 3
-            world.says(B_FAILED)
-            message = await world.heard()
+            world.emit_change(B_FAILED)
+            message = await world.next_message()
             assert message.full
             assert names(message) == {"a": "alive", "b": "failed"}
-            world.says(B)
-            await world.heard()  # by now the return was logged
+            world.emit_change(B)
+            await world.next_message()  # by now the return was logged
     about = [line for line in logs if line.get("part") == "broker"]
     assert [line["log_level"] for line in about] == ["warning", "info"]
 
 
 async def test_a_broker_that_came_back_while_gossip_was_away_is_not_missed_for_ever():
     with capture_logs() as logs:
-        async with World().running() as world:
-            world.says(A, B, full=True)
-            await world.heard()
+        async with GossipTestbed().running() as world:
+            world.emit_change(A, B, full=True)
+            await world.next_message()
             world.broker.refuse_publishing = 1_000_000
-            world.says(B_FAILED)
+            world.emit_change(B_FAILED)
             await world.broker.refused.acquire()
-            world.gossip.script.put_nowait(GossipUnavailable("gone"))  # from now on there is nothing to publish
-            await until(lambda: len([line for line in logs if line.get("part") == "broker"]) >= 2)
-            await until(lambda: world.gossip.begun >= 2)
+            world.gossip.script.put_nowait(
+                MembershipUnavailableError("gone")
+            )  # from now on there is nothing to publish
+            await wait_until(lambda: len([line for line in logs if line.get("part") == "broker"]) >= 2)
+            await wait_until(lambda: world.gossip.begun >= 2)
     assert [line["log_level"] for line in logs if line.get("part") == "broker"] == ["warning", "info"]
 
 
 def test_a_part_is_back_when_nobody_misses_it_who_still_has_to_do_with_it():
-    absence = Absence("broker", ear := Listening())
-    absence.excused("publishing")  # it was never met
-    assert ear.heard == []
-    absence.noticed("publishing", BrokerUnavailable("x"))
-    absence.noticed("listening", BrokerUnavailable("x"))
-    absence.excused("publishing")
-    assert ear.heard == ["away", "away"]
-    absence.over("listening")
-    assert ear.heard == ["away", "away", "back"]
+    absence = OutageTracker("broker", listener := RecordingListener())
+    absence.clear_caller("publishing")  # it was never met
+    assert listener.received == []
+    absence.record_failure("publishing", BrokerUnavailableError("x"))
+    absence.record_failure("listening", BrokerUnavailableError("x"))
+    absence.clear_caller("publishing")
+    assert listener.received == ["away", "away"]
+    absence.record_success("listening")
+    assert listener.received == ["away", "away", "back"]
 
 
 async def test_a_broker_that_is_away_at_start_is_tried_again():
-    world = World()
+    world = GossipTestbed()
     world.broker.refuse_subscribing = 3
     async with world.running():
         for _ in range(3):
             await world.broker.refused.acquire()
-        world.says(A, full=True)
-        await world.heard()
-        await until(lambda: world.broker.node.route(CONTROL, "rollcall"))
+        world.emit_change(A, full=True)
+        await world.next_message()
+        await wait_until(lambda: world.broker.node.route(CONTROL_EXCHANGE, "rollcall"))
         await world.call()
-        assert (await world.heard()).full
+        assert (await world.next_message()).full
 
 
 async def test_news_add_up_while_the_broker_is_slow():
-    bulletin = Bulletin()
-    bulletin.hear(Change([A, B], full=True))
-    assert await bulletin.next() == Edition((A, B), full=True)
-    bulletin.hear(Change([B_FAILED], full=False))
-    bulletin.hear(Change([A], full=False))
-    bulletin.hear(Change([B], full=False))
-    assert await bulletin.next() == Edition((B,), full=False)
+    publisher = MembershipUpdateBuffer()
+    publisher.apply_change(MembershipChange([A, B], is_snapshot=True))
+    assert await publisher.wait_for_update() == PendingUpdate((A, B), is_snapshot=True)
+    publisher.apply_change(MembershipChange([B_FAILED], is_snapshot=False))
+    publisher.apply_change(MembershipChange([A], is_snapshot=False))
+    publisher.apply_change(MembershipChange([B], is_snapshot=False))
+    assert await publisher.wait_for_update() == PendingUpdate((B,), is_snapshot=False)
 
 
 async def test_an_old_picture_does_not_pass_for_a_new_one():
-    bulletin = Bulletin()
-    bulletin.hear(Change([A], full=True))
-    bulletin.lose_sight()
-    bulletin.ask_full()
-    waiting = asyncio.ensure_future(bulletin.next())
+    publisher = MembershipUpdateBuffer()
+    publisher.apply_change(MembershipChange([A], is_snapshot=True))
+    publisher.mark_stale()
+    publisher.request_snapshot()
+    waiting = asyncio.ensure_future(publisher.wait_for_update())
     await asyncio.sleep(0)
     assert not waiting.done()
-    bulletin.hear(Change([A, B], full=True))
-    assert await waiting == Edition((A, B), full=True)
+    publisher.apply_change(MembershipChange([A, B], is_snapshot=True))
+    assert await waiting == PendingUpdate((A, B), is_snapshot=True)
 
 
 def test_a_picture_too_large_for_one_message_travels_in_several_that_do_not_claim_to_be_full():
-    members = [Member(f"m{n}", Status.ALIVE, "", {"note": "x" * 480}) for n in range(3000)]
-    bodies = list(bodies_of(Edition(members, full=True)))
-    read = [decode(Members.KIND, body, Members) for body in bodies]
+    members = [Member(f"m{n}", MemberStatus.ALIVE, "", {"note": "x" * 480}) for n in range(3000)]
+    bodies = list(encode_update(PendingUpdate(members, is_snapshot=True)))
+    read = [decode(MembershipUpdate.KIND, body, MembershipUpdate) for body in bodies]
     assert len(bodies) > 1
     assert max(map(len, bodies)) <= MAX_BODY_BYTES
     assert not any(message.full for message in read)

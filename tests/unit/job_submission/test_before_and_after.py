@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.core.errors import Cause
-from warrener.targets.base import Ended, PartEnd
-from warrener.workflow.spec.kinds import JobSection
-from warrener_services.job_submission.outcome import Decided, decide
+from warrener.core.errors import FailureCause
+from warrener.targets.base import JobFinished, JobStepResult
+from warrener.workflow.spec.kinds import JobSpec
+from warrener_services.job_submission.outcome import DecidingStep, select_deciding_step
 
 LATE = "`after` ran longer than its timeout of 300 s and was ended"
 
@@ -15,13 +15,13 @@ LATE = "`after` ran longer than its timeout of 300 s and was ended"
 def decided(*parts, always=False, decides=False):
     """Judge the exits of parts in their order; a text is the trouble of one."""
     after = {"argv": ["c"], "always": always, "decides": decides}
-    section = JobSection.model_validate({"argv": ["b"], "before": {"argv": ["a"], "skip_exit": 5}, "after": after})
-    ends = [PartEnd(name, -15, end) if isinstance(end, str) else PartEnd(name, end) for name, end in parts]
-    told = next(one for one in reversed(ends) if one.part != "after")
-    stopped = "timeout" if told.trouble == "timeout" else None
-    error = told.trouble if told.trouble != "timeout" else None
-    found = decide(Ended(told.exit_code, 1.0, stopped, error, parts=ends), section)
-    return found.ended.exit_code, found.ended.stopped or found.ended.error, found.part, found.exits
+    spec = JobSpec.model_validate({"argv": ["b"], "before": {"argv": ["a"], "skip_exit": 5}, "after": after})
+    ends = [JobStepResult(name, -15, end) if isinstance(end, str) else JobStepResult(name, end) for name, end in parts]
+    reported = next(one for one in reversed(ends) if one.part != "after")
+    stopped = "timeout" if reported.error == "timeout" else None
+    error = reported.error if reported.error != "timeout" else None
+    found = select_deciding_step(JobFinished(reported.exit_code, 1.0, stopped, error, parts=ends), spec)
+    return found.status.exit_code, found.status.stop_reason or found.status.error, found.cause, found.exit_summary
 
 
 @pytest.mark.parametrize(
@@ -30,16 +30,16 @@ def decided(*parts, always=False, decides=False):
         ([("before", 0), ("main", 0), ("after", 0)], {}, (0, None, None, "before exit 0, main exit 0, after exit 0")),
         ([("main", 3), ("after", 0)], {}, (3, None, None, "main exit 3, after exit 0")),
         ([("main", 3), ("after", 4)], {}, (3, None, None, "main exit 3, after exit 4")),
-        ([("main", 0), ("after", 4)], {}, (4, None, Cause.AFTER, "main exit 0, after exit 4")),
+        ([("main", 0), ("after", 4)], {}, (4, None, FailureCause.AFTER, "main exit 0, after exit 4")),
         ([("main", 3), ("after", 0)], {"decides": True}, (0, None, None, "main exit 3, masked by after")),
         ([("main", -9), ("after", 4)], {"decides": True}, (4, None, None, "main exit 137, after exit 4")),
         ([("main", "timeout"), ("after", 0)], {"decides": True}, (0, None, None, "main timed out, masked by after")),
         ([("main", "timeout"), ("after", 0)], {}, (-15, "timeout", None, "main timed out, after exit 0")),
-        ([("main", 0), ("after", "timeout")], {}, (-15, LATE, Cause.AFTER, "main exit 0, after timed out")),
-        ([("before", 4)], {}, (4, None, Cause.BEFORE, "before exit 4")),
+        ([("main", 0), ("after", "timeout")], {}, (-15, LATE, FailureCause.AFTER, "main exit 0, after timed out")),
+        ([("before", 4)], {}, (4, None, FailureCause.BEFORE, "before exit 4")),
         ([("before", 5)], {}, (0, None, None, "before exit 5: skipped")),
-        ([("before", "none")], {}, (-15, "none", Cause.BEFORE, "before could not be started")),
-        ([("before", 4), ("after", 0)], {"always": True}, (4, None, Cause.BEFORE, "before exit 4, after exit 0")),
+        ([("before", "none")], {}, (-15, "none", FailureCause.BEFORE, "before could not be started")),
+        ([("before", 4), ("after", 0)], {"always": True}, (4, None, FailureCause.BEFORE, "before exit 4, after exit 0")),
         (
             [("before", 4), ("after", 0)], {"always": True, "decides": True},
             (0, None, None, "before exit 4, masked by after"),
@@ -50,6 +50,8 @@ def test_one_part_decides_and_all_exits_are_told(parts, how, result):
     assert decided(*parts, **how) == result
 
 
-@pytest.mark.parametrize("ended", [Ended(3, 1.0), Ended(-15, 1.0, "cancelled", parts=[PartEnd("main", -15)])])
+@pytest.mark.parametrize(
+    "ended", [JobFinished(3, 1.0), JobFinished(-15, 1.0, "cancelled", parts=[JobStepResult("main", -15)])]
+)
 def test_a_job_of_one_command_or_a_stopped_one_has_only_its_own_end(ended):
-    assert decide(ended, JobSection(argv=("a",))) == Decided(ended)
+    assert select_deciding_step(ended, JobSpec(argv=("a",))) == DecidingStep(ended)

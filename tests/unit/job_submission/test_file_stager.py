@@ -9,61 +9,61 @@ from typing import Any
 
 import pytest
 
-from warrener.core.errors import TaskFailed
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
-from warrener.messages.dispatches import Order
+from warrener.core.errors import TaskFailedError
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
+from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import JobFile
-from warrener_services.job_submission.file_stager import Carried
+from warrener_services.job_submission.file_stager import JobFileStager
 
 DATA = b"data"
-ORDER = Order(run="0123456789abcdef", n=1, attempt=1, task_name="fit", workflow="w", task_kind=Kind.JOB, body={})
+ORDER = Dispatch(run="0123456789abcdef", n=1, attempt=1, task_name="fit", workflow="w", task_kind=TaskKind.JOB, body={})
 
 
 def offered(name: str, **fields: Any) -> JobFile:
     return JobFile(name, "file", **{"mode": 0o4755, "size_bytes": 4, "sha256": sha256(DATA).hexdigest(), **fields})
 
 
-class Strange:
+class HostileHost:
     """A host that offers files of its own choice."""
 
     def __init__(self, *files: JobFile) -> None:
         self.files, self.read = files, list[str]()
 
-    async def fill(self, *_: Any) -> list[str]:
+    async def fill_from_cache(self, *_: Any) -> list[str]:
         return ["0" * 64]
 
-    async def put(self, *_: Any) -> None:
+    async def upload(self, *_: Any) -> None:
         raise AssertionError
 
-    async def keep(self, *_: Any) -> tuple[JobFile, ...]:
+    async def cache_outputs(self, *_: Any) -> tuple[JobFile, ...]:
         return self.files
 
-    async def get(self, _folder: Path, file: JobFile) -> AsyncIterator[bytes]:
+    async def download(self, _folder: Path, file: JobFile) -> AsyncIterator[bytes]:
         self.read.append(file.name)
         yield DATA
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
-    site = Site("here", tmp_path)
-    site.run_folder(ORDER.run).mkdir(parents=True)
+def site(tmp_path: Path) -> SiteLayout:
+    site = SiteLayout("here", tmp_path)
+    site.get_run_dir(ORDER.run).mkdir(parents=True)
     return site
 
 
-async def brought_back(site: Site, host: Strange, names: list[str]) -> None:
-    carried = Carried(host, site, Site("there", Path("/there")))  # type: ignore[arg-type]
-    await carried.bring(ORDER, [])
-    await carried.fetch(ORDER, names)
-    await carried.hand_over(ORDER, names)
+async def brought_back(site: SiteLayout, host: HostileHost, names: list[str]) -> None:
+    carried = JobFileStager(host, site, SiteLayout("there", Path("/there")))  # type: ignore[arg-type]
+    await carried.stage_inputs(ORDER, [])
+    await carried.download_outputs(ORDER, names)
+    await carried.commit_outputs(ORDER, names)
 
 
-async def test_only_the_outputs_that_a_job_names_come_back(site: Site) -> None:
+async def test_only_the_outputs_that_a_job_names_come_back(site: SiteLayout) -> None:
     names = ("done/a", "input", str(site.root / "x"), "../x")
-    await brought_back(site, Strange(*map(offered, names)), ["done"])
-    internal = {site.work, site.root / "replaced"}
+    await brought_back(site, HostileHost(*map(offered, names)), ["done"])
+    internal = {site.work_dir, site.root / "replaced"}
     files = [path for path in site.root.rglob("*") if path.is_file() and internal.isdisjoint(path.parents)]
-    assert files == [site.run_folder(ORDER.run) / "done/a"]
+    assert files == [site.get_run_dir(ORDER.run) / "done/a"]
     assert files[0].stat().st_mode & 0o7777 == 0o755
 
 
@@ -80,30 +80,30 @@ async def test_only_the_outputs_that_a_job_names_come_back(site: Site) -> None:
     [],
 ])  # fmt: skip
 async def test_what_a_strange_host_offers_fails_its_job_and_does_nothing_else(
-    site: Site, monkeypatch: pytest.MonkeyPatch, files: list[JobFile]
+    site: SiteLayout, monkeypatch: pytest.MonkeyPatch, files: list[JobFile]
 ) -> None:
-    monkeypatch.setattr("warrener.fs.job_files.MOST_FILES", 4)
-    with pytest.raises(TaskFailed):
-        await brought_back(site, Strange(*files), ["done"])
-    assert list(site.run_folder(ORDER.run).iterdir()) == []
+    monkeypatch.setattr("warrener.fs.job_files.MAX_JOB_FILES", 4)
+    with pytest.raises(TaskFailedError):
+        await brought_back(site, HostileHost(*files), ["done"])
+    assert list(site.get_run_dir(ORDER.run).iterdir()) == []
 
 
-async def test_an_output_that_is_here_already_does_not_travel(site: Site) -> None:
-    run = site.run_folder(ORDER.run)
+async def test_an_output_that_is_here_already_does_not_travel(site: SiteLayout) -> None:
+    run = site.get_run_dir(ORDER.run)
     (run / "data").mkdir()
     (run / "data/same").write_bytes(DATA)
     (run / "data/other").write_bytes(b"atad")
-    host = Strange(JobFile("data", "folder", 0o755), offered("data/same"), offered("data/other"))
+    host = HostileHost(JobFile("data", "folder", 0o755), offered("data/same"), offered("data/other"))
     await brought_back(site, host, ["data"])
     assert host.read == ["data/other"]
     assert {path.name: path.read_bytes() for path in (run / "data").iterdir()} == {"same": DATA, "other": DATA}
 
 
-async def test_a_host_that_misses_what_nobody_has_gets_nothing(site: Site) -> None:
-    (site.run_folder(ORDER.run) / "x").write_bytes(DATA)
-    await Carried(Strange(), site, Site("there", Path("/there"))).bring(ORDER, ["x"])  # type: ignore[arg-type]
+async def test_a_host_that_misses_what_nobody_has_gets_nothing(site: SiteLayout) -> None:
+    (site.get_run_dir(ORDER.run) / "x").write_bytes(DATA)
+    await JobFileStager(HostileHost(), site, SiteLayout("there", Path("/there"))).stage_inputs(ORDER, ["x"])  # type: ignore[arg-type]
 
 
-async def test_a_missing_input_is_named(site: Site) -> None:
-    with pytest.raises(TaskFailed, match="its input words is not in the run's folder"):
-        await Carried(None, site).bring(ORDER, ["words"])  # type: ignore[arg-type]
+async def test_a_missing_input_is_named(site: SiteLayout) -> None:
+    with pytest.raises(TaskFailedError, match="its input words is not in the run's folder"):
+        await JobFileStager(None, site).stage_inputs(ORDER, ["words"])  # type: ignore[arg-type]

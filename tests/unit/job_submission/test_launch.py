@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.ids import BootId
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
-from warrener.messages.dispatches import Order
-from warrener.worker.attempt_runner import unheard
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import InstanceId
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
+from warrener.messages.dispatches import Dispatch
+from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import Assignment
-from warrener.workflow.spec.kinds import JobSection
-from warrener_services.job_submission.launch import clean_surroundings, make_job
+from warrener.workflow.spec.kinds import JobSpec
+from warrener_services.job_submission.launch import build_job, get_base_env
 
 BASE = {"PATH": "/usr/bin", "LANG": "C.UTF-8"}
 BUILT = {"path": "/site/envs/abc", "python": "/site/envs/abc/bin/python", "site_packages": "/x", "digest": "abc"}
@@ -22,25 +22,25 @@ BUILT = {"path": "/site/envs/abc", "python": "/site/envs/abc/bin/python", "site_
 
 def order(**body):
     body = {"argv": ["true"], **body}
-    return Order(
+    return Dispatch(
         run="0123456789abcdef",
         n=1,
         attempt=2,
         task_name="fit",
         workflow="w",
-        task_kind=Kind.JOB,
+        task_kind=TaskKind.JOB,
         body=body,
         timeout_s=9,
     )
 
 
 def assignment(of):
-    return Assignment(of, Site("s", Path("/nowhere")), "a" * 32, BootId("b1"), None, unheard)
+    return Assignment(of, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log)
 
 
 def job_of(tmp_path, **body):
     of = order(**body)
-    return make_job(of, assignment(of).section(JobSection), tmp_path, BASE, tmp_path)
+    return build_job(of, assignment(of).parse_spec(JobSpec), tmp_path, BASE, tmp_path)
 
 
 def test_a_job_knows_its_run_task_and_attempt(tmp_path):
@@ -79,10 +79,10 @@ def test_a_secret_does_not_replace_what_warrener_says(tmp_path):
 
 def test_a_program_gives_its_jobs_nothing_that_may_be_secret(monkeypatch):
     monkeypatch.setenv("WARRENER_BROKER", "amqp://user:canary@host")
-    assert clean_surroundings().keys() <= {"PATH", "HOME", "LANG", "TMPDIR"}
+    assert get_base_env().keys() <= {"PATH", "HOME", "LANG", "TMPDIR"}
 
 
 def test_a_wrong_section_is_refused_with_its_place():
-    with pytest.raises(TaskFailed, match="the job of task fit: nonsense") as failed:
-        assignment(order(nonsense=1)).section(JobSection)
-    assert failed.value.cause is Cause.REFUSED
+    with pytest.raises(TaskFailedError, match="the job of task fit: nonsense") as failed:
+        assignment(order(nonsense=1)).parse_spec(JobSpec)
+    assert failed.value.cause is FailureCause.REFUSED

@@ -6,32 +6,36 @@ import os
 
 import pytest
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.kinds import MAX_OUTPUT_BYTES
 from warrener.targets import attempt_dir
-from warrener.targets.base import Ended, Lost
-from warrener.targets.output_reader import RecordReader
-from warrener_services.job_submission.outcome import output_of
-from warrener_services.job_submission.redaction import Redaction
+from warrener.targets.base import JobFinished, JobLost
+from warrener.targets.output_reader import LocalOutputReader
+from warrener_services.job_submission.outcome import get_job_output
+from warrener_services.job_submission.redaction import SecretRedactor
 
-NOTHING_SECRET = Redaction([])
+NOTHING_SECRET = SecretRedactor([])
 
 
-def output_file(folder):
-    file = attempt_dir.output_of(folder / "attempts/a")
+def output_file(directory):
+    file = attempt_dir.get_output_path(directory / "attempts/a")
     file.parent.mkdir(parents=True, exist_ok=True)
     return file
 
 
-def outcome(folder, ended=None, last_lines=""):
-    return output_of(
-        ended or Ended(0, 1.0), RecordReader(folder / "attempts/a"), last_lines, NOTHING_SECRET, timeout_s=5.0
+def outcome(directory, ended=None, last_lines=""):
+    return get_job_output(
+        ended or JobFinished(0, 1.0),
+        LocalOutputReader(directory / "attempts/a"),
+        last_lines,
+        NOTHING_SECRET,
+        timeout_s=5.0,
     )
 
 
-def failure(folder, ended=None, last_lines=""):
-    with pytest.raises(TaskFailed) as failed:
-        outcome(folder, ended, last_lines)
+def failure(directory, ended=None, last_lines=""):
+    with pytest.raises(TaskFailedError) as failed:
+        outcome(directory, ended, last_lines)
     return failed.value
 
 
@@ -40,9 +44,9 @@ def test_without_an_output_it_is_the_exit_code(tmp_path):
 
 
 def test_a_job_without_a_timeout_can_run_out_of_time_at_its_place(tmp_path):
-    with pytest.raises(TaskFailed, match="longer than its place allows") as failed:
-        output_of(Ended(-9, 0.0, "timeout"), RecordReader(tmp_path), "", NOTHING_SECRET, timeout_s=None)
-    assert failed.value.cause == Cause.TIMEOUT
+    with pytest.raises(TaskFailedError, match="longer than its place allows") as failed:
+        get_job_output(JobFinished(-9, 0.0, "timeout"), LocalOutputReader(tmp_path), "", NOTHING_SECRET, timeout_s=None)
+    assert failed.value.cause == FailureCause.TIMEOUT
 
 
 def test_the_output_is_what_the_command_wrote(tmp_path):
@@ -51,30 +55,30 @@ def test_the_output_is_what_the_command_wrote(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("ended", "cause", "words"),
+    ("ended", "cause", "args"),
     [
-        (Ended(3, 1.0), Cause.EXIT, "exit code 3"),
-        (Ended(-11, 1.0), Cause.EXIT, "killed by SIGSEGV"),
-        (Ended(-40, 1.0), Cause.EXIT, "killed by signal 40"),
-        (Ended(137, 1.0), Cause.EXIT, "exit code 137"),
-        (Ended(137, 1.0, out_of_memory=True), Cause.OOM, "the memory of its host was full"),
-        (Ended(0, 1.0, stopped="timeout"), Cause.TIMEOUT, "timeout of 5 s"),
-        (Ended(-15, 1.0, stopped="lease"), Cause.LOST, "its lease ran out"),
-        (Ended(-15, 1.0, stopped="cancelled"), Cause.CANCELLED, "stopped: cancelled"),
-        (Ended(127, 0.0, error="the command x cannot be started"), Cause.ERROR, "the command x cannot"),
-        (Lost("the runner died"), Cause.ERROR, "the runner died"),
+        (JobFinished(3, 1.0), FailureCause.EXIT, "exit code 3"),
+        (JobFinished(-11, 1.0), FailureCause.EXIT, "killed by SIGSEGV"),
+        (JobFinished(-40, 1.0), FailureCause.EXIT, "killed by signal 40"),
+        (JobFinished(137, 1.0), FailureCause.EXIT, "exit code 137"),
+        (JobFinished(137, 1.0, out_of_memory=True), FailureCause.OOM, "the memory of its host was full"),
+        (JobFinished(0, 1.0, stop_reason="timeout"), FailureCause.TIMEOUT, "timeout of 5 s"),
+        (JobFinished(-15, 1.0, stop_reason="lease"), FailureCause.LOST, "its lease ran out"),
+        (JobFinished(-15, 1.0, stop_reason="cancelled"), FailureCause.CANCELLED, "stopped: cancelled"),
+        (JobFinished(127, 0.0, error="the command x cannot be started"), FailureCause.ERROR, "the command x cannot"),
+        (JobLost("the runner died"), FailureCause.ERROR, "the runner died"),
     ],
 )
-def test_a_failure_says_why_and_ends_with_what_was_printed(tmp_path, ended, cause, words):
+def test_a_failure_says_why_and_ends_with_what_was_printed(tmp_path, ended, cause, args):
     failed = failure(tmp_path, ended, "Traceback: boom")
     assert failed.cause is cause
-    assert failed.exit_code == (-9 if isinstance(ended, Lost) else ended.exit_code)
-    assert words in str(failed)
+    assert failed.exit_code == (-9 if isinstance(ended, JobLost) else ended.exit_code)
+    assert args in str(failed)
     assert str(failed).endswith("\nTraceback: boom")
 
 
 @pytest.mark.parametrize(
-    ("raw", "words"),
+    ("raw", "args"),
     [
         (b'{"a": 1,\n "b" 2}', "line 2, column 6"),
         (b"\xff\xfe\xff", "is not JSON"),
@@ -85,11 +89,11 @@ def test_a_failure_says_why_and_ends_with_what_was_printed(tmp_path, ended, caus
         (b"", "line 1, column 1"),
     ],
 )
-def test_a_bad_output_is_an_error_that_says_where(tmp_path, raw, words):
+def test_a_bad_output_is_an_error_that_says_where(tmp_path, raw, args):
     output_file(tmp_path).write_bytes(raw)
     failed = failure(tmp_path)
-    assert failed.cause is Cause.ERROR
-    assert words in str(failed)
+    assert failed.cause is FailureCause.ERROR
+    assert args in str(failed)
 
 
 def test_an_output_that_is_no_file_does_not_hang(tmp_path):

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.fs.secrets import fetch
-from warrener_services.job_submission.redaction import RedactedText, Redaction
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.fs.secrets import read_secret
+from warrener_services.job_submission.redaction import SecretRedactor, StreamRedactor
 
 
 @pytest.fixture
@@ -27,16 +27,16 @@ def secrets(tmp_path):
 
 
 def test_a_secret_is_its_file_without_the_last_newline(secrets):
-    assert fetch("secret://good", secrets) == "canary"
+    assert read_secret("secret://good", secrets) == "canary"
 
 
 @pytest.mark.parametrize(
     "name", ["open", "empty", "nul", "link", "folder", "missing", "../good", "", ".good", "a/b", "x" * 65, "a\n"]
 )
 def test_a_secret_that_is_not_safe_is_refused_without_its_value(secrets, name):
-    with pytest.raises(TaskFailed) as failed:
-        fetch(f"secret://{name}", secrets)
-    assert failed.value.cause is Cause.REFUSED
+    with pytest.raises(TaskFailedError) as failed:
+        read_secret(f"secret://{name}", secrets)
+    assert failed.value.cause is FailureCause.REFUSED
     assert "canary" not in str(failed.value)
 
 
@@ -44,30 +44,30 @@ def test_a_secret_that_is_not_safe_is_refused_without_its_value(secrets, name):
 def test_no_way_of_cutting_a_stream_lets_a_secret_out(data):
     raw = b"before hunter2 and hunter2hunter2 then p\xc3\xa4ss \xff after hunt"
     cuts = sorted(data.draw(st.lists(st.integers(0, len(raw)), max_size=8)))
-    text = RedactedText(Redaction(["hunter2", "päss"]))
+    text = StreamRedactor(SecretRedactor(["hunter2", "päss"]))
     pieces = [text.feed(raw[a:b]) for a, b in zip([0, *cuts], [*cuts, len(raw)], strict=True)]
-    said = "".join(pieces) + text.feed(b"", final=True)
-    assert said == "before *** and ****** then *** \ufffd after hunt"
+    output = "".join(pieces) + text.feed(b"", final=True)
+    assert output == "before *** and ****** then *** \ufffd after hunt"
 
 
 def test_an_output_is_redacted_in_every_place():
-    redaction = Redaction(["canary", "12345"])
+    redaction = SecretRedactor(["canary", "12345"])
     output = {"a": ["x canary y", 12345, 1, None, True], "canary": {"b": "canarycanary"}}
-    assert redaction.json(output) == {"a": ["x *** y", "***", 1, None, True], "***": {"b": "******"}}
+    assert redaction.redact_json(output) == {"a": ["x *** y", "***", 1, None, True], "***": {"b": "******"}}
 
 
 def test_without_secrets_nothing_changes():
-    assert Redaction([]).json({"a": ["***", 1.5]}) == {"a": ["***", 1.5]}
-    assert RedactedText(Redaction([])).feed(b"abc") == "abc"
+    assert SecretRedactor([]).redact_json({"a": ["***", 1.5]}) == {"a": ["***", 1.5]}
+    assert StreamRedactor(SecretRedactor([])).feed(b"abc") == "abc"
 
 
 def test_the_longer_of_two_secrets_is_hidden_whole():
-    assert Redaction(["abc", "abcdef"]).text("abcdef abc") == "*** ***"
+    assert SecretRedactor(["abc", "abcdef"]).redact_text("abcdef abc") == "*** ***"
 
 
 def test_nul_is_no_text():
-    assert RedactedText(Redaction([])).feed(b"a\0b") == "a\ufffdb"
+    assert StreamRedactor(SecretRedactor([])).feed(b"a\0b") == "a\ufffdb"
 
 
 def test_message_that_was_truncated_within_a_secret_is_redacted():
-    assert Redaction(["canary-of-the-database"]).message("no file canary-of-the") == "no file ***"
+    assert SecretRedactor(["canary-of-the-database"]).redact_message("no file canary-of-the") == "no file ***"

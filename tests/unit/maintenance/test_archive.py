@@ -18,44 +18,44 @@ from hypothesis import strategies as st
 from typer.testing import CliRunner
 
 from warrener.core.ids import RunId
-from warrener.db.rows.retention import PastRow
-from warrener.maintenance.archive import Archive, Archived
+from warrener.db.rows.retention import ArchiveRow
+from warrener.maintenance.archive import ArchiveReader, ArchiveWriter
 from warrener_services.cli.__main__ import app
 
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
 RUN = RunId("a" * 16)
 
 
-def row(table: str = "tasks", run: RunId = RUN, at: datetime = NOON, **fields: Any) -> PastRow:
+def row(table: str = "tasks", run: RunId = RUN, at: datetime = NOON, **fields: Any) -> ArchiveRow:
     name = "id" if table == "runs" else "run"
-    return PastRow(table, run, at, fields if table == "workflows" else {name: run, **fields})
+    return ArchiveRow(table, run, at, fields if table == "workflows" else {name: run, **fields})
 
 
-def rows(folder: Path) -> list[Mapping[str, Any]]:
-    return Archived(folder).rows(RUN)
+def rows(directory: Path) -> list[Mapping[str, Any]]:
+    return ArchiveReader(directory).read_run(RUN)
 
 
-def numbers(archived: Archived) -> set[int]:
-    return {found["n"] for found in archived.rows(RUN)}
+def numbers(archived: ArchiveReader) -> set[int]:
+    return {found["n"] for found in archived.read_run(RUN)}
 
 
 def flipped(content: bytes, at: int) -> bytes:
     return content[:at] + bytes([content[at] ^ 0x10]) + content[at + 1 :]
 
 
-def files(folder: Path) -> list[str]:
-    return sorted(path.name for path in folder.iterdir())
+def files(directory: Path) -> list[str]:
+    return sorted(path.name for path in directory.iterdir())
 
 
 def test_a_file_for_each_day_and_writer(tmp_path: Path) -> None:
-    Archive(tmp_path / "new", "one").append([row(n=0), row(n=1, at=NOON + timedelta(days=1))])
-    Archive(tmp_path / "new", "two").append([row(n=2)])
+    ArchiveWriter(tmp_path / "new", "one").append([row(n=0), row(n=1, at=NOON + timedelta(days=1))])
+    ArchiveWriter(tmp_path / "new", "two").append([row(n=2)])
     assert files(tmp_path / "new") == ["2026-03-01.one.jsonl.gz", "2026-03-01.two.jsonl.gz", "2026-03-02.one.jsonl.gz"]
     assert [found["n"] for found in rows(tmp_path / "new")] == [0, 2, 1]
 
 
 def test_a_run_comes_back_with_its_definition_and_once(tmp_path: Path) -> None:
-    archive = Archive(tmp_path, "one")
+    archive = ArchiveWriter(tmp_path, "one")
     archive.append([row(n=0, state="failed")])
     archive.append([row("workflows", digest="d", definition="{}"), row("workflows", digest="other")])
     for _ in range(2):
@@ -63,12 +63,12 @@ def test_a_run_comes_back_with_its_definition_and_once(tmp_path: Path) -> None:
     found = rows(tmp_path)
     assert [one["table"] for one in found] == ["tasks", "runs", "workflows"]
     assert found[2]["digest"] == "d"
-    assert [run for run, _ in Archived(tmp_path).runs()] == [RUN, RUN]
-    assert Archived(tmp_path).rows("c" * 16) == []
+    assert [run for run, _ in ArchiveReader(tmp_path).iter_runs()] == [RUN, RUN]
+    assert ArchiveReader(tmp_path).read_run("c" * 16) == []
 
 
 def test_nothing_behind_damage_is_lost(tmp_path: Path) -> None:
-    archive = Archive(tmp_path, "one")
+    archive = ArchiveWriter(tmp_path, "one")
     for n in range(10):
         archive.append([row(n=n, text="\u2028 \x85 \x0b \r\n")])
     (path,) = tmp_path.iterdir()
@@ -76,30 +76,30 @@ def test_nothing_behind_damage_is_lost(tmp_path: Path) -> None:
     third = [match.start() for match in re.finditer(b"\x1f\x8b\x08", before)][2]
     damaged = flipped(before, third + 20)
     path.write_bytes(damaged)
-    Archive(tmp_path, "one").append([row(n=10)])
+    ArchiveWriter(tmp_path, "one").append([row(n=10)])
     assert path.read_bytes() == damaged
-    archived = Archived(tmp_path)
+    archived = ArchiveReader(tmp_path)
     assert numbers(archived) == {0, 1, 3, 4, 5, 6, 7, 8, 9, 10}
     assert len(archived.damages) == 1
 
 
 @pytest.mark.parametrize("torn_bytes", [1, 5, 12, 40])
 def test_the_next_life_begins_a_new_file_behind_half_a_member(tmp_path: Path, torn_bytes: int) -> None:
-    Archive(tmp_path, "one").append([row(n=0)])
+    ArchiveWriter(tmp_path, "one").append([row(n=0)])
     (path,) = tmp_path.iterdir()
     with path.open("ab") as file:
         file.write(gzip.compress(b'{"table": "tasks", "run": "x"}\n' * 3)[:torn_bytes])
     for n in (1, 2):
-        Archive(tmp_path, "one").append([row(n=n)])
+        ArchiveWriter(tmp_path, "one").append([row(n=n)])
     assert files(tmp_path) == ["2026-03-01.one.2.jsonl.gz", "2026-03-01.one.jsonl.gz"]
-    archived = Archived(tmp_path)
-    assert [found["n"] for found in archived.rows(RUN)] == [0, 1, 2]
+    archived = ArchiveReader(tmp_path)
+    assert [found["n"] for found in archived.read_run(RUN)] == [0, 1, 2]
     assert [damage.path for damage in archived.damages] == [path]
 
 
 def test_a_full_file_is_followed_by_another(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener.maintenance.archive._FULL_BYTES", 1)
-    archive = Archive(tmp_path, "one")
+    monkeypatch.setattr("warrener.maintenance.archive._MAX_FILE_BYTES", 1)
+    archive = ArchiveWriter(tmp_path, "one")
     for n in range(12):
         archive.append([row(n=n)])
     assert len(files(tmp_path)) == 12
@@ -108,10 +108,10 @@ def test_a_full_file_is_followed_by_another(tmp_path: Path, monkeypatch: pytest.
 
 def test_old_files_leave_by_their_day(tmp_path: Path) -> None:
     for writer in ("one", "one-more"):
-        Archive(tmp_path, writer).append([row(n=day, at=NOON + timedelta(days=day)) for day in range(3)])
+        ArchiveWriter(tmp_path, writer).append([row(n=day, at=NOON + timedelta(days=day)) for day in range(3)])
     for path in files(tmp_path):
         os.utime(tmp_path / path, (NOON.timestamp(), NOON.timestamp()))
-    gone = Archive(tmp_path, "one").forget(NOON + timedelta(days=2, hours=3), timedelta(days=1))
+    gone = ArchiveWriter(tmp_path, "one").delete_expired(NOON + timedelta(days=2, hours=3), timedelta(days=1))
     assert [path.name for path in gone] == ["2026-03-01.one.jsonl.gz"]
     assert len(files(tmp_path)) == 5
 
@@ -119,21 +119,21 @@ def test_old_files_leave_by_their_day(tmp_path: Path) -> None:
 @pytest.mark.parametrize("ahead", [timedelta(0), timedelta(days=30)], ids=["same clock", "the disk's is behind"])
 def test_a_file_that_a_run_has_just_come_into_stays(tmp_path: Path, ahead: timedelta) -> None:
     """However long ago the run ended: it may have been in the store until now, or brought back from the archive."""
-    archive = Archive(tmp_path, "one")
+    archive = ArchiveWriter(tmp_path, "one")
     archive.append([row(at=NOON - timedelta(days=400))])
-    assert archive.forget(datetime.now(UTC) + ahead, timedelta(days=7)) == []
+    assert archive.delete_expired(datetime.now(UTC) + ahead, timedelta(days=7)) == []
     assert len(files(tmp_path)) == 1
 
 
 def test_two_writers_of_one_name_do_not_hurt_one_another(tmp_path: Path) -> None:
     def write(first: int) -> None:
-        archive = Archive(tmp_path, "one")
+        archive = ArchiveWriter(tmp_path, "one")
         for n in range(first, first + 50):
             archive.append([row(n=n)])
 
     with ThreadPoolExecutor(3) as threads:
         list(threads.map(write, (0, 100, 200)))
-    archived = Archived(tmp_path)
+    archived = ArchiveReader(tmp_path)
     assert len(numbers(archived)) == 150
     assert not archived.damages
     assert len(files(tmp_path)) == 1
@@ -163,33 +163,33 @@ WHOLE = [
 )
 def test_whatever_happens_to_a_file_the_rest_is_read_and_kept(what: str, at: int, length: int) -> None:
     with TemporaryDirectory() as name:
-        folder = Path(name)
-        path = folder / "2026-03-01.one.jsonl.gz"
+        directory = Path(name)
+        path = directory / "2026-03-01.one.jsonl.gz"
         damaged = damage(b"".join(WHOLE), what, at, length)
         path.write_bytes(damaged)
         untouched = {n for n, member in enumerate(WHOLE) if member in damaged}
-        Archive(folder, "one").append([row(n=100)])
+        ArchiveWriter(directory, "one").append([row(n=100)])
         assert path.read_bytes().startswith(damaged)
-        archived = Archived(folder)
+        archived = ArchiveReader(directory)
         found = numbers(archived)
         assert found >= untouched | {100}
         assert archived.damages or len(found) == len(WHOLE) + 1 or what in ("cut", "lose", "double")
 
 
 def test_what_is_no_archive_is_told_of(tmp_path: Path) -> None:
-    Archive(tmp_path, "one").append([row(n=0)])
+    ArchiveWriter(tmp_path, "one").append([row(n=0)])
     (tmp_path / "folder.jsonl.gz").mkdir()
     (tmp_path / "empty.jsonl.gz").write_bytes(b"")
     (tmp_path / "text.jsonl.gz").write_text("no gzip at all")
     (tmp_path / "other.jsonl.gz").write_bytes(gzip.compress(b"[]\n{}\n\xff\n" + b'{"table": "runs", \n'))
-    archived = Archived(tmp_path)
-    assert not list(archived.runs())
+    archived = ArchiveReader(tmp_path)
+    assert not list(archived.iter_runs())
     assert sorted(damage.path.name.split(".")[0] for damage in archived.damages) == ["folder", "other", "text"]
 
 
 def test_the_command_reads_what_is_whole_and_says_what_is_not(tmp_path: Path) -> None:
     run = row("runs", workflow="w", owner="o", state="failed", finished_at="2026-03-01")
-    Archive(tmp_path, "one").append([run])
+    ArchiveWriter(tmp_path, "one").append([run])
     (path,) = tmp_path.iterdir()
     path.write_bytes(path.read_bytes() * 2 + b"?")
     for command in (["list"], ["show", RUN]):
@@ -203,13 +203,13 @@ def test_the_command_reads_what_is_whole_and_says_what_is_not(tmp_path: Path) ->
 def test_the_list_says_how_long_ago_a_run_ended(tmp_path: Path) -> None:
     finished = datetime.now(UTC) - timedelta(days=2, hours=3, minutes=1)
     written = f"{finished:%Y-%m-%dT%H:%M:%S}"
-    Archive(tmp_path, "one").append([row("runs", workflow="w", owner="o", state="failed", finished_at=written)])
+    ArchiveWriter(tmp_path, "one").append([row("runs", workflow="w", owner="o", state="failed", finished_at=written)])
     listed = CliRunner().invoke(app, ["archive", "list", "--folder", str(tmp_path)])
     assert listed.stdout.splitlines()[-1].endswith("2 d 3 h ago")
 
 
 def test_a_full_disk_leaves_no_half_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    archive = Archive(tmp_path, "one")
+    archive = ArchiveWriter(tmp_path, "one")
     archive.append([row(n=0)])
 
     def full(_handle: int) -> None:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import InvalidSettings, Refused
-from warrener.fs.code_package import IGNORE_FILE, pack
-from warrener.maintenance.backup import read_backup
+from warrener.core.errors import InvalidRequestError, InvalidSettingsError
+from warrener.fs.code_package import IGNORE_FILE, build_package
+from warrener.maintenance.backup import verify_backup
 from warrener.messages.signing import read_submit_key
 
 EMPTY_MANIFEST = json.dumps({"format": 1, "files": {}})
@@ -17,27 +17,27 @@ EMPTY_MANIFEST = json.dumps({"format": 1, "files": {}})
 
 def test_an_oversized_manifest_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "manifest.json").write_text(EMPTY_MANIFEST + " " * 2**26)
-    with pytest.raises(Refused, match="missing or damaged"):
-        read_backup(tmp_path)
+    with pytest.raises(InvalidRequestError, match="missing or damaged"):
+        verify_backup(tmp_path)
 
 
 def test_a_key_that_the_manifest_does_not_list_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "manifest.json").write_text(EMPTY_MANIFEST)
     (tmp_path / "keys").mkdir()
-    read_backup(tmp_path)
+    verify_backup(tmp_path)
     (tmp_path / "keys" / "orders.pub").write_text("00" * 32)
-    with pytest.raises(Refused, match=r"orders\.pub is not in its manifest"):
-        read_backup(tmp_path)
+    with pytest.raises(InvalidRequestError, match=r"orders\.pub is not in its manifest"):
+        verify_backup(tmp_path)
 
 
 def test_an_oversized_key_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "submit.key").touch(0o600)
     (tmp_path / "submit.key").write_text("00" * 32 + " " * 5_000)
-    with pytest.raises(InvalidSettings, match="longer than the limit"):
+    with pytest.raises(InvalidSettingsError, match="longer than the limit"):
         read_submit_key(tmp_path)
 
 
 def test_an_oversized_ignore_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / IGNORE_FILE).write_text("x\n" * 40_000)
-    with pytest.raises(Refused, match="longer than the limit"):
-        pack(tmp_path)
+    with pytest.raises(InvalidRequestError, match="longer than the limit"):
+        build_package(tmp_path)

@@ -11,20 +11,20 @@ from unittest.mock import Mock
 
 import pytest
 
-from warrener.core.errors import Unavailable
+from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId
-from warrener.environments.lifecycle import mark_use
-from warrener.fs.site import Site
+from warrener.environments.lifecycle import record_use
+from warrener.fs.site import SiteLayout
 from warrener.maintenance import site_cleanup as module
-from warrener.maintenance.site_cleanup import Cleaning, FoundFolders, Retention, what_goes
-from warrener.messages.control import RunEnd
-from warrener.targets.processes import boot
-from warrener.targets.runner import started_at
+from warrener.maintenance.site_cleanup import CleanupCandidate, RetentionPolicy, SiteCleaner, select_removals
+from warrener.messages.control import RunCompletion
+from warrener.targets.processes import get_boot_id
+from warrener.targets.runner import read_start_time
 
 DAY = 86_400.0
 RUNNING, SUCCEEDED, FAILED, UNKNOWN = (RunId(letter * 16) for letter in "rsfz")
 OLD = "a" * 32
-ALL = Retention(older_than_s=0)
+ALL = RetentionPolicy(older_than_s=0)
 
 
 class Store:
@@ -32,226 +32,240 @@ class Store:
 
     def __init__(self) -> None:
         self.ends = {
-            RUNNING: RunEnd(run=RUNNING),
-            SUCCEEDED: RunEnd(run=SUCCEEDED, over_s=9 * DAY),
-            FAILED: RunEnd(run=FAILED, over_s=9 * DAY, retriable=True),
+            RUNNING: RunCompletion(run=RUNNING),
+            SUCCEEDED: RunCompletion(run=SUCCEEDED, over_s=9 * DAY),
+            FAILED: RunCompletion(run=FAILED, over_s=9 * DAY, retriable=True),
         }
 
-    def ask(self, runs: Collection[RunId]) -> Mapping[RunId, RunEnd]:
+    def get_run_ends(self, runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
         return {run: self.ends[run] for run in runs if run in self.ends}
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
-    site = Site("meadow", tmp_path)
+def site(tmp_path: Path) -> SiteLayout:
+    site = SiteLayout("meadow", tmp_path)
     for run in (RUNNING, SUCCEEDED, FAILED, UNKNOWN):
-        of_attempt = [folder / f"{run}-0-1" for folder in (site.attempts, site.outputs, site.work)]
-        for folder in (site.run_folder(run), site.replaced / run, *of_attempt):
-            folder.mkdir(parents=True)
-            (folder / "result").write_text("7")
-    (site.runs / "notes").mkdir()
+        of_attempt = [directory / f"{run}-0-1" for directory in (site.attempts_dir, site.outputs_dir, site.work_dir)]
+        for directory in (site.get_run_dir(run), site.replaced_dir / run, *of_attempt):
+            directory.mkdir(parents=True)
+            (directory / "result").write_text("7")
+    (site.runs_dir / "notes").mkdir()
     return site
 
 
 def later(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
     """Let time pass on the disk."""
-    now = module.disk_time_s
-    monkeypatch.setattr(module, "disk_time_s", lambda folder: now(folder) + seconds)
+    now = module.get_filesystem_time_s
+    monkeypatch.setattr(module, "get_filesystem_time_s", lambda directory: now(directory) + seconds)
 
 
-def environment(site: Site, *users: RunId) -> Path:
-    folder = site.environments / OLD
-    folder.mkdir(parents=True)
+def environment(site: SiteLayout, *users: RunId) -> Path:
+    directory = site.environments_dir / OLD
+    directory.mkdir(parents=True)
     for run in users:
-        mark_use(folder, run)
-    (folder / ".complete").write_text(OLD)
-    return folder
+        record_use(directory, run)
+    (directory / ".complete").write_text(OLD)
+    return directory
 
 
-def names(folder: Path) -> set[str]:
-    return {path.name for path in folder.iterdir()}
+def names(directory: Path) -> set[str]:
+    return {path.name for path in directory.iterdir()}
 
 
-def test_all_that_runs_left_goes_when_they_are_over(site: Site) -> None:
-    cleaning = Cleaning(site, Store().ask)
-    found = {one.name: one for one in cleaning.look(Retention(most_bytes=0))}
-    assert found[RUNNING].unneeded_s is None
+def test_all_that_runs_left_goes_when_they_are_over(site: SiteLayout) -> None:
+    cleaning = SiteCleaner(site, Store().get_run_ends)
+    found = {one.name: one for one in cleaning.scan(RetentionPolicy(max_bytes=0))}
+    assert found[RUNNING].idle_s is None
     assert found[FAILED].retriable
-    done = cleaning.remove(what_goes(found.values(), ALL, 0))
-    assert {one.found.name for one in done.gone} == {SUCCEEDED, FAILED}
-    assert done.trouble == []
-    assert names(site.runs) == {RUNNING, UNKNOWN, "notes"}
-    assert names(site.attempts) == names(site.outputs) == names(site.work) == {f"{RUNNING}-0-1", f"{UNKNOWN}-0-1"}
-    assert names(site.replaced) == {RUNNING, UNKNOWN}
-    assert "submit it anew" in site.remark(FAILED)
-    assert site.remark(SUCCEEDED) == ""
+    done = cleaning.remove(select_removals(found.values(), ALL, 0))
+    assert {one.candidate.name for one in done.removed} == {SUCCEEDED, FAILED}
+    assert done.errors == []
+    assert names(site.runs_dir) == {RUNNING, UNKNOWN, "notes"}
+    assert (
+        names(site.attempts_dir)
+        == names(site.outputs_dir)
+        == names(site.work_dir)
+        == {f"{RUNNING}-0-1", f"{UNKNOWN}-0-1"}
+    )
+    assert names(site.replaced_dir) == {RUNNING, UNKNOWN}
+    assert "submit it anew" in site.get_removal_hint(FAILED)
+    assert site.get_removal_hint(SUCCEEDED) == ""
 
 
-def test_runs_of_all_projects_are_cleaned(site: Site) -> None:
+def test_runs_of_all_projects_are_cleaned(site: SiteLayout) -> None:
     for run in (RUNNING, SUCCEEDED):
-        site.run_folder(run, "flora").mkdir(parents=True)
-    (site.runs / "elsewhere").symlink_to(site.root)
-    (site.runs / "closed").mkdir(mode=0)
-    cleaning = Cleaning(site, Store().ask)
-    assert not cleaning.remove(what_goes(cleaning.look(ALL), ALL, 0)).trouble
-    assert names(site.runs / "flora") == {RUNNING}
-    assert names(site.runs) == {RUNNING, UNKNOWN, "notes", "flora", "elsewhere", "closed"}
+        site.get_run_dir(run, "flora").mkdir(parents=True)
+    (site.runs_dir / "elsewhere").symlink_to(site.root)
+    (site.runs_dir / "closed").mkdir(mode=0)
+    cleaning = SiteCleaner(site, Store().get_run_ends)
+    assert not cleaning.remove(select_removals(cleaning.scan(ALL), ALL, 0)).errors
+    assert names(site.runs_dir / "flora") == {RUNNING}
+    assert names(site.runs_dir) == {RUNNING, UNKNOWN, "notes", "flora", "elsewhere", "closed"}
 
 
-def test_a_run_whose_files_somebody_changed_counts_from_the_last_change(site: Site) -> None:
-    found = Cleaning(site, Store().ask).look(Retention(older_than_s=DAY))
+def test_a_run_whose_files_somebody_changed_counts_from_the_last_change(site: SiteLayout) -> None:
+    found = SiteCleaner(site, Store().get_run_ends).scan(RetentionPolicy(older_than_s=DAY))
     assert {one.name for one in found} == {SUCCEEDED, FAILED, UNKNOWN}
-    assert what_goes(found, Retention(older_than_s=DAY), 0) == []
+    assert select_removals(found, RetentionPolicy(older_than_s=DAY), 0) == []
 
 
-@pytest.mark.parametrize("keeping", [ALL, Retention(most_bytes=0), Retention(free_bytes=10**18)])
+@pytest.mark.parametrize("keeping", [ALL, RetentionPolicy(max_bytes=0), RetentionPolicy(free_bytes=10**18)])
 def test_a_run_that_is_not_in_the_store_stays_until_nothing_changed_for_a_week(
-    site: Site, monkeypatch: pytest.MonkeyPatch, keeping: Retention
+    site: SiteLayout, monkeypatch: pytest.MonkeyPatch, keeping: RetentionPolicy
 ) -> None:
-    def going() -> set[str]:
-        return {one.found.name for one in what_goes(Cleaning(site, Store().ask).look(keeping), keeping, 0)}
+    def active() -> set[str]:
+        return {
+            one.candidate.name
+            for one in select_removals(SiteCleaner(site, Store().get_run_ends).scan(keeping), keeping, 0)
+        }
 
     later(monkeypatch, 6 * DAY)
-    assert UNKNOWN not in going()
+    assert UNKNOWN not in active()
     later(monkeypatch, 2 * DAY)
-    assert UNKNOWN in going()
+    assert UNKNOWN in active()
 
 
-def test_nothing_goes_when_the_store_may_be_of_another_deployment(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_goes_when_the_store_may_be_of_another_deployment(
+    site: SiteLayout, monkeypatch: pytest.MonkeyPatch
+) -> None:
     environment(site, RUNNING)
     later(monkeypatch, 90 * DAY)
-    cleaning = Cleaning(site, lambda _: {})
-    assert cleaning.look(Retention(most_bytes=0)) == []
-    assert cleaning.is_doubtful
+    cleaning = SiteCleaner(site, lambda _: {})
+    assert cleaning.scan(RetentionPolicy(max_bytes=0)) == []
+    assert cleaning.has_only_unknown_runs
     cleaning.remove([])
-    assert names(site.environments / f".{OLD}.uses") == {RUNNING}
+    assert names(site.environments_dir / f".{OLD}.uses") == {RUNNING}
 
 
-def test_a_run_that_is_not_known_any_more_stays(site: Site) -> None:
+def test_a_run_that_is_not_known_any_more_stays(site: SiteLayout) -> None:
     store = Store()
-    cleaning = Cleaning(site, store.ask)
-    going = what_goes(cleaning.look(ALL), ALL, 0)
+    cleaning = SiteCleaner(site, store.get_run_ends)
+    active = select_removals(cleaning.scan(ALL), ALL, 0)
     store.ends.clear()
-    assert cleaning.remove(going).gone == []
+    assert cleaning.remove(active).removed == []
 
 
-def test_a_run_that_is_retried_meanwhile_keeps_its_files(site: Site) -> None:
+def test_a_run_that_is_retried_meanwhile_keeps_its_files(site: SiteLayout) -> None:
     store = Store()
-    cleaning = Cleaning(site, store.ask)
-    going = what_goes(cleaning.look(ALL), ALL, 0)
-    store.ends[FAILED] = RunEnd(run=FAILED)
-    cleaning.remove(going)
-    assert names(site.runs) == {RUNNING, FAILED, UNKNOWN, "notes"}
+    cleaning = SiteCleaner(site, store.get_run_ends)
+    active = select_removals(cleaning.scan(ALL), ALL, 0)
+    store.ends[FAILED] = RunCompletion(run=FAILED)
+    cleaning.remove(active)
+    assert names(site.runs_dir) == {RUNNING, FAILED, UNKNOWN, "notes"}
 
 
-def test_a_run_whose_job_goes_on_here_keeps_its_files(site: Site) -> None:
-    folder = site.attempts / f"{SUCCEEDED}-0-1"
-    with subprocess.Popen(["sleep", "60"], cwd=folder) as runner:
-        (folder / "runner").write_text(f"{runner.pid} {started_at(runner.pid)} {boot()}\n")
-        cleaning = Cleaning(site, Store().ask)
-        cleaning.remove(what_goes(cleaning.look(ALL), ALL, 0))
+def test_a_run_whose_job_goes_on_here_keeps_its_files(site: SiteLayout) -> None:
+    directory = site.attempts_dir / f"{SUCCEEDED}-0-1"
+    with subprocess.Popen(["sleep", "60"], cwd=directory) as runner:
+        (directory / "runner").write_text(f"{runner.pid} {read_start_time(runner.pid)} {get_boot_id()}\n")
+        cleaning = SiteCleaner(site, Store().get_run_ends)
+        cleaning.remove(select_removals(cleaning.scan(ALL), ALL, 0))
         runner.kill()
-    assert names(site.runs) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
+    assert names(site.runs_dir) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
 
 
 @pytest.mark.usefixtures("wrong_clock")
-def test_a_run_whose_job_goes_on_at_another_host_keeps_its_files(site: Site) -> None:
-    goes_on, silent = (site.attempts / f"{run}-0-1" / "runner" for run in (SUCCEEDED, FAILED))
+def test_a_run_whose_job_goes_on_at_another_host_keeps_its_files(site: SiteLayout) -> None:
+    goes_on, silent = (site.attempts_dir / f"{run}-0-1" / "runner" for run in (SUCCEEDED, FAILED))
     for runner in (goes_on, silent):
         runner.write_text("1 1 another-boot\n")
     os.utime(silent, (silent.stat().st_mtime - DAY,) * 2)
-    cleaning = Cleaning(site, Store().ask)
-    cleaning.remove(what_goes(cleaning.look(ALL), ALL, 0))
-    assert names(site.runs) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
+    cleaning = SiteCleaner(site, Store().get_run_ends)
+    cleaning.remove(select_removals(cleaning.scan(ALL), ALL, 0))
+    assert names(site.runs_dir) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
 
 
-def test_nothing_goes_while_nobody_says_which_runs_are_over(site: Site) -> None:
-    cleaning = Cleaning(site, Store().ask)
-    going = what_goes(cleaning.look(ALL), ALL, 0)
+def test_nothing_goes_while_nobody_says_which_runs_are_over(site: SiteLayout) -> None:
+    cleaning = SiteCleaner(site, Store().get_run_ends)
+    active = select_removals(cleaning.scan(ALL), ALL, 0)
 
-    def silent(runs: Collection[RunId]) -> Mapping[RunId, RunEnd]:
-        raise Unavailable("nobody answers")
+    def silent(runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
+        raise UnavailableError("nobody answers")
 
-    with pytest.raises(Unavailable):
-        Cleaning(site, silent).look(ALL)
-    cleaning._ask = silent
-    with pytest.raises(Unavailable):
-        cleaning.remove(going)
-    assert len(names(site.runs)) == 5
-
-
-def look(site: Site, store: Store) -> tuple[Cleaning, FoundFolders]:
-    cleaning = Cleaning(site, store.ask)
-    return cleaning, next(one for one in cleaning.look(Retention(most_bytes=0)) if one.what == "environment")
+    with pytest.raises(UnavailableError):
+        SiteCleaner(site, silent).scan(ALL)
+    cleaning._get_statuses = silent
+    with pytest.raises(UnavailableError):
+        cleaning.remove(active)
+    assert len(names(site.runs_dir)) == 5
 
 
-def test_an_environment_stays_while_a_run_that_was_given_it_goes_on(site: Site) -> None:
-    folder = environment(site, SUCCEEDED, RUNNING)
+def scan_environments(site: SiteLayout, store: Store) -> tuple[SiteCleaner, CleanupCandidate]:
+    cleaning = SiteCleaner(site, store.get_run_ends)
+    return cleaning, next(one for one in cleaning.scan(RetentionPolicy(max_bytes=0)) if one.kind == "environment")
+
+
+def test_an_environment_stays_while_a_run_that_was_given_it_goes_on(site: SiteLayout) -> None:
+    directory = environment(site, SUCCEEDED, RUNNING)
     store = Store()
-    assert look(site, store)[1].unneeded_s is None
-    store.ends[RUNNING] = RunEnd(run=RUNNING, over_s=2 * DAY)
-    cleaning, found = look(site, store)
-    assert found.unneeded_s == 2 * DAY
-    cleaning.remove(what_goes([found], ALL, 0))
-    assert not folder.exists()
-    assert names(site.environments) == {f".{OLD}.lock"}
+    assert scan_environments(site, store)[1].idle_s is None
+    store.ends[RUNNING] = RunCompletion(run=RUNNING, over_s=2 * DAY)
+    cleaning, found = scan_environments(site, store)
+    assert found.idle_s == 2 * DAY
+    cleaning.remove(select_removals([found], ALL, 0))
+    assert not directory.exists()
+    assert names(site.environments_dir) == {f".{OLD}.lock"}
 
 
-def test_an_environment_stays_that_is_used_again_before_it_goes(site: Site) -> None:
-    folder = environment(site, SUCCEEDED)
-    cleaning, found = look(site, Store())
-    mark_use(folder, RUNNING)
-    assert cleaning.remove(what_goes([found], ALL, 0)).gone == []
-    assert (folder / ".complete").read_text() == OLD
+def test_an_environment_stays_that_is_used_again_before_it_goes(site: SiteLayout) -> None:
+    directory = environment(site, SUCCEEDED)
+    cleaning, found = scan_environments(site, Store())
+    record_use(directory, RUNNING)
+    assert cleaning.remove(select_removals([found], ALL, 0)).removed == []
+    assert (directory / ".complete").read_text() == OLD
 
 
 def test_an_environment_without_marks_stays_for_a_week_from_the_first_look(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: SiteLayout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder = environment(site)
+    directory = environment(site)
     long_ago_s = time.time() - 90 * DAY
-    os.utime(folder, (long_ago_s, long_ago_s))
-    assert look(site, Store())[1].unneeded_s is None
+    os.utime(directory, (long_ago_s, long_ago_s))
+    assert scan_environments(site, Store())[1].idle_s is None
     later(monkeypatch, 8 * DAY)
-    assert look(site, Store())[1].unneeded_s == pytest.approx(8 * DAY, abs=600)
+    assert scan_environments(site, Store())[1].idle_s == pytest.approx(8 * DAY, abs=600)
 
 
-def test_marks_of_uses_that_tell_nothing_go(site: Site) -> None:
+def test_marks_of_uses_that_tell_nothing_go(site: SiteLayout) -> None:
     last = RunId("t" * 16)
-    folder = environment(site, SUCCEEDED, last, UNKNOWN, FAILED, RUNNING)
+    directory = environment(site, SUCCEEDED, last, UNKNOWN, FAILED, RUNNING)
     store = Store()
-    store.ends[last] = RunEnd(run=last, over_s=DAY)
-    cleaning, _ = look(site, store)
+    store.ends[last] = RunCompletion(run=last, over_s=DAY)
+    cleaning, _ = scan_environments(site, store)
     cleaning.remove([])
-    assert names(folder.with_name(f".{OLD}.uses")) == {last, UNKNOWN, FAILED, RUNNING}
+    assert names(directory.with_name(f".{OLD}.uses")) == {last, UNKNOWN, FAILED, RUNNING}
 
 
-def test_kept_inputs_go_by_their_last_use(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    site.inputs.mkdir()
+def test_kept_inputs_go_by_their_last_use(site: SiteLayout, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.input_cache_dir.mkdir()
     for name in ("a" * 64, ".0123456789abcdef.part", "notes"):
-        (site.inputs / name).write_text("x")
+        (site.input_cache_dir / name).write_text("x")
     later(monkeypatch, 2 * DAY)
     for days, left in ((3, 3), (1, 1)):
-        cleaning, keeping = Cleaning(site, Store().ask), Retention(older_than_s=days * DAY)
-        cleaning.remove([one for one in what_goes(cleaning.look(keeping), keeping, 0) if one.found.what == "input"])
-        assert len(list(site.inputs.iterdir())) == left
-    assert (site.inputs / "notes").exists()
+        cleaning, keeping = SiteCleaner(site, Store().get_run_ends), RetentionPolicy(older_than_s=days * DAY)
+        cleaning.remove(
+            [one for one in select_removals(cleaning.scan(keeping), keeping, 0) if one.candidate.kind == "input"]
+        )
+        assert len(list(site.input_cache_dir.iterdir())) == left
+    assert (site.input_cache_dir / "notes").exists()
 
 
 @pytest.mark.usefixtures("wrong_clock")
-def test_the_clock_of_its_host_makes_no_folder_older(site: Site) -> None:
+def test_the_clock_of_its_host_makes_no_folder_older(site: SiteLayout) -> None:
     environment(site, UNKNOWN)
-    site.inputs.mkdir()
-    (site.inputs / ("b" * 64)).touch()
-    site.removed.mkdir()
-    (site.removed / FAILED).touch()
-    cleaning, week = Cleaning(site, Store().ask), Retention(older_than_s=7 * DAY)
-    assert cleaning.remove(what_goes(cleaning.look(week), week, 0)).gone == []
-    assert names(site.removed) == {FAILED}
+    site.input_cache_dir.mkdir()
+    (site.input_cache_dir / ("b" * 64)).touch()
+    site.removed_runs_dir.mkdir()
+    (site.removed_runs_dir / FAILED).touch()
+    cleaning, week = SiteCleaner(site, Store().get_run_ends), RetentionPolicy(older_than_s=7 * DAY)
+    assert cleaning.remove(select_removals(cleaning.scan(week), week, 0)).removed == []
+    assert names(site.removed_runs_dir) == {FAILED}
 
 
 @pytest.mark.usefixtures("wrong_clock")
-def test_no_folder_seems_older_at_a_site_that_may_not_be_touched(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_folder_seems_older_at_a_site_that_may_not_be_touched(
+    site: SiteLayout, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(os, "utime", Mock(side_effect=PermissionError))  # root may touch everything
-    week = Retention(older_than_s=7 * DAY)
-    assert not what_goes(Cleaning(site, Store().ask).look(week), week, 0)
+    week = RetentionPolicy(older_than_s=7 * DAY)
+    assert not select_removals(SiteCleaner(site, Store().get_run_ends).scan(week), week, 0)

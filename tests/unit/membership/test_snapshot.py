@@ -6,29 +6,36 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.membership.base import Change, Member, Status
-from warrener.membership.snapshot import MemberNews, Membership, Notice, after
+from warrener.membership.base import Member, MembershipChange, MemberStatus
+from warrener.membership.snapshot import (
+    MembershipEvent,
+    MembershipEventType,
+    MembershipSnapshot,
+    apply_membership_change,
+)
 
 members = st.builds(
     Member,
     name=st.sampled_from(["a", "b", "c", "d"]),
-    status=st.sampled_from(Status),
+    status=st.sampled_from(MemberStatus),
     address=st.sampled_from(["10.0.0.1:7946", "10.0.0.2:7946"]),
     tags=st.dictionaries(st.sampled_from(["role", "free"]), st.sampled_from(["1", "2"])),
 )
-partials = st.lists(members, max_size=4).map(lambda listed: Change(listed, full=False))
-fulls = st.lists(members, max_size=4, unique_by=lambda member: member.name).map(lambda m: Change(m, full=True))
+partials = st.lists(members, max_size=4).map(lambda listed: MembershipChange(listed, is_snapshot=False))
+fulls = st.lists(members, max_size=4, unique_by=lambda member: member.name).map(
+    lambda m: MembershipChange(m, is_snapshot=True)
+)
 histories = st.lists(partials | fulls, max_size=6)
 
 
-def told(*changes: Change) -> Membership:
-    picture = Membership()
+def apply_changes(*changes: MembershipChange) -> MembershipSnapshot:
+    picture = MembershipSnapshot()
     for change in changes:
-        picture, _ = after(picture, change)
+        picture, _ = apply_membership_change(picture, change)
     return picture
 
 
-def member(status: Status, **tags: str) -> Member:
+def member(status: MemberStatus, **tags: str) -> Member:
     return Member("a", status, "10.0.0.1:7946", tags)
 
 
@@ -36,81 +43,83 @@ def member(status: Status, **tags: str) -> Member:
 def test_any_order_and_repetition_of_partial_changes_then_a_full_one_equals_the_full_one(changes, full, shuffled):
     repeated = [*changes, *changes]
     shuffled.shuffle(repeated)
-    assert told(*repeated, full) == told(full)
+    assert apply_changes(*repeated, full) == apply_changes(full)
 
 
 @given(history=histories, change=partials | fulls)
 def test_the_same_change_again_is_no_news(history, change):
-    picture = told(*history, change)
-    again, notices = after(picture, change)
+    picture = apply_changes(*history, change)
+    again, notices = apply_membership_change(picture, change)
     assert again == picture
     assert notices == ()
 
 
 @given(history=histories, change=partials | fulls)
 def test_the_notices_alone_lead_from_the_old_picture_to_the_new_one(history, change):
-    old = told(*history)
-    new, notices = after(old, change)
-    led, _ = after(old, Change([notice.member for notice in notices], full=False))
-    assert led.here == new.here
-    assert all(led.members[name] == kept for name, kept in new.members.items())
+    old = apply_changes(*history)
+    new, notices = apply_membership_change(old, change)
+    led, _ = apply_membership_change(old, MembershipChange([notice.member for notice in notices], is_snapshot=False))
+    assert led.alive_names == new.alive_names
+    assert all(led.members[name] == stored for name, stored in new.members.items())
 
 
 @given(history=histories, change=partials | fulls)
 def test_a_member_has_at_most_one_notice_for_a_change(history, change):
-    _, notices = after(told(*history), change)
+    _, notices = apply_membership_change(apply_changes(*history), change)
     names = [notice.member.name for notice in notices]
     assert len(names) == len(set(names))
 
 
 @given(history=histories, change=partials | fulls)
 def test_a_change_leaves_the_picture_before_it_as_it_was(history, change):
-    old = told(*history)
-    kept = dict(old.members)
-    after(old, change)
-    assert dict(old.members) == kept
+    old = apply_changes(*history)
+    stored = dict(old.members)
+    apply_membership_change(old, change)
+    assert dict(old.members) == stored
 
 
 @pytest.mark.parametrize(
-    ("before", "now", "news"),
+    ("before", "now", "updates"),
     [
-        (None, Status.ALIVE, MemberNews.JOINED),
-        (None, Status.LEAVING, MemberNews.JOINED),
-        (None, Status.FAILED, MemberNews.FAILED),
-        (None, Status.LEFT, MemberNews.LEFT),
-        (Status.ALIVE, Status.ALIVE, None),
-        (Status.ALIVE, Status.LEAVING, MemberNews.TAGS),
-        (Status.ALIVE, Status.FAILED, MemberNews.FAILED),
-        (Status.ALIVE, Status.LEFT, MemberNews.LEFT),
-        (Status.LEAVING, Status.LEFT, MemberNews.LEFT),
-        (Status.FAILED, Status.ALIVE, MemberNews.BACK),
-        (Status.FAILED, Status.LEFT, MemberNews.LEFT),
-        (Status.FAILED, Status.FAILED, None),
-        (Status.LEFT, Status.ALIVE, MemberNews.BACK),
-        (Status.LEFT, Status.LEFT, None),
-        (Status.LEFT, Status.FAILED, MemberNews.FAILED),
+        (None, MemberStatus.ALIVE, MembershipEventType.JOINED),
+        (None, MemberStatus.LEAVING, MembershipEventType.JOINED),
+        (None, MemberStatus.FAILED, MembershipEventType.FAILED),
+        (None, MemberStatus.LEFT, MembershipEventType.LEFT),
+        (MemberStatus.ALIVE, MemberStatus.ALIVE, None),
+        (MemberStatus.ALIVE, MemberStatus.LEAVING, MembershipEventType.UPDATED),
+        (MemberStatus.ALIVE, MemberStatus.FAILED, MembershipEventType.FAILED),
+        (MemberStatus.ALIVE, MemberStatus.LEFT, MembershipEventType.LEFT),
+        (MemberStatus.LEAVING, MemberStatus.LEFT, MembershipEventType.LEFT),
+        (MemberStatus.FAILED, MemberStatus.ALIVE, MembershipEventType.RECOVERED),
+        (MemberStatus.FAILED, MemberStatus.LEFT, MembershipEventType.LEFT),
+        (MemberStatus.FAILED, MemberStatus.FAILED, None),
+        (MemberStatus.LEFT, MemberStatus.ALIVE, MembershipEventType.RECOVERED),
+        (MemberStatus.LEFT, MemberStatus.LEFT, None),
+        (MemberStatus.LEFT, MemberStatus.FAILED, MembershipEventType.FAILED),
     ],
 )
-def test_news_of_a_status(before, now, news):
-    picture = told(Change([member(before)], full=True)) if before else Membership()
-    _, notices = after(picture, Change([member(now)], full=False))
-    assert notices == ((Notice(news, member(now)),) if news else ())
+def test_news_of_a_status(before, now, updates):
+    picture = apply_changes(MembershipChange([member(before)], is_snapshot=True)) if before else MembershipSnapshot()
+    _, notices = apply_membership_change(picture, MembershipChange([member(now)], is_snapshot=False))
+    assert notices == ((MembershipEvent(updates, member(now)),) if updates else ())
 
 
 def test_other_tags_are_news():
-    picture = told(Change([member(Status.ALIVE, free="1")], full=True))
-    now = member(Status.ALIVE, free="0")
-    assert after(picture, Change([now], full=False))[1] == (Notice(MemberNews.TAGS, now),)
+    picture = apply_changes(MembershipChange([member(MemberStatus.ALIVE, free="1")], is_snapshot=True))
+    now = member(MemberStatus.ALIVE, free="0")
+    assert apply_membership_change(picture, MembershipChange([now], is_snapshot=False))[1] == (
+        MembershipEvent(MembershipEventType.UPDATED, now),
+    )
 
 
-@pytest.mark.parametrize("status", list(Status))
+@pytest.mark.parametrize("status", list(MemberStatus))
 def test_a_member_missing_in_a_full_picture_is_forgotten(status):
-    picture = told(Change([member(status)], full=True))
-    new, notices = after(picture, Change([], full=True))
-    assert new == Membership()
-    assert notices == (Notice(MemberNews.FORGOTTEN, member(Status.LEFT)),)
+    picture = apply_changes(MembershipChange([member(status)], is_snapshot=True))
+    new, notices = apply_membership_change(picture, MembershipChange([], is_snapshot=True))
+    assert new == MembershipSnapshot()
+    assert notices == (MembershipEvent(MembershipEventType.FORGOTTEN, member(MemberStatus.LEFT)),)
 
 
 def test_one_that_is_leaving_is_still_here():
-    assert told(Change([member(Status.LEAVING)], full=True)).here == {"a"}
-    assert told(Change([member(Status.FAILED)], full=True)).here == set()
+    assert apply_changes(MembershipChange([member(MemberStatus.LEAVING)], is_snapshot=True)).alive_names == {"a"}
+    assert apply_changes(MembershipChange([member(MemberStatus.FAILED)], is_snapshot=True)).alive_names == set()

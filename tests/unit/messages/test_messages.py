@@ -10,23 +10,23 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.scheduler_harness import Hand, Rig, call, job
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core import task_queues
-from warrener.core.errors import InvalidMessage
-from warrener.core.field_types import EARLIEST, LATEST
-from warrener.core.kinds import Kind
-from warrener.messages.base import Body, decode, encode
-from warrener.messages.dispatches import Order, Orders
-from warrener.messages.registry import KINDS
-from warrener.messages.reports import Claims, LogChunk, Logs
-from warrener.messages.submissions import Submit
-from warrener_services.scheduler.dispatch.batches import write_orders
+from warrener.core.errors import InvalidMessageError
+from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
+from warrener.core.kinds import TaskKind
+from warrener.messages.base import MessageBody, decode, encode
+from warrener.messages.dispatches import Dispatch, DispatchBatch
+from warrener.messages.registry import MESSAGE_TYPES
+from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
+from warrener.messages.submissions import SubmitMessage
+from warrener_services.scheduler.dispatch.batches import serialize_dispatches
 from warrener_services.scheduler.tick.tick import Tick
 
 RUN_IDS = st.text("0123456789abcdefghjkmnpqrstvwxyz", min_size=16, max_size=16)
 NAMES = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,10}[a-z0-9])?", fullmatch=True)
 TEXTS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), max_size=20)
-MOMENTS = st.datetimes(EARLIEST.replace(tzinfo=None), LATEST.replace(tzinfo=None), timezones=st.just(UTC))
+MOMENTS = st.datetimes(MIN_DATETIME.replace(tzinfo=None), MAX_DATETIME.replace(tzinfo=None), timezones=st.just(UTC))
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**60), 2**60) | st.floats(allow_nan=False, allow_infinity=False) | TEXTS,
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3),
@@ -159,18 +159,18 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
 }  # fmt: skip
 
 
-def bodies(kind: str) -> st.SearchStrategy[Body]:
-    return st.fixed_dictionaries(FIELDS[kind]).map(KINDS[kind].model_validate)
+def bodies(kind: str) -> st.SearchStrategy[MessageBody]:
+    return st.fixed_dictionaries(FIELDS[kind]).map(MESSAGE_TYPES[kind].model_validate)
 
 
 def test_every_kind_is_tried() -> None:
-    assert FIELDS.keys() == KINDS.keys()
+    assert FIELDS.keys() == MESSAGE_TYPES.keys()
 
 
 @pytest.mark.parametrize("kind", sorted(FIELDS))
 def test_a_body_comes_back_as_it_was(kind: str) -> None:
     @given(bodies(kind), st.text("xyz", min_size=3, max_size=5))
-    def comes_back(body: Body, unknown: str) -> None:
+    def comes_back(body: MessageBody, unknown: str) -> None:
         raw = encode(body)
         assert decode(kind, raw, type(body)) == body
         assert json.loads(raw)["kind"] == kind
@@ -180,50 +180,52 @@ def test_a_body_comes_back_as_it_was(kind: str) -> None:
     comes_back()
 
 
-@given(st.sampled_from(sorted(KINDS)), st.binary(max_size=60) | JSON.map(lambda value: json.dumps(value).encode()))
+@given(
+    st.sampled_from(sorted(MESSAGE_TYPES)), st.binary(max_size=60) | JSON.map(lambda value: json.dumps(value).encode())
+)
 def test_arbitrary_bytes_are_refused_or_read(kind: str, raw: bytes) -> None:
     try:
-        body = decode(kind, raw, *KINDS.values())
-    except InvalidMessage as error:
+        body = decode(kind, raw, *MESSAGE_TYPES.values())
+    except InvalidMessageError as error:
         assert f"a malformed {kind} message: " in str(error)  # noqa: PT017 - it may be read as well
     else:
         assert kind == body.KIND
 
 
 def test_a_body_that_is_no_json_is_called_so() -> None:
-    with pytest.raises(InvalidMessage, match="the body: cannot be read as JSON: "):
-        decode("submit/1", b'{"owner": ada}', Submit)
+    with pytest.raises(InvalidMessageError, match="the body: cannot be read as JSON: "):
+        decode("submit/1", b'{"owner": ada}', SubmitMessage)
 
 
 @pytest.mark.parametrize("raw", [b"[" * 100_000, b'{"owner":' * 50_000, b'"\\ud800"', b'{"owner":"\\ud800"}', b"1e999"])
 def test_malice_is_refused(raw: bytes) -> None:
-    with pytest.raises(InvalidMessage):
-        decode("submit/1", raw, Submit)
+    with pytest.raises(InvalidMessageError):
+        decode("submit/1", raw, SubmitMessage)
 
 
-@pytest.mark.parametrize(("kind", "most"), [("alert/1", "262,144"), ("heartbeat/1", "524,288")])
-def test_a_message_is_not_read_if_it_is_larger_than_any_of_its_kind(kind: str, most: str) -> None:
-    raw = b"{}".ljust(int(most.replace(",", "")) + 1)
-    with pytest.raises(InvalidMessage, match=f"at most {most} are read"):
-        decode(kind, raw, KINDS[kind])
-    with pytest.raises(InvalidMessage, match="is missing"):
-        decode(kind, raw[:-1], KINDS[kind])
+@pytest.mark.parametrize(("kind", "maximum"), [("alert/1", "262,144"), ("heartbeat/1", "524,288")])
+def test_a_message_is_not_read_if_it_is_larger_than_any_of_its_kind(kind: str, maximum: str) -> None:
+    raw = b"{}".ljust(int(maximum.replace(",", "")) + 1)
+    with pytest.raises(InvalidMessageError, match=f"at most {maximum} are read"):
+        decode(kind, raw, MESSAGE_TYPES[kind])
+    with pytest.raises(InvalidMessageError, match="is missing"):
+        decode(kind, raw[:-1], MESSAGE_TYPES[kind])
 
 
 def test_a_newer_version_says_what_to_do() -> None:
-    with pytest.raises(InvalidMessage, match=r"^a submit/2 message: this program reads submit/1; upgrade it"):
-        decode("submit/2", b"{}", Submit, Claims)
+    with pytest.raises(InvalidMessageError, match=r"^a submit/2 message: this program reads submit/1; upgrade it"):
+        decode("submit/2", b"{}", SubmitMessage, ClaimBatch)
 
 
 @pytest.mark.parametrize(("kind", "named"), [("what/1", "what/1"), ("", r"\(none\)"), ("orders/1", "orders/1")])
 def test_a_kind_that_does_not_belong_here_says_what_does(kind: str, named: str) -> None:
-    with pytest.raises(InvalidMessage, match=rf"kind {named} does not belong here; expected claims/1, submit/1"):
-        decode(kind, b"{}", Submit, Claims)
+    with pytest.raises(InvalidMessageError, match=rf"kind {named} does not belong here; expected claims/1, submit/1"):
+        decode(kind, b"{}", SubmitMessage, ClaimBatch)
 
 
 def test_the_kind_of_the_body_counts() -> None:
-    with pytest.raises(InvalidMessage, match="kind"):
-        decode("logs/1", b'{"kind":"claims/1"}', Logs)
+    with pytest.raises(InvalidMessageError, match="kind"):
+        decode("logs/1", b'{"kind":"claims/1"}', LogBatch)
 
 
 @pytest.mark.parametrize("field", ["n", "attempt", "offset"])
@@ -231,37 +233,41 @@ def test_numbers_that_no_column_takes_are_refused(field: str) -> None:
     chunk = {"run": "0" * 16, "n": 0, "attempt": 1, "token": "0" * 32, "stream": "stdout", "offset": 0, "text": ""}
     LogChunk.model_validate(chunk)
     raw = json.dumps({"kind": "logs/1", "worker": "w", "boot": "b", "chunks": [{**chunk, field: 2**31}]}).encode()
-    with pytest.raises(InvalidMessage, match=rf"chunks\.0\.{field}: "):
-        decode("logs/1", raw, Logs)
+    with pytest.raises(InvalidMessageError, match=rf"chunks\.0\.{field}: "):
+        decode("logs/1", raw, LogBatch)
 
 
 @pytest.mark.parametrize("key", ["", "a\0b", "line\nbreak", "x" * 201])
 def test_a_key_is_short_and_on_one_line(key: str) -> None:
     raw = json.dumps({"kind": "submit/1", "owner": "me", "workflow": {}, "runs": [{"key": key}]}).encode()
-    with pytest.raises(InvalidMessage, match=r"runs\.0\.key: "):
-        decode("submit/1", raw, Submit)
+    with pytest.raises(InvalidMessageError, match=r"runs\.0\.key: "):
+        decode("submit/1", raw, SubmitMessage)
 
 
-def test_orders_written_by_hand_are_the_same(rig: Rig) -> None:
-    rig.submit({
+def test_orders_written_by_hand_are_the_same(harness: SchedulerHarness) -> None:
+    harness.submit({
         "plain": call(args={"quote": '"☃\\', "list": [1, None, 2.5]}),
         "full": job(timeout="90s", lease="2m", on_lost="hold", priority=9, weight=3, retry=2),
     })  # fmt: skip
-    rig.hire(Hand("call-a"), Hand("job-a", Kind.JOB))
-    rows = list(rig.engine.book.in_flight.values())
+    harness.add_workers(FakeWorker("call-a"), FakeWorker("job-a", TaskKind.JOB))
+    rows = list(harness.engine.state.in_flight.values())
 
-    def write(tx: Any) -> tuple[Orders, Orders]:
-        tick = Tick(rig.engine.book, rig.terms, tx, rig.now)
+    def write(tx: Any) -> tuple[DispatchBatch, DispatchBatch]:
+        tick = Tick(harness.engine.state, harness.config, tx, harness.now)
         read = [
-            decode("orders/1", write_orders(tick, rows, claim=claim, lane="job"), Orders) for claim in (True, False)
+            decode("orders/1", serialize_dispatches(tick, rows, claim=claim, task_queue="job"), DispatchBatch)
+            for claim in (True, False)
         ]
         return read[0], read[1]
 
     rows[0].project = "flora"
-    claimed, direct = rig.do(write)
-    tokens = [rig.terms.keys.claims.direct_token(row.attempt_ref, task_queues.app_of(row.lane) or "") for row in rows]
+    claimed, direct = harness.transact(write)
+    tokens = [
+        harness.config.keys.claims.direct_token(row.attempt_ref, task_queues.get_queue_app(row.lane) or "")
+        for row in rows
+    ]
     expected = [
-        Order(
+        Dispatch(
             run=row.run, n=row.n, attempt=1, task_name=row.name, workflow="w", task_kind=row.kind,
             body=json.loads(row.section), priority=row.priority, weight=row.weight,
             timeout_s=90.0 if row.name == "full" else None, lease_s=120.0 if row.name == "full" else 30.0,
@@ -269,13 +275,13 @@ def test_orders_written_by_hand_are_the_same(rig: Rig) -> None:
         )
         for row in rows
     ]  # fmt: skip
-    home = min(rig.engine.book.epochs)
+    home = min(harness.engine.state.epochs)
     envelope: dict[str, Any] = {
-        "to": "job", "expires_at": rig.now + rig.terms.order_timeout, "kid": rig.terms.keys.signer.kid,
-        "issued_at": rig.now, "home": home,
+        "to": "job", "expires_at": harness.now + harness.config.dispatch_timeout, "kid": harness.config.keys.signer.kid,
+        "issued_at": harness.now, "home": home,
     }  # fmt: skip
-    assert claimed == Orders(**envelope, orders=expected, claim=True)
+    assert claimed == DispatchBatch(**envelope, orders=expected, claim=True)
     proved = [one.model_copy(update={"token": token}) for one, token in zip(expected, tokens, strict=True)]
-    assert direct == Orders(**envelope, orders=proved, claim=False)
-    assert decode("orders/1", encode(direct), Orders) == direct
+    assert direct == DispatchBatch(**envelope, orders=proved, claim=False)
+    assert decode("orders/1", encode(direct), DispatchBatch) == direct
     assert isinstance(claimed.issued_at, datetime)

@@ -8,7 +8,7 @@ import weakref
 
 import pytest
 
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 from warrener.runtime import service
 
 
@@ -20,12 +20,12 @@ class Node:
 
 
 async def test_old_cycles_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "_TIDY_EVERY_S", 0.01)
+    monkeypatch.setattr(service, "_GC_INTERVAL_S", 0.01)
     before = gc.get_threshold()
-    tidying = asyncio.create_task(service.tidy())
+    tidying = asyncio.create_task(service.collect_garbage_periodically())
     try:
         async with asyncio.timeout(60):
-            await until(gc.get_freeze_count)
+            await wait_until(gc.get_freeze_count)
             gc.set_threshold(0)  # Python itself looks for none
             node = Node()
             gone = asyncio.Event()

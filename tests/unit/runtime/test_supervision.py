@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from warrener.runtime.supervision import lasting
+from warrener.runtime.supervision import run_with_restarts
 
 
 async def test_a_part_that_fails_while_it_is_cancelled_ends_all_the_same() -> None:
@@ -26,7 +26,7 @@ async def test_a_part_that_fails_while_it_is_cancelled_ends_all_the_same() -> No
             tasks.create_task(fails_at_its_end())
             await asyncio.Event().wait()
 
-    part = asyncio.create_task(lasting("a part", work))
+    part = asyncio.create_task(run_with_restarts("a part", work))
     await begun.wait()
     part.cancel()
     done, _ = await asyncio.wait([part], timeout=5)

@@ -4,55 +4,57 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.support.scheduler_harness import Hand, Rig, job
-from warrener.core.task_states import State
-from warrener.db.base import Incarnation
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
+from warrener.core.task_states import TaskState
+from warrener.db.base import RestorePoint
 
 
-def bring_back(rig: Rig, number: int) -> None:
+def bring_back(harness: SchedulerHarness, number: int) -> None:
     """Let a scheduler begin with what the store has, as if a backup had brought it back."""
-    restored = Incarnation(number, max(rig.all_runs()), rig.now)
-    rig.terms = replace(rig.terms, keys=rig.terms.keys.of([number]), restored=restored)
-    rig.crash()
-    rig.hire(*rig.hands.values())
+    restored = RestorePoint(number, max(harness.list_runs()), harness.now)
+    harness.config = replace(harness.config, keys=harness.config.keys.for_incarnations([number]), restored=restored)
+    harness.crash()
+    harness.add_workers(*harness.workers.values())
 
 
-def test_what_ran_before_is_stopped_and_its_report_is_evidence(rig: Rig, worker: Hand) -> None:
-    run = rig.submit({"a": job()})
-    past = rig.grant(worker, rig.take_order())
-    bring_back(rig, 7)
-    rig.deliver(worker.beat(past))
+def test_what_ran_before_is_stopped_and_its_report_is_evidence(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    run = harness.submit({"a": job()})
+    past = harness.grant(worker, harness.last_dispatch())
+    bring_back(harness, 7)
+    harness.deliver(worker.heartbeat(past))
     assert [stop.reason for stop in worker.stops] == ["not yours"]
-    rig.deliver(worker.report(past))
+    harness.deliver(worker.report(past))
     assert [receipt.applied for receipt in worker.receipts] == [False]
-    assert rig.strays(run) == ["its token does not prove this attempt"]
-    assert rig.task(run).state is State.RUNNING
-    rig.wait(seconds=36)
-    rig.hire(worker)
-    grant = rig.grant(worker, rig.take_order())
+    assert harness.list_stale_reasons(run) == ["its token does not prove this attempt"]
+    assert harness.get_task(run).state is TaskState.RUNNING
+    harness.advance(seconds=36)
+    harness.add_workers(worker)
+    grant = harness.grant(worker, harness.last_dispatch())
     assert grant.attempt > 700
-    rig.deliver(worker.report(past), worker.report(grant))
-    assert rig.task(run).state is State.SUCCEEDED
-    assert rig.strays(run)[1:] == ["its attempt is over"]
+    harness.deliver(worker.report(past), worker.report(grant))
+    assert harness.get_task(run).state is TaskState.SUCCEEDED
+    assert harness.list_stale_reasons(run)[1:] == ["its attempt is over"]
 
 
-def test_a_report_on_a_run_that_the_backup_did_not_have_is_kept_if_its_token_fits(rig: Rig, worker: Hand) -> None:
-    run = rig.submit({"a": job()})
-    past = rig.grant(worker, rig.take_order())
-    bring_back(rig, 7)
+def test_a_report_on_a_run_that_the_backup_did_not_have_is_kept_if_its_token_fits(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
+    run = harness.submit({"a": job()})
+    past = harness.grant(worker, harness.last_dispatch())
+    bring_back(harness, 7)
     unknown = past.model_copy(update={"run": run[:-1] + ("0" if run[-1] != "0" else "1")})
-    token = rig.terms.keys.past[0].token(unknown.ref, worker.name, worker.boot)
-    rig.deliver(worker.report(unknown.model_copy(update={"token": token})), worker.report(unknown))
+    token = harness.config.keys.previous_claim_keys[0].token(unknown.ref, worker.name, worker.instance_id)
+    harness.deliver(worker.report(unknown.model_copy(update={"token": token})), worker.report(unknown))
     assert [receipt.applied for receipt in worker.receipts] == [False]
-    assert rig.strays(unknown.run) == ["its attempt is over"]
+    assert harness.list_stale_reasons(unknown.run) == ["its attempt is over"]
 
 
-def test_new_runs_begin_with_their_first_attempt(rig: Rig, worker: Hand) -> None:
-    rig.submit({"a": job()})
-    rig.wait(seconds=1)
-    bring_back(rig, 7)
-    rig.submit({"b": job()})
-    assert rig.take_order("b").attempt == 1
-    grant = rig.grant(worker, rig.take_order("b"))
-    rig.deliver(worker.beat(grant), worker.report(grant))
+def test_new_runs_begin_with_their_first_attempt(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    harness.submit({"a": job()})
+    harness.advance(seconds=1)
+    bring_back(harness, 7)
+    harness.submit({"b": job()})
+    assert harness.last_dispatch("b").attempt == 1
+    grant = harness.grant(worker, harness.last_dispatch("b"))
+    harness.deliver(worker.heartbeat(grant), worker.report(grant))
     assert [receipt.applied for receipt in worker.receipts] == [True]

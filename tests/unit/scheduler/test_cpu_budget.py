@@ -16,20 +16,20 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from tests.support.events_harness import Mill
-from tests.support.scheduler_harness import accept, at_once, call
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import call, insert_run, run_sync
 from warrener.core.cpu_limit import CpuLimit
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
-from warrener.core.run_states import FINAL, RunState
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener.messages.control import Wake
-from warrener.messages.submissions import RunRequest, Submit
-from warrener.workflow.planning.definition import Definition
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener.messages.control import WakeupMessage
+from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import FILTERS, Budget, Effort, TemplateProblem
-from warrener_services.gateway.middleware.auth import HOLDER
+from warrener.workflow.templates.filters import FILTERS, EvaluationBudget, RenderBudget, TemplateError
+from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 from warrener_services.gateway.submissions import admission
 from warrener_services.scheduler.handlers import events, polling
 from warrener_services.scheduler.schedules import polling as schedules
@@ -40,7 +40,7 @@ SLOW_SWITCH = {"switch": {"on": "'x' | upper", "cases": {"X": "a"}}}
 MANY = [*range(150)]
 
 
-class Harness(Mill):
+class Harness(EventsHarness):
     """A scheduler and a dispatcher whose CPU clock only moves when a template calls `upper`."""
 
     def __init__(self) -> None:
@@ -53,28 +53,28 @@ class Harness(Mill):
         self.now += timedelta(seconds=self.cost_s)
         return value.upper()
 
-    def grow(self, run: RunId) -> None:
+    def expand_run(self, run: RunId) -> None:
         """Plan a run at no cost, because a separate process does that."""
         cost_s, self.cost_s = self.cost_s, 0
-        super().grow(run)
+        super().expand_run(run)
         self.cost_s = cost_s
 
     def round(self) -> None:
         """Run one tick, in which every dispatched call succeeds, and one step of the dispatcher."""
         self.now += timedelta(seconds=0.02)
-        orders = [order for order in self.flying() if order.ref not in self.answered]
-        self.answered.update(order.ref for order in orders)
-        granted, self.hand.grants = self.hand.grants, []
-        reports: list[Any] = [self.hand.report(one) for one in (*granted, *orders) if one.token]
-        reports += [self.hand.claim(order) for order in orders if not order.token]
-        self.deliver(self.hand.beat(), Wake(shards=[*self.epochs], dispatch=True), *reports)
-        at_once(self.dispatcher.step())
+        dispatches = [dispatch for dispatch in self.list_in_flight() if dispatch.ref not in self.answered]
+        self.answered.update(dispatch.ref for dispatch in dispatches)
+        granted, self.worker.grants = self.worker.grants, []
+        reports: list[Any] = [self.worker.report(one) for one in (*granted, *dispatches) if one.token]
+        reports += [self.worker.claim(dispatch) for dispatch in dispatches if not dispatch.token]
+        self.deliver(self.worker.heartbeat(), WakeupMessage(shards=[*self.epochs], dispatch=True), *reports)
+        run_sync(self.event_processor.step())
 
     def cpu_until_end(self, run: RunId) -> float:
         """Return the CPU seconds that pass until a run has ended."""
         started_s = self.cpu_s
         for _ in range(400):
-            if self.run(run).state in FINAL:
+            if self.get_run(run).state in FINAL_RUN_STATES:
                 return self.cpu_s - started_s
             self.round()
         raise AssertionError("the run does not end")
@@ -84,16 +84,16 @@ class Harness(Mill):
 def harness(monkeypatch: pytest.MonkeyPatch) -> Harness:
     found = Harness()
     monkeypatch.setitem(FILTERS, "upper", replace(FILTERS["upper"], compute=found.upper))
-    monkeypatch.setattr(polling, "_LIMIT", 20)  # so that a short backlog fills a page of the query
+    monkeypatch.setattr(polling, "_PAGE_SIZE", 20)  # so that a short backlog fills a page of the query
     return found
 
 
 def _tasks(task: dict[str, Any], **top: Any) -> Callable[[Harness], object]:
-    return lambda harness: accept(harness, {f"t{n}": task for n in MANY}, **top)
+    return lambda harness: insert_run(harness, {f"t{n}": task for n in MANY}, **top)
 
 
 def _map(task: dict[str, Any], **top: Any) -> Callable[[Harness], object]:
-    return lambda harness: accept(harness, {"m": {**task, "for_each": MANY}}, **top)
+    return lambda harness: insert_run(harness, {"m": {**task, "for_each": MANY}}, **top)
 
 
 def _backfill(harness: Harness) -> None:
@@ -104,7 +104,7 @@ def _backfill(harness: Harness) -> None:
 
 def _accepted_runs(harness: Harness) -> None:
     for n in range(60):
-        accept(harness, {"a": call(args={"x": "{{ run.id | upper }}"})}, f"k{n}")
+        insert_run(harness, {"a": call(args={"x": "{{ run.id | upper }}"})}, f"k{n}")
 
 
 def _events(harness: Harness) -> None:
@@ -121,7 +121,7 @@ EXPENSIVE: dict[str, Callable[[Harness], object]] = {
     "cache keys of map items": _map(call(cache={"key": "{{ 'x' | upper }}{{ item }}"})),
     "arguments of map items": _map(call(args={"x": SLOW})),
     "switches that are all due": _tasks(SLOW_SWITCH),
-    "exponential sub-workflows": lambda harness: accept(harness, {"a": {"workflow": "w0"}}, workflows=_DOUBLING),
+    "exponential sub-workflows": lambda harness: insert_run(harness, {"a": {"workflow": "w0"}}, workflows=_DOUBLING),
     "a backfill": _backfill,
     "a backlog of accepted runs": _accepted_runs,
 }
@@ -139,9 +139,9 @@ def test_an_expensive_workflow_delays_another_run_by_less_than_a_second(
         harness.round()
         assert harness.cpu_s - before_s < 1
     assert harness.cpu_s > 0
-    run = accept(harness, {"s": SWITCH}, "quick", owner=owner, workflow="quick")
+    run = insert_run(harness, {"s": SWITCH}, "quick", owner=owner, workflow="quick")
     assert harness.cpu_until_end(run) < (1 if owner == "other" else 2)
-    assert harness.run(run).state == RunState.SUCCEEDED
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 @pytest.mark.parametrize(
@@ -155,46 +155,46 @@ def test_an_expensive_workflow_delays_another_run_by_less_than_a_second(
     ids=["dispatch", "produces", "repeat", "cache"],
 )
 def test_postponed_work_is_done_in_later_ticks(harness: Harness, task: dict[str, Any]) -> None:
-    run = accept(harness, {f"t{n}": task for n in range(12)})
+    run = insert_run(harness, {f"t{n}": task for n in range(12)})
     harness.cost_s = 0.1
     for _ in range(400):
         before_s = harness.cpu_s
         harness.round()
         assert harness.cpu_s - before_s < 1
-        if harness.run(run).state in FINAL:
+        if harness.get_run(run).state in FINAL_RUN_STATES:
             break
-    assert harness.run(run).state == RunState.SUCCEEDED
-    assert {harness.task(run, n).attempt for n in range(12)} <= {0, 1}
-    harness.check()
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    assert {harness.get_task(run, n).attempt for n in range(12)} <= {0, 1}
+    harness.check_invariants()
 
 
 def test_a_step_that_is_too_expensive_fails_its_task_and_pauses_its_owner(harness: Harness) -> None:
     expensive = {"switch": {"on": " ~ ".join(["('x' | upper)"] * 500), "default": "a", "cases": {"X": "a"}}}
-    run = accept(harness, {"a": expensive, "b": expensive})
+    run = insert_run(harness, {"a": expensive, "b": expensive})
     harness.round()
     harness.cost_s = 0.01
     harness.round()
-    assert "CPU time limit" in (harness.task(run, 0).message or harness.task(run, 1).message or "")
+    assert "CPU time limit" in (harness.get_task(run, 0).message or harness.get_task(run, 1).message or "")
     assert 1 < harness.cpu_s < 1.2
-    assert len(harness.alerted("cpu-limit")) == 1
-    assert harness.cpu_until_end(accept(harness, {"s": SWITCH}, "quick", owner="other")) == 0
+    assert len(harness.list_alerts("cpu-limit")) == 1
+    assert harness.cpu_until_end(insert_run(harness, {"s": SWITCH}, "quick", owner="other")) == 0
     harness.cpu_until_end(run)
-    assert harness.run(run).failed == 2
+    assert harness.get_run(run).failed == 2
 
 
 @pytest.mark.parametrize("expression", ["[params.l, params.l]", "params.l == params.l"])
 def test_walking_through_one_large_value_is_interrupted(expression: str) -> None:
     readings = count()
-    with CpuLimit(lambda: next(readings) / 2), pytest.raises(TemplateProblem, match="CPU time limit"):
-        compile_expression(expression).render({"params": {"l": [1] * 100_000}}, Budget(Effort()))
+    with CpuLimit(lambda: next(readings) / 2), pytest.raises(TemplateError, match="CPU time limit"):
+        compile_expression(expression).render({"params": {"l": [1] * 100_000}}, RenderBudget(EvaluationBudget()))
 
 
 def test_a_run_that_is_expensive_to_plan_is_planned_outside_of_the_tick(harness: Harness) -> None:
-    run = accept(harness, {f"t{n}": call(args={"x": "{{ run.id | upper }}"}) for n in MANY})
+    run = insert_run(harness, {f"t{n}": call(args={"x": "{{ run.id | upper }}"}) for n in MANY})
     harness.cost_s = 0.01
-    assert harness.deliver(Wake(shards=[*harness.epochs])).large == [run]
+    assert harness.deliver(WakeupMessage(shards=[*harness.epochs])).large_runs == [run]
     harness.cpu_until_end(run)
-    assert harness.run(run).state == RunState.SUCCEEDED
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_a_submission_of_many_expensive_runs_takes_several_ticks(harness: Harness) -> None:
@@ -208,17 +208,19 @@ def test_a_submission_of_many_expensive_runs_takes_several_ticks(harness: Harnes
 
     harness.engine.tick = measured  # type: ignore[method-assign]
     keys = [f"k{n}" for n in range(50)]
-    results = harness.reply(Submit(owner="me", workflow=workflow, runs=[RunRequest(key=key) for key in keys])).results
+    results = harness.submit_and_get_reply(
+        SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key=key) for key in keys])
+    ).results
     assert [(result.key, result.new) for result in results] == [(key, True) for key in keys]
-    assert len(harness.all_runs()) == len(keys)
+    assert len(harness.list_runs()) == len(keys)
     assert max(ticks_s) < 0.3
 
 
 def test_added_tasks_are_read_within_the_cpu_limit(harness: Harness) -> None:
-    run = harness.begin({"a": call(adds=True)})
+    run = harness.start_run({"a": call(adds=True)})
     harness.cost_s = 0.05
-    harness.end(run, output={"tasks": {f"t{n}": call(args={"x": f"{SLOW}{n}"}) for n in MANY}})
-    assert "CPU time limit" in (harness.task(run).message or "")
+    harness.finish_attempts(run, output={"tasks": {f"t{n}": call(args={"x": f"{SLOW}{n}"}) for n in MANY}})
+    assert "CPU time limit" in (harness.get_task(run).message or "")
     assert harness.cpu_s < 1.5
 
 
@@ -227,30 +229,30 @@ def test_expensive_event_filters_are_evaluated_in_short_turns(harness: Harness) 
     harness.cost_s = 0.05
     for _ in range(40):
         before_s = harness.cpu_s
-        at_once(harness.dispatcher.step())
+        run_sync(harness.event_processor.step())
         assert harness.cpu_s - before_s < 0.3
     assert harness.cpu_s >= 40 * 0.05
-    assert "consumers" not in harness.do(lambda tx: tx.dispatch.agenda())
+    assert "consumers" not in harness.transact(lambda tx: tx.events.get_next_due_times())
 
 
 def test_expensive_waits_do_not_delay_those_of_other_runs(harness: Harness) -> None:
     slow = call(awaits=[{"event": "e", "match": "'x' | upper == 'y'"}])
-    harness.begin({f"t{n}": slow for n in range(40)})
+    harness.start_run({f"t{n}": slow for n in range(40)})
     harness.client.signal("e", {})
     harness.cost_s = 0.1
     harness.round()
-    run = accept(harness, {"a": call(cache={"key": "k"})}, "quick", owner="other")
+    run = insert_run(harness, {"a": call(cache={"key": "k"})}, "quick", owner="other")
     assert 0 < harness.cpu_until_end(run) < 1.5
 
 
 def _cached_run_of_another_owner(harness: Harness) -> RunId:
-    return accept(harness, {"a": call(cache={"key": "k"})}, "quick", owner="other", workflow="quick")
+    return insert_run(harness, {"a": call(cache={"key": "k"})}, "quick", owner="other", workflow="quick")
 
 
 def test_the_waits_of_many_runs_of_one_owner_do_not_delay_another_owner(harness: Harness) -> None:
     slow = call(awaits=[{"event": "e", "match": "'x' | upper == 'y'"}])
     for n in range(30):
-        accept(harness, {"a": slow}, f"k{n}")
+        insert_run(harness, {"a": slow}, f"k{n}")
     harness.settle()
     harness.client.signal("e", {})
     harness.cost_s = 0.1
@@ -261,22 +263,26 @@ def test_the_waits_of_many_runs_of_one_owner_do_not_delay_another_owner(harness:
 def test_a_backlog_of_ended_waits_does_not_delay_another_owner(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(events, "_AT_ONCE", 10)
-    harness.begin({f"t{n}": call(args={"x": SLOW + "{{ awaited[0] }}"}, awaits=[{"event": "e"}]) for n in range(60)})
+    monkeypatch.setattr(events, "_WAKEUP_BATCH_SIZE", 10)
+    harness.start_run(
+        {f"t{n}": call(args={"x": SLOW + "{{ awaited[0] }}"}, awaits=[{"event": "e"}]) for n in range(60)}
+    )
     harness.client.signal("e", {})
     harness.cost_s = 0.1
     harness.round()
-    run = accept(harness, {"s": {**SWITCH, "awaits": [{"event": "e"}]}}, "quick", owner="other", workflow="quick")
+    run = insert_run(harness, {"s": {**SWITCH, "awaits": [{"event": "e"}]}}, "quick", owner="other", workflow="quick")
     assert harness.cpu_until_end(run) < 2
 
 
 def test_a_backlog_of_commands_does_not_delay_the_cancel_of_another_owner(harness: Harness) -> None:
     waiting = call(awaits=[{"event": "e"}])
     tasks = {"a": waiting, "b": call(needs=["a"], args={"x": "{{ run.id | upper }}"})}
-    runs = [accept(harness, tasks, f"k{n}") for n in range(40)]
-    run = harness.begin({"a": waiting}, "quick", owner="other")
-    changes = [Wish(one, "change", harness.now, detail='{"priority":7}') for one in runs]
-    harness.do(lambda tx: tx.write(Changes(wanted=[*changes, Wish(run, "cancel", harness.now)])))
+    runs = [insert_run(harness, tasks, f"k{n}") for n in range(40)]
+    run = harness.start_run({"a": waiting}, "quick", owner="other")
+    changes = [NewRunCommand(one, "change", harness.now, detail='{"priority":7}') for one in runs]
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[*changes, NewRunCommand(run, "cancel", harness.now)]))
+    )
     harness.cost_s = 0.1
     assert harness.cpu_until_end(run) < 1
 
@@ -284,7 +290,7 @@ def test_a_backlog_of_commands_does_not_delay_the_cancel_of_another_owner(harnes
 def test_many_schedules_of_one_owner_do_not_delay_another_owner(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(schedules, "_AT_ONCE", 5)
+    monkeypatch.setattr(schedules, "_SCHEDULE_BATCH_SIZE", 5)
     slow = {"params": {"p": {"type": "string"}}, "schedule": {"cron": "* * * * *", "params": {"p": SLOW}}}
     for n in range(20):
         harness.client.deploy({"workflow": f"w{n}", "tasks": {"s": SWITCH}, **slow})
@@ -293,24 +299,24 @@ def test_many_schedules_of_one_owner_do_not_delay_another_owner(
     harness.cost_s, harness.now = 0.1, harness.now + timedelta(seconds=61)
     for _ in range(5):
         harness.round()
-    assert len(harness.runs_of("zz")) == 1
+    assert len(harness.list_runs_of("zz")) == 1
     assert 0 < harness.cpu_s < 1
 
 
 def test_many_sources_of_one_owner_do_not_delay_another_owner(harness: Harness) -> None:
     slow = {"filter": "'x' | upper == 'y'", "map": {"signal": "e"}}
     harness.client.apply_sources({"sources": {f"s{n}": slow for n in range(15)}})
-    harness.put_up("zz", {"s": SWITCH})
+    harness.deploy_workflow("zz", {"s": SWITCH})
     harness.client.apply_sources({"sources": {"zz": {"map": {"run": "zz", "params": {}}}}})
-    harness.do(lambda tx: tx.dispatch.consumers.put(tx.dispatch.consumers.find(20)[-1]._replace(owner="other")))
+    harness.transact(lambda tx: tx.events.consumers.put(tx.events.consumers.find(20)[-1]._replace(owner="other")))
     harness.settle()
     for name in [*(f"s{n}" for n in range(15)), "zz"]:
         harness.now += timedelta(milliseconds=1)
         harness.client.ingest(name, ["{}"])
     harness.cost_s = 0.2
     for _ in range(3):
-        at_once(harness.dispatcher.step())
-    assert len(harness.runs_of("zz")) == 1
+        run_sync(harness.event_processor.step())
+    assert len(harness.list_runs_of("zz")) == 1
     harness.settle()
     assert harness.cpu_s == pytest.approx(15 * 0.2)
 
@@ -320,7 +326,7 @@ def test_long_dispatcher_turns_delay_another_owner_only_once(harness: Harness, w
     if work == "events":
         _events(harness)
     else:
-        harness.begin({f"t{n}": call(awaits=[{"event": "e", "match": "'x' | upper == 'y'"}]) for n in range(20)})
+        harness.start_run({f"t{n}": call(awaits=[{"event": "e", "match": "'x' | upper == 'y'"}]) for n in range(20)})
         harness.client.signal("e", {})
     harness.cost_s = 0.9
     harness.round()
@@ -335,16 +341,16 @@ def test_long_dispatcher_turns_delay_another_owner_only_once(harness: Harness, w
 def test_inner_runs_that_end_together_neither_stall_a_tick_nor_fail(harness: Harness, names: int) -> None:
     repeat = {"until": "'x' | upper == 'X' or output.run == ''", "max": 2}
     tasks = {f"t{n}": {"workflow": f"i{n % names}", "repeat": repeat, "timeout": "1h"} for n in range(12)}
-    run = harness.begin(tasks, top={"workflows": {f"i{n}": {"tasks": {"a": call()}} for n in range(names)}})
+    run = harness.start_run(tasks, top={"workflows": {f"i{n}": {"tasks": {"a": call()}} for n in range(names)}})
     harness.cost_s = 0.2
     for _ in range(400):
         before_s = harness.cpu_s
         harness.round()
         assert harness.cpu_s - before_s < 1
-        if harness.run(run).state in FINAL:
+        if harness.get_run(run).state in FINAL_RUN_STATES:
             break
-    assert harness.run(run).state == RunState.SUCCEEDED
-    harness.check()
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize(("templates", "needs_a_process"), [(20, False), (150, True)])
@@ -358,12 +364,12 @@ def test_the_gateway_moves_an_expensive_check_off_its_event_loop(
         return function(*arguments)
 
     monkeypatch.setattr(asyncio, "to_thread", to_thread)
-    monkeypatch.setattr(admission, "_check_apart", apart)
+    monkeypatch.setattr(admission, "_validate_in_subprocess", apart)
     workflow = {"workflow": "w", "tasks": {"a": call(args={"x": "{{ run.id | upper }}"})}}
     harness.cost_s = 0.01
     asyncio.run(
-        admission.checked(
-            harness.gateway, HOLDER, json.dumps({"workflow": workflow, "runs": [{}] * templates}).encode()
+        admission.validate_submission(
+            harness.gateway, TOKEN_HOLDER, json.dumps({"workflow": workflow, "runs": [{}] * templates}).encode()
         )
     )
     assert on_the_loop_s[0] < 0.1
@@ -375,8 +381,8 @@ def test_the_constant_templates_of_a_definition_share_one_budget(is_split: bool)
     # Each evaluation reads 4 million characters, of a budget of 33 million.
     text = "{{ ('" + "x" * 1_000 + "' | replace('x', '" + "y" * 200 + "'))" + " | string" * 19 + " | length }}"
     tasks = {f"t{n}": call(args={"x": text}) for n in range(5)}
-    Definition.parse({"workflow": "w", "tasks": tasks})
+    WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
     more = {f"u{n}": call(args={"x": text}) for n in range(5)}
     rest = {"tasks": {**tasks, "s": {"workflow": "s"}}, "workflows": {"s": {"tasks": more}}}
-    with pytest.raises(InvalidWorkflow, match="may look through"):
-        Definition.parse({"workflow": "w", **(rest if is_split else {"tasks": tasks | more})})
+    with pytest.raises(InvalidWorkflowError, match="may look through"):
+        WorkflowDefinition.parse({"workflow": "w", **(rest if is_split else {"tasks": tasks | more})})

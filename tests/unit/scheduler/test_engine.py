@@ -4,63 +4,65 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, call, job
-from warrener.core.errors import Fenced
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
+from warrener.core.errors import FencedError
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.messages.submissions import RunRequest
+from warrener.core.task_states import TaskState
+from warrener.messages.submissions import RunSubmission
 
 
-def test_a_fenced_engine_writes_nothing(rig: Rig, caller: Hand) -> None:
-    run = rig.submit({"a": call()})
-    rig.do(lambda tx: tx.shards.take(tx.shards.all(), "other"))
-    with pytest.raises(Fenced):
-        rig.deliver(caller.report(rig.take_order()))
-    assert rig.task(run).state is State.ORDERED
-    rig.crash()
-    rig.deliver(caller.report(rig.take_order()))
-    assert rig.task(run).state is State.SUCCEEDED
+def test_a_fenced_engine_writes_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = harness.submit({"a": call()})
+    harness.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "other"))
+    with pytest.raises(FencedError):
+        harness.deliver(call_worker.report(harness.last_dispatch()))
+    assert harness.get_task(run).state is TaskState.DISPATCHED
+    harness.crash()
+    harness.deliver(call_worker.report(harness.last_dispatch()))
+    assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_what_was_not_sent_is_sent_again_after_a_crash(rig: Rig, caller: Hand) -> None:
-    rig.submit({"a": call()})
-    before = len(rig.orders)
-    rig.crash()
-    assert len(rig.orders) == before + 1
-    rig.deliver()
-    assert rig.do(lambda tx: tx.mail.unsent(range(4), 10)) == []
+def test_what_was_not_sent_is_sent_again_after_a_crash(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    harness.submit({"a": call()})
+    before = len(harness.dispatches)
+    harness.crash()
+    assert len(harness.dispatches) == before + 1
+    harness.deliver()
+    assert harness.transact(lambda tx: tx.messages.list_unsent(range(4), 10)) == []
 
 
-def test_what_was_confirmed_is_not(rig: Rig, caller: Hand) -> None:
-    rig.submit({"a": call()})
-    rig.deliver()
-    before = len(rig.orders)
-    rig.crash()
-    assert len(rig.orders) == before
+def test_what_was_confirmed_is_not(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    harness.submit({"a": call()})
+    harness.deliver()
+    before = len(harness.dispatches)
+    harness.crash()
+    assert len(harness.dispatches) == before
 
 
-def test_nothing_stays_in_memory_of_what_is_over(rig: Rig, worker: Hand, caller: Hand) -> None:
+def test_nothing_stays_in_memory_of_what_is_over(
+    harness: SchedulerHarness, worker: FakeWorker, call_worker: FakeWorker
+) -> None:
     for _ in range(5):
-        run = rig.submit({"a": job(), "b": call(needs=["a"])})
-        grant = rig.grant(worker, rig.take_order("a"))
-        rig.deliver(worker.beat(grant))
-        rig.deliver(worker.report(grant))
-        rig.deliver(caller.report(rig.take_order("b")))
-        assert rig.run(run).state == RunState.SUCCEEDED
-    book = rig.engine.book
-    assert not book.in_flight
-    assert not book.ready
-    assert not book.leases
-    assert not book.sites
-    assert not any(book.used.values())
-    assert not any(len(line.window) for line in book.lines)
+        run = harness.submit({"a": job(), "b": call(needs=["a"])})
+        grant = harness.grant(worker, harness.last_dispatch("a"))
+        harness.deliver(worker.heartbeat(grant))
+        harness.deliver(worker.report(grant))
+        harness.deliver(call_worker.report(harness.last_dispatch("b")))
+        assert harness.get_run(run).state == RunState.SUCCEEDED
+    state = harness.engine.state
+    assert not state.in_flight
+    assert not state.ready
+    assert not state.leases
+    assert not state.sites
+    assert not any(state.used_slots.values())
+    assert not any(len(line.window) for line in state.ready_queues)
 
 
-def test_many_ready_tasks_stay_in_the_store(rig: Rig) -> None:
+def test_many_ready_tasks_stay_in_the_store(harness: SchedulerHarness) -> None:
     for number in range(30):
-        rig.submit({f"t{n}": call() for n in range(200)}, RunRequest(key=str(number)))
-    assert len(rig.engine.book.ready) <= 4_000
-    rig.hire(Hand("call-a", slots=100_000))
+        harness.submit({f"t{n}": call() for n in range(200)}, RunSubmission(key=str(number)))
+    assert len(harness.engine.state.ready) <= 4_000
+    harness.add_workers(FakeWorker("call-a", slots=100_000))
     for _ in range(10):
-        rig.deliver()
-    assert len(rig.orders) == 6_000
+        harness.deliver()
+    assert len(harness.dispatches) == 6_000

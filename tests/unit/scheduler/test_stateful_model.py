@@ -11,21 +11,20 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from tests.support.sampling import case_count
-from tests.support.scheduler_harness import Hand, Rig, call, job
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.broker.base import Delivery
-from warrener.core.errors import Cause
+from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, RunId, TaskRef
-from warrener.core.kinds import Kind
-from warrener.core.run_states import FINAL as FINAL_RUNS
-from warrener.core.run_states import RunState
-from warrener.core.task_states import FINAL, State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener.messages.base import AttemptPart, Body
-from warrener.messages.control import Members, MemberSeen
-from warrener.messages.dispatches import Grant
-from warrener.messages.reports import Outcome
-from warrener.messages.submissions import CancelRuns, RunRequest
+from warrener.core.kinds import TaskKind
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener.messages.base import AttemptModel, MessageBody
+from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.dispatches import ClaimGrant
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.submissions import CancelRunsMessage, RunSubmission
 
 WORKFLOWS: list[dict[str, Any]] = [
     {"a": call(retry={"count": 1, "delay": "5s"})},
@@ -36,8 +35,14 @@ WORKFLOWS: list[dict[str, Any]] = [
     {"a": job(lease="2m", retry=2, deadline="1m")},
 ]
 PICK = st.integers(0, 1_000_000)
-OUTCOMES = st.sampled_from([*[Outcome.SUCCEEDED] * 3, Outcome.FAILED, Outcome.FAILED, Outcome.CANCELLED])
-CAUSES = {Outcome.SUCCEEDED: None, Outcome.FAILED: Cause.EXIT, Outcome.CANCELLED: Cause.CANCELLED}
+OUTCOMES = st.sampled_from(
+    [*[AttemptOutcome.SUCCEEDED] * 3, AttemptOutcome.FAILED, AttemptOutcome.FAILED, AttemptOutcome.CANCELLED]
+)
+CAUSES = {
+    AttemptOutcome.SUCCEEDED: None,
+    AttemptOutcome.FAILED: FailureCause.EXIT,
+    AttemptOutcome.CANCELLED: FailureCause.CANCELLED,
+}
 
 
 class Crash(Exception):
@@ -49,152 +54,165 @@ class SchedulerMachine(RuleBasedStateMachine):
 
     @initialize(seed=PICK)
     def begin(self, seed: int) -> None:
-        self.rig = Rig(seed=seed)
+        self.harness = SchedulerHarness(seed=seed)
         self.crew = [
-            Hand("call-a", slots=3), Hand("call-b", slots=2), Hand("job-a", Kind.JOB, slots=3),
-            Hand("job-b", Kind.JOB, slots=4, site="other"), Hand("job-a", Kind.JOB, slots=3, boot="b2"),
-        ]  # fmt: skip
+            FakeWorker("call-a", slots=3),
+            FakeWorker("call-b", slots=2),
+            FakeWorker("job-a", TaskKind.JOB, slots=3),
+            FakeWorker("job-b", TaskKind.JOB, slots=4, site="other"),
+            FakeWorker("job-a", TaskKind.JOB, slots=3, instance_id="b2"),
+        ]
         self.past: list[Delivery] = []
         self.keys = 0
-        self.ended: dict[TaskRef, tuple[State, int, str | None]] = {}
+        self.ended: dict[TaskRef, tuple[TaskState, int, str | None]] = {}
         self.reopened: set[RunId] = set()
-        self.rig.hire(*self.crew[:4])
+        self.harness.add_workers(*self.crew[:4])
 
     def teardown(self) -> None:
-        if hasattr(self, "rig"):
+        if hasattr(self, "harness"):
             self._drain()
 
     # ── what may happen ──────────────────────────────────────────────────────────────────────────────────────
 
-    def say(self, *bodies: Body) -> None:
-        deliveries = [self.rig.delivery(body) for body in bodies]
+    def send(self, *bodies: MessageBody) -> None:
+        deliveries = [self.harness.make_delivery(body) for body in bodies]
         self.past += deliveries
-        self.rig.deliver(*deliveries)
+        self.harness.deliver(*deliveries)
 
     @rule(which=PICK, priority=st.none() | st.integers(0, 9))
     def submit(self, which: int, priority: int | None) -> None:
         self.keys += 1
-        request = RunRequest(key=str(self.keys), priority=priority)
-        self.say(self.rig.ask(WORKFLOWS[which % len(WORKFLOWS)], request))
+        request = RunSubmission(key=str(self.keys), priority=priority)
+        self.send(self.harness.make_submission(WORKFLOWS[which % len(WORKFLOWS)], request))
 
     @rule(orders=st.lists(PICK, min_size=1, max_size=3), who=PICK)
     def claim(self, orders: list[int], who: int) -> None:
-        if self.rig.orders:
-            self.say(self.crew[who % len(self.crew)].claim(*(self._pick(self.rig.orders, one) for one in orders)))
+        if self.harness.dispatches:
+            self.send(
+                self.crew[who % len(self.crew)].claim(*(self._pick(self.harness.dispatches, one) for one in orders))
+            )
 
     @rule(which=PICK)
     def claim_the_newest(self, which: int) -> None:
-        orders = [order for order in self.rig.orders[-4:] if order.token is None]
-        if orders:
-            order = self._pick(orders, which)
-            able = [hand for hand in self.crew if hand.kind is order.task_kind]
-            self.say(self._pick(able, which).claim(order))
+        dispatches = [dispatch for dispatch in self.harness.dispatches[-4:] if dispatch.token is None]
+        if dispatches:
+            dispatch = self._pick(dispatches, which)
+            able = [worker for worker in self.crew if worker.kind is dispatch.task_kind]
+            self.send(self._pick(able, which).claim(dispatch))
 
     @rule(which=PICK, outcome=OUTCOMES, output=st.sampled_from([None, 1, {"x": 2}]))
-    def report_what_was_granted(self, which: int, outcome: Outcome, output: Any) -> None:
-        grants = [(hand, grant) for hand in self.crew for grant in hand.grants[-4:]]
+    def report_what_was_granted(self, which: int, outcome: AttemptOutcome, output: Any) -> None:
+        grants = [(worker, grant) for worker in self.crew for grant in worker.grants[-4:]]
         if grants:
-            hand, grant = self._pick(grants, which)
-            self.say(hand.report(grant, outcome, cause=CAUSES[outcome], output=output))
+            worker, grant = self._pick(grants, which)
+            self.send(worker.report(grant, outcome, cause=CAUSES[outcome], output=output))
 
     @rule(which=PICK, outcome=OUTCOMES, output=st.sampled_from([None, 1, {"x": 2}]))
-    def report_a_direct_call(self, which: int, outcome: Outcome, output: Any) -> None:
-        direct = [order for order in self.rig.orders[-8:] if order.token is not None]
+    def report_a_direct_call(self, which: int, outcome: AttemptOutcome, output: Any) -> None:
+        direct = [dispatch for dispatch in self.harness.dispatches[-8:] if dispatch.token is not None]
         if direct:
-            self.say(
+            self.send(
                 self.crew[which % 2].report(self._pick(direct, which), outcome, cause=CAUSES[outcome], output=output)
             )
 
     @rule(which=PICK, who=PICK)
     def forge(self, which: int, who: int) -> None:
-        if self.rig.orders:
-            order = self._pick(self.rig.orders, which)
-            self.say(self.crew[who % len(self.crew)].report(order.model_copy(update={"token": "0" * 32})))
+        if self.harness.dispatches:
+            dispatch = self._pick(self.harness.dispatches, which)
+            self.send(self.crew[who % len(self.crew)].report(dispatch.model_copy(update={"token": "0" * 32})))
 
     @rule(who=PICK, holds=st.booleans(), state=st.sampled_from(["up", "up", "up", "draining", "leaving"]))
     def beat(self, who: int, holds: bool, state: str) -> None:
-        hand = self.crew[who % len(self.crew)]
-        self.say(hand.beat(*(hand.grants[-6:] if holds else []), state=state))
+        worker = self.crew[who % len(self.crew)]
+        self.send(worker.heartbeat(*(worker.grants[-6:] if holds else []), state=state))
 
     @rule(who=PICK, status=st.sampled_from(["failed", "alive", "left"]), full=st.booleans())
     def gossip(self, who: int, status: Any, full: bool) -> None:
         name = self.crew[who % len(self.crew)].name
-        self.say(Members(members=[MemberSeen(name=name, status=status)], full=full))
+        self.send(MembershipUpdate(members=[MemberInfo(name=name, status=status)], full=full))
 
     @rule(seconds=st.sampled_from([0.5, 5, 20, 40, 70, 700]))
     def let_time_pass(self, seconds: float) -> None:
-        self.rig.wait(seconds=seconds)
+        self.harness.advance(seconds=seconds)
 
     @rule(which=PICK, by_message=st.booleans())
     def cancel(self, which: int, by_message: bool) -> None:
-        runs = self.rig.all_runs()
+        runs = self.harness.list_runs()
         if runs and by_message:
-            self.say(CancelRuns(owner="me", runs=[self._pick(runs, which)]))
+            self.send(CancelRunsMessage(owner="me", runs=[self._pick(runs, which)]))
         elif runs:
-            self.rig.do(lambda tx: tx.write(Changes(wanted=[Wish(self._pick(runs, which), "cancel", self.rig.now)])))
+            self.harness.transact(
+                lambda tx: tx.write(
+                    ChangeSet(forwarded_commands=[NewRunCommand(self._pick(runs, which), "cancel", self.harness.now)])
+                )
+            )
 
     @rule(which=PICK)
     def retry(self, which: int) -> None:
-        runs = self.rig.all_runs()
+        runs = self.harness.list_runs()
         if runs:
             run = self._pick(runs, which)
             self.reopened.add(run)
-            self.rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", self.rig.now)])))
+            self.harness.transact(
+                lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", self.harness.now)]))
+            )
 
     @rule(which=st.lists(PICK, min_size=1, max_size=5))
     @precondition(lambda self: self.past)
-    def say_it_again(self, which: list[int]) -> None:
-        self.rig.deliver(*(self._pick(self.past, one) for one in which))
+    def redeliver(self, which: list[int]) -> None:
+        self.harness.deliver(*(self._pick(self.past, one) for one in which))
 
     @rule(which=st.lists(PICK, min_size=1, max_size=5))
     @precondition(lambda self: self.past)
-    def say_it_again_under_new_ids(self, which: list[int]) -> None:
+    def redeliver_with_new_ids(self, which: list[int]) -> None:
         old = [self._pick(self.past, one) for one in which]
-        self.rig.deliver(*(self.rig.delivery(one.body, kind=one.kind) for one in old))
+        self.harness.deliver(*(self.harness.make_delivery(one.body, kind=one.kind) for one in old))
 
     @rule()
     def crash(self) -> None:
-        self.rig.crash()
+        self.harness.crash()
 
     @rule(which=st.lists(PICK, min_size=1, max_size=3))
     @precondition(lambda self: self.past)
     def crash_before_the_commit(self, which: list[int]) -> None:
-        deliveries = [self.rig.delivery(one.body, kind=one.kind) for one in (self._pick(self.past, n) for n in which)]
+        deliveries = [
+            self.harness.make_delivery(one.body, kind=one.kind) for one in (self._pick(self.past, n) for n in which)
+        ]
 
         def die(tx: Any) -> None:
-            self.rig.engine.tick(tx, deliveries, [], self.rig.now)
+            self.harness.engine.tick(tx, deliveries, [], self.harness.now)
             raise Crash
 
         try:
-            self.rig.do(die)
+            self.harness.transact(die)
         except Crash:
-            self.rig.crash()
+            self.harness.crash()
 
     # ── what must hold ───────────────────────────────────────────────────────────────────────────────────────
 
     @invariant()
-    def the_book_agrees_with_the_store(self) -> None:
-        if hasattr(self, "rig"):
-            self.rig.check()
+    def state_matches_database(self) -> None:
+        if hasattr(self, "harness"):
+            self.harness.check_invariants()
 
     @invariant()
     def an_attempt_has_one_holder(self) -> None:
-        if hasattr(self, "rig"):
-            holders: dict[AttemptRef, Hand] = {}
-            for hand in self.crew:
-                for grant in hand.grants:
-                    assert holders.setdefault(grant.ref, hand) is hand
+        if hasattr(self, "harness"):
+            holders: dict[AttemptRef, FakeWorker] = {}
+            for worker in self.crew:
+                for grant in worker.grants:
+                    assert holders.setdefault(grant.ref, worker) is worker
 
     @invariant()
     def what_ended_stays_ended(self) -> None:
-        if not hasattr(self, "rig"):
+        if not hasattr(self, "harness"):
             return
-        for run in self.rig.all_runs():
+        for run in self.harness.list_runs():
             for row in self._tasks(run):
                 now = (row.state, row.attempt, row.output)
                 before = self.ended.get(row.ref, now)
-                assert before == now or (run in self.reopened and before[0] is not State.SUCCEEDED)
-                if row.state in FINAL:
+                assert before == now or (run in self.reopened and before[0] is not TaskState.SUCCEEDED)
+                if row.state in FINAL_TASK_STATES:
                     self.ended[row.ref] = now
                 else:
                     self.ended.pop(row.ref, None)
@@ -203,43 +221,49 @@ class SchedulerMachine(RuleBasedStateMachine):
 
     def _drain(self) -> None:
         """Let honest workers do all that is asked for: every run must come to its end."""
-        rig = self.rig
-        rig.crash()
-        rig.deliver(Members(members=[], full=True))
-        honest = {kind: Hand(f"honest-{kind}", kind, slots=50) for kind in (Kind.CALL, Kind.JOB)}
-        other = Hand("honest-other", Kind.JOB, slots=50, site="other")
+        harness = self.harness
+        harness.crash()
+        harness.deliver(MembershipUpdate(members=[], full=True))
+        honest = {kind: FakeWorker(f"honest-{kind}", kind, slots=50) for kind in (TaskKind.CALL, TaskKind.JOB)}
+        other = FakeWorker("honest-other", TaskKind.JOB, slots=50, site="other")
         for _ in range(60):
-            rig.now += timedelta(seconds=20)
-            rig.hire(*honest.values(), other)
-            for row in [row for run in rig.all_runs() for row in self._tasks(run)]:
+            harness.now += timedelta(seconds=20)
+            harness.add_workers(*honest.values(), other)
+            for row in [row for run in harness.list_runs() for row in self._tasks(run)]:
                 if row.attempt == 0:
                     continue
-                part = AttemptPart(run=row.run, n=row.n, attempt=row.attempt)
+                part = AttemptModel(run=row.run, n=row.n, attempt=row.attempt)
                 if row.boot is not None:  # who holds it is done
-                    token = rig.terms.keys.claims.token(row.attempt_ref, row.worker, row.boot)
-                    grant = Grant(**dict(part), token=token, seq=0)
-                    rig.deliver(Hand(row.worker, Kind(row.kind), boot=row.boot).report(grant, output={"x": 1}))
-                elif row.state is State.ORDERED:
-                    rig.deliver(*(hand.claim(part) for hand in (*honest.values(), other) if hand.kind == row.kind))
-            if all(rig.run(run).state in FINAL_RUNS for run in rig.all_runs()):
+                    token = harness.config.keys.claims.token(row.attempt_ref, row.worker, row.boot)
+                    grant = ClaimGrant(**dict(part), token=token, seq=0)
+                    harness.deliver(
+                        FakeWorker(row.worker, TaskKind(row.kind), instance_id=row.boot).report(grant, output={"x": 1})
+                    )
+                elif row.state is TaskState.DISPATCHED:
+                    harness.deliver(
+                        *(worker.claim(part) for worker in (*honest.values(), other) if worker.kind == row.kind)
+                    )
+            if all(harness.get_run(run).state in FINAL_RUN_STATES for run in harness.list_runs()):
                 break
-        self.the_book_agrees_with_the_store()
+        self.state_matches_database()
         self.what_ended_stays_ended()
-        for run in rig.all_runs():
-            assert rig.run(run).state in FINAL_RUNS, {row.name: (row.state, row.due_at) for row in self._tasks(run)}
-            last = [event.state for event in rig.events if event.run == run and event.n is None][-1]
-            assert last == RunState(rig.run(run).state)
-        rig.deliver()
-        rig.deliver()
-        assert rig.do(lambda tx: tx.mail.unsent(range(4), 10)) == []
-        book = rig.engine.book
-        assert not book.in_flight
-        assert not book.ready
-        assert not book.leases
-        assert not book.sites
+        for run in harness.list_runs():
+            assert harness.get_run(run).state in FINAL_RUN_STATES, {
+                row.name: (row.state, row.due_at) for row in self._tasks(run)
+            }
+            last = [event.state for event in harness.events if event.run == run and event.n is None][-1]
+            assert last == RunState(harness.get_run(run).state)
+        harness.deliver()
+        harness.deliver()
+        assert harness.transact(lambda tx: tx.messages.list_unsent(range(4), 10)) == []
+        state = harness.engine.state
+        assert not state.in_flight
+        assert not state.ready
+        assert not state.leases
+        assert not state.sites
 
     def _tasks(self, run: RunId) -> Any:
-        return self.rig.do(lambda tx: tx.tasks.of_run(run))
+        return self.harness.transact(lambda tx: tx.tasks.list_by_run(run))
 
     def _pick(self, among: Any, number: int) -> Any:
         return among[number % len(among)]

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from tests.support.scheduler_harness import Hand, Rig, begin, finish
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, finish_call, submit_run
 from warrener import Workflow
 
 
-def test_task_named_after_a_float_runs_and_can_be_referenced(rig: Rig, caller: Hand) -> None:
+def test_task_named_after_a_float_runs_and_can_be_referenced(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     workflow = Workflow("sweep")
     train = workflow.task("lr-0.1", call={"function": "demo.train"})
     workflow.task("report", call={"function": "demo.report", "args": {"loss": train.output}})
-    begin(rig, workflow.definition()["tasks"])
+    submit_run(harness, workflow.definition()["tasks"])
 
-    finish(rig, caller, "lr-0.1", output=0.25)
+    finish_call(harness, call_worker, "lr-0.1", output=0.25)
 
-    assert rig.take_order("report").body["args"] == {"loss": 0.25}
+    assert harness.last_dispatch("report").body["args"] == {"loss": 0.25}

@@ -8,23 +8,23 @@ from typing import Any
 
 import pytest
 
-from tests.support.events_harness import Mill
-from tests.support.scheduler_harness import call, jobber
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener.core.ids import RunId, shard_of
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import call, make_job_worker
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.core.ids import RunId, get_run_shard
 from warrener.core.run_states import RunState
-from warrener.maintenance.archive import verified
-from warrener.messages.dispatches import Order
-from warrener.workflow.planning.definition import Definition
+from warrener.maintenance.archive import validate_archived_rows
+from warrener.messages.dispatches import Dispatch
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 DB = "secret://db"
 TEXT, SECRET = {"p": {"type": "string"}}, {"p": {"type": "secret"}}
 
 
 @pytest.fixture
-def mill() -> Mill:
-    found = Mill()
-    found.hire(jobber("jobs", slots=8))
+def events_harness() -> EventsHarness:
+    found = EventsHarness()
+    found.add_workers(make_job_worker("jobs", slots=8))
     return found
 
 
@@ -32,28 +32,28 @@ def job_with(value: str, **fields: Any) -> dict[str, Any]:
     return {"job": {"argv": ["true"], "env": {"X": value}}, **fields}
 
 
-def dispatched_job(mill: Mill) -> Order:
-    (order,) = (one for one in mill.flying() if one.task_kind == "job")
-    return order
+def dispatched_job(events_harness: EventsHarness) -> Dispatch:
+    (dispatch,) = (one for one in events_harness.list_in_flight() if one.task_kind == "job")
+    return dispatch
 
 
-def _from_output(mill: Mill, task: dict[str, Any], output: Any, **top: Any) -> None:
-    mill.end(mill.begin({"a": call(), "b": task}, top=top), output=output)
+def _from_output(events_harness: EventsHarness, task: dict[str, Any], output: Any, **top: Any) -> None:
+    events_harness.finish_attempts(events_harness.start_run({"a": call(), "b": task}, top=top), output=output)
 
 
-def _from_event(mill: Mill, params: dict[str, Any]) -> None:
-    mill.put_up("w", {"a": job_with("{{ params.p }}")}, params=params)
-    mill.client.apply_sources({"sources": {"s": {"map": {"run": "w", "params": {"p": "{{ event.title }}"}}}}})
-    mill.client.ingest("s", [json.dumps({"title": DB})])
-    mill.settle()
+def _from_event(events_harness: EventsHarness, params: dict[str, Any]) -> None:
+    events_harness.deploy_workflow("w", {"a": job_with("{{ params.p }}")}, params=params)
+    events_harness.client.apply_sources({"sources": {"s": {"map": {"run": "w", "params": {"p": "{{ event.title }}"}}}}})
+    events_harness.client.ingest("s", [json.dumps({"title": DB})])
+    events_harness.settle()
 
 
 def _inner(params: dict[str, Any]) -> dict[str, Any]:
     return {"inner": {"params": params, "tasks": {"j": job_with("{{ params.p }}")}}}
 
 
-SOURCES_OF_DATA: dict[str, Callable[[Mill], object]] = {
-    "parameter": lambda mill: mill.begin({"a": job_with("{{ params.p }}")}, top={"params": TEXT}, params={"p": DB}),
+SOURCES_OF_DATA: dict[str, Callable[[EventsHarness], object]] = {
+    "parameter": lambda mill: mill.start_run({"a": job_with("{{ params.p }}")}, top={"params": TEXT}, params={"p": DB}),
     "output": lambda mill: _from_output(mill, job_with("{{ tasks.a.output }}"), DB),
     "two halves": lambda mill: _from_output(mill, job_with("secret:{{ tasks.a.output }}"), "//db"),
     "whole env": lambda mill: _from_output(mill, {"job": {"argv": ["true"], "env": "{{ tasks.a.output }}"}}, {"X": DB}),
@@ -66,9 +66,9 @@ SOURCES_OF_DATA: dict[str, Callable[[Mill], object]] = {
 
 
 @pytest.mark.parametrize("source", SOURCES_OF_DATA)
-def test_data_that_looks_like_a_secret_reference_is_plain_text(mill: Mill, source: str) -> None:
-    SOURCES_OF_DATA[source](mill)
-    body = dispatched_job(mill).body
+def test_data_that_looks_like_a_secret_reference_is_plain_text(events_harness: EventsHarness, source: str) -> None:
+    SOURCES_OF_DATA[source](events_harness)
+    body = dispatched_job(events_harness).body
     assert (body["env"], body.get("secrets")) == ({"X": DB}, None)
 
 
@@ -82,14 +82,14 @@ def test_data_that_looks_like_a_secret_reference_is_plain_text(mill: Mill, sourc
         {"a": {"workflow": "inner", "params": {"p": "{{ params.p }}"}}},
     ],
 )
-def test_a_literal_or_a_secret_parameter_names_a_secret(mill: Mill, tasks: dict[str, Any]) -> None:
-    mill.begin(tasks, top={"params": SECRET, "workflows": _inner(SECRET)}, params={"p": DB})
-    body = dispatched_job(mill).body
+def test_a_literal_or_a_secret_parameter_names_a_secret(events_harness: EventsHarness, tasks: dict[str, Any]) -> None:
+    events_harness.start_run(tasks, top={"params": SECRET, "workflows": _inner(SECRET)}, params={"p": DB})
+    body = dispatched_job(events_harness).body
     assert (body.get("env"), body["secrets"]) == (None, {"X": DB})
 
 
 @pytest.mark.parametrize(
-    ("fields", "says"),
+    ("fields", "description"),
     [
         ({"tasks": {"a": job_with("secret://{{ run.owner }}")}}, "a template cannot choose a secret"),
         ({"tasks": {"a": job_with("{{ params.p | replace('a', run.owner) }}")}}, "params.p is a secret"),
@@ -105,17 +105,17 @@ def test_a_literal_or_a_secret_parameter_names_a_secret(mill: Mill, tasks: dict[
         ({"on": {"datasets": ["d/*"], "params": {"p": "{{ announcement.uri }}"}}}, "a template cannot choose"),
     ],
 )
-def test_a_definition_cannot_let_a_template_choose_a_secret(fields: dict[str, Any], says: str) -> None:
+def test_a_definition_cannot_let_a_template_choose_a_secret(fields: dict[str, Any], description: str) -> None:
     workflow = {"workflow": "w", "params": SECRET, "tasks": {"a": call()}, "workflows": _inner(SECRET)}
-    with pytest.raises(InvalidWorkflow, match=says):
-        Definition.parse(workflow | fields)
+    with pytest.raises(InvalidWorkflowError, match=description):
+        WorkflowDefinition.parse(workflow | fields)
 
 
-def test_an_event_cannot_set_a_secret_parameter(mill: Mill) -> None:
-    _from_event(mill, SECRET)
-    assert not mill.runs_of("w")
-    ((says, _),) = mill.alerted("dead-letter")
-    assert "p is a secret" in says
+def test_an_event_cannot_set_a_secret_parameter(events_harness: EventsHarness) -> None:
+    _from_event(events_harness, SECRET)
+    assert not events_harness.list_runs_of("w")
+    ((description, _),) = events_harness.list_alerts("dead-letter")
+    assert "p is a secret" in description
 
 
 @pytest.mark.parametrize(
@@ -127,38 +127,44 @@ def test_an_event_cannot_set_a_secret_parameter(mill: Mill) -> None:
     ],
 )
 @pytest.mark.parametrize("declared", [DB, "secret://other"])
-def test_added_tasks_use_only_secrets_that_the_workflow_names(mill: Mill, added: dict[str, Any], declared: str) -> None:
-    run = mill.begin({"a": call(adds=True)}, top={"params": {"key": {"type": "secret", "default": declared}}})
-    mill.end(run, output=added)
+def test_added_tasks_use_only_secrets_that_the_workflow_names(
+    events_harness: EventsHarness, added: dict[str, Any], declared: str
+) -> None:
+    run = events_harness.start_run(
+        {"a": call(adds=True)}, top={"params": {"key": {"type": "secret", "default": declared}}}
+    )
+    events_harness.finish_attempts(run, output=added)
     if declared == DB:
-        assert dispatched_job(mill).body["secrets"] == {"X": DB}
+        assert dispatched_job(events_harness).body["secrets"] == {"X": DB}
     else:
-        assert f"does not name {DB}" in (mill.task(run).message or "")
+        assert f"does not name {DB}" in (events_harness.get_task(run).message or "")
 
 
 @pytest.mark.parametrize("is_inner", [False, True])
 @pytest.mark.parametrize(
-    ("task", "says"),
+    ("task", "description"),
     [
         (call(limits=["missing"]), "there is no limit missing"),
         (call(awaits=[{"workflow": "missing", "runs": "TODAY"}]), "no workflow missing is deployed"),
     ],
 )
 def test_added_tasks_that_could_never_run_are_rejected(
-    mill: Mill, task: dict[str, Any], says: str, is_inner: bool
+    events_harness: EventsHarness, task: dict[str, Any], description: str, is_inner: bool
 ) -> None:
-    run = mill.begin({"a": call(adds=True)})
+    run = events_harness.start_run({"a": call(adds=True)})
     inner = {"tasks": {"b": {"workflow": "inner"}}, "workflows": {"inner": {"tasks": {"c": task}}}}
-    mill.end(run, output=inner if is_inner else {"tasks": {"b": task}})
-    assert mill.run(run).state == RunState.FAILED
-    assert says in (mill.task(run).message or "")
+    events_harness.finish_attempts(run, output=inner if is_inner else {"tasks": {"b": task}})
+    assert events_harness.get_run(run).state == RunState.FAILED
+    assert description in (events_harness.get_task(run).message or "")
 
 
 @pytest.mark.parametrize("version", ["1;\r--index-url=http://a", "1; os_name\u2028-e .", "1; x --hash=a", "1; x\\"])
-def test_a_value_cannot_put_an_option_into_a_requirements_file(mill: Mill, version: str) -> None:
-    run = mill.begin({"a": call(), "b": {"env": {"requirements": ["numpy=={{ tasks.a.output }}", "six"]}}})
-    mill.end(run, output=version)
-    assert "options do not belong here" in (mill.task(run, 1).message or "")
+def test_a_value_cannot_put_an_option_into_a_requirements_file(events_harness: EventsHarness, version: str) -> None:
+    run = events_harness.start_run(
+        {"a": call(), "b": {"env": {"requirements": ["numpy=={{ tasks.a.output }}", "six"]}}}
+    )
+    events_harness.finish_attempts(run, output=version)
+    assert "options do not belong here" in (events_harness.get_task(run, 1).message or "")
 
 
 # ── archives ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -167,32 +173,36 @@ Rows = list[dict[str, Any]]
 HONEST = {"workflow": "w", "tasks": {"a": call()}}
 
 
-def _archived(mill: Mill) -> dict[RunId, Rows]:
+def _archived(events_harness: EventsHarness) -> dict[RunId, Rows]:
     """Run a workflow with a map, a cached task and a sub-workflow; archive it, and return the rows of each run."""
     tasks = {"m": call(for_each=[1, 2]), "c": call(cache={"key": "k"}), "s": {"workflow": "inner"}}
-    run = mill.begin(tasks, top={"workflows": {"inner": {"tasks": {"a": call()}}}})
-    mill.end()
-    mill.later()
-    assert mill.run(run).state == RunState.SUCCEEDED
-    rows = mill.do(lambda tx: tx.past.find(shard_of(run), mill.now, 100))
-    mill.archive(run)
+    run = events_harness.start_run(tasks, top={"workflows": {"inner": {"tasks": {"a": call()}}}})
+    events_harness.finish_attempts()
+    events_harness.advance_and_settle()
+    assert events_harness.get_run(run).state == RunState.SUCCEEDED
+    rows = events_harness.transact(
+        lambda tx: tx.retention.find_expired_rows(get_run_shard(run), events_harness.now, 100)
+    )
+    events_harness.archive(run)
     return {row.run: [{"table": one.table, **one.fields} for one in rows if one.run == row.run] for row in rows}
 
 
-def _import(mill: Mill, run: RunId, rows: Rows) -> bool:
-    return mill.do(lambda tx: tx.past.bring_back(run, verified(run, rows), mill.now))
+def _import(events_harness: EventsHarness, run: RunId, rows: Rows) -> bool:
+    return events_harness.transact(
+        lambda tx: tx.retention.restore_run(run, validate_archived_rows(run, rows), events_harness.now)
+    )
 
 
 def _changed(rows: Rows, table: str, **fields: Any) -> Rows:
     return [row | fields if row["table"] == table else row for row in rows]
 
 
-def test_an_archive_cannot_plant_or_smuggle_rows(mill: Mill) -> None:
-    archived = _archived(mill)
+def test_an_archive_cannot_plant_or_smuggle_rows(events_harness: EventsHarness) -> None:
+    archived = _archived(events_harness)
     outer, inner = sorted(archived, key=lambda run: -len(archived[run]))
-    rows, digest = archived[outer], Definition.parse(HONEST).digest
+    rows, digest = archived[outer], WorkflowDefinition.parse(HONEST).digest
     definition = next(row for row in rows if row["table"] == "workflows")
-    for forged, says in (
+    for forged, description in (
         ([row | {"digest": digest} if "digest" in row else row for row in rows], "does not match its digest"),
         ([*rows, definition | {"table": "other", "digest": digest}], "unknown table"),
         (_changed(rows, "workflows", definition='{"workflow": "w"}'), "invalid row in workflows"),
@@ -202,14 +212,20 @@ def test_an_archive_cannot_plant_or_smuggle_rows(mill: Mill) -> None:
         (_changed(rows, "tasks", priority=2**70), "out of range"),
         (_changed(rows, "waits", name=f"{inner}/0/cache"), "belongs to another run"),
     ):
-        with pytest.raises(Refused, match=says):
-            _import(mill, outer, forged)
-    with pytest.raises(Refused, match="when that run has ended"):
-        _import(mill, inner, _changed(archived[inner], "runs", parent=mill.begin({"a": call()})))
-    assert mill.do(lambda tx: tx.runs.definition(digest)) == json.dumps(HONEST, separators=(",", ":"))
+        with pytest.raises(InvalidRequestError, match=description):
+            _import(events_harness, outer, forged)
+    with pytest.raises(InvalidRequestError, match="when that run has ended"):
+        _import(
+            events_harness, inner, _changed(archived[inner], "runs", parent=events_harness.start_run({"a": call()}))
+        )
+    assert events_harness.transact(lambda tx: tx.runs.get_definition(digest)) == json.dumps(
+        HONEST, separators=(",", ":")
+    )
 
-    assert _import(mill, outer, _changed(rows, "maps", is_open=True))
-    assert _import(mill, inner, archived[inner])
-    assert not mill.do(lambda tx: tx.maps.open(mill.epochs))
-    assert not _import(mill, outer, [row | {"n": row["n"] + 100} if row["table"] == "tasks" else row for row in rows])
-    mill.check()
+    assert _import(events_harness, outer, _changed(rows, "maps", is_open=True))
+    assert _import(events_harness, inner, archived[inner])
+    assert not events_harness.transact(lambda tx: tx.maps.list_open(events_harness.epochs))
+    assert not _import(
+        events_harness, outer, [row | {"n": row["n"] + 100} if row["table"] == "tasks" else row for row in rows]
+    )
+    events_harness.check_invariants()

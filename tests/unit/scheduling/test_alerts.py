@@ -8,21 +8,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.complexity import grows_too_fast
+from tests.support.complexity import is_superlinear
 from warrener.messages.base import decode, encode
-from warrener.messages.events import AlertNote
+from warrener.messages.events import AlertMessage
 from warrener.scheduling.alerts import (
+    ALERT_KIND_INFO,
     MAX_EXCERPT_BYTES,
-    MAX_LINE,
-    MAX_SUBJECT,
-    RULES,
+    MAX_LINE_LENGTH,
+    MAX_SUBJECT_LENGTH,
     Alert,
     AlertKind,
     Severity,
-    clean,
-    one_line,
-    redacted,
-    rule_of,
+    get_alert_kind_info,
+    redact_secrets,
+    strip_control_characters,
+    to_single_line,
 )
 
 AT = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -35,10 +35,10 @@ def test_whatever_goes_in_every_line_is_one_clean_line(subject: str, text: str, 
     fields = {"site": subject, "owner": text, "cause": text, "look": text}
     alert = Alert(AlertKind.TASK_FAILED, subject, text, **fields, excerpt=excerpt)
 
-    for line in (alert.subject, alert.text, alert.site, alert.owner, alert.cause, alert.look):
-        assert len(line) <= MAX_LINE
+    for line in (alert.subject, alert.text, alert.site, alert.owner, alert.cause, alert.suggested_command):
+        assert len(line) <= MAX_LINE_LENGTH
         assert not set(line) & {*map(chr, [*range(32), *range(0x7F, 0xA0)]), "\u2028", "\u2029", "\u202e", "\ud800"}
-    assert 0 < len(alert.subject) <= MAX_SUBJECT
+    assert 0 < len(alert.subject) <= MAX_SUBJECT_LENGTH
     assert len(alert.excerpt.encode()) <= MAX_EXCERPT_BYTES
     assert not set(alert.excerpt) & set("\r\x00\x1b\u202e")
 
@@ -52,9 +52,9 @@ def test_cleaning_twice_changes_nothing_more(subject: str, text: str) -> None:
 
 @given(ANY, ANY, st.booleans())
 def test_an_alert_travels_as_it_is(subject: str, text: str, over: bool) -> None:
-    alert = Alert(AlertKind.TASK_POISON, subject, text, over=over, excerpt=text, severity=Severity.INFO)
+    alert = Alert(AlertKind.TASK_POISON, subject, text, resolved=over, excerpt=text, severity=Severity.INFO)
 
-    assert decode(AlertNote.KIND, encode(AlertNote.of(alert, AT)), AlertNote).alert() == alert
+    assert decode(AlertMessage.KIND, encode(AlertMessage.from_alert(alert, AT)), AlertMessage).to_alert() == alert
 
 
 def test_a_new_line_in_a_name_stays_in_its_line() -> None:
@@ -65,7 +65,7 @@ def test_a_new_line_in_a_name_stays_in_its_line() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "shown"),
+    ("text", "displayed"),
     [
         ("amqp://me:s3cret@host/vhost is away", "amqp://me:***@host/vhost is away"),
         ("PASSWORD=hunter2 ./run", "PASSWORD=*** ./run"),
@@ -96,8 +96,8 @@ def test_a_new_line_in_a_name_stays_in_its_line() -> None:
         ("nothing to hide, 3:15 pm, https://host/path", "nothing to hide, 3:15 pm, https://host/path"),
     ],
 )
-def test_what_looks_like_a_secret_is_hidden(text: str, shown: str) -> None:
-    assert redacted(text) == shown
+def test_what_looks_like_a_secret_is_hidden(text: str, displayed: str) -> None:
+    assert redact_secrets(text) == displayed
 
 
 @pytest.mark.parametrize(
@@ -111,11 +111,11 @@ def test_what_looks_like_a_secret_is_hidden(text: str, shown: str) -> None:
     ],
 )
 def test_a_text_becomes_one_line_of_at_most_so_many_letters(text: str, line: str) -> None:
-    assert one_line(text, 10) == line
+    assert to_single_line(text, 10) == line
 
 
 def test_escapes_without_an_end_take_their_line_and_no_more() -> None:
-    assert clean("a\x1b]0;title\nb\x1b]0;title\x07c\x1b]8;;http://x\x1b\\d") == "a\nbcd"
+    assert strip_control_characters("a\x1b]0;title\nb\x1b]0;title\x07c\x1b]8;;http://x\x1b\\d") == "a\nbcd"
 
 
 def test_a_text_is_cut_before_it_is_searched() -> None:
@@ -125,7 +125,7 @@ def test_a_text_is_cut_before_it_is_searched() -> None:
         for _ in range(5):
             Alert(AlertKind.TASK_FAILED, "run/task", "it failed", excerpt=texts[lines])
 
-    assert not grows_too_fast(alerts, *texts)
+    assert not is_superlinear(alerts, *texts)
 
 
 def test_the_half_line_where_a_text_is_cut_is_left_out() -> None:
@@ -142,13 +142,13 @@ def test_of_a_long_text_the_end_is_kept_in_whole_letters() -> None:
 
 
 def test_every_kind_has_its_rule_and_an_unknown_one_is_an_error() -> None:
-    assert RULES.keys() == set(AlertKind)
-    assert rule_of("of-a-newer-version").severity is Severity.ERROR
+    assert ALERT_KIND_INFO.keys() == set(AlertKind)
+    assert get_alert_kind_info("of-a-newer-version").severity is Severity.ERROR
     assert Alert("of-a-newer-version", "x", "y").severity is Severity.ERROR
 
 
 def test_the_same_subject_of_the_same_kind_is_one_episode() -> None:
     raised = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
-    over = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", over=True)
+    over = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
 
-    assert raised.episode == over.episode != Alert(AlertKind.MEMBER_LEFT, "host-1", "").episode
+    assert raised.incident == over.incident != Alert(AlertKind.MEMBER_LEFT, "host-1", "").incident

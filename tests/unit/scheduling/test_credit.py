@@ -9,17 +9,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.scheduling.credit import (
-    AHEAD,
-    LONG,
-    MAX_BUNDLE,
-    SOON,
-    Stake,
-    bundle_size,
-    credit,
-    shares,
+    FREE_SOON_WINDOW,
+    LONG_TASK_DURATION,
+    MAX_BATCH_SIZE,
+    PREFETCH_WINDOW,
+    ReserveAllocation,
+    choose_next_scheduler,
+    compute_batch_size,
+    compute_credit,
+    divide_slots,
+    divide_strict_slots,
     smooth_rate,
-    strict_shares,
-    whose_turn,
 )
 
 NUMBERS = st.integers(0, 10_000)
@@ -28,26 +28,26 @@ RATES = st.floats(0, 1e6, allow_nan=False)
 
 @given(slots=NUMBERS, in_flight=st.integers(-5, 20_000), per_second=RATES)
 def test_credit_fills_the_slots_and_a_moment_ahead(slots: int, in_flight: int, per_second: float) -> None:
-    given_now = credit(slots=slots, in_flight=in_flight, per_second=per_second).whole
-    most = slots + math.ceil(per_second * AHEAD.total_seconds()) if slots else 0
-    assert given_now == max(0, most - in_flight) if slots else given_now == 0
+    given_now = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second).total
+    maximum = slots + math.ceil(per_second * PREFETCH_WINDOW.total_seconds()) if slots else 0
+    assert given_now == max(0, maximum - in_flight) if slots else given_now == 0
 
 
 @given(slots=NUMBERS, in_flight=st.integers(-5, 20_000), per_second=RATES, few=st.sampled_from([0, 1, 7]))
 def test_no_more_goes_ahead_than_slots_are_about_to_be_free(
     slots: int, in_flight: int, per_second: float, few: int
 ) -> None:
-    whole, _, free = credit(slots=slots, in_flight=in_flight, per_second=per_second)
+    whole, _, free = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second)
     assert free == (max(0, slots - in_flight) if slots else 0)
-    ending = credit(slots=slots, in_flight=in_flight, per_second=per_second, ending=few)
-    assert (ending.whole, ending.free) == (whole, free)
+    ending = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second, ending_soon=few)
+    assert (ending.total, ending.free) == (whole, free)
     assert free <= ending.long <= min(whole, free + few)
-    bounded = credit(slots=slots, in_flight=in_flight, per_second=per_second, most_ahead=few + 0.5)
+    bounded = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second, max_prefetch=few + 0.5)
     assert bounded == (ending.long, ending.long, free)
 
 
 def test_without_workers_nothing_is_released() -> None:
-    assert credit(slots=0, in_flight=0, per_second=1e6) == (0, 0, 0)
+    assert compute_credit(slots=0, in_flight=0, per_second=1e6) == (0, 0, 0)
 
 
 DEMANDS = st.dictionaries(st.sampled_from("abcdef"), st.one_of(st.just(0), NUMBERS), min_size=1)
@@ -55,7 +55,7 @@ DEMANDS = st.dictionaries(st.sampled_from("abcdef"), st.one_of(st.just(0), NUMBE
 
 @given(slots=NUMBERS, demands=DEMANDS)
 def test_shares_are_all_slots_and_one_at_least_for_everybody_with_work(slots: int, demands: dict[str, int]) -> None:
-    given_now = shares(slots, demands)
+    given_now = divide_slots(slots, demands)
     busy = [name for name, wanted in demands.items() if wanted]
     assert given_now.keys() == demands.keys()
     assert all(given_now[name] >= min(1, slots) for name in busy)
@@ -66,7 +66,7 @@ def test_shares_are_all_slots_and_one_at_least_for_everybody_with_work(slots: in
 
 @given(slots=NUMBERS, demands=DEMANDS)
 def test_shares_follow_demand(slots: int, demands: dict[str, int]) -> None:
-    given_now, wanted = shares(slots, demands), sum(demands.values())
+    given_now, wanted = divide_slots(slots, demands), sum(demands.values())
     for name, own in demands.items():
         assert own == 0 or abs(given_now[name] - slots * own / wanted) <= 1
     if wanted <= slots:
@@ -75,7 +75,7 @@ def test_shares_follow_demand(slots: int, demands: dict[str, int]) -> None:
 
 @given(slots=NUMBERS, own=st.integers(1, 10_000), others=st.sets(st.sampled_from("bcdef")))
 def test_who_alone_has_work_gets_all_slots(slots: int, own: int, others: set[str]) -> None:
-    assert shares(slots, {"a": own, **dict.fromkeys(others, 0)})["a"] == slots
+    assert divide_slots(slots, {"a": own, **dict.fromkeys(others, 0)})["a"] == slots
 
 
 @given(rate=RATES, completed=NUMBERS, elapsed_s=st.floats(0, 100, allow_nan=False))
@@ -95,19 +95,21 @@ def test_a_rate_comes_to_what_is_steady_and_is_forgotten() -> None:
     assert rate < 0.1
 
 
-def size_of(orders: int, workers: int, mean_us: int, *, are_known: bool = True) -> int:
-    return bundle_size(orders=orders, workers=workers, mean=timedelta(microseconds=mean_us), are_known=are_known)
+def size_of(dispatches: int, workers: int, mean_us: int, *, are_known: bool = True) -> int:
+    return compute_batch_size(
+        dispatches=dispatches, workers=workers, mean=timedelta(microseconds=mean_us), has_history=are_known
+    )
 
 
 @given(orders=NUMBERS, workers=st.integers(0, 1_000), mean_s=st.floats(0, 10), are_known=st.booleans())
 def test_a_bundle_is_never_empty_and_never_large(orders: int, workers: int, mean_s: float, are_known: bool) -> None:
-    size = bundle_size(orders=orders, workers=workers, mean=timedelta(seconds=mean_s), are_known=are_known)
-    assert 1 <= size <= MAX_BUNDLE
-    if timedelta(seconds=mean_s) > LONG:
+    size = compute_batch_size(dispatches=orders, workers=workers, mean=timedelta(seconds=mean_s), has_history=are_known)
+    assert 1 <= size <= MAX_BATCH_SIZE
+    if timedelta(seconds=mean_s) > LONG_TASK_DURATION:
         assert size == 1
     elif size > 1:
         assert math.ceil(orders / size) >= min(orders, max(workers, 1)) / 2  # most workers have something to do
-        assert size * timedelta(seconds=mean_s) <= SOON
+        assert size * timedelta(seconds=mean_s) <= FREE_SOON_WINDOW
 
 
 def test_at_idle_an_order_travels_alone() -> None:
@@ -131,13 +133,13 @@ def test_each_worker_can_begin_what_takes_long_and_is_not_known_yet() -> None:
 def test_beside_a_strict_reserve_each_free_slot_that_is_lacking_is_given_once(
     slots: int, told: list[tuple[int, int]]
 ) -> None:
-    stakes = {str(n): Stake(*one) for n, one in enumerate(told)}
-    more = sum(max(0, most - stakes[name].taken) for name, most in strict_shares(slots, stakes).items())
+    stakes = {str(n): ReserveAllocation(*one) for n, one in enumerate(told)}
+    more = sum(max(0, maximum - stakes[name].taken) for name, maximum in divide_strict_slots(slots, stakes).items())
     free = max(0, slots - sum(taken for _, taken in told))
     assert more == min(free, sum(max(0, share - taken) for share, taken in told))
 
 
 def test_schedulers_take_turns_only_while_a_task_is_heavier_than_its_share() -> None:
-    others = {"busy": Stake(2, 2), "light": Stake(2, 0, 1.0, 1)}
-    assert whose_turn({**others, "heavy": Stake(2, 0, 5.0, 2)}) is None
-    assert whose_turn({**others, "heavy": Stake(2, 0, 5.0, 3)}) == "light"
+    others = {"busy": ReserveAllocation(2, 2), "light": ReserveAllocation(2, 0, 1.0, 1)}
+    assert choose_next_scheduler({**others, "heavy": ReserveAllocation(2, 0, 5.0, 2)}) is None
+    assert choose_next_scheduler({**others, "heavy": ReserveAllocation(2, 0, 5.0, 3)}) == "light"

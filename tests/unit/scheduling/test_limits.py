@@ -8,70 +8,86 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.limits import Portion, Use, bound_of, read_rate, shared, unfit, uses_of, written
+from warrener.scheduling.limits import (
+    LimitAllocation,
+    LimitUse,
+    check_limit_uses,
+    compute_limit_share,
+    format_limit_uses,
+    get_limit_maximum,
+    parse_limit_uses,
+    parse_rate,
+)
 
-_PORTIONS = st.builds(Portion, *(st.integers(0, 20) for _ in range(5)))
+_PORTIONS = st.builds(LimitAllocation, *(st.integers(0, 20) for _ in range(5)))
 
 
 @given(st.integers(0, 40), _PORTIONS, st.integers(0, 20), st.lists(_PORTIONS, max_size=4))
-def test_a_portion_grows_only_into_what_nobody_has(most: int, own: Portion, kept: int, others: list[Portion]) -> None:
+def test_a_portion_grows_only_into_what_nobody_has(
+    most: int, own: LimitAllocation, kept: int, others: list[LimitAllocation]
+) -> None:
     kept = min(kept, own.size)
-    size, cap = shared(most, own, kept, others)
+    size, cap = compute_limit_share(most, own, kept, others)
     assert size >= kept
     assert 0 <= cap <= size
     assert size <= own.size or size + sum(one.size for one in others) <= most
 
 
-@pytest.mark.parametrize("most", [1, 3, 10])
+@pytest.mark.parametrize("maximum", [1, 3, 10])
 @pytest.mark.parametrize("weights", [(1, 1), (3, 1), (3, 3), (2, 3, 1), (10, 1, 1)])
-def test_everybody_whose_task_fits_gets_a_turn_again_and_again(most: int, weights: tuple[int, ...]) -> None:
+def test_everybody_whose_task_fits_gets_a_turn_again_and_again(maximum: int, weights: tuple[int, ...]) -> None:
     """Tasks without end wait at each scheduler, and run for one look each."""
-    chance = Random(f"{most} {weights}")
-    able = [n for n, weight in enumerate(weights) if weight <= most]
-    portions, caps, turns = [Portion() for _ in weights], [0] * len(weights), [0] * len(weights)
+    rng = Random(f"{maximum} {weights}")
+    able = [n for n, weight in enumerate(weights) if weight <= maximum]
+    portions, caps, turns = [LimitAllocation() for _ in weights], [0] * len(weights), [0] * len(weights)
     for _ in range(100):
-        for n, weight in chance.sample([*enumerate(weights)], len(weights)):
+        for n, weight in rng.sample([*enumerate(weights)], len(weights)):
             used = caps[n] // weight * weight
-            own = Portion(portions[n].size, used, 50 * weight if n in able else 0, weight if n in able else 0,
-                          portions[n].looks)  # fmt: skip
-            size, caps[n] = shared(most, own, used, [one for m, one in enumerate(portions) if m != n])
+            own = LimitAllocation(portions[n].size, used, 50 * weight if n in able else 0, weight if n in able else 0,
+                          portions[n].starved_rounds)  # fmt: skip
+            size, caps[n] = compute_limit_share(maximum, own, used, [one for m, one in enumerate(portions) if m != n])
             own = own._replace(size=size)
-            portions[n] = own._replace(looks=own.looks + 1 if own.lacks else 0)
+            portions[n] = own._replace(starved_rounds=own.starved_rounds + 1 if own.is_starved else 0)
             turns[n] += caps[n] >= weight
-        assert sum(one.size for one in portions) <= most
+        assert sum(one.size for one in portions) <= maximum
     assert all(turns[n] > 5 for n in able), turns
 
 
 def test_the_limits_of_a_task_are_one_word() -> None:
-    uses = (Use("licence", 1), Use("tape", 2))
-    assert written(reversed(uses)) == "licence,tape*2"
-    assert uses_of("licence,tape*2") == uses
-    assert uses_of("") == ()
+    uses = (LimitUse("licence", 1), LimitUse("tape", 2))
+    assert format_limit_uses(reversed(uses)) == "licence,tape*2"
+    assert parse_limit_uses("licence,tape*2") == uses
+    assert parse_limit_uses("") == ()
 
 
 def test_the_longest_family_counts_for_a_name_without_a_limit_of_its_own() -> None:
     bounds = {"writer:*": 1, "writer:big-*": 2, "writer:x": 3}
-    assert [bound_of(name, bounds) for name in ("writer:a", "writer:big-a", "writer:x", "reader")] == [1, 2, 3, None]
-    assert unfit([Use("writer:a", 1)], bounds) == []
-    (says,) = unfit([Use("writr:a", 1)], bounds)
-    assert "there is no limit writr:a" in says
+    assert [get_limit_maximum(name, bounds) for name in ("writer:a", "writer:big-a", "writer:x", "reader")] == [
+        1,
+        2,
+        3,
+        None,
+    ]
+    assert check_limit_uses([LimitUse("writer:a", 1)], bounds) == []
+    (description,) = check_limit_uses([LimitUse("writr:a", 1)], bounds)
+    assert "there is no limit writr:a" in description
 
 
 def test_of_very_many_unknown_limits_only_some_are_told() -> None:
     bounds = {f"licence-{n}": 1 for n in range(300)}
-    assert len(unfit([Use(f"licenc{n}", 1) for n in range(50_000)], bounds)) == 10
+    assert len(check_limit_uses([LimitUse(f"licenc{n}", 1) for n in range(50_000)], bounds)) == 10
 
 
 def test_a_weight_that_can_never_fit_is_refused_unless_its_limit_is_closed() -> None:
-    assert "takes 4 of the limit tape, which is 3" in unfit([Use("tape", 4)], {"tape": 3})[0]
-    assert unfit([Use("tape", 4)], {"tape": 0}) == []
+    assert "takes 4 of the limit tape, which is 3" in check_limit_uses([LimitUse("tape", 4)], {"tape": 3})[0]
+    assert check_limit_uses([LimitUse("tape", 4)], {"tape": 0}) == []
 
 
 def test_a_family_never_takes_in_the_quotas() -> None:
-    assert bound_of("quota:ada", {"q*": 1}) == 1_000_000
+    assert get_limit_maximum("quota:ada", {"q*": 1}) == 1_000_000
 
 
 @pytest.mark.parametrize(("text", "burst"), [("0/1m", None), ("5", None), ("5/0s", None), ("100/s", 1), ("1/x", None)])
 def test_a_rate_that_cannot_hold_is_refused(text: str, burst: int | None) -> None:
     with pytest.raises(ValueError, match=r"rate|duration"):
-        read_rate(text, burst)
+        parse_rate(text, burst)

@@ -8,7 +8,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.maps import AT_LEAST, AT_ONCE, Bounds, is_over, is_tolerated, room
+from warrener.scheduling.maps import (
+    MAX_ITEMS_PER_TICK,
+    MIN_ACTIVE_ITEMS,
+    MapPolicy,
+    count_startable_items,
+    is_exhausted,
+    is_tolerated,
+)
 
 
 class Items(NamedTuple):
@@ -27,11 +34,11 @@ def progresses(draw: st.DrawFn) -> Items:
 
 @given(progresses(), st.none() | st.integers(1, 2_000), st.booleans())
 def test_items_are_begun_up_to_the_first_bound(progress: Items, most: int | None, is_line_short: bool) -> None:
-    begun = room(progress, Bounds(max_parallel=most), is_line_short=is_line_short)
-    left, going = progress.size - progress.made, progress.made - progress.ended
-    bounds = [left, AT_ONCE]
-    bounds += [] if most is None else [max(0, most - going)]
-    bounds += [] if is_line_short else [max(0, AT_LEAST - going)]
+    begun = count_startable_items(progress, MapPolicy(max_parallel=most), is_queue_short=is_line_short)
+    left, active = progress.size - progress.made, progress.made - progress.ended
+    bounds = [left, MAX_ITEMS_PER_TICK]
+    bounds += [] if most is None else [max(0, most - active)]
+    bounds += [] if is_line_short else [max(0, MIN_ACTIVE_ITEMS - active)]
     assert begun == min(bounds)
 
 
@@ -41,7 +48,7 @@ def test_items_are_begun_up_to_the_first_bound(progress: Items, most: int | None
 )
 def test_so_many_of_eight_items_may_fail(failed: int, tolerate: int | str, well: bool) -> None:
     progress = Items(8, made=6, ended=6, failed=failed)
-    assert is_tolerated(progress, Bounds(tolerate=tolerate)) is well
-    assert is_over(progress, Bounds(tolerate=tolerate, fail_fast=True)) is not well
-    assert not is_over(progress, Bounds(tolerate=tolerate))
-    assert is_over(Items(8, made=8), Bounds())
+    assert is_tolerated(progress, MapPolicy(tolerate=tolerate)) is well
+    assert is_exhausted(progress, MapPolicy(tolerate=tolerate, fail_fast=True)) is not well
+    assert not is_exhausted(progress, MapPolicy(tolerate=tolerate))
+    assert is_exhausted(Items(8, made=8), MapPolicy())

@@ -10,7 +10,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.ids import RunId
-from warrener.scheduling.ordering import BOTTOM, SIMULTANEOUS, STEP, TOP, Arrivals, Floor, Turn, aged_level, level_of
+from warrener.scheduling.ordering import (
+    AGEING_INTERVAL,
+    ARRIVAL_WINDOW,
+    BOTTOM_LEVEL,
+    TOP_LEVEL,
+    QueueTimeAssigner,
+    StarvationGuard,
+    TaskSortKey,
+    get_aged_level,
+    get_initial_level,
+)
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 PRIORITIES = st.integers(0, 9)
@@ -18,36 +28,36 @@ WAITS = st.timedeltas(timedelta(0), timedelta(days=400))
 
 
 def test_the_highest_priority_stands_on_the_top_level() -> None:
-    assert level_of(9) == TOP
-    assert level_of(0) == BOTTOM
+    assert get_initial_level(9) == TOP_LEVEL
+    assert get_initial_level(0) == BOTTOM_LEVEL
 
 
 def test_level_goes_before_deadline_before_age_before_number() -> None:
     run, later = RunId("a" * 16), NOW + timedelta(hours=1)
     turns = [
-        Turn(0, later, later, 0, later, run, 9),
-        Turn(1, NOW, later, 0, later, run, 0),
-        Turn(1, later, NOW, 0, later, run, 8),
-        Turn(1, later, later, -30, later, run, 7),
-        Turn(1, later, later, -20, NOW, run, 5),
-        Turn(1, later, later, -20, later, run, 1),
-        Turn(1, later, later, -20, later, run, 2),
+        TaskSortKey(0, later, later, 0, later, run, 9),
+        TaskSortKey(1, NOW, later, 0, later, run, 0),
+        TaskSortKey(1, later, NOW, 0, later, run, 8),
+        TaskSortKey(1, later, later, -30, later, run, 7),
+        TaskSortKey(1, later, later, -20, NOW, run, 5),
+        TaskSortKey(1, later, later, -20, later, run, 1),
+        TaskSortKey(1, later, later, -20, later, run, 2),
     ]
     assert sorted({*turns}) == turns
 
 
 @given(PRIORITIES, WAITS)
 def test_waiting_lifts_step_by_step_and_by_two_at_most(priority: int, waited: timedelta) -> None:
-    highest = max(0, level_of(priority) - 2)
-    assert aged_level(priority, waited + STEP) == max(highest, aged_level(priority, waited) - 1)
+    highest = max(0, get_initial_level(priority) - 2)
+    assert get_aged_level(priority, waited + AGEING_INTERVAL) == max(highest, get_aged_level(priority, waited) - 1)
 
 
 @given(st.sets(st.integers(0, 9), min_size=2), st.integers(0, 400))
 def test_every_waiting_priority_has_its_part_of_any_400_starts(waiting: set[int], first: int) -> None:
-    floor, starts = Floor(), []
+    floor, starts = StarvationGuard(), []
     for _ in range(first + 400):
-        owed = floor.turn(waiting, max(waiting), 20)
-        floor = floor.after(owed, 20)
+        owed = floor.get_owed_priority(waiting, max(waiting), 20)
+        floor = floor.record_start(owed, 20)
         starts.append(max(waiting) if owed is None else owed)
     counts = Counter(starts[first:])
     assert counts[min(waiting)] == 20
@@ -56,16 +66,16 @@ def test_every_waiting_priority_has_its_part_of_any_400_starts(waiting: set[int]
 
 
 def test_a_clock_that_went_back_does_not_lower() -> None:
-    assert aged_level(4, timedelta(hours=-5)) == level_of(4)
+    assert get_aged_level(4, timedelta(hours=-5)) == get_initial_level(4)
 
 
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from([0, 0.4, 1, 90])), max_size=30))
 def test_only_the_same_run_or_a_simultaneous_arrival_shares_a_queue_time(arriving: list[tuple[str, float]]) -> None:
-    arrivals, now, queued = Arrivals(), NOW, []
+    arrivals, now, queued = QueueTimeAssigner(), NOW, []
     for run, pause_s in arriving:
         now += timedelta(seconds=pause_s)
-        queued.append((run, now, arrivals.queue_time(RunId(run), now)))
+        queued.append((run, now, arrivals.assign(RunId(run), now)))
     for (run, ready_at, queued_at), (later_run, later_ready_at, later_queued_at) in combinations(queued, 2):
-        assert later_queued_at > queued_at or later_run == run or later_ready_at - ready_at < SIMULTANEOUS
+        assert later_queued_at > queued_at or later_run == run or later_ready_at - ready_at < ARRIVAL_WINDOW
     if len({run for run, _, _ in queued}) == 1:
         assert len({queued_at for _, _, queued_at in queued}) == 1

@@ -6,11 +6,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.progress import MOST_LINE, MOST_WORDS, line_of, reach, read_line
+from warrener.scheduling.progress import (
+    MAX_MESSAGE_LENGTH,
+    MAX_PROGRESS_LINE_LENGTH,
+    format_progress_line,
+    parse_progress_line,
+    update_progress,
+)
 
 
 @pytest.mark.parametrize(
-    ("line", "share", "words"),
+    ("line", "share", "args"),
     [
         ("0.4 epoch 4", 0.4, "epoch 4"),
         ("40% epoch 4", 0.4, "epoch 4"),
@@ -25,28 +31,28 @@ from warrener.scheduling.progress import MOST_LINE, MOST_WORDS, line_of, reach, 
         ("\x1b[31m0.5\x1b[0m red\0", 0.5, "red"),
     ],
 )
-def test_a_line_begins_with_a_share_or_has_none(line, share, words):
-    assert read_line(line) == (share, words)
+def test_a_line_begins_with_a_share_or_has_none(line, share, args):
+    assert parse_progress_line(line) == (share, args)
 
 
 @given(st.text())
 def test_a_line_is_bounded_and_reads_the_same_when_it_is_written_again(line):
-    share, words = read_line(line)
-    assert len(words) <= MOST_WORDS
+    share, args = parse_progress_line(line)
+    assert len(args) <= MAX_MESSAGE_LENGTH
     assert share is None or 0 <= share <= 1
-    assert len(line_of(share, words)) <= MOST_LINE
-    assert read_line(line_of(share, words)) == (share, words)
+    assert len(format_progress_line(share, args)) <= MAX_PROGRESS_LINE_LENGTH
+    assert parse_progress_line(format_progress_line(share, args)) == (share, args)
 
 
 @given(st.floats(0, 0.8), st.floats(1, 1e6), st.floats(0, 1e6))
 def test_steady_work_is_expected_to_end_when_it_will(first, whole_s, began_s):
     """Whatever an earlier attempt had done: the pace counts from the first word."""
     half = (1 + first) / 2
-    reached = reach(None, first, "", began_s)
-    assert reached.left_s(began_s) is None
-    reached = reach(reached, half, "", began_s + whole_s / 2)
-    assert reached.left_s(began_s + whole_s / 2) == pytest.approx(whole_s / 2, rel=1e-3)
-    assert reached.left_s(began_s + 2 * whole_s) == 0
+    reached = update_progress(None, first, "", began_s)
+    assert reached.estimate_remaining_s(began_s) is None
+    reached = update_progress(reached, half, "", began_s + whole_s / 2)
+    assert reached.estimate_remaining_s(began_s + whole_s / 2) == pytest.approx(whole_s / 2, rel=1e-3)
+    assert reached.estimate_remaining_s(began_s + 2 * whole_s) == 0
 
 
 @given(st.lists(st.tuples(st.none() | st.floats(0, 1), st.floats(0, 1e9))))
@@ -54,11 +60,11 @@ def test_no_words_lead_to_an_impossible_time(said):
     reached, now_s = None, 0.0
     for share, later_s in said:
         now_s += later_s
-        reached = reach(reached, share, "", now_s)
-        left_s = reached.left_s(now_s)
+        reached = update_progress(reached, share, "", now_s)
+        left_s = reached.estimate_remaining_s(now_s)
         assert left_s is None or 0 <= left_s <= 1e9
 
 
 def test_words_alone_leave_the_share():
-    reached = reach(reach(None, 0.3, "first", 1.0), None, "second", 2.0)
-    assert (reached.share, reached.words) == (0.3, "second")
+    reached = update_progress(update_progress(None, 0.3, "first", 1.0), None, "second", 2.0)
+    assert (reached.fraction, reached.message) == (0.3, "second")

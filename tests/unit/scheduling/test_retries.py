@@ -12,15 +12,24 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from warrener.core.errors import Cause
-from warrener.scheduling.retries import APART, COUNTED, JITTER, Grow, Retry, names_of, next_delay, read_duration
+from warrener.core.errors import FailureCause
+from warrener.scheduling.retries import (
+    COUNTED_CAUSES,
+    JITTER,
+    UNCOUNTED_CAUSES,
+    ResourceGrowth,
+    RetryPolicy,
+    compute_retry_delay,
+    get_failure_names,
+    parse_duration,
+)
 
 SECONDS = st.floats(min_value=0, max_value=1e8)
 CAUSES = st.lists(
-    st.sampled_from(COUNTED) | st.integers(1, 255).map(lambda code: f"exit:{code}"), unique=True, max_size=5
+    st.sampled_from(COUNTED_CAUSES) | st.integers(1, 255).map(lambda code: f"exit:{code}"), unique=True, max_size=5
 ).map(tuple)
 RETRIES = st.builds(
-    Retry,
+    RetryPolicy,
     count=st.integers(0, 100),
     delay=SECONDS,
     backoff=st.floats(1, 10),
@@ -30,10 +39,10 @@ RETRIES = st.builds(
 )
 
 
-@given(RETRIES, st.integers(1, 200), st.sampled_from(Cause), st.integers())
+@given(RETRIES, st.integers(1, 200), st.sampled_from(FailureCause), st.integers())
 def test_a_delay_is_within_its_jitter_and_never_above_the_longest(retry, failed, cause, seed):
-    delay = next_delay(retry, failed, cause, Random(seed))
-    if failed > retry.count or not retry.covers(cause):
+    delay = compute_retry_delay(retry, failed, cause, Random(seed))
+    if failed > retry.count or not retry.should_retry(cause):
         assert delay is None
         return
     wanted = min(retry.delay.total_seconds() * retry.backoff ** (failed - 1), retry.max_delay.total_seconds())
@@ -44,16 +53,16 @@ def test_a_delay_is_within_its_jitter_and_never_above_the_longest(retry, failed,
 
 
 def test_the_first_retry_waits_the_delay_and_the_next_ones_back_off():
-    retry = Retry(count=3, delay="10s", backoff=3)
+    retry = RetryPolicy(count=3, delay="10s", backoff=3)
     middle = Random(0)
     middle.uniform = lambda low, high: (low + high) / 2
-    delays = [next_delay(retry, failed, Cause.EXIT, middle) for failed in (1, 2, 3, 4)]
+    delays = [compute_retry_delay(retry, failed, FailureCause.EXIT, middle) for failed in (1, 2, 3, 4)]
     assert delays == [timedelta(seconds=10), timedelta(seconds=30), timedelta(seconds=90), None]
 
 
 def test_tasks_that_fail_together_do_not_come_back_together():
-    retry, rng = Retry(count=1, delay="10s"), Random(1)
-    delays = {next_delay(retry, 1, Cause.EXIT, rng) for _ in range(50)}
+    retry, rng = RetryPolicy(count=1, delay="10s"), Random(1)
+    delays = {compute_retry_delay(retry, 1, FailureCause.EXIT, rng) for _ in range(50)}
     assert len(delays) == 50
     assert timedelta(seconds=9) <= min(delays) < max(delays) <= timedelta(seconds=11)
 
@@ -66,7 +75,7 @@ def test_tasks_that_fail_together_do_not_come_back_together():
     ],
 )  # fmt: skip
 def test_durations_are_read_as_people_write_them(written, seconds):
-    assert read_duration(written).total_seconds() == seconds
+    assert parse_duration(written).total_seconds() == seconds
 
 
 @pytest.mark.parametrize(
@@ -74,17 +83,17 @@ def test_durations_are_read_as_people_write_them(written, seconds):
 )
 def test_what_is_no_duration_is_refused_with_a_way_to_write_one(written):
     with pytest.raises(ValueError, match="duration"):
-        read_duration(written)
+        parse_duration(written)
 
 
 @given(st.text(alphabet="0123456789.msdh -", max_size=20))
 def test_any_text_is_a_duration_or_a_value_error(text):
     with suppress(ValueError):
-        assert read_duration(text) >= timedelta(0)
+        assert parse_duration(text) >= timedelta(0)
 
 
 def test_a_number_is_short_for_a_count():
-    assert Retry.model_validate(3) == Retry(count=3)
+    assert RetryPolicy.model_validate(3) == RetryPolicy(count=3)
 
 
 @pytest.mark.parametrize(
@@ -92,12 +101,12 @@ def test_a_number_is_short_for_a_count():
 )
 def test_a_wrong_retry_is_refused(wrong):
     with pytest.raises(ValidationError):
-        Retry.model_validate(wrong)
+        RetryPolicy.model_validate(wrong)
 
 
-@given(RETRIES, st.sampled_from(sorted(APART)), st.none() | st.integers(-64, 255))
+@given(RETRIES, st.sampled_from(sorted(UNCOUNTED_CAUSES)), st.none() | st.integers(-64, 255))
 def test_a_cause_that_does_not_count_is_never_a_try(retry, cause, code):
-    assert next_delay(retry, 1, cause, Random(0), exit_code=code) is None
+    assert compute_retry_delay(retry, 1, cause, Random(0), exit_code=code) is None
 
 
 @pytest.mark.parametrize(
@@ -112,18 +121,18 @@ def test_a_cause_that_does_not_count_is_never_a_try(retry, cause, code):
     ],
 )  # fmt: skip
 def test_a_cause_is_worth_a_try_if_it_is_named_and_not_excluded(written, cause, code, again):
-    assert Retry.model_validate(written).covers(cause, code) is again
+    assert RetryPolicy.model_validate(written).should_retry(cause, code) is again
 
 
 @pytest.mark.parametrize("name", ["exit:0", "exit:256", "exit:-9", "exit:", "exit:01", "exti", "preempted", 3, None])
 def test_what_is_no_cause_is_refused(name):
     with pytest.raises(ValidationError, match=r"cause|by itself"):
-        Retry.model_validate({"on": [name]})
+        RetryPolicy.model_validate({"on": [name]})
 
 
 def test_a_mistyped_cause_is_told_the_nearest_and_all_others():
-    with pytest.raises(ValidationError, match=f"did you mean 'exit'.*there are {', '.join(COUNTED)}, and codes"):
-        Retry.model_validate({"on": ["exti"]})
+    with pytest.raises(ValidationError, match=f"did you mean 'exit'.*there are {', '.join(COUNTED_CAUSES)}, and codes"):
+        RetryPolicy.model_validate({"on": ["exti"]})
 
 
 GROWING = st.floats(1.001, 100).map(lambda factor: f"{factor:.3f}x")
@@ -131,8 +140,8 @@ GROWING = st.floats(1.001, 100).map(lambda factor: f"{factor:.3f}x")
 
 @given(GROWING, st.floats(1, 1e6), st.floats(1, 1e7), st.integers(0, 100))
 def test_each_try_has_more_time_than_the_last_until_the_most_is_reached(factor, first, most, times):
-    grow = Grow.model_validate({"timeout": factor, "max": most})
-    before, now = (grow.amount("timeout", first, n) for n in (times, times + 1))
+    grow = ResourceGrowth.model_validate({"timeout": factor, "max": most})
+    before, now = (grow.compute_amount("timeout", first, n) for n in (times, times + 1))
     if before is None or before >= grow.max.timeout.total_seconds():
         assert now is None
     else:
@@ -140,14 +149,14 @@ def test_each_try_has_more_time_than_the_last_until_the_most_is_reached(factor, 
 
 
 def test_steps_are_taken_one_after_another():
-    grow = Grow.model_validate({"memory": ["4GiB", "16GiB", "64GiB"], "max": "32GiB"})
-    amounts = [grow.amount("memory", 2**30, times) for times in range(5)]
+    grow = ResourceGrowth.model_validate({"memory": ["4GiB", "16GiB", "64GiB"], "max": "32GiB"})
+    amounts = [grow.compute_amount("memory", 2**30, times) for times in range(5)]
     assert amounts == [2**30, 4 * 2**30, 16 * 2**30, 32 * 2**30, None]
-    assert grow.amount("timeout", 60, 3) == 60
+    assert grow.compute_amount("timeout", 60, 3) == 60
 
 
 @pytest.mark.parametrize(
-    ("wrong", "says"),
+    ("wrong", "description"),
     [
         ("2x", "expected what grows"), ({}, "says nothing that grows"), ({"timeout": "1x"}, "write 2x"),
         ({"timeout": "101x"}, "at most 100x"), ({"timeout": 2}, "expected a factor such as 2x"),
@@ -158,29 +167,34 @@ def test_steps_are_taken_one_after_another():
         ({"timeout": [f"{n}m" for n in range(1, 30)]}, "1 to 20 growing steps"),
     ],
 )  # fmt: skip
-def test_a_wrong_growth_is_refused(wrong, says):
-    with pytest.raises(ValidationError, match=re.escape(says)):
-        Retry.model_validate({"grow": wrong})
+def test_a_wrong_growth_is_refused(wrong, description):
+    with pytest.raises(ValidationError, match=re.escape(description)):
+        RetryPolicy.model_validate({"grow": wrong})
 
 
 def test_the_latest_change_of_a_parameter_counts_and_a_code_before_its_cause():
     change = {"exit": {"a": 1, "b": 1}, "exit:3": {"b": 3}, "timeout": {"a": 2}}
-    retry = Retry.model_validate({"count": 3, "change": change})
-    failed = [names_of("exit", 3), names_of("timeout", -15), names_of("lost")]
-    assert [retry.changed(failed[:n]) for n in range(4)] == [{}, {"a": 1, "b": 3}, {"a": 2, "b": 3}, {"a": 2, "b": 3}]
-    assert Retry.model_validate({"change": {"before": {}}}).covers("before")
-    assert Retry.model_validate_json(retry.model_dump_json(exclude_defaults=True)) == retry
+    retry = RetryPolicy.model_validate({"count": 3, "change": change})
+    failed = [get_failure_names("exit", 3), get_failure_names("timeout", -15), get_failure_names("lost")]
+    assert [retry.get_param_overrides(failed[:n]) for n in range(4)] == [
+        {},
+        {"a": 1, "b": 3},
+        {"a": 2, "b": 3},
+        {"a": 2, "b": 3},
+    ]
+    assert RetryPolicy.model_validate({"change": {"before": {}}}).should_retry("before")
+    assert RetryPolicy.model_validate_json(retry.model_dump_json(exclude_defaults=True)) == retry
 
 
 def test_want_of_memory_is_worth_a_try_if_something_grows():
-    assert Retry.model_validate({"grow": {"memory": "2x"}}).covers("oom")
+    assert RetryPolicy.model_validate({"grow": {"memory": "2x"}}).should_retry("oom")
 
 
 @given(RETRIES)
 def test_a_retry_survives_json(retry):
-    again = Retry.model_validate_json(retry.model_dump_json(exclude_defaults=True))
+    again = RetryPolicy.model_validate_json(retry.model_dump_json(exclude_defaults=True))
     assert again == retry
 
 
 def test_a_default_retry_takes_no_room():
-    assert Retry().model_dump_json(exclude_defaults=True) == "{}"
+    assert RetryPolicy().model_dump_json(exclude_defaults=True) == "{}"

@@ -11,13 +11,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.sampling import some
-from warrener.core.field_types import EARLIEST, LATEST
-from warrener.core.json_utils import compact
-from warrener.core.timezones import DAY, stamp, zone_names, zone_of
-from warrener.scheduling.timetables.cron import Days, Direction
+from tests.support.sampling import sample
+from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
+from warrener.core.json_utils import dump_json
+from warrener.core.timezones import DAY, format_timestamp, get_timezone, list_timezone_names
+from warrener.scheduling.timetables.cron import DaySet, SearchDirection
 from warrener.scheduling.timetables.schedule import Schedule
-from warrener.workflow.spec.schedule import schedule_of
+from warrener.workflow.spec.schedule import load_schedule
 
 MINUTE = timedelta(minutes=1)
 CHANGES = [
@@ -29,56 +29,58 @@ CHANGES = [
 
 
 def schedule(begins: str, until: str, **fields: Any) -> Schedule:
-    return schedule_of(compact({"schedule": {"from": begins, "until": until, **fields}}))
+    return load_schedule(dump_json({"schedule": {"from": begins, "until": until, **fields}}))
 
 
 def times(begins: str, until: str, **fields: Any) -> list[datetime]:
-    return [*schedule(begins, until, **fields).timetable.times(EARLIEST)]
+    return [*schedule(begins, until, **fields).timetable.iter_times(MIN_DATETIME)]
 
 
-@pytest.mark.parametrize("zone", some(sorted(zone_names()), 30))
+@pytest.mark.parametrize("zone", sample(sorted(list_timezone_names()), 30))
 def test_a_daily_line_fires_365_times_a_year(zone: str) -> None:
-    for hour, minute in some([*product(range(24), (0, 1, 30, 59))], 12):
+    for hour, minute in sample([*product(range(24), (0, 1, 30, 59))], 12):
         found = times("2026-01-01", "2026-12-31", cron=f"{minute} {hour} * * *", zone=zone)
         assert len(found) == 365
         assert all(a < b for a, b in pairwise(found))
 
 
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
-@pytest.mark.parametrize("seed", some(range(100), 6))
+@pytest.mark.parametrize("seed", sample(range(100), 6))
 def test_a_line_fires_as_somebody_would_who_watches_the_clock(zone: str, day: str, seed: int) -> None:
     rng, begins = Random(f"{zone}{seed}"), datetime.fromisoformat(day).replace(tzinfo=UTC) - 2 * DAY
     hours = [*range(24)] if (hourly := rng.random() < 0.3) else rng.sample((23, 0, 1, 2, 3, 12), rng.randint(1, 4))
     minutes = rng.sample((0, 1, 15, 30, 59), rng.randint(1, 3))
     clock = {"missing": rng.choice(("after", "skip")), "repeated": rng.choice(("first", "both"))}
     instants = [begins + n * MINUTE for n in range(-1, 5 * 24 * 60)]
-    walls = [one.astimezone(zone_of(zone)).replace(tzinfo=None) for one in instants]
+    walls = [one.astimezone(get_timezone(zone)).replace(tzinfo=None) for one in instants]
     expected = []
     for instant, (before, wall) in zip(instants[1:], pairwise(walls), strict=True):
-        shown = [wall] if hourly or not wall.fold or clock["repeated"] == "both" else []
+        displayed = [wall] if hourly or not wall.fold or clock["repeated"] == "both" else []
         if not hourly and clock["missing"] == "after" and wall - before <= 181 * MINUTE:
-            shown += [before + n * MINUTE for n in range(1, (wall - before) // MINUTE)]
-        expected += [instant] * any(one.hour in hours and one.minute in minutes for one in shown)
+            displayed += [before + n * MINUTE for n in range(1, (wall - before) // MINUTE)]
+        expected += [instant] * any(one.hour in hours and one.minute in minutes for one in displayed)
     cron = f"{','.join(map(str, minutes))} {','.join(map(str, hours))} * * *"
-    timetable = schedule(stamp(begins), stamp(begins + 5 * DAY), cron=cron, zone=zone, clock=clock).timetable
-    assert [*timetable.times(EARLIEST)] == expected
-    assert [*timetable.times(LATEST, Direction.EARLIER)] == expected[::-1]
+    timetable = schedule(
+        format_timestamp(begins), format_timestamp(begins + 5 * DAY), cron=cron, zone=zone, clock=clock
+    ).timetable
+    assert [*timetable.iter_times(MIN_DATETIME)] == expected
+    assert [*timetable.iter_times(MAX_DATETIME, SearchDirection.EARLIER)] == expected[::-1]
 
 
 def test_a_day_that_does_not_exist_is_left_out_with_its_reason() -> None:
     timetable = schedule("2011-01-01", "2011-12-31", cron="0 12 * * *", zone="Pacific/Apia").timetable
-    found = [*timetable.times(EARLIEST)]
+    found = [*timetable.iter_times(MIN_DATETIME)]
     assert len(found) == 364
-    assert timetable.entry_after(found[-2]) == (datetime(2011, 12, 30, 10, tzinfo=UTC), "missing")
+    assert timetable.get_next_entry(found[-2]) == (datetime(2011, 12, 30, 10, tzinfo=UTC), "missing")
 
 
-@given(st.sets(st.integers(0, 30)), st.sets(st.integers(0, 30)), st.sampled_from(Direction))
-def test_a_closed_day_moves_to_the_nearest_open_one(named: set[int], closed: set[int], way: Direction) -> None:
-    def days(numbers: set[int]) -> Days:
-        return Days(sum(Days.between(*[date(2026, 1, 1) + n * DAY] * 2).bits for n in numbers))
+@given(st.sets(st.integers(0, 30)), st.sets(st.integers(0, 30)), st.sampled_from(SearchDirection))
+def test_a_closed_day_moves_to_the_nearest_open_one(named: set[int], closed: set[int], way: SearchDirection) -> None:
+    def days(numbers: set[int]) -> DaySet:
+        return DaySet(sum(DaySet.from_range(*[date(2026, 1, 1) + n * DAY] * 2).bits for n in numbers))
 
     moved = {next(m for m in range(n, 99 * way, way) if m not in closed) for n in named}
-    assert days(named).shifted(days(closed), way) == days(moved)
+    assert days(named).shift_closed_days(days(closed), way) == days(moved)
 
 
 @pytest.mark.parametrize(
@@ -95,11 +97,13 @@ def test_a_closed_day_moves_to_the_nearest_open_one(named: set[int], closed: set
 def test_calendars_leave_days_out(fields: dict[str, Any], days: list[int]) -> None:
     closed = {"except": ["2026-12-24..2026-12-25", "* * * * SAT,SUN"], "zone": "Asia/Tokyo"}
     found = schedule("2026-12-20", "2026-12-31", **fields, **closed)
-    assert [one.astimezone(found.zone).day for one in found.timetable.times(EARLIEST)] == days
-    assert [one.astimezone(found.zone).day for one in found.timetable.times(LATEST, Direction.EARLIER)] == days[::-1]
+    assert [one.astimezone(found.zone).day for one in found.timetable.iter_times(MIN_DATETIME)] == days
+    assert [
+        one.astimezone(found.zone).day for one in found.timetable.iter_times(MAX_DATETIME, SearchDirection.EARLIER)
+    ] == days[::-1]
 
 
 def test_jitter_spreads_fires_and_keeps_their_order() -> None:
     found = schedule("2026-01-01", "2026-01-01", cron="* * * * *", jitter="1h")
-    delays = [found.due_at("a", one) - one for one in found.timetable.times(EARLIEST)][:-1]
+    delays = [found.get_due_time("a", one) - one for one in found.timetable.iter_times(MIN_DATETIME)][:-1]
     assert {one // timedelta(seconds=1) for one in delays} == {*range(60)}

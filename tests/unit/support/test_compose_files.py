@@ -15,9 +15,9 @@ import yaml
 
 from tests.chaos.compose.__main__ import PORTS
 from tests.chaos.compose.credentials import make_secrets
-from tests.chaos.compose.faults import Fault, FaultKind, faults
+from tests.chaos.compose.faults import Fault, FaultKind, generate_faults
 from warrener.config.settings import Settings
-from warrener.messages.signing import make_keys
+from warrener.messages.signing import create_keys
 
 ROOT = Path(__file__).parents[3]
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
@@ -136,42 +136,42 @@ def test_the_engine_is_given_no_secret_to_build_with() -> None:
 
 
 def test_secrets_fit_one_another_and_stay(tmp_path: Path) -> None:
-    folder = tmp_path / "stack"
-    assert "broker" in make_secrets(folder)
-    kept = {path.name: path.read_text() for path in folder.iterdir()}
-    assert urlsplit(kept["broker"].strip()).password in kept["broker.conf"]
-    assert urlsplit(kept["store"].strip()).password == kept["database-password"].strip()
-    assert make_secrets(folder) == []
-    assert {path.name: path.read_text() for path in folder.iterdir()} == kept
+    directory = tmp_path / "stack"
+    assert "broker" in make_secrets(directory)
+    stored = {path.name: path.read_text() for path in directory.iterdir()}
+    assert urlsplit(stored["broker"].strip()).password in stored["broker.conf"]
+    assert urlsplit(stored["store"].strip()).password == stored["database-password"].strip()
+    assert make_secrets(directory) == []
+    assert {path.name: path.read_text() for path in directory.iterdir()} == stored
 
 
 def test_what_is_missing_is_made_with_all_that_belongs_to_it(tmp_path: Path) -> None:
-    folder = tmp_path / "stack"
-    make_secrets(folder)
-    kept = {path.name: path.read_text() for path in folder.iterdir()}
+    directory = tmp_path / "stack"
+    make_secrets(directory)
+    stored = {path.name: path.read_text() for path in directory.iterdir()}
     for name in ("store", "submit.key"):
-        (folder / name).unlink()
-    assert make_secrets(folder) == ["store", "submit.key"]
-    now = {path.name: path.read_text() for path in folder.iterdir()}
-    assert {name for name in now if now[name] != kept[name]} == {"store", "database-password", "submit.key"}
+        (directory / name).unlink()
+    assert make_secrets(directory) == ["store", "submit.key"]
+    now = {path.name: path.read_text() for path in directory.iterdir()}
+    assert {name for name in now if now[name] != stored[name]} == {"store", "database-password", "submit.key"}
     assert urlsplit(now["store"].strip()).password == now["database-password"].strip()
 
 
 def test_the_folder_of_secrets_is_its_owners_alone(tmp_path: Path) -> None:
-    folder = tmp_path / "stack"
-    make_secrets(folder)
-    assert folder.stat().st_mode & 0o777 == 0o700
-    assert {path.stat().st_mode & 0o777 for path in folder.iterdir()} == {0o444}
+    directory = tmp_path / "stack"
+    make_secrets(directory)
+    assert directory.stat().st_mode & 0o777 == 0o700
+    assert {path.stat().st_mode & 0o777 for path in directory.iterdir()} == {0o444}
 
 
 def test_every_key_of_a_deployment_is_among_the_secrets(tmp_path: Path) -> None:
-    make_keys(tmp_path)
+    create_keys(tmp_path)
     assert {path.name for path in tmp_path.iterdir()} <= COMPOSE["secrets"].keys()
 
 
 def test_the_same_seed_gives_the_same_faults_and_each_kind_meets_each_service() -> None:
     def first(seed: int) -> list[Fault]:
-        return list(islice(faults(["a", "b", "c"], Random(seed), short=False), 9))
+        return list(islice(generate_faults(["a", "b", "c"], Random(seed), short=False), 9))
 
     assert first(1) == first(1) != first(2)
     assert {(fault.kind, fault.service) for fault in first(1)} == {(kind, name) for kind in FaultKind for name in "abc"}

@@ -8,61 +8,61 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.targets.attempt_dir import write_files
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.targets.attempt_dir import write_job_files
 
 
 class TestFiles:
     def test_are_written_below_the_runs_folder(self, tmp_path):
-        write_files(tmp_path / "run", {"a.txt": "ä", "b/c/./d.py": "print()"})
+        write_job_files(tmp_path / "run", {"a.txt": "ä", "b/c/./d.py": "print()"})
         assert (tmp_path / "run/a.txt").read_text() == "ä"
         assert (tmp_path / "run/b/c/d.py").read_text() == "print()"
 
     def test_replace_what_was_there(self, tmp_path):
-        write_files(tmp_path, {"a": "1"})
-        write_files(tmp_path, {"a": "2"})
+        write_job_files(tmp_path, {"a": "1"})
+        write_job_files(tmp_path, {"a": "2"})
         assert [path.name for path in tmp_path.iterdir()] == ["a"]
         assert (tmp_path / "a").read_text() == "2"
 
     @pytest.mark.parametrize("name", ["../x", "a/../../x", "/etc/x", "", ".", "a/.."])
     def test_stay_below_it(self, tmp_path, name):
-        with pytest.raises(TaskFailed) as failed:
-            write_files(tmp_path / "run", {name: "x"})
-        assert failed.value.cause is Cause.REFUSED
+        with pytest.raises(TaskFailedError) as failed:
+            write_job_files(tmp_path / "run", {name: "x"})
+        assert failed.value.cause is FailureCause.REFUSED
         assert list((tmp_path / "run").rglob("*x")) == []
 
     def test_do_not_follow_links_out_of_it(self, tmp_path):
         (tmp_path / "outside").mkdir()
         (tmp_path / "run").mkdir()
         (tmp_path / "run/way").symlink_to(tmp_path / "outside")
-        with pytest.raises(TaskFailed):
-            write_files(tmp_path / "run", {"way/x": "x"})
+        with pytest.raises(TaskFailedError):
+            write_job_files(tmp_path / "run", {"way/x": "x"})
         assert list((tmp_path / "outside").iterdir()) == []
 
     def test_replace_a_link_and_not_what_it_shows(self, tmp_path):
         (tmp_path / "outside").write_text("keep")
         (tmp_path / "run").mkdir()
         (tmp_path / "run/x").symlink_to(tmp_path / "outside")
-        write_files(tmp_path / "run", {"x": "new"})
+        write_job_files(tmp_path / "run", {"x": "new"})
         assert (tmp_path / "outside").read_text() == "keep"
         assert (tmp_path / "run/x").read_text() == "new"
 
     @pytest.mark.parametrize("name", ["y" * 255, "ä" * 127 + "x", "日" * 85, ".x", "-", "a b\n"])
     def test_have_every_name_that_the_disk_takes(self, tmp_path, name):
-        write_files(tmp_path, {f"in/{name}": "x"})
+        write_job_files(tmp_path, {f"in/{name}": "x"})
         assert (tmp_path / "in" / name).read_text() == "x"
 
     def test_can_be_started_if_they_are_scripts(self, tmp_path):
-        write_files(tmp_path, {"run.sh": "#!/bin/sh\necho started\n", "data": "# no script"})
+        write_job_files(tmp_path, {"run.sh": "#!/bin/sh\necho started\n", "data": "# no script"})
         assert subprocess.run([tmp_path / "run.sh"], capture_output=True, check=True).stdout == b"started\n"
         assert not os.access(tmp_path / "data", os.X_OK)
 
     def test_are_whole_whenever_tasks_of_one_run_bring_the_same(self, tmp_path):
         text = "word " * 5_000
-        write_files(tmp_path, {"same": text})
+        write_job_files(tmp_path, {"same": text})
 
         def bring(_):
-            write_files(tmp_path, {"same": text})
+            write_job_files(tmp_path, {"same": text})
             return (tmp_path / "same").read_text() == text
 
         with ThreadPoolExecutor(16) as threads:
@@ -72,10 +72,10 @@ class TestFiles:
     def test_wait_for_nothing_that_a_job_puts_in_their_way(self, tmp_path):
         for name in ("data", ".data.warrener-new"):
             os.mkfifo(tmp_path / name)
-        write_files(tmp_path, {"data": "here"})
+        write_job_files(tmp_path, {"data": "here"})
         assert (tmp_path / "data").read_text() == "here"
         (tmp_path / "folder").mkdir()
-        with pytest.raises(TaskFailed, match="'folder' cannot be written") as failed:
-            write_files(tmp_path, {"folder": "x"})
-        assert failed.value.cause is Cause.REFUSED
+        with pytest.raises(TaskFailedError, match="'folder' cannot be written") as failed:
+            write_job_files(tmp_path, {"folder": "x"})
+        assert failed.value.cause is FailureCause.REFUSED
         assert {path.name for path in tmp_path.iterdir()} == {"data", ".data.warrener-new", "folder"}

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from warrener.targets import output_reader
-from warrener.targets.base import Piece
-from warrener.targets.output_reader import RecordReader
+from warrener.targets.base import OutputChunk
+from warrener.targets.output_reader import LocalOutputReader
 
 
 class Counted(list[int]):
@@ -23,30 +23,30 @@ class Counted(list[int]):
 
 
 @pytest.fixture
-def crowded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RecordReader:
+def crowded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalOutputReader:
     for number in range(100):
         (tmp_path / f"printed.{number}").write_bytes(b"0 0\n")
     (tmp_path / "printed.100").write_bytes(b"0 0\no\0\0\0\2hi")
-    numbers = output_reader._numbers
-    monkeypatch.setattr(output_reader, "_numbers", lambda folder: Counted(numbers(folder)))
+    numbers = output_reader._list_file_numbers
+    monkeypatch.setattr(output_reader, "_list_file_numbers", lambda directory: Counted(numbers(directory)))
     monkeypatch.setattr(Counted, "passes", 0)
-    return RecordReader(tmp_path)
+    return LocalOutputReader(tmp_path)
 
 
-def test_many_files_are_gone_through_once(crowded: RecordReader) -> None:
-    assert crowded.read(1000) == [Piece("stdout", b"hi")]
+def test_many_files_are_gone_through_once(crowded: LocalOutputReader) -> None:
+    assert crowded.read(1000) == [OutputChunk("stdout", b"hi")]
     assert Counted.passes == 1
 
 
-def test_many_files_are_skipped_as_far_as_there_is_enough_behind_them(crowded: RecordReader) -> None:
-    crowded.skip(11)
-    assert crowded._number == 99
-    assert crowded.read(1000) == [Piece("stdout", b"hi")]
+def test_many_files_are_skipped_as_far_as_there_is_enough_behind_them(crowded: LocalOutputReader) -> None:
+    crowded.skip_to_tail(11)
+    assert crowded._file_number == 99
+    assert crowded.read(1000) == [OutputChunk("stdout", b"hi")]
     assert Counted.passes == 2
 
 
 def test_a_file_is_not_passed_over_that_was_seen_before_its_first_line(tmp_path: Path) -> None:
-    reader, file = RecordReader(tmp_path), tmp_path / "printed.0"
+    reader, file = LocalOutputReader(tmp_path), tmp_path / "printed.0"
     file.touch()
     assert not reader.read(100)
     file.write_bytes(b"0 0\ne\0\0\0\2no")

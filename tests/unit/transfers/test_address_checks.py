@@ -6,8 +6,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.transfers.address_checks import checked, is_public
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.transfers.address_checks import is_public, resolve_allowed_addresses
 
 PRIVATE = [
     "127.0.0.1", "0.0.0.0", "10.1.2.3", "172.31.255.255", "192.168.0.1", "169.254.169.254", "100.64.0.1",
@@ -37,18 +37,18 @@ async def loopback(_host: str, _port: int) -> list[str]:
 
 @pytest.mark.parametrize("entry", ["data.example", "data.example:81"])
 async def test_an_allowed_host_may_be_private(entry: str) -> None:
-    assert await checked("data.example", 81, frozenset({entry}), loopback) == ["127.0.0.1"]
+    assert await resolve_allowed_addresses("data.example", 81, frozenset({entry}), loopback) == ["127.0.0.1"]
 
 
 async def test_an_allowance_holds_for_its_port_only() -> None:
-    with pytest.raises(TaskFailed) as failed:
-        await checked("data.example", 80, frozenset({"data.example:81"}), loopback)
-    assert failed.value.cause is Cause.REFUSED
+    with pytest.raises(TaskFailedError) as failed:
+        await resolve_allowed_addresses("data.example", 80, frozenset({"data.example:81"}), loopback)
+    assert failed.value.cause is FailureCause.REFUSED
 
 
 async def test_a_host_that_cannot_be_found_is_worth_a_retry() -> None:
     with pytest.raises(
-        TaskFailed, match=r"no\.invalid cannot be found: th(ere is no host|is host's name service)"
+        TaskFailedError, match=r"no\.invalid cannot be found: th(ere is no host|is host's name service)"
     ) as failed:
-        await checked("no.invalid", 80, frozenset())
-    assert failed.value.cause is Cause.STAGE
+        await resolve_allowed_addresses("no.invalid", 80, frozenset())
+    assert failed.value.cause is FailureCause.STAGE

@@ -6,35 +6,42 @@ from collections.abc import Sequence
 
 import pytest
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.transfers.directories import DEEPEST, MOST_NAMES, FolderEntry, folder_of, joined, listed
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.transfers.directories import (
+    MAX_DEPTH,
+    MAX_ENTRIES,
+    DirectoryEntry,
+    get_base_dir,
+    join_location,
+    list_matching_files,
+)
 
 TREE = {
     "": [
-        FolderEntry("2026-01", "folder", 0, 0),
-        FolderEntry("2026-02", "folder", 0, 0),
-        FolderEntry("2025-12", "folder", 0, 0),
-        FolderEntry("notes*.txt", "file", 7, 0),
-        FolderEntry(".hidden", "file", 1, 0),
-        FolderEntry(".0123456789abcdef.part", "folder", 1, 0),
+        DirectoryEntry("2026-01", "folder", 0, 0),
+        DirectoryEntry("2026-02", "folder", 0, 0),
+        DirectoryEntry("2025-12", "folder", 0, 0),
+        DirectoryEntry("notes*.txt", "file", 7, 0),
+        DirectoryEntry(".hidden", "file", 1, 0),
+        DirectoryEntry(".0123456789abcdef.part", "folder", 1, 0),
     ],
     "2026-01/": [
-        FolderEntry("a.csv", "file", 1, 0),
-        FolderEntry("b.txt", "file", 2, 0),
-        FolderEntry("raw", "folder", 0, 0),
+        DirectoryEntry("a.csv", "file", 1, 0),
+        DirectoryEntry("b.txt", "file", 2, 0),
+        DirectoryEntry("raw", "folder", 0, 0),
     ],
-    "2026-01/raw/": [FolderEntry("r.csv", "file", 3, 0)],
-    "2026-02/": [FolderEntry("a.csv", "file", 4, 0)],
+    "2026-01/raw/": [DirectoryEntry("r.csv", "file", 3, 0)],
+    "2026-02/": [DirectoryEntry("a.csv", "file", 4, 0)],
     "2025-12/": [],
 }
 
 
-async def look(path: str, most: int) -> Sequence[FolderEntry]:
-    return TREE[path][:most]
+async def list_entries(path: str, maximum: int) -> Sequence[DirectoryEntry]:
+    return TREE[path][:maximum]
 
 
-async def paths(place: str) -> list[str]:
-    return [file.path for file in await listed(look, place)]
+async def paths(location: str) -> list[str]:
+    return [file.path for file in await list_matching_files(list_entries, location)]
 
 
 @pytest.mark.parametrize("start", ["data/", "file:data/", "file:/data/", "sftp://host:22/data/"])
@@ -52,56 +59,60 @@ async def paths(place: str) -> list[str]:
     ],
 )
 async def test_a_pattern_finds_what_a_shell_would(start: str, pattern: str, found: list[str]) -> None:
-    assert folder_of(start + pattern) == start
+    assert get_base_dir(start + pattern) == start
     assert await paths(start + pattern) == found
 
 
 async def test_the_escape_of_a_url_is_a_real_star() -> None:
     assert await paths("file:data/*%2A.txt") == ["notes*.txt"]
     assert await paths("file:data/n*%2A.*") == ["notes*.txt"]
-    assert joined("file:data/", "notes*.txt") == "file:data/notes%2A.txt"
+    assert join_location("file:data/", "notes*.txt") == "file:data/notes%2A.txt"
 
 
 @pytest.mark.parametrize(
-    ("seen", "said"),
+    ("seen", "text"),
     [
-        (FolderEntry("a/../../b", "file", 1, 0), "leads elsewhere"),
-        (FolderEntry("..", "folder", 1, 0), "leads elsewhere"),
-        (FolderEntry("", "file", 1, 0), "leads elsewhere"),
-        (FolderEntry("a\nb", "file", 1, 0), r"'a\\nb', which is not plain text"),
-        (FolderEntry("a\x1b[2J", "file", 1, 0), "not plain text"),
-        (FolderEntry(b"caf\xe9".decode(errors="surrogateescape"), "file", 1, 0), "not plain text"),
-        (FolderEntry("latest", "link", 1, 0), "the symbolic link 'latest': staging follows none"),
-        (FolderEntry("tty", "other", 1, 0), "a pipe, a socket or a device"),
+        (DirectoryEntry("a/../../b", "file", 1, 0), "leads elsewhere"),
+        (DirectoryEntry("..", "folder", 1, 0), "leads elsewhere"),
+        (DirectoryEntry("", "file", 1, 0), "leads elsewhere"),
+        (DirectoryEntry("a\nb", "file", 1, 0), r"'a\\nb', which is not plain text"),
+        (DirectoryEntry("a\x1b[2J", "file", 1, 0), "not plain text"),
+        (DirectoryEntry(b"caf\xe9".decode(errors="surrogateescape"), "file", 1, 0), "not plain text"),
+        (DirectoryEntry("latest", "link", 1, 0), "the symbolic link 'latest': staging follows none"),
+        (DirectoryEntry("tty", "other", 1, 0), "a pipe, a socket or a device"),
     ],
 )
-async def test_odd_names_and_links_are_refused_with_a_sentence(seen: FolderEntry, said: str) -> None:
-    async def odd(_path: str, _most: int) -> Sequence[FolderEntry]:
-        return [FolderEntry("good", "file", 1, 0), seen]
+async def test_odd_names_and_links_are_refused_with_a_sentence(seen: DirectoryEntry, text: str) -> None:
+    async def odd(_path: str, _most: int) -> Sequence[DirectoryEntry]:
+        return [DirectoryEntry("good", "file", 1, 0), seen]
 
-    with pytest.raises(TaskFailed, match=said) as failed:
-        await listed(odd, "sftp://host/data/")
-    assert failed.value.cause is Cause.REFUSED
+    with pytest.raises(TaskFailedError, match=text) as failed:
+        await list_matching_files(odd, "sftp://host/data/")
+    assert failed.value.cause is FailureCause.REFUSED
 
 
 async def test_a_host_without_an_end_of_names_or_folders_is_given_up() -> None:
-    async def many(_path: str, most: int) -> Sequence[FolderEntry]:
-        return [FolderEntry(f"f{number}", "file", 1, 0) for number in range(most)]
+    async def many(_path: str, maximum: int) -> Sequence[DirectoryEntry]:
+        return [DirectoryEntry(f"f{number}", "file", 1, 0) for number in range(maximum)]
 
-    async def long(_path: str, _most: int) -> Sequence[FolderEntry]:
-        return [FolderEntry("x" * 1_000_000, "file", 1, 0)] * 20
+    async def long(_path: str, _most: int) -> Sequence[DirectoryEntry]:
+        return [DirectoryEntry("x" * 1_000_000, "file", 1, 0)] * 20
 
-    async def deep(_path: str, _most: int) -> Sequence[FolderEntry]:
-        return [FolderEntry("d", "folder", 0, 0)]
+    async def deep(_path: str, _most: int) -> Sequence[DirectoryEntry]:
+        return [DirectoryEntry("d", "folder", 0, 0)]
 
-    for endless, said in ((many, f"more than {MOST_NAMES:,} names"), (long, "names"), (deep, f"more than {DEEPEST}")):
-        with pytest.raises(TaskFailed, match=said):
-            await listed(endless, "sftp://host/data/")
+    for endless, text in (
+        (many, f"more than {MAX_ENTRIES:,} names"),
+        (long, "names"),
+        (deep, f"more than {MAX_DEPTH}"),
+    ):
+        with pytest.raises(TaskFailedError, match=text):
+            await list_matching_files(endless, "sftp://host/data/")
 
 
 async def test_a_name_may_have_any_letters() -> None:
-    async def own(_path: str, _most: int) -> Sequence[FolderEntry]:
-        return [FolderEntry("日本　語 été\u202f9.png", "file", 1, 0)]
+    async def own(_path: str, _most: int) -> Sequence[DirectoryEntry]:
+        return [DirectoryEntry("日本　語 été\u202f9.png", "file", 1, 0)]
 
-    (file,) = await listed(own, "data/")
+    (file,) = await list_matching_files(own, "data/")
     assert file.path == "日本　語 été\u202f9.png"

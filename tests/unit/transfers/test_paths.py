@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.transfers.paths import below, open_folder, open_source, within
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.transfers.paths import confine_path, find_containing_root, open_parent_dir, open_source
 
 NAMES = st.sampled_from(["a", "b", ".", "..", "", "link", "up", "file", "…", "a b", "%2e%2e", "\0", "~"])
 PATHS = st.lists(NAMES, max_size=6).map("/".join) | st.text(max_size=20)
@@ -21,8 +21,8 @@ PATHS = st.lists(NAMES, max_size=6).map("/".join) | st.text(max_size=20)
 def test_a_name_below_a_root_never_leads_out_of_it(text: str) -> None:
     root = Path("/root-of-test")
     try:
-        file = below(root, text)
-    except TaskFailed:
+        file = confine_path(root, text)
+    except TaskFailedError:
         return
     normal = os.path.normpath(file.path)
     assert normal.startswith(f"{root}/")
@@ -34,20 +34,20 @@ def test_a_name_below_a_root_never_leads_out_of_it(text: str) -> None:
 def test_what_is_opened_or_made_lies_below_the_root_whatever_links_say(text: str) -> None:
     with tempfile.TemporaryDirectory() as place:
         root, outside = Path(place, "root"), Path(place, "outside")
-        for folder in (root / "a/b", outside / "a"):
-            folder.mkdir(parents=True)
+        for directory in (root / "a/b", outside / "a"):
+            directory.mkdir(parents=True)
         (root / "file").write_text("in")
         (root / "link").symlink_to(outside)
         (root / "a" / "up").symlink_to("../..")
         (outside / "file").write_text("out")
         try:
-            file = below(root, text)
-            with open_folder(file, create=True) as held:
+            file = confine_path(root, text)
+            with open_parent_dir(file, create=True) as held:
                 assert Path(f"/proc/self/fd/{held}").readlink().is_relative_to(root.resolve())
             descriptor = open_source(file)
             assert os.read(descriptor, 9) == b"in"
             os.close(descriptor)
-        except (TaskFailed, OSError, UnicodeEncodeError):
+        except (TaskFailedError, OSError, UnicodeEncodeError):
             pass
         assert sorted(path.name for path in outside.rglob("*")) == ["a", "file"]
         assert sorted(path.name for path in Path(place).iterdir()) == ["outside", "root"]
@@ -55,13 +55,13 @@ def test_what_is_opened_or_made_lies_below_the_root_whatever_links_say(text: str
 
 @pytest.mark.parametrize("text", ["a/", "", ".", "a/.", "/a", "../a", "a/../b"])
 def test_what_names_no_file_below_the_root_is_refused(text: str) -> None:
-    with pytest.raises(TaskFailed) as failed:
-        below(Path("/r"), text)
-    assert failed.value.cause is Cause.REFUSED
+    with pytest.raises(TaskFailedError) as failed:
+        confine_path(Path("/r"), text)
+    assert failed.value.cause is FailureCause.REFUSED
 
 
 def test_a_root_is_found_by_whole_names(tmp_path: Path) -> None:
-    assert within([tmp_path], f"{tmp_path}x/a") is None
-    found = within([tmp_path / "other", tmp_path], f"{tmp_path}/a//b")
+    assert find_containing_root([tmp_path], f"{tmp_path}x/a") is None
+    found = find_containing_root([tmp_path / "other", tmp_path], f"{tmp_path}/a//b")
     assert found is not None
     assert found.names == ("a", "b")

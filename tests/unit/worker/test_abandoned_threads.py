@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.waiting import until
-from tests.support.worker_harness import Life, Owner
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
+from tests.support.waiting import wait_until
+from tests.support.worker_harness import FakeScheduler, WorkerHarness
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
 from warrener.worker.functions import event_loops
-from warrener.worker.functions.thread_pool import CallThreads
-from warrener.worker.functions.worker import CallPerformer, Worker
+from warrener.worker.functions.thread_pool import CallThreadPool
+from warrener.worker.functions.worker import CallExecutor, Worker
 
 
 @pytest.mark.parametrize("is_coroutine", [False, True])
@@ -21,7 +21,7 @@ from warrener.worker.functions.worker import CallPerformer, Worker
 async def test_a_retry_waits_for_the_thread_of_the_attempt_before(
     tmp_path: Path, stopped_by: str, is_coroutine: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(event_loops, "LOOK_S", 0.05)
+    monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.05)
     worker, gate, begun = Worker("app"), threading.Event(), []
 
     def blocks() -> int:
@@ -34,33 +34,35 @@ async def test_a_retry_waits_for_the_thread_of_the_attempt_before(
 
     worker.function(name="blocks")(blocks_its_loop if is_coroutine else blocks)
 
-    owner = Owner()
+    owner = FakeScheduler()
     await owner.listen()
-    threads = CallThreads(2)
-    performer = CallPerformer(worker, threads)
-    async with Life(owner, performer, Site("s", tmp_path), slots=2) as life:
+    threads = CallThreadPool(2)
+    executor = CallExecutor(worker, threads)
+    async with WorkerHarness(owner, executor, SiteLayout("s", tmp_path), slots=2) as instance:
         body = {"function": "app.blocks"}
-        first = owner.make(kind=Kind.CALL, app="app", body=body, timeout_s=0.2 if stopped_by == "timeout" else None)
-        await owner.order(first, lane="call.app", claim=stopped_by == "cancel")
+        first = owner.make_dispatch(
+            kind=TaskKind.CALL, app="app", body=body, timeout_s=0.2 if stopped_by == "timeout" else None
+        )
+        await owner.send_dispatches(first, task_queue="call.app", claim=stopped_by == "cancel")
         if stopped_by == "cancel":
-            await owner.grant(await owner.claims())
-            await until(lambda: begun)
+            await owner.grant(await owner.next_claims())
+            await wait_until(lambda: begun)
             await owner.stop(first, "cancelled")
-        report = await owner.report()
+        report = await owner.next_report()
         assert "the thread runs on" in report.message
-        await owner.receive(report)
-        assert life.service.slots.free == 1
-        again = owner.make(kind=Kind.CALL, app="app", body=body, attempt=2)
-        other = owner.make(1, kind=Kind.CALL, app="app", body={"function": "app.nothing"})
-        await owner.order(again, lane="call.app", claim=False)
-        await owner.order(other, lane="call.app", claim=False)
-        assert (await owner.report()).n == 1
+        await owner.send_receipts(report)
+        assert instance.service.slots.free == 1
+        again = owner.make_dispatch(kind=TaskKind.CALL, app="app", body=body, attempt=2)
+        other = owner.make_dispatch(1, kind=TaskKind.CALL, app="app", body={"function": "app.nothing"})
+        await owner.send_dispatches(again, task_queue="call.app", claim=False)
+        await owner.send_dispatches(other, task_queue="call.app", claim=False)
+        assert (await owner.next_report()).n == 1
         assert len(begun) == 1
         gate.set()
-        claims = await owner.claims()
+        claims = await owner.next_claims()
         assert [claim.attempt for claim in claims.claims] == [2]
         await owner.grant(claims)
-        assert (await owner.report()).output == 2
-    performer.close()
+        assert (await owner.next_report()).output == 2
+    executor.close()
     threads.shutdown()
     await owner.close()

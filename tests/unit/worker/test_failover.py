@@ -14,43 +14,45 @@ from pathlib import Path
 import pytest
 
 from tests.support.attempts import REF
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 from warrener.core.clock import SystemClock
-from warrener.core.errors import Fenced
-from warrener.core.ids import BootId
-from warrener.messages.heartbeats import MOST_BESIDE, EndedLife
+from warrener.core.errors import FencedError
+from warrener.core.ids import InstanceId
+from warrener.messages.heartbeats import MAX_STANDBY_HOSTS, EndedInstance
 from warrener.targets import failover
-from warrener.targets.failover import KeeperFolder
-from warrener.targets.processes import Process
-from warrener.worker.failover import Keeper, KeepersWords
+from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.processes import ProcessIdentity
+from warrener.worker.failover import ActiveWorkerState, FailoverCoordinator
 
 LEASE_S = 0.6
 
 
-class Way(KeeperFolder):
+class CuttableFailoverStore(FailoverLeaseDirectory):
     """The way of a worker to the place; it can be cut."""
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder)
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
         self.open = asyncio.Event()
         self.open.set()
 
-    async def tell(self, said: str) -> Sequence[str]:
+    async def write_active_record(self, payload: str) -> Sequence[str]:
         await self.open.wait()
-        return await super().tell(said)
+        return await super().write_active_record(payload)
 
 
-def keeper(way: KeeperFolder, host: str = "one", lease_s: float = LEASE_S) -> Keeper:
-    return Keeper(way, SystemClock(), name="hpc", host=host, lease_s=lease_s)
+def make_failover(way: FailoverLeaseDirectory, host: str = "one", lease_s: float = LEASE_S) -> FailoverCoordinator:
+    return FailoverCoordinator(way, SystemClock(), name="hpc", host=host, lease_s=lease_s)
 
 
 @asynccontextmanager
-async def standing_by(way: KeeperFolder, host: str = "two") -> AsyncIterator[tuple[Keeper, asyncio.Event]]:
+async def standing_by(
+    way: FailoverLeaseDirectory, host: str = "two"
+) -> AsyncIterator[tuple[FailoverCoordinator, asyncio.Event]]:
     """Let another worker stand by; the event tells that it has the name."""
-    other, has_it = keeper(way, host), asyncio.Event()
+    other, has_it = make_failover(way, host), asyncio.Event()
 
     async def hold() -> None:
-        async with other.held():
+        async with other.hold_active_role():
             has_it.set()
             await asyncio.Event().wait()
 
@@ -63,110 +65,110 @@ async def standing_by(way: KeeperFolder, host: str = "two") -> AsyncIterator[tup
 
 
 async def test_the_others_stand_by_while_one_lives_and_begin_at_once_when_it_has_ended(tmp_path: Path) -> None:
-    first = keeper(Way(tmp_path / "hpc"), lease_s=30)
+    first = make_failover(CuttableFailoverStore(tmp_path / "hpc"), lease_s=30)
     async with asyncio.timeout(10):  # a third of the lease
-        async with first.held(), standing_by(KeeperFolder(tmp_path / "hpc")) as (_, has_it):
-            await until(lambda: list((tmp_path / "hpc" / "by").glob("two")))
-            await first._tell()
-            assert first.hosts_beside() == ["two"]
-            assert first.may_speak()
+        async with first.hold_active_role(), standing_by(FailoverLeaseDirectory(tmp_path / "hpc")) as (_, has_it):
+            await wait_until(lambda: list((tmp_path / "hpc" / "by").glob("two")))
+            await first._renew()
+            assert first.get_standby_hosts() == ["two"]
+            assert first.has_valid_lease()
             assert not has_it.is_set()
-        async with keeper(KeeperFolder(tmp_path / "hpc")).held():
+        async with make_failover(FailoverLeaseDirectory(tmp_path / "hpc")).hold_active_role():
             pass
 
 
 async def test_a_silent_one_loses_its_name_and_says_nothing_in_it_before(tmp_path: Path) -> None:
-    way, lost = Way(tmp_path / "hpc"), []
-    first = keeper(way)
+    way, lost = CuttableFailoverStore(tmp_path / "hpc"), []
+    first = make_failover(way)
 
     async def fall_silent() -> None:
         async with (
-            first.held(lambda: lost.append("its name")),
-            standing_by(KeeperFolder(tmp_path / "hpc")) as (other, has_it),
+            first.hold_active_role(lambda: lost.append("its name")),
+            standing_by(FailoverLeaseDirectory(tmp_path / "hpc")) as (other, has_it),
         ):
             way.open.clear()
-            await until(lambda: not first.may_speak())
+            await wait_until(lambda: not first.has_valid_lease())
             assert not has_it.is_set()
             await has_it.wait()
-            await until(other.may_speak)
+            await wait_until(other.has_valid_lease)
             way.open.set()
             await asyncio.Event().wait()
 
-    with pytest.raises(Fenced, match="another worker is called hpc, and has taken over its jobs"):
+    with pytest.raises(FencedError, match="another worker is called hpc, and has taken over its jobs"):
         await fall_silent()
     assert lost == ["its name"]
-    assert not first.may_speak()
+    assert not first.has_valid_lease()
 
 
 async def test_the_next_one_has_the_proofs_of_the_lives_before_it(tmp_path: Path) -> None:
-    lives = [EndedLife(run=REF.run, n=n, attempt=1, boot=BootId(f"b{n}"), token="a" * 32) for n in range(2)]
-    for life in lives:
-        one = keeper(KeeperFolder(tmp_path / "hpc"))
-        async with one.held():
-            await one.spool(tmp_path / "lost disk" / life.boot).keep_life(life)
-    last = keeper(KeeperFolder(tmp_path / "hpc"))
-    async with last.held():
-        spool = last.spool(tmp_path / "new disk")
-        assert await spool.lives() == lives
-        await spool.forget_lives([life.boot for life in lives])
-        assert await spool.lives() == []
+    instances = [EndedInstance(run=REF.run, n=n, attempt=1, boot=InstanceId(f"b{n}"), token="a" * 32) for n in range(2)]
+    for instance in instances:
+        one = make_failover(FailoverLeaseDirectory(tmp_path / "hpc"))
+        async with one.hold_active_role():
+            await one.create_spool(tmp_path / "lost disk" / instance.boot).save_instance(instance)
+    last = make_failover(FailoverLeaseDirectory(tmp_path / "hpc"))
+    async with last.hold_active_role():
+        spool = last.create_spool(tmp_path / "new disk")
+        assert await spool.list_instances() == instances
+        await spool.delete_instances([instance.boot for instance in instances])
+        assert await spool.list_instances() == []
 
 
 async def test_a_process_of_this_host_that_has_ended_is_not_waited_for(tmp_path: Path) -> None:
-    way = KeeperFolder(tmp_path / "hpc")
-    one = keeper(way, lease_s=30)
+    way = FailoverLeaseDirectory(tmp_path / "hpc")
+    one = make_failover(way, lease_s=30)
     dead = subprocess.Popen([sys.executable, "-c", ""])
     dead.wait()
-    async with one.held():
-        said = one._said.model_copy(update={"process": tuple(Process(dead.pid, "1", one._said.process[2]))})
-        assert said.is_gone
-        assert not one._said.is_gone
-        assert not said.model_copy(update={"pids": 1}).is_gone  # in another container, nobody can tell
+    async with one.hold_active_role():
+        text = one._record.model_copy(update={"process": tuple(ProcessIdentity(dead.pid, "1", one._record.process[2]))})
+        assert text.has_exited
+        assert not one._record.has_exited
+        assert not text.model_copy(update={"pids": 1}).has_exited  # in another container, nobody can tell
 
 
 async def test_a_full_disk_silences_no_keeper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    way = KeeperFolder(tmp_path / "hpc")
-    async with keeper(way, lease_s=30).held():
-        await until(way.alive.exists)
+    way = FailoverLeaseDirectory(tmp_path / "hpc")
+    async with make_failover(way, lease_s=30).hold_active_role():
+        await wait_until(way.heartbeat_file.exists)
         with monkeypatch.context() as patch:
-            patch.setattr(failover, "replace_regular", refuse)
+            patch.setattr(failover, "write_atomically", refuse)
             patch.setattr(Path, "mkdir", refuse)
-            before = await way.hear("two")
-            await way.tell("more")
-            after = await way.hear("two")
+            before = await way.read_active_record("two")
+            await way.write_active_record("more")
+            after = await way.read_active_record("two")
             assert not way.is_fenced()
-        assert before.said != after.said
-        assert KeepersWords.read(before.said) == KeepersWords.read(after.said)
-        assert KeepersWords.read(after.said).token == 1
+        assert before.payload != after.payload
+        assert ActiveWorkerState.parse(before.payload) == ActiveWorkerState.parse(after.payload)
+        assert ActiveWorkerState.parse(after.payload).token == 1
 
 
 async def test_of_many_that_take_a_number_one_has_it(tmp_path: Path) -> None:
-    ways = [KeeperFolder(tmp_path / "hpc") for _ in range(20)]
+    ways = [FailoverLeaseDirectory(tmp_path / "hpc") for _ in range(20)]
     for token in range(1, 6):
-        assert sum(await asyncio.gather(*(way.take(token) for way in ways))) == 1
+        assert sum(await asyncio.gather(*(way.acquire(token) for way in ways))) == 1
         assert sum(not way.is_fenced() for way in ways if way.token) == 1
 
 
 def test_words_that_cannot_be_read_free_no_name(tmp_path: Path) -> None:
-    assert not KeepersWords(token=-1).is_gone
+    assert not ActiveWorkerState(token=-1).has_exited
 
 
-@pytest.mark.parametrize("words", ["", '{"token": 1, "lease_s": 99999}'])
-async def test_nothing_that_a_job_puts_there_keeps_a_worker_from_its_name(words: str, tmp_path: Path) -> None:
-    folder = tmp_path / "hpc"
-    (folder / "007").mkdir(parents=True)
-    (folder / "٣").mkdir()
-    if words:
-        (folder / "1").mkdir()
-        (folder / "alive").write_text(words)
+@pytest.mark.parametrize("args", ["", '{"token": 1, "lease_s": 99999}'])
+async def test_nothing_that_a_job_puts_there_keeps_a_worker_from_its_name(args: str, tmp_path: Path) -> None:
+    directory = tmp_path / "hpc"
+    (directory / "007").mkdir(parents=True)
+    (directory / "٣").mkdir()
+    if args:
+        (directory / "1").mkdir()
+        (directory / "alive").write_text(args)
     else:
-        (folder / "alive").mkdir()
-    one = keeper(KeeperFolder(folder))
-    async with asyncio.timeout(20), one.held():
-        await until(one.may_speak)
+        (directory / "alive").mkdir()
+    one = make_failover(FailoverLeaseDirectory(directory))
+    async with asyncio.timeout(20), one.hold_active_role():
+        await wait_until(one.has_valid_lease)
 
 
 async def test_whatever_stands_by_there_is_told_in_a_heartbeat(tmp_path: Path) -> None:
@@ -174,29 +176,29 @@ async def test_whatever_stands_by_there_is_told_in_a_heartbeat(tmp_path: Path) -
     beside.mkdir()
     for name in (*(f"host-{n}" for n in range(150)), "x" * 250, "no\udcfftext"):
         (beside / name).touch()
-    one = keeper(KeeperFolder(tmp_path))
-    async with asyncio.timeout(20), one.held():
-        await until(one.may_speak)
-        hosts = one.hosts_beside()
-        assert len(hosts) == MOST_BESIDE
+    one = make_failover(FailoverLeaseDirectory(tmp_path))
+    async with asyncio.timeout(20), one.hold_active_role():
+        await wait_until(one.has_valid_lease)
+        hosts = one.get_standby_hosts()
+        assert len(hosts) == MAX_STANDBY_HOSTS
         assert all(host.startswith("host-") for host in hosts)
 
 
 async def test_callers_share_a_check_of_the_keeper_but_none_that_began_before_them(tmp_path: Path) -> None:
-    looks, goes_on = [], threading.Event()
+    polls, goes_on = [], threading.Event()
 
-    class Slow(KeeperFolder):
+    class Slow(FailoverLeaseDirectory):
         def is_fenced(self) -> bool:
-            looks.append(is_fenced := super().is_fenced())
+            polls.append(is_fenced := super().is_fenced())
             goes_on.wait(30)
             return is_fenced
 
     first = Slow(tmp_path)
-    assert await first.take(1)
-    early = asyncio.gather(*(first.is_fenced_now() for _ in range(3)))
-    await until(lambda: looks)
-    assert await KeeperFolder(tmp_path).take(2)
+    assert await first.acquire(1)
+    earlier = asyncio.gather(*(first.is_fenced_now() for _ in range(3)))
+    await wait_until(lambda: polls)
+    assert await FailoverLeaseDirectory(tmp_path).acquire(2)
     late = asyncio.gather(*(first.is_fenced_now() for _ in range(3)))
     await asyncio.sleep(0)
     goes_on.set()
-    assert (await early, await late, looks) == ([False] * 3, [True] * 3, [False, True])
+    assert (await earlier, await late, polls) == ([False] * 3, [True] * 3, [False, True])

@@ -10,31 +10,31 @@ from typing import Any, cast
 
 import pytest
 
-from tests.support.worker_harness import Owner
-from warrener.core.errors import InvalidSettings
-from warrener.core.kinds import Kind
-from warrener.messages.control import DEMAND_BELIEVED_S, Demand, LaneDemand
-from warrener.messages.dispatches import Order
+from tests.support.worker_harness import FakeScheduler
+from warrener.core.errors import InvalidSettingsError
+from warrener.core.kinds import TaskKind
+from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
+from warrener.messages.dispatches import Dispatch
 from warrener.scheduling.fleet.slot_shifting import SlotBounds
-from warrener.worker.multi_kind import Several
-from warrener.worker.slots import Slots
+from warrener.worker.multi_kind import MultiKindWorker
+from warrener.worker.slots import SlotPool
 
 BUDGET = 9
-LANES = {"env": SlotBounds(), "stage": SlotBounds(), "job": SlotBounds()}
+QUEUE_BOUNDS = {"env": SlotBounds(), "stage": SlotBounds(), "job": SlotBounds()}
 
 
 class Member:
     """A worker as the budget sees it."""
 
     def __init__(self, slots: tuple[int, int]) -> None:
-        self.slots = Slots(*slots)
+        self.slots = SlotPool(*slots)
         self.who = SimpleNamespace(site=SimpleNamespace(name="here"))
         self.up = asyncio.Event()
-        self.told: list[int] = []
+        self.slot_updates: list[int] = []
         self.takes_work = True
 
     def resized(self) -> None:
-        self.told.append(self.slots.offered)
+        self.slot_updates.append(self.slots.offered)
 
 
 class Worker:
@@ -42,33 +42,35 @@ class Worker:
 
     def __init__(self, **bounds: SlotBounds) -> None:
         self.now_s = 100.0
-        lanes = LANES | bounds
-        self.several = Several(
-            lanes, BUDGET, settle=timedelta(seconds=3), rng=Random(1), now_s=lambda: self.now_s,
+        task_queues = QUEUE_BOUNDS | bounds
+        self.several = MultiKindWorker(
+            task_queues, BUDGET, cooldown=timedelta(seconds=3), rng=Random(1), now_s=lambda: self.now_s,
         )  # fmt: skip
-        self.members = {lane: Member(self.several.slots(lane)) for lane in lanes}
-        for lane, member in self.members.items():
-            self.several.join(lane, cast("Any", member))
-        self._owner = Owner()
+        self.members = {task_queue: Member(self.several.get_slot_bounds(task_queue)) for task_queue in task_queues}
+        for task_queue, member in self.members.items():
+            self.several.join(task_queue, cast("Any", member))
+        self._owner = FakeScheduler()
         self._n = 0
 
-    def hear(self, **wanted: int) -> None:
-        lanes = {lane: LaneDemand(in_flight=0, ready=number, queued=number) for lane, number in wanted.items()}
-        self.several.hear(Demand(scheduler="s", lanes=lanes))
+    def record_demand(self, **wanted: int) -> None:
+        task_queues = {
+            task_queue: QueueDemand(in_flight=0, ready=number, queued=number) for task_queue, number in wanted.items()
+        }
+        self.several.record_demand(SchedulerDemand(scheduler="s", lanes=task_queues))
 
-    def begin(self, lane: str, weight: int = 1) -> Order:
+    def begin(self, task_queue: str, weight: int = 1) -> Dispatch:
         self._n += 1
-        order = self._owner.make(self._n, kind=Kind.JOB, weight=weight)
-        self.members[lane].slots.take(order)
-        return order
+        dispatch = self._owner.make_dispatch(self._n, kind=TaskKind.JOB, weight=weight)
+        self.members[task_queue].slots.acquire(dispatch)
+        return dispatch
 
     @property
     def counts(self) -> dict[str, int]:
-        return {lane: member.slots.count for lane, member in self.members.items()}
+        return {task_queue: member.slots.count for task_queue, member in self.members.items()}
 
     @property
     def offered(self) -> dict[str, int]:
-        return {lane: member.slots.offered for lane, member in self.members.items()}
+        return {task_queue: member.slots.offered for task_queue, member in self.members.items()}
 
 
 @pytest.fixture
@@ -81,91 +83,94 @@ def test_it_begins_evenly(worker: Worker) -> None:
 
 
 def test_free_slots_move_at_once_and_schedulers_are_told(worker: Worker) -> None:
-    worker.hear(job=50)
-    worker.several.shift()
+    worker.record_demand(job=50)
+    worker.several.rebalance()
     assert worker.counts == worker.offered == {"env": 1, "stage": 1, "job": 7}
-    assert {lane: member.told[-1] for lane, member in worker.members.items()} == worker.counts
+    assert {task_queue: member.slot_updates[-1] for task_queue, member in worker.members.items()} == worker.counts
 
 
 def test_a_taken_slot_moves_when_it_is_free_and_is_not_offered_meanwhile(worker: Worker) -> None:
-    orders = [worker.begin("env") for _ in range(3)]
-    worker.hear(job=50)
-    worker.several.shift()
+    dispatches = [worker.begin("env") for _ in range(3)]
+    worker.record_demand(job=50)
+    worker.several.rebalance()
     assert worker.counts == {"env": 3, "stage": 1, "job": 5}
     assert worker.offered == {"env": 1, "stage": 1, "job": 5}
-    worker.members["env"].slots.release(orders[0])
+    worker.members["env"].slots.release(dispatches[0])
     assert worker.counts == {"env": 2, "stage": 1, "job": 6}
-    worker.members["env"].slots.release(orders[1])
-    worker.members["env"].slots.release(orders[2])
+    worker.members["env"].slots.release(dispatches[1])
+    worker.members["env"].slots.release(dispatches[2])
     assert worker.counts == worker.offered == {"env": 1, "stage": 1, "job": 7}
 
 
 def test_what_is_heavier_than_its_shrunken_lane_gives_back_what_it_took(worker: Worker) -> None:
     heavy = worker.begin("env", weight=3)
-    worker.hear(job=50)
-    worker.several.shift()
+    worker.record_demand(job=50)
+    worker.several.rebalance()
     worker.members["env"].slots.release(heavy)
     assert (worker.counts, worker.members["env"].slots.free) == ({"env": 1, "stage": 1, "job": 7}, 1)
 
 
 def test_the_next_shift_comes_only_after_a_while(worker: Worker) -> None:
-    worker.hear(job=50)
-    worker.several.shift()
+    worker.record_demand(job=50)
+    worker.several.rebalance()
     worker.now_s += 2.9
-    worker.hear(env=50)
-    worker.several.shift()
+    worker.record_demand(env=50)
+    worker.several.rebalance()
     assert worker.counts["job"] == 7
     worker.now_s += 1.7
-    worker.several.shift()
+    worker.several.rebalance()
     assert worker.counts == {"env": 7, "stage": 1, "job": 1}
 
 
 def test_an_old_word_moves_nothing(worker: Worker) -> None:
-    worker.hear(job=50)
-    worker.now_s += DEMAND_BELIEVED_S
-    worker.several.shift()
+    worker.record_demand(job=50)
+    worker.now_s += DEMAND_TTL_S
+    worker.several.rebalance()
     assert worker.counts["job"] == 3
 
 
 def test_what_is_bound_to_another_site_attracts_no_slots(worker: Worker) -> None:
-    lanes = {"job": LaneDemand(in_flight=0, ready=50, queued=50, sites={"there": 50})}
-    worker.several.hear(Demand(scheduler="s", lanes=lanes))
-    worker.several.shift()
+    task_queues = {"job": QueueDemand(in_flight=0, ready=50, queued=50, sites={"there": 50})}
+    worker.several.record_demand(SchedulerDemand(scheduler="s", lanes=task_queues))
+    worker.several.rebalance()
     assert worker.counts["job"] == 3
 
 
 def test_a_drained_kind_gets_no_slots_and_gives_its_own(worker: Worker) -> None:
     worker.members["job"].takes_work = False
-    worker.hear(job=50)
-    worker.several.shift()
+    worker.record_demand(job=50)
+    worker.several.rebalance()
     assert worker.counts["job"] == 3
-    worker.hear(job=50, env=50)
-    worker.several.shift()
+    worker.record_demand(job=50, env=50)
+    worker.several.rebalance()
     assert worker.counts == {"env": 7, "stage": 1, "job": 1}
 
 
 def test_bounds_that_cannot_be_kept_are_refused() -> None:
-    with pytest.raises(InvalidSettings, match="at least 11 slots together, of 9"):
+    with pytest.raises(InvalidSettingsError, match="at least 11 slots together, of 9"):
         Worker(job=SlotBounds(9))
-    with pytest.raises(InvalidSettings, match="at least 4 slots and at most 2"):
+    with pytest.raises(InvalidSettingsError, match="at least 4 slots and at most 2"):
         Worker(job=SlotBounds(4, 2))
 
 
 def test_at_random_no_slot_is_lost_or_doubled(worker: Worker) -> None:
     rng = Random(7)
-    running: list[tuple[str, Order]] = []
+    running: list[tuple[str, Dispatch]] = []
     for _ in range(2_000):
         worker.now_s += rng.random()
-        lane = rng.choice(list(LANES))
-        slots = worker.members[lane].slots
+        task_queue = rng.choice(list(QUEUE_BOUNDS))
+        slots = worker.members[task_queue].slots
         if slots.free > 0 and rng.random() < 0.6:
-            running.append((lane, worker.begin(lane, rng.randint(1, slots.free))))
+            running.append((task_queue, worker.begin(task_queue, rng.randint(1, slots.free))))
         elif running:
-            lane, order = running.pop(rng.randrange(len(running)))
-            worker.members[lane].slots.release(order)
-        worker.hear(**{lane: rng.randint(0, 30) for lane in LANES})
-        worker.several.shift()
+            task_queue, dispatch = running.pop(rng.randrange(len(running)))
+            worker.members[task_queue].slots.release(dispatch)
+        worker.record_demand(**{task_queue: rng.randint(0, 30) for task_queue in QUEUE_BOUNDS})
+        worker.several.rebalance()
         assert sum(worker.counts.values()) == BUDGET
-        taken = {lane: sum(order.weight for at, order in running if at == lane) for lane in LANES}
-        for lane, member in worker.members.items():
-            assert member.slots.count - member.slots.free == taken[lane] <= member.slots.count
+        taken = {
+            task_queue: sum(dispatch.weight for at, dispatch in running if at == task_queue)
+            for task_queue in QUEUE_BOUNDS
+        }
+        for task_queue, member in worker.members.items():
+            assert member.slots.count - member.slots.free == taken[task_queue] <= member.slots.count

@@ -8,31 +8,38 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.worker_harness import Owner
-from warrener.core.errors import Cause, TaskFailed
+from tests.support.worker_harness import FakeScheduler
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.messages.base import decode, encode
-from warrener.messages.reports import Outcome, Reports
-from warrener.messages.usage import Asked, Progress, Used
-from warrener.worker.results import MAX_MESSAGE, Ending, failed_by, measured, succeeded, with_exits
+from warrener.messages.reports import AttemptOutcome, ReportBatch
+from warrener.messages.usage import ProgressReport, RequestedResources, ResourceUsage
+from warrener.worker.results import (
+    MAX_MESSAGE_CHARS,
+    AttemptResult,
+    add_exit_summary,
+    add_usage,
+    build_failure_from_error,
+    build_success,
+)
 
 
-def travelled(ending: Ending) -> Any:
+def travelled(ending: AttemptResult) -> Any:
     """Send an ending as the scheduler will receive it."""
-    report = ending.report(Owner().make().ref, "0" * 32)
-    raw = encode(Reports(worker="w1", boot="b", reports=[report]))  # type: ignore[arg-type]
-    assert len(raw) <= ending.bytes + 200
-    return decode(Reports.KIND, raw, Reports).reports[0]
+    report = ending.to_report(FakeScheduler().make_dispatch().ref, "0" * 32)
+    raw = encode(ReportBatch(worker="w1", boot="b", reports=[report]))  # type: ignore[arg-type]
+    assert len(raw) <= ending.size_bytes + 200
+    return decode(ReportBatch.KIND, raw, ReportBatch).reports[0]
 
 
 def test_the_part_that_failed_is_the_cause_of_the_report() -> None:
-    report = travelled(failed_by(TaskFailed(Cause.AFTER, "no", exit_code=4), 1.0))
-    assert (report.cause, report.exit_code) == (Cause.AFTER, 4)
+    report = travelled(build_failure_from_error(TaskFailedError(FailureCause.AFTER, "no", exit_code=4), 1.0))
+    assert (report.cause, report.exit_code) == (FailureCause.AFTER, 4)
 
 
 def test_the_exits_of_the_parts_are_told_in_any_case() -> None:
-    failed = failed_by(TaskFailed(Cause.EXIT, "it exited\nlast line", exit_code=3), 1.0)
-    assert travelled(with_exits(succeeded(1, 1.0), "main exit 3")).message == "main exit 3"
-    assert travelled(with_exits(failed, "main exit 3")).message == "it exited; main exit 3\nlast line"
+    failed = build_failure_from_error(TaskFailedError(FailureCause.EXIT, "it exited\nlast line", exit_code=3), 1.0)
+    assert travelled(add_exit_summary(build_success(1, 1.0), "main exit 3")).message == "main exit 3"
+    assert travelled(add_exit_summary(failed, "main exit 3")).message == "it exited; main exit 3\nlast line"
 
 
 def nested(depth: int) -> Any:
@@ -51,8 +58,8 @@ json_values = st.recursive(
 
 @given(json_values)
 def test_every_json_output_arrives_as_it_was(value: Any) -> None:
-    report = travelled(succeeded(value, 1.0))
-    assert report.outcome is Outcome.SUCCEEDED
+    report = travelled(build_success(value, 1.0))
+    assert report.outcome is AttemptOutcome.SUCCEEDED
     assert report.output == value
 
 
@@ -62,34 +69,34 @@ def test_every_json_output_arrives_as_it_was(value: Any) -> None:
     ids=lambda value: type(value).__name__,
 )
 def test_an_output_that_is_not_json_fails_with_a_sentence(value: Any) -> None:
-    report = travelled(succeeded(value, 1.0))
+    report = travelled(build_success(value, 1.0))
     if value == nested(150):
         assert report.output == value
         return
-    assert (report.outcome, report.cause) == (Outcome.FAILED, Cause.ERROR)
+    assert (report.outcome, report.cause) == (AttemptOutcome.FAILED, FailureCause.ERROR)
     assert "not JSON" in report.message
 
 
 @pytest.mark.parametrize("value", [{1: "a", "1": "b"}, [{"x": {None: 1, "null": 2}}], {True: 1, "true": 2}])
 def test_no_value_is_lost_to_keys_that_json_writes_alike(value: Any) -> None:
-    report = travelled(succeeded(value, 1.0))
-    assert (report.outcome, report.cause) == (Outcome.FAILED, Cause.ERROR)
+    report = travelled(build_success(value, 1.0))
+    assert (report.outcome, report.cause) == (AttemptOutcome.FAILED, FailureCause.ERROR)
     assert "two keys that are one in JSON" in report.message
 
 
 def test_other_keys_arrive_as_text() -> None:
-    assert travelled(succeeded({1: "a", None: "b"}, 0)).output == {"1": "a", "null": "b"}
+    assert travelled(build_success({1: "a", None: "b"}, 0)).output == {"1": "a", "null": "b"}
 
 
 def test_tuples_arrive_as_lists() -> None:
-    assert travelled(succeeded((1, (2, 3)), 0)).output == [1, [2, 3]]
+    assert travelled(build_success((1, (2, 3)), 0)).output == [1, [2, 3]]
 
 
 @given(st.text(st.characters(codec=None), max_size=50).map(lambda text: text * 500))
 def test_every_message_arrives_cleaned_and_cut(text: str) -> None:
-    report = travelled(failed_by(TaskFailed(Cause.ENV, text, exit_code=2), 1.0))
-    assert (report.cause, report.exit_code) == (Cause.ENV, 2)
-    assert len(report.message) <= MAX_MESSAGE
+    report = travelled(build_failure_from_error(TaskFailedError(FailureCause.ENV, text, exit_code=2), 1.0))
+    assert (report.cause, report.exit_code) == (FailureCause.ENV, 2)
+    assert len(report.message) <= MAX_MESSAGE_CHARS
     assert "\0" not in report.message
 
 
@@ -101,10 +108,10 @@ def test_a_deep_traceback_is_cut_to_its_end() -> None:
 
     with pytest.raises(ValueError) as caught:
         deep(200)
-    report = travelled(failed_by(caught.value, 1.0))
+    report = travelled(build_failure_from_error(caught.value, 1.0))
     assert report.message.startswith("ValueError: xxx")
     assert "raise ValueError" in report.message
-    assert len(report.message) <= MAX_MESSAGE
+    assert len(report.message) <= MAX_MESSAGE_CHARS
 
 
 def test_a_traceback_begins_with_the_function_and_names_what_it_came_from() -> None:
@@ -116,21 +123,21 @@ def test_a_traceback_begins_with_the_function_and_names_what_it_came_from() -> N
 
     with pytest.raises(ValueError) as caught:
         thumbnail()
-    first, second, where, *_ = failed_by(caught.value, 1.0).message.splitlines()
+    first, second, where, *_ = build_failure_from_error(caught.value, 1.0).message.splitlines()
     assert (first, second) == ("ValueError: no size", "caused by KeyError: 'size'")
     assert where.strip().startswith("File ")
-    assert "^^^" not in failed_by(caught.value, 1.0).message
+    assert "^^^" not in build_failure_from_error(caught.value, 1.0).message
 
 
 def test_what_was_used_travels_with_the_ending() -> None:
-    asked = Asked(cpus=0.1, memory_bytes=2**50, gpus=9, disk_bytes=2**50)
-    used = Used(memory_bytes=2**62, cpu_s=1e8 / 3, read_bytes=2**62, written_bytes=2**62, asked=asked)
-    progress = Progress(share=1 / 3, words="\U0001f407" * 100, left_s=1 / 3)
-    report = travelled(measured(succeeded(None, 1.0), used, progress))
+    request = RequestedResources(cpus=0.1, memory_bytes=2**50, gpus=9, disk_bytes=2**50)
+    used = ResourceUsage(memory_bytes=2**62, cpu_s=1e8 / 3, read_bytes=2**62, written_bytes=2**62, asked=request)
+    progress = ProgressReport(share=1 / 3, words="\U0001f407" * 100, left_s=1 / 3)
+    report = travelled(add_usage(build_success(None, 1.0), used, progress))
     assert (report.used, report.progress) == (used, progress)
 
 
-@pytest.mark.parametrize(("code", "told"), [(-9, -9), (2**40, None), ("1", None)])
-def test_an_exit_code_that_cannot_be_is_left_out(code: Any, told: int | None) -> None:
-    report = travelled(failed_by(TaskFailed(Cause.EXIT, "it failed", exit_code=code), 1.0))
-    assert report.exit_code == told
+@pytest.mark.parametrize(("code", "reported"), [(-9, -9), (2**40, None), ("1", None)])
+def test_an_exit_code_that_cannot_be_is_left_out(code: Any, reported: int | None) -> None:
+    report = travelled(build_failure_from_error(TaskFailedError(FailureCause.EXIT, "it failed", exit_code=code), 1.0))
+    assert report.exit_code == reported

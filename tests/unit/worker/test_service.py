@@ -9,12 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.worker_harness import Life, Owner, Scripted, for_ever, in_virtual_time
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
+from tests.support.worker_harness import (
+    FakeScheduler,
+    ScriptedExecutor,
+    WorkerHarness,
+    run_forever,
+    run_in_virtual_time,
+)
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
 from warrener.messages import topology
 
-SITE = Site("s1", Path("/proc/nonexistent"))
+SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 
 
 async def _end_as_in_3_11_2(self: asyncio.Timeout, kind: type[BaseException] | None, *_: object) -> None:
@@ -36,42 +42,42 @@ def test_a_cancelled_worker_says_its_last_words_also_when_its_work_outlasts_the_
     monkeypatch.setattr(asyncio.Timeout, "__aexit__", _end_as_in_3_11_2)
 
     async def main() -> None:
-        owner, performer = Owner(), Scripted(Kind.ENV)
+        owner, executor = FakeScheduler(), ScriptedExecutor(TaskKind.ENV)
         await owner.listen()
-        performer.acts[0] = for_ever
-        life = await Life(owner, performer, SITE).__aenter__()
-        await owner.order(owner.make(0, kind=Kind.ENV), lane="env")
-        await owner.grant(await owner.claims())
-        await performer.until(lambda: bool(performer.begun))
-        life.task.cancel()
-        await asyncio.wait([life.task])
-        assert life.task.cancelled()
+        executor.actions[0] = run_forever
+        instance = await WorkerHarness(owner, executor, SITE).__aenter__()
+        await owner.send_dispatches(owner.make_dispatch(0, kind=TaskKind.ENV), task_queue="env")
+        await owner.grant(await owner.next_claims())
+        await executor.wait_until(lambda: bool(executor.started))
+        instance.task.cancel()
+        await asyncio.wait([instance.task])
+        assert instance.task.cancelled()
         async with asyncio.timeout(60):
-            await owner.heartbeat(lambda beat: beat.state == "leaving")
-        assert performer.stopped
+            await owner.next_heartbeat(lambda beat: beat.state == "leaving")
+        assert executor.stopped
 
-    in_virtual_time(main)
+    run_in_virtual_time(main)
 
 
 def test_a_worker_whose_intake_ends_by_itself_ends_too() -> None:
     async def main() -> None:
-        owner = Owner()
+        owner = FakeScheduler()
         await owner.listen()
-        life = Life(owner, Scripted(), SITE)
-        subscribe = life.broker.subscribe
+        instance = WorkerHarness(owner, ScriptedExecutor(), SITE)
+        subscribe = instance.broker.subscribe
 
         async def cancelled(queues, **options):
-            if topology.orders("job") in queues:
+            if topology.get_dispatch_queue("job") in queues:
                 raise asyncio.CancelledError
             return await subscribe(queues, **options)
 
-        life.broker.subscribe = cancelled  # type: ignore[method-assign]
+        instance.broker.subscribe = cancelled  # type: ignore[method-assign]
         with pytest.raises(ExceptionGroup) as caught:
             async with asyncio.timeout(60):
-                await life.service.run()
+                await instance.service.run()
         assert caught.group_contains(RuntimeError, match="intake of orders ended by itself")
 
-    in_virtual_time(main)
+    run_in_virtual_time(main)
 
 
 def test_what_misses_a_cancellation_does_not_hold_up_the_end_for_ever() -> None:
@@ -81,11 +87,11 @@ def test_what_misses_a_cancellation_does_not_hold_up_the_end_for_ever() -> None:
         await asyncio.Event().wait()
 
     async def main() -> None:
-        owner = Owner()
+        owner = FakeScheduler()
         await owner.listen()
         async with asyncio.timeout(60):
-            async with Life(owner, Scripted(), SITE) as life:
-                life.service._life.spawn(deaf_once())
+            async with WorkerHarness(owner, ScriptedExecutor(), SITE) as instance:
+                instance.service._instance.spawn(deaf_once())
                 await asyncio.sleep(0)
 
-    in_virtual_time(main)
+    run_in_virtual_time(main)

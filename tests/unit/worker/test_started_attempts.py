@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 from warrener.core.ids import AttemptRef, RunId
-from warrener.worker.attempts import LONG_S, MOST, Begun
+from warrener.worker.attempts import MAX_RECENT_ATTEMPTS, RECENT_ATTEMPT_TTL_S, RecentAttemptSet
 
 RUN = RunId("0" * 16)
 
 
 def test_the_last_ones_are_remembered_whatever_their_number() -> None:
-    begun = Begun()
-    for n in range(3 * MOST):
+    begun = RecentAttemptSet()
+    for n in range(3 * MAX_RECENT_ATTEMPTS):
         begun.add(AttemptRef(RUN, n, 1), 0.0)
-    assert all(AttemptRef(RUN, n, 1) in begun for n in range(2 * MOST, 3 * MOST))
+    assert all(AttemptRef(RUN, n, 1) in begun for n in range(2 * MAX_RECENT_ATTEMPTS, 3 * MAX_RECENT_ATTEMPTS))
     assert AttemptRef(RUN, 0, 1) not in begun
 
 
 def test_each_is_remembered_for_ten_minutes_and_none_for_ever() -> None:
-    begun = Begun()
+    begun = RecentAttemptSet()
     for n in range(10):
-        begun.add(AttemptRef(RUN, n, 1), n * LONG_S / 2)
+        begun.add(AttemptRef(RUN, n, 1), n * RECENT_ATTEMPT_TTL_S / 2)
         assert AttemptRef(RUN, max(0, n - 1), 1) in begun
     assert AttemptRef(RUN, 0, 1) not in begun

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.loader import read_workflow
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.loader import load_workflow
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext
 
 MAP = """\
 workflow: days
@@ -21,14 +21,14 @@ tasks:
 OUTER = "workflow: outer\nworkflows: {inner: parts/inner.yaml}\ntasks: {a: {workflow: inner}}\n"
 
 
-def written(folder: Path, name: str, text: str) -> Path:
-    file = folder / name
+def written(directory: Path, name: str, text: str) -> Path:
+    file = directory / name
     file.parent.mkdir(exist_ok=True)
     file.write_text(text)
     return file
 
 
-def over(definition: Definition) -> object:
+def over(definition: WorkflowDefinition) -> object:
     return definition.definition["tasks"]["day"]["for_each"]["over"]
 
 
@@ -42,34 +42,34 @@ def over(definition: Definition) -> object:
 )
 def test_the_lines_of_a_file_are_items(tmp_path: Path, fields: str, text: str, items: list[object]) -> None:
     written(tmp_path, "list", text)
-    assert over(read_workflow(written(tmp_path, "w.yaml", MAP % fields))) == items
+    assert over(load_workflow(written(tmp_path, "w.yaml", MAP % fields))) == items
 
 
 @pytest.mark.parametrize(
-    ("fields", "text", "says"),
+    ("fields", "text", "description"),
     [
         ("lines: none", "", r"w.yaml:4: tasks.day.for_each.lines: there is no file .none."),
         ("json_lines: list", "1\n{a", "list, line 2 is not JSON"),
         ("lines: list", "\n".join(map(str, range(1001))), "1,?001 items"),
     ],
 )
-def test_a_wrong_file_is_named(tmp_path: Path, fields: str, text: str, says: str) -> None:
+def test_a_wrong_file_is_named(tmp_path: Path, fields: str, text: str, description: str) -> None:
     written(tmp_path, "list", text)
-    with pytest.raises(InvalidWorkflow, match=says):
-        read_workflow(written(tmp_path, "w.yaml", MAP % fields)).plan({}, run=RunFacts("0123456789abcdef", "ana"))
+    with pytest.raises(InvalidWorkflowError, match=description):
+        load_workflow(written(tmp_path, "w.yaml", MAP % fields)).plan({}, run=RunContext("0123456789abcdef", "ana"))
 
 
 def test_a_workflow_in_a_file_brings_its_own_lists(tmp_path: Path) -> None:
     written(tmp_path, "list", "mon\ntue")
     written(tmp_path, "parts/inner.yaml", MAP % "lines: list")
-    outer = read_workflow(written(tmp_path, "w.yaml", OUTER)).definition
+    outer = load_workflow(written(tmp_path, "w.yaml", OUTER)).definition
     assert outer["workflows"]["inner"]["tasks"]["day"]["for_each"] == {"over": ["mon", "tue"]}
 
 
 def test_workflows_in_files_that_name_one_another_are_refused(tmp_path: Path) -> None:
     written(tmp_path, "parts/inner.yaml", OUTER)
-    with pytest.raises(InvalidWorkflow, match="cannot name another one"):
-        read_workflow(written(tmp_path, "w.yaml", OUTER))
+    with pytest.raises(InvalidWorkflowError, match="cannot name another one"):
+        load_workflow(written(tmp_path, "w.yaml", OUTER))
 
 
 @pytest.mark.parametrize("name", ["../secret", "/etc/hostname", "link"])
@@ -78,12 +78,12 @@ def test_no_file_outside_of_its_folder_is_read(tmp_path: Path, name: str) -> Non
     (tmp_path / "inside").mkdir()
     (tmp_path / "inside/link").symlink_to(tmp_path / "secret")
     for text in (MAP % f"lines: {name}", OUTER.replace("parts/inner.yaml", name)):
-        with pytest.raises(InvalidWorkflow, match="lies outside of the folder"):
-            read_workflow(written(tmp_path, "inside/w.yaml", text))
+        with pytest.raises(InvalidWorkflowError, match="lies outside of the folder"):
+            load_workflow(written(tmp_path, "inside/w.yaml", text))
 
 
 def test_a_text_from_others_reads_no_file(tmp_path: Path) -> None:
     file = written(tmp_path, "secret", "x")
     for text in (MAP % f"lines: {file}", OUTER.replace("parts/inner.yaml", str(file))):
-        with pytest.raises(InvalidWorkflow, match=r"only who submits|expected a mapping"):
-            read_workflow(text)
+        with pytest.raises(InvalidWorkflowError, match=r"only who submits|expected a mapping"):
+            load_workflow(text)

@@ -10,14 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import warrener
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.workflow.builder import Task, Workflow
-from warrener.workflow.loader import read_workflow
-from warrener.workflow.planning.plan import RunFacts
-from warrener.workflow.planning.unresolved_spec import rendered
-from warrener.workflow.spec.task import TaskFields
-from warrener.workflow.spec.workflow import WorkflowTop
-from warrener.workflow.templates.filters import Effort
+from warrener.workflow.loader import load_workflow
+from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.unresolved_spec import resolve_spec
+from warrener.workflow.spec.task import TaskFieldsSpec
+from warrener.workflow.spec.workflow import WorkflowFieldsSpec
+from warrener.workflow.templates.filters import EvaluationBudget
 
 YAML = """\
 workflow: weather
@@ -61,11 +61,11 @@ def weather():
 
 
 def test_the_builder_gives_the_same_definition_as_yaml():
-    assert weather().definition() == read_workflow(YAML).definition
+    assert weather().definition() == load_workflow(YAML).definition
 
 
 def test_what_is_written_as_yaml_is_read_as_the_same():
-    assert read_workflow(weather().to_yaml()).digest == weather().parse().digest
+    assert load_workflow(weather().to_yaml()).digest == weather().parse().digest
 
 
 def test_calls_are_named_after_their_function():
@@ -78,14 +78,14 @@ def test_calls_are_named_after_their_function():
 def test_a_name_is_taken_once():
     flow = Workflow("w")
     flow.call("app.count", name="a")
-    with pytest.raises(InvalidWorkflow, match=r"tasks\.a: the workflow has a task of this name"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks\.a: the workflow has a task of this name"):
         flow.call("app.count", name="a")
 
 
 def test_a_call_takes_the_fields_of_a_task():
     flow = Workflow("w")
     task = flow.call("app.count", task={"retry": 3, "timeout": timedelta(hours=1)})
-    assert task.fields() == {"retry": 3, "timeout": 3600, "call": {"function": "app.count"}}
+    assert task.to_dict() == {"retry": 3, "timeout": 3600, "call": {"function": "app.count"}}
 
 
 def test_an_unknown_parameter_is_refused_at_once():
@@ -101,7 +101,7 @@ def test_a_reference_is_not_a_value():
 def test_problems_are_told_when_the_workflow_is_parsed():
     flow = Workflow("w")
     flow.task("a", job={"argvs": ["x"]})
-    with pytest.raises(InvalidWorkflow, match="did you mean 'argv'"):
+    with pytest.raises(InvalidWorkflowError, match="did you mean 'argv'"):
         flow.parse()
 
 
@@ -116,7 +116,7 @@ def test_any_text_survives_yaml(args):
     flow.task("a", call={"function": "x.y", "args": {"inner": args}})
     if any("{" in text for text in str(args)):
         return  # templates are judged elsewhere
-    assert read_workflow(flow.to_yaml()).definition == flow.definition()
+    assert load_workflow(flow.to_yaml()).definition == flow.definition()
 
 
 @given(st.lists(TEXT | st.integers(0, 3), min_size=1, max_size=3))
@@ -128,15 +128,15 @@ def test_any_step_into_an_output_finds_its_value(steps):
     for step in reversed(steps):
         value = {step: value} if isinstance(step, str) else [None] * step + [value]
     flow.call("x.y", it=reference, name="b")
-    section = flow.parse().plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks[1].section
-    assert rendered(section, {"a": {"output": value}}, work=Effort())["args"] == {"it": "found"}
+    spec = flow.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks[1].section
+    assert resolve_spec(spec, {"a": {"output": value}}, eval_budget=EvaluationBudget())["args"] == {"it": "found"}
 
 
 def test_an_expectation_is_a_duration_of_the_task_or_of_all() -> None:
     wf = Workflow("w", defaults={"expect": timedelta(minutes=2)})
     wf.task("own", expect="1.5s", job={"argv": ["a"]})
     wf.task("general", job={"argv": ["a"]})
-    tasks = wf.parse().plan({}, run=RunFacts(id="r", owner="me")).tasks
+    tasks = wf.parse().plan({}, run=RunContext(id="r", owner="me")).tasks
     assert [task.policy.expect_s for task in tasks] == [1.5, 120]
 
 
@@ -144,12 +144,12 @@ def test_an_expectation_is_a_duration_of_the_task_or_of_all() -> None:
 def test_a_strange_expectation_is_refused(expect: object) -> None:
     wf = Workflow("w")
     wf.task("a", expect=expect, job={"argv": ["a"]})
-    with pytest.raises(InvalidWorkflow, match=r"tasks\.a\.expect: "):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks\.a\.expect: "):
         wf.parse()
 
 
 def test_the_names_that_users_need_are_at_the_top():
-    assert warrener.InvalidWorkflow is InvalidWorkflow
+    assert warrener.InvalidWorkflowError is InvalidWorkflowError
     assert all(getattr(warrener, name).__name__ == name for name in warrener.__all__)
 
 
@@ -180,7 +180,7 @@ def test_branches_are_written_as_yaml_has_them() -> None:
             allow_failure: true
             call: {function: x.y}
     """
-    assert read_workflow(text).digest == wf.parse().digest == read_workflow(wf.to_yaml()).digest
+    assert load_workflow(text).digest == wf.parse().digest == load_workflow(wf.to_yaml()).digest
 
 
 def test_conditions_are_computed_as_python_would() -> None:
@@ -190,8 +190,8 @@ def test_conditions_are_computed_as_python_would() -> None:
     for number, condition in enumerate(holds):
         wf.call("x.y", name=f"t{number}", task={"when": condition & True})
     wf.call("x.y", name="not", task={"when": n == [3, True]})
-    planned = wf.parse().plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks
-    assert [task.templated for task in planned] == [False] * len(holds) + [True]
+    planned = wf.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
+    assert [task.is_unresolved for task in planned] == [False] * len(holds) + [True]
     with pytest.raises(TypeError, match="join conditions by & and"):
         bool(n > 2)
     with pytest.raises(TypeError, match="cannot hold"):
@@ -201,23 +201,29 @@ def test_conditions_are_computed_as_python_would() -> None:
 def test_the_number_of_the_attempt_is_a_reference():
     flow = Workflow("w")
     flow.task("a", job={"argv": ["solve", flow.attempt, f"solve-{flow.attempt}.log"]})
-    (task,) = flow.parse().plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks
-    assert rendered(task.section, {}, attempt=2, work=Effort())["argv"] == ["solve", "2", "solve-2.log"]
+    (task,) = flow.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
+    assert resolve_spec(task.section, {}, attempt=2, eval_budget=EvaluationBudget())["argv"] == [
+        "solve",
+        "2",
+        "solve-2.log",
+    ]
 
 
 def test_a_job_in_python_names_its_program_as_in_yaml() -> None:
     flow = Workflow("w", params={"steps": 10})
     job = {"program": "gromacs", "args": ["mdrun", flow.params["steps"]], "target": "hpc", "options": {"qos": "long"}}
     flow.task("t", job=job)
-    assert read_workflow(flow.to_yaml()).definition == flow.parse().definition
-    assert flow.parse().written[0].section["program"] == "gromacs"
+    assert load_workflow(flow.to_yaml()).definition == flow.parse().definition
+    assert flow.parse().task_templates[0].section["program"] == "gromacs"
 
 
 def test_every_field_of_yaml_can_be_said_in_python() -> None:
-    said = {name: [name] for name in TaskFields.model_fields}
-    assert Workflow("w").task("a", **said).fields() == {name.removeprefix("task_"): one for name, one in said.items()}
+    text = {name: [name] for name in TaskFieldsSpec.model_fields}
+    assert Workflow("w").task("a", **text).to_dict() == {name.removeprefix("task_"): one for name, one in text.items()}
     by_methods = {"workflow", "tasks", "closing", "workflows"}
-    assert WorkflowTop.model_fields.keys() - by_methods == inspect.signature(Workflow).parameters.keys() - {"name"}
+    assert WorkflowFieldsSpec.model_fields.keys() - by_methods == inspect.signature(Workflow).parameters.keys() - {
+        "name"
+    }
 
 
 def _running(name: str, *children: Workflow, command: str = "true") -> Workflow:
@@ -231,7 +237,7 @@ def _running(name: str, *children: Workflow, command: str = "true") -> Workflow:
 def test_two_different_workflows_of_one_name_are_refused_at_any_depth() -> None:
     one, other = _running("i"), _running("i", command="false")
     for children in ([one, other], [one, _running("between", other)], [_running("i", one)]):
-        with pytest.raises(InvalidWorkflow, match=r"workflows\.i: two different workflows"):
+        with pytest.raises(InvalidWorkflowError, match=r"workflows\.i: two different workflows"):
             _running("w", *children).definition()
     assert list(_running("w", one, one, _running("i")).parse().children) == ["i"]
 
@@ -239,20 +245,20 @@ def test_two_different_workflows_of_one_name_are_refused_at_any_depth() -> None:
 def test_a_workflow_that_runs_itself_is_refused() -> None:
     wf = Workflow("w")
     wf.task("again", workflow=_running("i", wf))
-    with pytest.raises(InvalidWorkflow, match="runs itself"):
+    with pytest.raises(InvalidWorkflowError, match="runs itself"):
         wf.parse()
 
 
 def test_a_workflow_of_yaml_keeps_its_empty_fields_and_can_be_built_on() -> None:
     text = "{workflow: w, groups: {}, tasks: {a: {needs: [], timeout: null, for_each: [1], job: {argv: [x]}}}}"
     wf = Workflow.from_yaml(text)
-    assert wf.parse().digest == read_workflow(text).digest
+    assert wf.parse().digest == load_workflow(text).digest
     wf.call("demo.b", needs=[wf.tasks["a"].done], states=wf.tasks["a"].states)
-    assert [task.needs for task in wf.parse().written] == [(), (0,)]
+    assert [task.needs for task in wf.parse().task_templates] == [(), (0,)]
 
 
 def test_the_name_of_a_file_in_place_of_yaml_is_told_from_a_wrong_workflow() -> None:
-    with pytest.raises(InvalidWorkflow, match=r"give Path\('plots.yaml'\)"):
+    with pytest.raises(InvalidWorkflowError, match=r"give Path\('plots.yaml'\)"):
         Workflow.from_yaml("plots.yaml")
 
 

@@ -11,9 +11,9 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.loader import _LOADER, MAX_NODES, plain_value, read_workflow, read_yaml
-from warrener.workflow.planning.plan import RunFacts
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.loader import _LOADER, MAX_NODES, load_workflow, parse_plain_scalar, parse_yaml
+from warrener.workflow.planning.plan import RunContext
 
 GOOD = """\
 workflow: hello
@@ -35,15 +35,15 @@ tasks:
 
 
 def problems(text):
-    with pytest.raises(InvalidWorkflow) as caught:
-        read_workflow(text, "f.yaml")
+    with pytest.raises(InvalidWorkflowError) as caught:
+        load_workflow(text, "f.yaml")
     return caught.value.problems
 
 
 def test_yaml_gives_the_same_definition_as_json():
-    definition = read_workflow(GOOD, "f.yaml")
-    assert read_workflow(json.dumps(definition.definition)).digest == definition.digest
-    first, second = definition.plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks
+    definition = load_workflow(GOOD, "f.yaml")
+    assert load_workflow(json.dumps(definition.definition)).digest == definition.digest
+    first, second = definition.plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
     assert first.section["argv"] == ["echo", "2012", "010", "1e3", "no", "2020-01-01"]
     assert first.section["files"] == {"a.py": 'print("x")\n'}
     assert (second.policy.retry.count, second.needs) == (2, (0,))
@@ -52,19 +52,19 @@ def test_yaml_gives_the_same_definition_as_json():
 def test_a_file_is_read_and_named_in_its_problems(tmp_path):
     path = tmp_path / "w.yaml"
     path.write_text(GOOD, encoding="utf-8-sig")
-    assert read_workflow(path).name == "hello"
+    assert load_workflow(path).name == "hello"
     path.write_text(GOOD.replace("needs:", "nees:"))
-    with pytest.raises(InvalidWorkflow) as caught:
-        read_workflow(path)
+    with pytest.raises(InvalidWorkflowError) as caught:
+        load_workflow(path)
     assert caught.value.problems == (f"{path}:14: tasks.second.nees: unknown field 'nees'; did you mean 'needs'?",)
 
 
 def test_a_file_that_cannot_be_read_is_told(tmp_path):
-    with pytest.raises(InvalidWorkflow, match=r"none\.yaml: cannot be read: No such file"):
-        read_workflow(tmp_path / "none.yaml")
+    with pytest.raises(InvalidWorkflowError, match=r"none\.yaml: cannot be read: No such file"):
+        load_workflow(tmp_path / "none.yaml")
     (tmp_path / "bytes.yaml").write_bytes(b"workflow: \xff")
-    with pytest.raises(InvalidWorkflow, match="no text in UTF-8"):
-        read_workflow(tmp_path / "bytes.yaml")
+    with pytest.raises(InvalidWorkflowError, match="no text in UTF-8"):
+        load_workflow(tmp_path / "bytes.yaml")
 
 
 def test_every_problem_has_its_line():
@@ -92,7 +92,7 @@ tasks:
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "description"),
     [
         ("", "f.yaml: is empty; a workflow has workflow: and tasks:"),
         ("# nothing\n", "f.yaml: is empty"),
@@ -132,22 +132,22 @@ tasks:
     ],
 )
 @pytest.mark.parametrize("loader", [yaml.SafeLoader, _LOADER])
-def test_what_is_no_plain_yaml_is_told_with_its_line(text, says, loader, monkeypatch):
+def test_what_is_no_plain_yaml_is_told_with_its_line(text, description, loader, monkeypatch):
     monkeypatch.setattr("warrener.workflow.loader._LOADER", loader)
     found = problems(text)
     assert len(found) == 1
-    assert says in found[0]
+    assert description in found[0]
 
 
 def test_only_a_plain_sign_of_merging_merges():
-    assert read_yaml('{"<<": {a: 1}, c: 3}', "x")[0] == {"<<": {"a": 1}, "c": 3}
-    assert read_yaml("{<<: [{b: 2}, {b: 4, d: 5}], c: 3}", "x")[0] == {"c": 3, "b": 2, "d": 5}
+    assert parse_yaml('{"<<": {a: 1}, c: 3}', "x")[0] == {"<<": {"a": 1}, "c": 3}
+    assert parse_yaml("{<<: [{b: 2}, {b: 4, d: 5}], c: 3}", "x")[0] == {"c": 3, "b": 2, "d": 5}
 
 
 def test_numbers_of_a_command_stay_as_they_were_written():
     text = "workflow: w\ntasks: {a: {job: {argv: [echo, 007, 1.10, 1e3, true, 12:30], env: {V: 3.10}}}}"
-    section = read_workflow(text).plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks[0].section
-    assert section == {"argv": ["echo", "007", "1.10", "1e3", "true", "12:30"], "env": {"V": "3.10"}}
+    spec = load_workflow(text).plan({}, run=RunContext("0123456789abcdef", "ana")).tasks[0].section
+    assert spec == {"argv": ["echo", "007", "1.10", "1e3", "true", "12:30"], "env": {"V": "3.10"}}
 
 
 def test_aliases_add_a_bounded_number_of_characters():
@@ -168,7 +168,7 @@ def test_a_bomb_of_anchors_is_stopped_early():
 
 
 @pytest.mark.parametrize(
-    ("word", "value"),
+    ("token", "value"),
     [
         ("on", "on"), ("yes", "yes"), ("true", True), ("True", "True"), ("", None), ("~", None), ("null", None),
         ("12", 12), ("-1", -1), ("010", "010"), ("00", "00"), ("0", 0),
@@ -177,9 +177,9 @@ def test_a_bomb_of_anchors_is_stopped_early():
         ("2020-01-01", "2020-01-01"), ("10m", "10m"), ("٣", "٣"),
     ],
 )  # fmt: skip
-def test_plain_words_mean_what_they_mean_in_json(word, value):
-    assert plain_value(word) == value
-    assert type(plain_value(word)) is type(value)
+def test_plain_words_mean_what_they_mean_in_json(token, value):
+    assert parse_plain_scalar(token) == value
+    assert type(parse_plain_scalar(token)) is type(value)
 
 
 # libyaml does not read JSON's pairs of surrogate escapes
@@ -193,13 +193,13 @@ JSON = st.recursive(
 
 @given(JSON)
 def test_json_is_yaml(value):
-    assert read_yaml(json.dumps(value), "x")[0] == value
+    assert parse_yaml(json.dumps(value), "x")[0] == value
 
 
 @given(st.text(max_size=60) | st.text(alphabet="ab:-[]{}&*!|>'\"#%@`?,\n \t<", max_size=40) | JSON.map(yaml.safe_dump))
 def test_any_text_is_a_workflow_or_an_invalid_one(text):
-    with suppress(InvalidWorkflow):
-        read_workflow(text, "f.yaml")
+    with suppress(InvalidWorkflowError):
+        load_workflow(text, "f.yaml")
 
 
 @pytest.mark.parametrize("outer", ["%s", "{workflows: {inner: %s}}"])
@@ -208,12 +208,12 @@ def test_any_text_is_a_workflow_or_an_invalid_one(text):
 )
 def test_every_command_keeps_numbers_as_written(outer, job):
     text = outer % f"{{tasks: {{a: {{job: {job}}}}}}}"
-    assert read_yaml(text % "1.10", "f")[0] == read_yaml(text % "'1.10'", "f")[0]
+    assert parse_yaml(text % "1.10", "f")[0] == parse_yaml(text % "'1.10'", "f")[0]
 
 
 @pytest.mark.parametrize("outer", ["%s", "{workflows: {inner: %s}}"])
 @pytest.mark.parametrize(
-    "place",
+    "testbed",
     [
         "{params: {version: %s}}",
         "{params: {samples: [1.1, %s]}}",
@@ -224,8 +224,8 @@ def test_every_command_keeps_numbers_as_written(outer, job):
         "{tasks: {a: {for_each: {matrix: {python: [3.9, %s]}}}}}",
     ],
 )
-def test_label_is_not_silently_read_as_another_number(outer, place):
-    with pytest.raises(InvalidWorkflow, match=r"1\.10 would become 1\.1; put it in quotes"):
-        read_yaml(outer % place % "1.10", "f")
+def test_label_is_not_silently_read_as_another_number(outer, testbed):
+    with pytest.raises(InvalidWorkflowError, match=r"1\.10 would become 1\.1; put it in quotes"):
+        parse_yaml(outer % testbed % "1.10", "f")
     for unambiguous in ("'1.10'", "1.2", "10", "1.0", "1e-3"):
-        read_yaml(outer % place % unambiguous, "f")
+        parse_yaml(outer % testbed % unambiguous, "f")

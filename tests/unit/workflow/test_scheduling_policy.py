@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import job
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts, TaskPlan
-from warrener.workflow.scheduling_policy import classed, read_scheduling
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext, TaskPlan
+from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
 
-FILE = read_scheduling(
+FILE = parse_scheduling_policy(
     {
         "classes": {
             "urgent": {"allow": ["ops"]},
@@ -29,27 +29,29 @@ FILE = read_scheduling(
 
 
 def planned(fields: dict[str, Any], owner: str = "ada", **facts: Any) -> TaskPlan:
-    plan = Definition.parse({"workflow": "w", "tasks": {"a": job(**fields)}}).plan(
-        {}, run=RunFacts("r", owner, **facts)
+    plan = WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": job(**fields)}}).plan(
+        {}, run=RunContext("r", owner, **facts)
     )
-    return classed(plan, FILE).tasks[0]
+    return apply_task_classes(plan, FILE).tasks[0]
 
 
 def test_a_class_fills_only_the_fields_that_nobody_wrote() -> None:
     usual, own = planned({"class": "batch"}), planned({"class": "batch", "priority": 4, "retry": 0, "grace": 5})
     assert (usual.priority, usual.policy.retry.count, usual.policy.retry.delay) == (2, 3, timedelta(minutes=30))
     assert (own.priority, own.policy.retry.count, own.policy.grace_s) == (4, 0, 5)
-    assert planned({"class": "io", "limits": "tape"}).lane == "disk*2,tape@job"
+    assert planned({"class": "io", "limits": "tape"}).task_queue == "disk*2,tape@job"
 
 
 def test_no_task_gets_around_the_bounds_of_classes() -> None:
-    assert planned({"class": "io", "limits": "disk"}).lane == "disk*2@job"
-    with pytest.raises(InvalidWorkflow, match="more than the class batch allows: 6"):
+    assert planned({"class": "io", "limits": "disk"}).task_queue == "disk*2@job"
+    with pytest.raises(InvalidWorkflowError, match="more than the class batch allows: 6"):
         planned({"class": "batch", "priority": 9})
-    file = read_scheduling({"classes": {"urgent": {"allow": []}, **{f"c{n}": {} for n in range(12)}}})
+    file = parse_scheduling_policy({"classes": {"urgent": {"allow": []}, **{f"c{n}": {} for n in range(12)}}})
     tasks = {name: job(**{"class": name}) for name in file.classes}
-    with pytest.raises(InvalidWorkflow, match="may not use the class urgent"):
-        classed(Definition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunFacts("r", "eve")), file)
+    with pytest.raises(InvalidWorkflowError, match="may not use the class urgent"):
+        apply_task_classes(
+            WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunContext("r", "eve")), file
+        )
 
 
 def test_the_submission_goes_before_the_workflow_and_that_before_the_first_rule() -> None:
@@ -60,20 +62,20 @@ def test_the_submission_goes_before_the_workflow_and_that_before_the_first_rule(
 
 
 @pytest.mark.parametrize(
-    ("fields", "says"),
+    ("fields", "description"),
     [
         ({"class": "urgent"}, "ada may not use"),
         ({"class": "bach"}, "did you mean 'batch'"),
         ({"priority": 7}, "allows: 6"),
     ],
 )
-def test_a_class_says_who_may_use_what(fields: dict[str, Any], says: str) -> None:
-    with pytest.raises(InvalidWorkflow, match=says):
+def test_a_class_says_who_may_use_what(fields: dict[str, Any], description: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=description):
         planned(fields)
 
 
 @pytest.mark.parametrize(
-    ("file", "says"),
+    ("file", "description"),
     [
         ({"rules": [{"when": "ownr == 'a'", "priority": 1}]}, "did you mean 'owner'"),
         ({"rules": [{"when": "owner like '*'", "priority": 1}] * 2}, r"rules\[0\].when: it matches every run"),
@@ -84,6 +86,6 @@ def test_a_class_says_who_may_use_what(fields: dict[str, Any], says: str) -> Non
         ({"floor": "60%"}, "from 0% to 25%"),
     ],
 )
-def test_a_mistake_is_named_with_its_place(file: dict[str, Any], says: str) -> None:
-    with pytest.raises(InvalidWorkflow, match=says):
-        read_scheduling(file)
+def test_a_mistake_is_named_with_its_place(file: dict[str, Any], description: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=description):
+        parse_scheduling_policy(file)

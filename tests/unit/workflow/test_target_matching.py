@@ -6,18 +6,24 @@ import json
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow, TaskFailed
-from warrener.core.json_utils import compact
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts
-from warrener.workflow.planning.unresolved_spec import rendered
-from warrener.workflow.spec.kinds import JobSection
-from warrener.workflow.spec.policy import policy_of
-from warrener.workflow.targets_config import NOTHING, fitted, read_described, wrong_jobs, wrong_within
-from warrener.workflow.templates.filters import Effort
+from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.core.json_utils import dump_json
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.unresolved_spec import resolve_spec
+from warrener.workflow.spec.kinds import JobSpec
+from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.targets_config import (
+    EMPTY_TARGETS_CONFIG,
+    apply_targets,
+    parse_targets_config,
+    validate_jobs,
+    validate_sub_workflow_jobs,
+)
+from warrener.workflow.templates.filters import EvaluationBudget
 
 GIB = 1024**3
-DESCRIBED = read_described(
+DESCRIBED = parse_targets_config(
     {
         "targets": {
             "hpc": {
@@ -37,49 +43,49 @@ DESCRIBED = read_described(
 
 def planned(job, described=DESCRIBED, *, given=None, **fields):
     params = dict.fromkeys(given or {}, "")
-    definition = Definition.parse({"workflow": "w", "params": params, "tasks": {"t": {"job": job, **fields}}})
-    return fitted(definition.plan(given or {}, run=RunFacts("0123456789abcdef", "me")), described).tasks[0]
+    definition = WorkflowDefinition.parse({"workflow": "w", "params": params, "tasks": {"t": {"job": job, **fields}}})
+    return apply_targets(definition.plan(given or {}, run=RunContext("0123456789abcdef", "me")), described).tasks[0]
 
 
 def refusals(job, described=DESCRIBED, **fields):
-    with pytest.raises(InvalidWorkflow) as wrong:
+    with pytest.raises(InvalidWorkflowError) as wrong:
         planned(job, described, **fields)
     return wrong.value.problems
 
 
 def test_a_program_becomes_its_command_on_the_target():
     task = planned({"program": "gromacs", "args": ["mdrun", 3], "target": "hpc", "options": {"partition": "gpu"}})
-    section = JobSection.model_validate(json.loads(task.text))
-    assert section.argv == ("gmx", "mdrun", "3")
-    assert section.setup is not None
-    assert (section.setup.init, section.setup.modules) == (("source modules.sh",), ("gromacs/2024",))
-    assert section.options == {"partition": "gpu"}
-    assert (section.program, section.args) == (None, ())
+    spec = JobSpec.model_validate(json.loads(task.spec_json))
+    assert spec.argv == ("gmx", "mdrun", "3")
+    assert spec.setup is not None
+    assert (spec.setup.init, spec.setup.modules) == (("source modules.sh",), ("gromacs/2024",))
+    assert spec.options == {"partition": "gpu"}
+    assert (spec.program, spec.args) == (None, ())
 
 
 @pytest.mark.parametrize("target", [{}, {"target": "here"}])
 def test_a_program_may_be_where_jobs_run_that_name_no_target(target):
     task = planned({"program": "gromacs", **target})
     assert task.section["argv"] == ["/opt/gmx", "-q"]
-    assert task.lane == "job"
+    assert task.task_queue == "job"
 
 
 def test_defaults_are_filled_in_beside_what_a_job_says():
     task = planned({"argv": ["a"], "target": "hpc", "resources": {"cpus": 4}})
     assert task.section["resources"] == {"cpus": 4, "memory": 2 * GIB}
-    assert policy_of(task.policy_text).timeout_s == 3600
-    assert task.policy == policy_of(task.policy_text)
+    assert parse_policy(task.policy_json).timeout_s == 3600
+    assert task.policy == parse_policy(task.policy_json)
 
 
 def test_a_deployment_without_a_targets_file_works_as_before():
-    definition = Definition.parse({"workflow": "w", "tasks": {"t": {"job": {"argv": ["a"], "target": "any"}}}})
-    plan = definition.plan({}, run=RunFacts("0123456789abcdef", "me"))
-    assert fitted(plan, NOTHING) == plan
-    assert fitted(plan, NOTHING).tasks[0] is plan.tasks[0]
+    definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"job": {"argv": ["a"], "target": "any"}}}})
+    plan = definition.plan({}, run=RunContext("0123456789abcdef", "me"))
+    assert apply_targets(plan, EMPTY_TARGETS_CONFIG) == plan
+    assert apply_targets(plan, EMPTY_TARGETS_CONFIG).tasks[0] is plan.tasks[0]
 
 
 @pytest.mark.parametrize(
-    ("job", "says"),
+    ("job", "description"),
     [
         ({"argv": ["a"], "target": "hcp"}, "target: there is no target 'hcp' in this deployment; did you mean 'hpc'?"),
         ({"program": "gromax"}, "program: there is no program 'gromax' in this deployment; did you mean 'gromacs'?"),
@@ -102,14 +108,14 @@ def test_a_deployment_without_a_targets_file_works_as_before():
         ),
     ],
 )  # fmt: skip
-def test_what_a_target_does_not_have_is_refused_with_its_place(job, says):
-    assert refusals(job) == (f"tasks.t.job.{says}",)
+def test_what_a_target_does_not_have_is_refused_with_its_place(job, description):
+    assert refusals(job) == (f"tasks.t.job.{description}",)
 
 
 def test_a_job_may_not_run_longer_than_its_target_lets_it():
-    says = "tasks.t.timeout: 3d is longer than a job may run on hpc: 2d"
-    assert refusals({"argv": ["a"], "target": "hpc"}, timeout="3d") == (says,)
-    assert refusals({"argv": ["a"], "target": "hpc", "resources": {"time": "3d"}}) == (says,)
+    description = "tasks.t.timeout: 3d is longer than a job may run on hpc: 2d"
+    assert refusals({"argv": ["a"], "target": "hpc"}, timeout="3d") == (description,)
+    assert refusals({"argv": ["a"], "target": "hpc", "resources": {"time": "3d"}}) == (description,)
 
 
 def test_time_limit_bounds_the_sum_of_all_parts():
@@ -140,17 +146,19 @@ def test_growing_timeout_leaves_room_for_the_other_parts():
 
 
 def test_without_a_targets_file_programs_and_options_are_refused():
-    (says,) = refusals({"program": "gromacs"}, NOTHING)
-    assert "`warrener targets apply`" in says
-    (says,) = refusals({"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, NOTHING)
-    assert says == "tasks.t.job.options.partition: jobs on hpc cannot choose their partition; it offers no options"
+    (description,) = refusals({"program": "gromacs"}, EMPTY_TARGETS_CONFIG)
+    assert "`warrener targets apply`" in description
+    (description,) = refusals({"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG)
+    assert (
+        description == "tasks.t.job.options.partition: jobs on hpc cannot choose their partition; it offers no options"
+    )
 
 
 def test_a_parameter_cannot_ask_for_more_either():
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "{{ params.memory }}"}}
     assert planned(job, given={"memory": "4GiB"}).section["resources"]["memory"] == 4 * GIB
-    (says,) = refusals(job, given={"memory": "1TiB"})
-    assert says.startswith("tasks.t.job.resources.memory: 1 TiB is more")
+    (description,) = refusals(job, given={"memory": "1TiB"})
+    assert description.startswith("tasks.t.job.resources.memory: 1 TiB is more")
 
 
 def test_what_is_known_late_is_bounded_late():
@@ -163,29 +171,40 @@ def test_what_is_known_late_is_bounded_late():
             }
         },
     }  # fmt: skip
-    plan = Definition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunFacts("0123456789abcdef", "me"))
-    packed = json.loads(fitted(plan, DESCRIBED).tasks[1].text)
-    body = rendered(packed, {"first": {"state": "succeeded", "output": {"x": "$(id)", "n": 2}}}, work=Effort())
+    plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan(
+        {}, run=RunContext("0123456789abcdef", "me")
+    )
+    packed = json.loads(apply_targets(plan, DESCRIBED).tasks[1].spec_json)
+    body = resolve_spec(
+        packed, {"first": {"state": "succeeded", "output": {"x": "$(id)", "n": 2}}}, eval_budget=EvaluationBudget()
+    )
     assert body["argv"] == ["gmx", "$(id)"]
     assert body["resources"] == {"cpus": 2, "memory": 2 * GIB}
-    with pytest.raises(TaskFailed, match=r"resources\.cpus: 99 is more than a job may have on hpc: 16"):
-        rendered(packed, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}}, work=Effort())
+    with pytest.raises(TaskFailedError, match=r"resources\.cpus: 99 is more than a job may have on hpc: 16"):
+        resolve_spec(
+            packed, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}}, eval_budget=EvaluationBudget()
+        )
 
 
 def test_growth_ends_at_the_most_that_a_target_gives():
     retry = {"count": 9, "grow": {"memory": "4x", "timeout": "10x"}}
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "8GiB"}}
-    policy = policy_of(planned(job, timeout="1h", retry=retry).policy_text)
+    policy = parse_policy(planned(job, timeout="1h", retry=retry).policy_json)
     tries = [frozenset({"oom"})] * 3
-    assert [policy.retry.amount("memory", 8 * GIB, tries[:n]) for n in range(4)] == [8 * GIB, 32 * GIB, 64 * GIB, None]
-    assert policy.retry.amount("timeout", 3600, [frozenset({"timeout"})] * 2) == 2 * 86400
+    assert [policy.retry.compute_amount("memory", 8 * GIB, tries[:n]) for n in range(4)] == [
+        8 * GIB,
+        32 * GIB,
+        64 * GIB,
+        None,
+    ]
+    assert policy.retry.compute_amount("timeout", 3600, [frozenset({"timeout"})] * 2) == 2 * 86400
     steps = {"count": 9, "grow": {"memory": ["16GiB", "65GiB"]}}
-    (says,) = refusals(job, retry=steps)
-    assert says == "tasks.t.retry.grow.memory: its last step is more than a job may have on hpc: 64 GiB"
+    (description,) = refusals(job, retry=steps)
+    assert description == "tasks.t.retry.grow.memory: its last step is more than a job may have on hpc: 64 GiB"
 
 
 @pytest.mark.parametrize(
-    ("job", "says"),
+    ("job", "description"),
     [
         ({"program": "a", "argv": ["b"]}, "has a program and a command of its own; keep one of them"),
         ({"argv": ["b"], "args": ["c"]}, "args belong to a program; write them into argv"),
@@ -199,22 +218,24 @@ def test_growth_ends_at_the_most_that_a_target_gives():
         ({"argv": ["a"], "conda": "x"}, "'conda' is not built yet"),
     ],
 )
-def test_a_workflow_cannot_say_what_belongs_to_admins(job, says):
-    with pytest.raises(InvalidWorkflow, match=says.replace("(", r"\(")):
-        Definition.parse({"workflow": "w", "tasks": {"t": {"job": job}}})
+def test_a_workflow_cannot_say_what_belongs_to_admins(job, description):
+    with pytest.raises(InvalidWorkflowError, match=description.replace("(", r"\(")):
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"job": job}}})
 
 
 def test_a_workflow_can_be_checked_without_its_parameters():
     job = {"program": "gromax", "args": ["{{ params.x }}"], "target": "hpc", "resources": {"cpus": "{{ params.x }}"}}
-    definition = Definition.parse({"workflow": "w", "params": {"x": {"type": "number"}}, "tasks": {"t": {"job": job}}})
-    (problem,) = wrong_jobs(definition, DESCRIBED)
+    definition = WorkflowDefinition.parse(
+        {"workflow": "w", "params": {"x": {"type": "number"}}, "tasks": {"t": {"job": job}}}
+    )
+    (problem,) = validate_jobs(definition, DESCRIBED)
     assert problem.path == ("tasks", "t", "job", "program")
 
 
 def test_the_jobs_of_workflows_within_are_checked_with_it():
     inner = {"inner": {"tasks": {"t": {"job": {"argv": ["a"], "target": "hcp"}}}}}
-    definition = Definition.parse({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "inner"}}})
-    (problem,) = wrong_within(definition, DESCRIBED)
+    definition = WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "inner"}}})
+    (problem,) = validate_sub_workflow_jobs(definition, DESCRIBED)
     assert problem.path == ("workflows", "inner", "tasks", "t", "job", "target")
 
 
@@ -224,22 +245,28 @@ def test_workflows_that_run_one_another_are_each_checked_once():
         name: {"tasks": {"job": {"job": {"argv": ["a"], "target": "hcp"}}} | {f"to-{x}": {"workflow": x} for x in rest}}
         for name, rest in ((name, names[n + 1 :]) for n, name in enumerate(names))
     }
-    definition = Definition.accepted(compact({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "w0"}}}))
-    assert len(list(wrong_jobs(definition, DESCRIBED))) == len(names)
+    definition = WorkflowDefinition.load_stored(
+        dump_json({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "w0"}}})
+    )
+    assert len(list(validate_jobs(definition, DESCRIBED))) == len(names)
 
 
 def test_jobs_with_one_text_are_fitted_once():
     tasks = {f"t{n}": {"job": {"argv": ["a"], "target": "hpc"}} for n in range(3)}
-    plan = Definition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunFacts("0123456789abcdef", "me"))
-    first, *others = fitted(plan, DESCRIBED).tasks
+    plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan(
+        {}, run=RunContext("0123456789abcdef", "me")
+    )
+    first, *others = apply_targets(plan, DESCRIBED).tasks
     assert [task.name for task in (first, *others)] == ["t0", "t1", "t2"]
-    assert all(task.text is first.text for task in others)
+    assert all(task.spec_json is first.spec_json for task in others)
 
 
-PARALLEL = read_described({"targets": {"hpc": {"largest": {"nodes": 4, "tasks": 64}, "options": {"gpu": ["a100"]}}}})
+PARALLEL = parse_targets_config(
+    {"targets": {"hpc": {"largest": {"nodes": 4, "tasks": 64}, "options": {"gpu": ["a100"]}}}}
+)
 
 
-@pytest.mark.parametrize(("job", "says"), [
+@pytest.mark.parametrize(("job", "description"), [
     ({"resources": {"nodes": 2}}, "resources.nodes: 2 is more than a job may have on here: 1"),
     ({"resources": {"tasks": 2}}, "resources.tasks: 2 is more than a job may have on here: 1"),
     ({"target": "hpc", "resources": {"nodes": 5}}, "5 is more than a job may have on hpc: 4"),
@@ -247,20 +274,20 @@ PARALLEL = read_described({"targets": {"hpc": {"largest": {"nodes": 4, "tasks": 
     ({"target": "hpc", "options": {"gpu": "a100"}}, "it chooses a kind of GPU, and asks for none"),
     ({"target": "hpc", "resources": {"gpus": {"count": 1, "kind": "a100"}}}, "their kind among the options"),
 ])  # fmt: skip
-def test_a_parallel_job_that_its_target_cannot_honour_is_refused(job, says):
+def test_a_parallel_job_that_its_target_cannot_honour_is_refused(job, description):
     (problem,) = refusals({"argv": ["x"], **job}, PARALLEL)
-    assert says in problem
+    assert description in problem
 
 
-@pytest.mark.parametrize("described", [PARALLEL, NOTHING])
+@pytest.mark.parametrize("described", [PARALLEL, EMPTY_TARGETS_CONFIG])
 def test_a_parallel_job_passes_where_admins_allow_it_or_say_nothing(described):
     job = {"argv": ["x"], "target": "hpc", "resources": {"nodes": 4, "tasks": "{{ params.n }}"}}
     assert planned(job, described, given={"n": "64"}).section["resources"] == {"nodes": 4, "tasks": 64}
 
 
 @pytest.mark.parametrize(
-    ("resources", "says"), [({"tasks": 8}, "1 for each of its nodes"), ({"tasks": 1}, "2 nodes need")]
+    ("resources", "description"), [({"tasks": 8}, "1 for each of its nodes"), ({"tasks": 1}, "2 nodes need")]
 )
-def test_the_tasks_of_a_job_fit_the_nodes_that_it_gets(resources, says):
-    described = read_described({"targets": {"here": {"defaults": {"nodes": 2}, "largest": {"nodes": 8}}}})
-    assert says in refusals({"argv": ["x"], "resources": resources}, described)[0]
+def test_the_tasks_of_a_job_fit_the_nodes_that_it_gets(resources, description):
+    described = parse_targets_config({"targets": {"here": {"defaults": {"nodes": 2}, "largest": {"nodes": 8}}}})
+    assert description in refusals({"argv": ["x"], "resources": resources}, described)[0]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.targets_config import NOTHING, changes, read_described
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, diff_configs, parse_targets_config
 
 HPC = {
     "defaults": {"memory": "2GiB", "time": "1h"},
@@ -17,8 +17,8 @@ GROMACS = {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}, "here": {"argv
 
 
 def refusals(value):
-    with pytest.raises(InvalidWorkflow) as wrong:
-        read_described(value)
+    with pytest.raises(InvalidWorkflowError) as wrong:
+        parse_targets_config(value)
     return wrong.value.problems
 
 
@@ -27,16 +27,16 @@ def hpc(**fields):
 
 
 def test_a_file_is_read():
-    found = read_described({"targets": {"hpc": HPC}, "programs": {"gromacs": GROMACS}})
+    found = parse_targets_config({"targets": {"hpc": HPC}, "programs": {"gromacs": GROMACS}})
     assert found.targets["hpc"].options["partition"] == ("batch", "gpu")
-    assert found.targets["hpc"].usual == {"cpus": 1, "memory": 2 * 1024**3}
+    assert found.targets["hpc"].default_resources == {"cpus": 1, "memory": 2 * 1024**3}
     assert found.programs["gromacs"]["here"].argv == ("/opt/gmx",)
 
 
 @pytest.mark.parametrize("value", [None, {}, {"targets": {}}])
 def test_an_empty_file_describes_nothing(value):
-    assert read_described(value) == NOTHING
-    assert not read_described(value)
+    assert parse_targets_config(value) == EMPTY_TARGETS_CONFIG
+    assert not parse_targets_config(value)
 
 
 def test_all_problems_are_told_at_once_with_their_places():
@@ -45,7 +45,7 @@ def test_all_problems_are_told_at_once_with_their_places():
         "programs": {"gromacs": {"hcp": {"argv": []}}},
         "more": 1,
     }
-    said = "\n".join(refusals(wrong))
+    text = "\n".join(refusals(wrong))
     for one in (
         "targets.HPC: 'HPC' is no name of a target",
         "targets.hpc.defualts: unknown field 'defualts'; did you mean 'defaults'?",
@@ -54,7 +54,7 @@ def test_all_problems_are_told_at_once_with_their_places():
         "programs.gromacs.hcp.argv: ",
         "more: unknown field 'more'",
     ):
-        assert one in said
+        assert one in text
 
 
 @pytest.mark.parametrize(
@@ -66,16 +66,16 @@ def test_no_value_of_an_option_is_more_than_a_name(option, value):
 
 
 def test_only_known_options_can_be_offered():
-    (says,) = hpc(options={"uid": ["0"]})
-    assert says == "targets.hpc.options: there is no option 'uid'; there are partition, qos, account, gpu"
+    (description,) = hpc(options={"uid": ["0"]})
+    assert description == "targets.hpc.options: there is no option 'uid'; there are partition, qos, account, gpu"
     assert hpc(options={"partition": []})
 
 
 @pytest.mark.parametrize("module", ["a; rm -rf ~", "-f", "a b", "a'b", "$(id)", "a\nb", "a//b", "/a", "a/", "a:b", ""])
 def test_a_module_is_a_name_and_never_a_piece_of_shell(module):
     programs = {"p": {"here": {"argv": ["p"], "modules": [module]}}}
-    (says,) = refusals({"programs": programs})
-    assert says.startswith("programs.p.here.modules")
+    (description,) = refusals({"programs": programs})
+    assert description.startswith("programs.p.here.modules")
 
 
 @pytest.mark.parametrize("line", ["a\nb", "a\rb", "a\x1b[2Jb", "", " ", "x" * 501])
@@ -83,20 +83,25 @@ def test_a_line_is_one_line(line):
     assert hpc(init=[line])[0].startswith("targets.hpc.init[0]: ")
 
 
-@pytest.mark.parametrize("word", ["containers", "image", "conda"])
-def test_words_that_come_later_are_refused_by_name(word):
-    (says,) = hpc(**{word: "per owner"})
-    assert says == f"targets.hpc.{word}: '{word}' is not built yet; remove it, as this version could only ignore it"
+@pytest.mark.parametrize("token", ["containers", "image", "conda"])
+def test_words_that_come_later_are_refused_by_name(token):
+    (description,) = hpc(**{token: "per owner"})
+    assert (
+        description
+        == f"targets.hpc.{token}: '{token}' is not built yet; remove it, as this version could only ignore it"
+    )
 
 
 def test_how_a_worker_reaches_its_target_stands_elsewhere():
-    (says,) = hpc(reach={"ssh": "login.example.org"})
-    assert "WARRENER_JOBS_AT" in says
+    (description,) = hpc(reach={"ssh": "login.example.org"})
+    assert "WARRENER_JOBS_AT" in description
 
 
 def test_silence_has_a_bound_where_words_have_one():
-    (says,) = hpc(largest={"memory": "4GiB"})
-    assert says == ("targets.hpc: largest.memory needs a defaults.memory: a job that says nothing would have no bound")
+    (description,) = hpc(largest={"memory": "4GiB"})
+    assert description == (
+        "targets.hpc: largest.memory needs a defaults.memory: a job that says nothing would have no bound"
+    )
     assert hpc(largest={"time": "1h"}, defaults={"time": "2h"}) == (
         "targets.hpc: defaults.time is more than largest.time",
     )
@@ -115,17 +120,17 @@ def test_a_file_is_bounded():
 def test_changes_are_told_place_by_place():
     before = {"targets": {"hpc": {"largest": {"cpus": 4, "gpus": 1}}, "old": {}}}
     after = {"targets": {"hpc": {"largest": {"cpus": 8}, "init": ["a"]}}}
-    assert changes(before, after) == [
+    assert diff_configs(before, after) == [
         "~ targets.hpc.largest.cpus: 4 → 8",
         "- targets.hpc.largest.gpus: 1",
         "- targets.old: {}",
         '+ targets.hpc.init: ["a"]',
     ]
-    assert changes(None, {}) == changes(after, after) == []
+    assert diff_configs(None, {}) == diff_configs(after, after) == []
 
 
 def test_a_change_at_the_end_of_a_long_value_is_seen_and_shown() -> None:
     before, after = ({"allow": [*["somebody"] * 20, last]} for last in ("ada", "eve"))
-    (line,) = changes(before, after)
+    (line,) = diff_configs(before, after)
     old, new = line.split(" → ")
     assert (old[-6:], new[-6:]) == ('"ada"]', '"eve"]')

@@ -22,71 +22,71 @@ from aiormq.exceptions import (
     ProbableAuthenticationError,
 )
 
-from warrener.core.errors import BrokerUnavailable, plain_words
+from warrener.core.errors import BrokerUnavailableError, explain_connection_error
 
 # The library logs each try of an outage; our own log has one line per outage.
 logging.getLogger("aiormq.connection").setLevel(logging.CRITICAL)
 
-FAILURES = (AMQPError, ChannelInvalidStateError, OSError, EOFError, TimeoutError)
+AMQP_ERRORS = (AMQPError, ChannelInvalidStateError, OSError, EOFError, TimeoutError)
 """The library's errors for a broker, a connection or a channel that does not work."""
 
 
 @contextmanager
-def translated(doing: str) -> Iterator[None]:
+def translate_errors(operation: str) -> Iterator[None]:
     """Turn the library's errors into BrokerUnavailable; `doing` begins the sentence.
 
     A pending call on a connection that breaks may end with CancelledError although nobody cancelled the
     caller's task; that one is translated too, and a real cancellation passes.
     """
     task = asyncio.current_task()
-    requests = task.cancelling() if task is not None else 0
+    cancel_count = task.cancelling() if task is not None else 0
     try:
         yield
     except asyncio.CancelledError as error:
-        if task is None or task.cancelling() > requests:
+        if task is None or task.cancelling() > cancel_count:
             raise
-        raise BrokerUnavailable(f"{doing}: the connection was lost meanwhile") from error
-    except FAILURES as error:
-        raise BrokerUnavailable(f"{doing}: {explain(error)}") from error
+        raise BrokerUnavailableError(f"{operation}: the connection was lost meanwhile") from error
+    except AMQP_ERRORS as error:
+        raise BrokerUnavailableError(f"{operation}: {describe_error(error)}") from error
 
 
-def explain(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Return the reason, for people."""
-    if isinstance(error, BrokerUnavailable):
+    if isinstance(error, BrokerUnavailableError):
         return str(error)
     if isinstance(error, ProbableAuthenticationError):
         return "the broker refused the user or the password; check WARRENER_BROKER"
     if isinstance(error, TimeoutError):
         return "no answer in time"
-    if isinstance(error, InvalidFrameError) and "Connection.OpenOk" in _text(error):
+    if isinstance(error, InvalidFrameError) and "Connection.OpenOk" in _get_error_text(error):
         # The library drops the broker's own words here; there are no other reasons than these.
         return "the broker refused the virtual host (missing, or not this user's); check WARRENER_BROKER"
     if isinstance(error, asyncio.CancelledError):
         return "the connection was lost"
-    return plain_words(_text(error))
+    return explain_connection_error(_get_error_text(error))
 
 
-def _text(error: BaseException) -> str:
-    below = error.__cause__
-    if isinstance(below, OSError) and below.errno and "Connect call failed" in str(below):
-        return os.strerror(below.errno)  # asyncio says the same of every reason
-    words = [str(part) for part in error.args if part not in (None, "") and not isinstance(part, int)]
-    return " ".join(words) or type(error).__name__
+def _get_error_text(error: BaseException) -> str:
+    cause = error.__cause__
+    if isinstance(cause, OSError) and cause.errno and "Connect call failed" in str(cause):
+        return os.strerror(cause.errno)  # asyncio says the same of every reason
+    parts = [str(part) for part in error.args if part not in (None, "") and not isinstance(part, int)]
+    return " ".join(parts) or type(error).__name__
 
 
-_AGAIN_S = 7.0
+_RECANCEL_INTERVAL_S = 7.0
 """Longer than the clean-up of a task, which must not be cancelled."""
 
 
-async def end(*tasks: asyncio.Task[None], again_s: float = _AGAIN_S) -> None:
+async def cancel_and_wait(*tasks: asyncio.Task[None], retry_interval_s: float = _RECANCEL_INTERVAL_S) -> None:
     """Cancel tasks until they are done."""
-    while left := [task for task in tasks if not task.done()]:
-        for task in left:
+    while pending := [task for task in tasks if not task.done()]:
+        for task in pending:
             task.cancel()
-        await asyncio.wait(left, timeout=again_s)
+        await asyncio.wait(pending, timeout=retry_interval_s)
 
 
-def stop_if_cancelled() -> None:
+def raise_if_cancelled() -> None:
     """Raise the CancelledError that a cancelled task has not received."""
     task = asyncio.current_task()
     if task is not None and task.cancelling() > 0:

@@ -31,24 +31,24 @@ from yarl import URL
 
 from warrener.broker.base import Message
 
-_LONGEST = 8 * 1024
+_MAX_TABLE_BYTES = 8 * 1024
 """Bytes in the longest table that is read: for each of its values the library copies all that follows."""
 
 
-def read_wrong_words() -> None:
+def install_lenient_decoders() -> None:
     """Patch the library with these readers, for this whole process."""
-    decode.METHODS["shortstr"] = _short_str
-    decode.METHODS["table"] = read_table
+    decode.METHODS["shortstr"] = _unpack_short_string
+    decode.METHODS["table"] = parse_table
 
 
-def _short_str(value: bytes) -> tuple[int, str]:
+def _unpack_short_string(value: bytes) -> tuple[int, str]:
     if not value:
         raise ValueError("Could not unpack short string value")
     end = value[0] + 1
-    return end, word_of(value[1:end])
+    return end, decode_lenient(value[1:end])
 
 
-def word_of(raw: bytes) -> str:
+def decode_lenient(raw: bytes) -> str:
     """Read a short text, and keep it short enough to be written again: parked messages keep such words."""
     try:
         return raw.decode()
@@ -56,10 +56,10 @@ def word_of(raw: bytes) -> str:
         return raw.decode("ascii", "replace").replace("\N{REPLACEMENT CHARACTER}", "?")
 
 
-def read_table(value: bytes) -> tuple[int, dict[str, Any]]:
+def parse_table(value: bytes) -> tuple[int, dict[str, Any]]:
     """Return the length and the values of a table of headers; no values if it is unreadable or too long."""
     size = 4 + int.from_bytes(value[:4], "big")
-    if size > _LONGEST:
+    if size > _MAX_TABLE_BYTES:
         return size, {}
     try:
         return decode.field_table(value)
@@ -68,20 +68,20 @@ def read_table(value: bytes) -> tuple[int, dict[str, Any]]:
 
 
 _METHOD, _HEADER, _BODY, _HEARTBEAT = 1, 2, 3, 8
-_HEAD = Struct(">BHI")  # kind, channel, length; behind so many bytes one ends the frame
-_END = 0xCE
-_BEAT = b"\x08\0\0\0\0\0\0\xce"
-_BEAT_EVERY_S = 1.0
-_LONGEST_WORD = 255
-_AT_ONCE = 256 * 1024
+_FRAME_HEAD = Struct(">BHI")  # kind, channel, length; behind so many bytes one ends the frame
+_FRAME_END = 0xCE
+_HEARTBEAT_FRAME = b"\x08\0\0\0\0\0\0\xce"
+_HEARTBEAT_INTERVAL_S = 1.0
+_MAX_SHORT_STRING_BYTES = 255
+_READ_CHUNK_BYTES = 256 * 1024
 
 _DELIVER, _RETURN, _ACK, _NACK = (bytes((0, 60, 0, method)) for method in (60, 50, 80, 120))
 _CONFIRM = Struct(">QB")
 _SIZE_AND_FLAGS = Struct(">4xQH")
-_HEADER_BEGINS = Struct(">HHQH")
+_HEADER_PREFIX = Struct(">HHQH")
 
 
-class Properties(NamedTuple):
+class MessageProperties(NamedTuple):
     """The properties of a message that we use."""
 
     kind: str
@@ -93,100 +93,109 @@ class Properties(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Content:
+class IncomingMessage:
     """A message that arrived. `words`: the names that its method frame begins or ends with, in their order."""
 
-    number: int
+    delivery_tag: int
     """Of the delivery, on its channel."""
     redelivered: bool
-    words: tuple[str, ...]
-    properties: Properties
+    method_fields: tuple[str, ...]
+    properties: MessageProperties
     body: bytes
 
 
-class Taker:
+class ChannelFrameHandler:
     """Takes the frames of one channel."""
 
     def __init__(
         self,
         *,
-        delivered: Callable[[Content], None] | None = None,
-        returned: Callable[[Content], None] | None = None,
-        confirmed: Callable[[int, bool, bool], None] | None = None,
+        on_deliver: Callable[[IncomingMessage], None] | None = None,
+        on_return: Callable[[IncomingMessage], None] | None = None,
+        on_confirm: Callable[[int, bool, bool], None] | None = None,
     ) -> None:
         """Hear of delivered and returned messages, and of confirms; frames without a hearer are the library's.
 
         A confirm is a number, whether it stands for all up to it, and whether the broker has these messages.
         """
-        self._confirmed = confirmed
-        self._hears = {method: hear for method, hear in ((_DELIVER, delivered), (_RETURN, returned)) if hear}
-        self._hear: Callable[[Content], None] | None = None  # of the message that is arriving
+        self._on_confirm = on_confirm
+        self._callbacks = {
+            method: callback for method, callback in ((_DELIVER, on_deliver), (_RETURN, on_return)) if callback
+        }
+        self._current_callback: Callable[[IncomingMessage], None] | None = None  # of the message that is arriving
         self._method = self._header = b""
-        self._missing = 0
+        self._missing_bytes = 0
         self._parts: list[bytes] = []
 
-    def take(self, kind: int, payload: bytes) -> bool:
+    def handle_frame(self, kind: int, payload: bytes) -> bool:
         """Take a frame; return False if it is the library's."""
         if kind == _METHOD:
-            return self._take_method(payload)
-        if self._hear is None:
+            return self._handle_method_frame(payload)
+        if self._current_callback is None:
             return False
         if kind == _HEADER:
-            self._header, self._missing = payload, _SIZE_AND_FLAGS.unpack_from(payload)[0]
+            self._header, self._missing_bytes = payload, _SIZE_AND_FLAGS.unpack_from(payload)[0]
         else:
             self._parts.append(payload)
-            self._missing -= len(payload)
-        if self._missing <= 0:
+            self._missing_bytes -= len(payload)
+        if self._missing_bytes <= 0:
             self._complete()
         return True
 
-    def _take_method(self, payload: bytes) -> bool:
+    def _handle_method_frame(self, payload: bytes) -> bool:
         method = payload[:4]
-        if method in (_ACK, _NACK) and self._confirmed is not None:
+        if method in (_ACK, _NACK) and self._on_confirm is not None:
             number, flags = _CONFIRM.unpack_from(payload, 4)
-            self._confirmed(number, bool(flags & 1), method == _ACK)
+            self._on_confirm(number, bool(flags & 1), method == _ACK)
             return True
-        self._hear, self._method = self._hears.get(method), payload
-        return self._hear is not None
+        self._current_callback, self._method = self._callbacks.get(method), payload
+        return self._current_callback is not None
 
     def _complete(self) -> None:
-        hear, self._hear = self._hear, None
+        callback, self._current_callback = self._current_callback, None
         body, self._parts = b"".join(self._parts), []
-        number, redelivered, words = _read_method(self._method)
-        assert hear is not None
-        hear(Content(number, redelivered, words, read_properties(self._header), body))
+        number, redelivered, method_fields = _parse_method_frame(self._method)
+        assert callback is not None
+        callback(IncomingMessage(number, redelivered, method_fields, parse_properties(self._header), body))
 
 
-def _read_method(payload: bytes) -> tuple[int, bool, tuple[str, ...]]:
+def _parse_method_frame(payload: bytes) -> tuple[int, bool, tuple[str, ...]]:
     """Read the number and the words of a delivery (consumer, exchange, key), or of a return (why, exchange, key)."""
     if payload.startswith(_RETURN):
-        why, at = _word(payload, 6)
+        first_field, at = _read_short_string(payload, 6)
         number, redelivered = 0, False
     else:
-        why, at = _word(payload, 4)
+        first_field, at = _read_short_string(payload, 4)
         number, redelivered = _CONFIRM.unpack_from(payload, at)
         at += 9
-    exchange, at = _word(payload, at)
-    key, _ = _word(payload, at)
-    return number, bool(redelivered), (why, exchange, key)
+    exchange, at = _read_short_string(payload, at)
+    key, _ = _read_short_string(payload, at)
+    return number, bool(redelivered), (first_field, exchange, key)
 
 
-def _word(data: bytes, at: int) -> tuple[str, int]:
+def _read_short_string(data: bytes, at: int) -> tuple[str, int]:
     end = at + 1 + data[at]
-    return word_of(data[at + 1 : end]), end
+    return decode_lenient(data[at + 1 : end]), end
 
 
-_WORD, _TABLE = -1, -2
+_SHORT_STRING, _TABLE = -1, -2
 _LAYOUT = (
-    (0x8000, "content_type", _WORD), (0x4000, "content_encoding", _WORD), (0x2000, "headers", _TABLE),
-    (0x1000, "delivery_mode", 1), (0x0800, "priority", 1), (0x0400, "correlation_id", _WORD),
-    (0x0200, "reply_to", _WORD), (0x0100, "expiration", _WORD), (0x0080, "message_id", _WORD), (0x0040, "timestamp", 8),
-    (0x0020, "kind", _WORD),
-)  # fmt: skip
+    (0x8000, "content_type", _SHORT_STRING),
+    (0x4000, "content_encoding", _SHORT_STRING),
+    (0x2000, "headers", _TABLE),
+    (0x1000, "delivery_mode", 1),
+    (0x0800, "priority", 1),
+    (0x0400, "correlation_id", _SHORT_STRING),
+    (0x0200, "reply_to", _SHORT_STRING),
+    (0x0100, "expiration", _SHORT_STRING),
+    (0x0080, "message_id", _SHORT_STRING),
+    (0x0040, "timestamp", 8),
+    (0x0020, "kind", _SHORT_STRING),
+)
 """The bits of the flags for each property, and its length; properties behind these are not read."""
 
 
-def read_properties(header: bytes) -> Properties:
+def parse_properties(header: bytes) -> MessageProperties:
     """Read the payload of a header frame."""
     _, flags = _SIZE_AND_FLAGS.unpack_from(header)
     found: dict[str, Any] = {}
@@ -194,124 +203,142 @@ def read_properties(header: bytes) -> Properties:
     for bit, name, size in _LAYOUT:
         if not flags & bit or at >= len(header):
             continue
-        if size == _WORD:
-            found[name], at = _word(header, at)
+        if size == _SHORT_STRING:
+            found[name], at = _read_short_string(header, at)
         elif size == _TABLE:
-            used, found[name] = read_table(header[at:])
+            used, found[name] = parse_table(header[at:])
             at += used
         else:
             found[name] = header[at]
             at += size
     get = found.get
-    return Properties(
+    return MessageProperties(
         get("kind", ""), get("message_id", ""), get("priority", 0), get("reply_to"), get("correlation_id"),
         get("headers", {}),
     )  # fmt: skip
 
 
-def write_content(message: Message, channel: int, most: int) -> list[bytes]:
+def encode_content_frames(message: Message, channel: int, max_frame_bytes: int) -> list[bytes]:
     """Write the frames that follow the method frame of a publish; `most`: how much of a body one of them holds."""
     body = message.body
-    said = ((0x0400, message.correlation_id), (0x0200, message.reply_to), (0x0100, _lifetime(message)))
+    optional_fields = (
+        (0x0400, message.correlation_id),
+        (0x0200, message.reply_to),
+        (0x0100, _format_expiration(message)),
+    )
     flags = 0x98A0  # content type, delivery mode, priority, message id and kind
-    words = b""
-    for bit, word in said:
-        if word is not None:
+    encoded_fields = b""
+    for bit, value in optional_fields:
+        if value is not None:
             flags |= bit
-            words += _written(word)
+            encoded_fields += _encode_short_string(value)
     headers = b""
     if message.headers:
         flags |= 0x2000
         headers = field_table(dict(message.headers))
-    header = b"".join((
-        _HEADER_BEGINS.pack(60, 0, len(body), flags), _JSON, headers,
-        bytes((2 if message.durable else 1, message.priority)), words, _written(message.message_id),
-        _written(message.kind),
-    ))  # fmt: skip
-    parts = [body] if len(body) <= most else [body[start : start + most] for start in range(0, len(body), most)]
-    return [_frame(_HEADER, channel, header), *(_frame(_BODY, channel, part) for part in parts if part)]
+    header = b"".join(
+        (
+            _HEADER_PREFIX.pack(60, 0, len(body), flags),
+            _JSON_CONTENT_TYPE,
+            headers,
+            bytes((2 if message.durable else 1, message.priority)),
+            encoded_fields,
+            _encode_short_string(message.message_id),
+            _encode_short_string(message.kind),
+        )
+    )
+    parts = (
+        [body]
+        if len(body) <= max_frame_bytes
+        else [body[start : start + max_frame_bytes] for start in range(0, len(body), max_frame_bytes)]
+    )
+    return [_encode_frame(_HEADER, channel, header), *(_encode_frame(_BODY, channel, part) for part in parts if part)]
 
 
-def _frame(kind: int, channel: int, payload: bytes) -> bytes:
-    return _HEAD.pack(kind, channel, len(payload)) + payload + b"\xce"
+def _encode_frame(kind: int, channel: int, payload: bytes) -> bytes:
+    return _FRAME_HEAD.pack(kind, channel, len(payload)) + payload + b"\xce"
 
 
-def _written(word: str) -> bytes:
-    raw = word.encode(errors="replace")[:_LONGEST_WORD]
+def _encode_short_string(text: str) -> bytes:
+    raw = text.encode(errors="replace")[:_MAX_SHORT_STRING_BYTES]
     return bytes((len(raw),)) + raw
 
 
-_JSON = _written("application/json")
+_JSON_CONTENT_TYPE = _encode_short_string("application/json")
 
 
-def _lifetime(message: Message) -> str | None:
+def _format_expiration(message: Message) -> str | None:
     expires = message.expires
     return None if expires is None else str(max(0, expires // timedelta(milliseconds=1)))
 
 
-class _Sieve:
+class _FrameFilter:
     """The library reads this instead of the stream: it has all frames without a taker."""
 
-    def __init__(self, stream: asyncio.StreamReader, takers: dict[int, Taker]) -> None:
-        self._stream, self._takers = stream, takers
-        self._begun = b""  # a frame that has arrived in part
-        self._left = bytearray()
-        self._beat_s = 0.0
+    def __init__(self, stream: asyncio.StreamReader, frame_handlers: dict[int, ChannelFrameHandler]) -> None:
+        self._stream, self._frame_handlers = stream, frame_handlers
+        self._partial_frame = b""  # a frame that has arrived in part
+        self._buffer = bytearray()
+        self._last_heartbeat_s = 0.0
 
     def at_eof(self) -> bool:
-        return not self._left and self._stream.at_eof()
+        return not self._buffer and self._stream.at_eof()
 
     async def readexactly(self, number: int) -> bytes:
-        while len(self._left) < number:
-            data = await self._stream.read(_AT_ONCE)
+        while len(self._buffer) < number:
+            data = await self._stream.read(_READ_CHUNK_BYTES)
             if not data:
-                raise asyncio.IncompleteReadError(bytes(self._left) + self._begun, number)
-            self._sift(self._begun + data if self._begun else data)
-        wanted = bytes(self._left[:number])
-        del self._left[:number]
+                raise asyncio.IncompleteReadError(bytes(self._buffer) + self._partial_frame, number)
+            self._filter_frames(self._partial_frame + data if self._partial_frame else data)
+        wanted = bytes(self._buffer[:number])
+        del self._buffer[:number]
         return wanted
 
-    def _sift(self, data: bytes) -> None:
+    def _filter_frames(self, data: bytes) -> None:
         at, taken = 0, False
-        while at + _HEAD.size < len(data):
-            kind, channel, length = _HEAD.unpack_from(data, at)
-            first, last = at + _HEAD.size, at + _HEAD.size + length
+        while at + _FRAME_HEAD.size < len(data):
+            kind, channel, length = _FRAME_HEAD.unpack_from(data, at)
+            first, last = at + _FRAME_HEAD.size, at + _FRAME_HEAD.size + length
             if kind not in (_METHOD, _HEADER, _BODY, _HEARTBEAT):
                 last = len(data) - 1  # this is no AMQP: the library names the fault
             if last >= len(data):
                 break
-            taker = self._takers.get(channel)
-            if taker is not None and data[last] == _END and taker.take(kind, data[first:last]):
+            frame_handler = self._frame_handlers.get(channel)
+            if (
+                frame_handler is not None
+                and data[last] == _FRAME_END
+                and frame_handler.handle_frame(kind, data[first:last])
+            ):
                 taken = True
             else:
-                self._left += data[at : last + 1]
+                self._buffer += data[at : last + 1]
             at = last + 1
-        self._begun = data[at:]
+        self._partial_frame = data[at:]
         if taken:
-            self._beat()
+            self._inject_heartbeat()
 
-    def _beat(self) -> None:
+    def _inject_heartbeat(self) -> None:
         """Let the library know that the broker lives: it gives up a connection without incoming frames."""
         now_s = asyncio.get_running_loop().time()
-        if now_s - self._beat_s >= _BEAT_EVERY_S:
-            self._beat_s = now_s
-            self._left += _BEAT
+        if now_s - self._last_heartbeat_s >= _HEARTBEAT_INTERVAL_S:
+            self._last_heartbeat_s = now_s
+            self._buffer += _HEARTBEAT_FRAME
 
 
-class Connection(aio_pika.Connection):
+class AmqpConnection(aio_pika.Connection):
     """A connection of the library; `takers` take frames by the numbers of their channels."""
 
     def __init__(self, url: URL) -> None:
         super().__init__(url)
-        self.takers: dict[int, Taker] = {}
+        self.frame_handlers: dict[int, ChannelFrameHandler] = {}
         factory = TLSTransportFactory() if self.url.scheme == "amqps" else TCPTransportFactory()
-        self.kwargs["transport_factory"] = _Sieved(factory, self.takers)
+        self.kwargs["transport_factory"] = _FilteringTransportFactory(factory, self.frame_handlers)
 
 
-class _Sieved(TransportFactory):
-    def __init__(self, factory: TransportFactory, takers: dict[int, Taker]) -> None:
-        self._factory, self._takers = factory, takers
+class _FilteringTransportFactory(TransportFactory):
+    def __init__(self, factory: TransportFactory, frame_handlers: dict[int, ChannelFrameHandler]) -> None:
+        self._factory, self._frame_handlers = factory, frame_handlers
 
     async def create(self, url: URL, **options: Any) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         stream, writer = await self._factory.create(url, **options)
-        return cast("asyncio.StreamReader", _Sieve(stream, self._takers)), writer
+        return cast("asyncio.StreamReader", _FrameFilter(stream, self._frame_handlers)), writer

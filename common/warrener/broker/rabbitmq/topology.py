@@ -19,18 +19,18 @@ from aiormq.exceptions import (
     ChannelPreconditionFailed,
 )
 
-from warrener.broker.base import Queue
-from warrener.broker.rabbitmq.errors import FAILURES, explain
-from warrener.core.errors import BrokerUnavailable
-from warrener.messages.topology import EXCHANGES, PARKED
+from warrener.broker.base import QueueDeclaration
+from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error
+from warrener.core.errors import BrokerUnavailableError
+from warrener.messages.topology import DEAD_LETTER_EXCHANGE, EXCHANGES
 
-_CLOSE_S = 2.0
+_CLOSE_TIMEOUT_S = 2.0
 _MAX_PRIORITY = 10
-_RETURNS = 100
+_DELIVERY_LIMIT = 100
 """How often a message may come back before a quorum queue puts it aside. The number is larger than the returns of full
 workers, which RabbitMQ 4.0 to 4.2 count as well. It is set explicitly, because 3.10 has no limit, and 4.0 drops
 messages after 20 returns."""
-_GONE = "no queue"
+_NO_QUEUE_TEXT = "no queue"
 """The broker's answers for a missing queue; a queue whose node is down is NOT_FOUND too, but comes back."""
 _NO_LIMIT = 1_000_000_000
 """-1 would say so, but only from 4.0 on."""
@@ -55,15 +55,15 @@ async def open_channel(connection: AbstractConnection, *, confirms: bool = False
 
 
 @asynccontextmanager
-async def _passing_channel(connection: AbstractConnection) -> AsyncIterator[Channel]:
+async def _open_temporary_channel(connection: AbstractConnection) -> AsyncIterator[Channel]:
     """Open a channel for a few questions, and close it in any case."""
     channel = await open_channel(connection)
     try:
         yield channel
     finally:
         if not channel.is_closed:
-            with suppress(*FAILURES):
-                async with asyncio.timeout(_CLOSE_S):
+            with suppress(*AMQP_ERRORS):
+                async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                     await channel.close()
 
 
@@ -76,41 +76,43 @@ async def declare_exchanges(connection: AbstractConnection) -> None:
 
 
 async def _declare_exchanges(connection: AbstractConnection, *, passive: bool) -> None:
-    async with _passing_channel(connection) as channel:
+    async with _open_temporary_channel(connection) as channel:
         for name, kind in EXCHANGES.items():
             await channel.exchange_declare(name, exchange_type=kind, durable=True, passive=passive)
 
 
-async def bind_again(connection: AbstractConnection, queues: Iterable[Queue]) -> None:
+async def rebind_queues(connection: AbstractConnection, queues: Iterable[QueueDeclaration]) -> None:
     """Make sure that these existing queues are bound; raises ChannelNotFoundEntity if a queue or exchange is missing.
 
     The broker is not asked for each binding: many programs do this every few seconds.
     """
-    async with _passing_channel(connection) as channel:
+    async with _open_temporary_channel(connection) as channel:
         for queue in queues:
             for exchange, key in queue.bindings:
                 await channel.queue_bind(queue.name, exchange, key, nowait=True)
         await channel.basic_qos(prefetch_count=1)  # this answer comes after any error
 
 
-async def missing_queues(connection: AbstractConnection, queues: Iterable[Queue]) -> list[str]:
+async def find_missing_queues(connection: AbstractConnection, queues: Iterable[QueueDeclaration]) -> list[str]:
     """Return the names of the durable queues that do not exist."""
     missing: list[str] = []
-    left = deque(queue.name for queue in queues if not queue.exclusive)
-    while left:
-        async with _passing_channel(connection) as channel:  # the broker closes the channel at each missing queue
+    remaining = deque(queue.name for queue in queues if not queue.exclusive)
+    while remaining:
+        async with _open_temporary_channel(
+            connection
+        ) as channel:  # the broker closes the channel at each missing queue
             try:
-                while left:
-                    await channel.queue_declare(left[0], passive=True)
-                    left.popleft()
+                while remaining:
+                    await channel.queue_declare(remaining[0], passive=True)
+                    remaining.popleft()
             except ChannelNotFoundEntity as error:
-                name = left.popleft()
-                if _GONE in explain(error):
+                name = remaining.popleft()
+                if _NO_QUEUE_TEXT in describe_error(error):
                     missing.append(name)
     return missing
 
 
-async def declare_queues(channel: Channel, queues: Iterable[Queue], *, quorum: bool = False) -> None:
+async def declare_queues(channel: Channel, queues: Iterable[QueueDeclaration], *, quorum: bool = False) -> None:
     """Make sure that these queues and bindings exist; BrokerUnavailable names a difference in arguments.
 
     The broker closes the channel in that case.
@@ -121,15 +123,15 @@ async def declare_queues(channel: Channel, queues: Iterable[Queue], *, quorum: b
                 queue.name,
                 durable=not queue.exclusive,
                 exclusive=queue.exclusive,
-                arguments=_arguments(queue, quorum=quorum and not queue.exclusive),
+                arguments=_build_queue_arguments(queue, quorum=quorum and not queue.exclusive),
             )
         except ChannelPreconditionFailed as error:
-            raise BrokerUnavailable(
+            raise BrokerUnavailableError(
                 f"the queue {queue.name} exists with other arguments: {' '.join(map(str, error.args))}; delete it, or"
                 " give all programs the same version, and the same queues= in WARRENER_BROKER"
             ) from error
         except ChannelLockedResource as error:
-            raise BrokerUnavailable(
+            raise BrokerUnavailableError(
                 f"the queue {queue.name} belongs to another connection; close that one first "
                 "(the broker may take half a minute to see that it is gone)"
             ) from error
@@ -137,8 +139,8 @@ async def declare_queues(channel: Channel, queues: Iterable[Queue], *, quorum: b
             await channel.queue_bind(queue.name, exchange, key)
 
 
-def _arguments(queue: Queue, *, quorum: bool) -> ArgumentsType:
-    arguments: ArgumentsType = _quorum_arguments(queue) if quorum else {"x-max-priority": _MAX_PRIORITY}
+def _build_queue_arguments(queue: QueueDeclaration, *, quorum: bool) -> ArgumentsType:
+    arguments: ArgumentsType = _build_quorum_arguments(queue) if quorum else {"x-max-priority": _MAX_PRIORITY}
     if queue.expires is not None:
         arguments["x-expires"] = queue.expires // timedelta(milliseconds=1)
     if queue.max_length is not None:
@@ -146,16 +148,16 @@ def _arguments(queue: Queue, *, quorum: bool) -> ArgumentsType:
     if queue.max_bytes is not None:
         arguments["x-max-length-bytes"] = queue.max_bytes
     if queue.max_length is not None or queue.max_bytes is not None:
-        arguments["x-overflow"] = "reject-publish" if queue.refuses else "drop-head"
+        arguments["x-overflow"] = "reject-publish" if queue.rejects_when_full else "drop-head"
     return arguments
 
 
-def _quorum_arguments(queue: Queue) -> ArgumentsType:
+def _build_quorum_arguments(queue: QueueDeclaration) -> ArgumentsType:
     """Return the arguments of a quorum queue.
 
     Its priorities are two (5 and more, 4 and less), from 4.0 on.
     """
     arguments: ArgumentsType = {"x-queue-type": "quorum", "x-queue-leader-locator": "balanced"}
-    if any(exchange == PARKED for exchange, _ in queue.bindings):
+    if any(exchange == DEAD_LETTER_EXCHANGE for exchange, _ in queue.bindings):
         return {**arguments, "x-delivery-limit": _NO_LIMIT}  # there is nowhere to put it aside again
-    return {**arguments, "x-delivery-limit": _RETURNS, "x-dead-letter-exchange": PARKED}
+    return {**arguments, "x-delivery-limit": _DELIVERY_LIMIT, "x-dead-letter-exchange": DEAD_LETTER_EXCHANGE}

@@ -12,116 +12,127 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from warrener.api.admin import (
-    ConfiguredView,
+    AdminFileView,
+    ConfigValueView,
     DrainView,
-    FileView,
     HoldView,
-    LimitDetail,
+    LimitDetailView,
     LimitView,
     MemberView,
     PlanView,
     PoolView,
-    SchedulingView,
+    SchedulingPolicyView,
     TargetsView,
     WorkerView,
 )
-from warrener.api.alerts import AlertDetail, AlertView, MailboxView, ParkedDetail, ParkedView
+from warrener.api.alerts import AlertDetailView, AlertView, DeadLetterDetailView, DeadLetterView, MailboxView
 from warrener.client import requests, responses
-from warrener.client.endpoints.code_packages import AsyncPackQuestions, PackQuestions
-from warrener.client.endpoints.data import AsyncDataQuestions, DataQuestions
-from warrener.client.endpoints.schedules import AsyncScheduleQuestions, ScheduleQuestions
-from warrener.client.requests import Ask, json_body, path_of
-from warrener.client.responses import read
+from warrener.client.endpoints.code_packages import AsyncCodePackageApi, CodePackageApi
+from warrener.client.endpoints.data import AsyncDataApi, DataApi
+from warrener.client.endpoints.schedules import AsyncScheduleApi, ScheduleApi
+from warrener.client.requests import HttpRequest, build_path, encode_json_body
+from warrener.client.responses import parse_view
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
     from warrener.workflow.builder import Workflow
 
 
-class MailboxQuestions(ABC):
+class MailboxApi(ABC):
     """The questions of `Client` about mailboxes."""
 
     @abstractmethod
-    def _ask(self, ask: Ask) -> Json: ...
+    def _send(self, request: HttpRequest) -> Json: ...
 
-    def mailboxes(self, *, after: str = "") -> list[MailboxView]:
+    def list_mailboxes(self, *, after: str = "") -> list[MailboxView]:
         """List up to a thousand mailboxes by their owners, behind the owner `after`."""
-        return [read(MailboxView, one) for one in self._ask(Ask("GET", "/mailboxes", {"after": after}))]
+        return [
+            parse_view(MailboxView, item) for item in self._send(HttpRequest("GET", "/mailboxes", {"after": after}))
+        ]
 
     def set_mailbox(self, address: str, *, owner: str | None = None) -> MailboxView:
         """Mail a code to the new address of an owner, as an admin. Raises Refused, also without an owner."""
-        return read(MailboxView, self._ask(_post("/mailboxes", address=address, owner=owner)))
+        return parse_view(MailboxView, self._send(_build_post("/mailboxes", address=address, owner=owner)))
 
     def confirm_mailbox(self, code: str) -> MailboxView:
         """Let the address that got this code have the mails of its owner; raises NotFound."""
-        return read(MailboxView, self._ask(_post("/mailboxes/confirm", code=code)))
+        return parse_view(MailboxView, self._send(_build_post("/mailboxes/confirm", code=code)))
 
     def remove_mailbox(self, owner: str) -> MailboxView:
         """Forget the addresses of an owner, as an admin; raises NotFound."""
-        return read(MailboxView, self._ask(Ask("DELETE", path_of("mailboxes", owner), safe=False)))
+        return parse_view(
+            MailboxView, self._send(HttpRequest("DELETE", build_path("mailboxes", owner), idempotent=False))
+        )
 
 
-class AsyncMailboxQuestions(ABC):
+class AsyncMailboxApi(ABC):
     """The questions of `AsyncClient` about mailboxes."""
 
     @abstractmethod
-    async def _ask(self, ask: Ask) -> Json: ...
+    async def _send(self, request: HttpRequest) -> Json: ...
 
-    async def mailboxes(self, *, after: str = "") -> list[MailboxView]:
+    async def list_mailboxes(self, *, after: str = "") -> list[MailboxView]:
         """List up to a thousand mailboxes by their owners, behind the owner `after`."""
-        return [read(MailboxView, one) for one in await self._ask(Ask("GET", "/mailboxes", {"after": after}))]
+        return [
+            parse_view(MailboxView, item)
+            for item in await self._send(HttpRequest("GET", "/mailboxes", {"after": after}))
+        ]
 
     async def set_mailbox(self, address: str, *, owner: str | None = None) -> MailboxView:
         """Mail a code to the new address of an owner, as an admin. Raises Refused, also without an owner."""
-        return read(MailboxView, await self._ask(_post("/mailboxes", address=address, owner=owner)))
+        return parse_view(MailboxView, await self._send(_build_post("/mailboxes", address=address, owner=owner)))
 
     async def confirm_mailbox(self, code: str) -> MailboxView:
         """Let the address that got this code have the mails of its owner; raises NotFound."""
-        return read(MailboxView, await self._ask(_post("/mailboxes/confirm", code=code)))
+        return parse_view(MailboxView, await self._send(_build_post("/mailboxes/confirm", code=code)))
 
     async def remove_mailbox(self, owner: str) -> MailboxView:
         """Forget the addresses of an owner, as an admin; raises NotFound."""
-        return read(MailboxView, await self._ask(Ask("DELETE", path_of("mailboxes", owner), safe=False)))
+        return parse_view(
+            MailboxView, await self._send(HttpRequest("DELETE", build_path("mailboxes", owner), idempotent=False))
+        )
 
 
-def _post(path: str, **body: Json) -> Ask:
-    return Ask("POST", path, body=json_body(body), safe=False)
+def _build_post(path: str, **body: Json) -> HttpRequest:
+    return HttpRequest("POST", path, body=encode_json_body(body), idempotent=False)
 
 
-class DeploymentQuestions(DataQuestions, ScheduleQuestions, PackQuestions, MailboxQuestions):
+class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
     """The questions of `Client` about the deployment."""
 
-    def configuration(self) -> list[ConfiguredView]:
+    def list_config(self) -> list[ConfigValueView]:
         """List what is configured for all programs while they run."""
-        return [responses.read(ConfiguredView, one) for one in self._ask(Ask("GET", "/configuration"))]
+        return [
+            responses.parse_view(ConfigValueView, item) for item in self._send(HttpRequest("GET", "/configuration"))
+        ]
 
-    def configure(self, name: str, value: str | None) -> ConfiguredView:
+    def set_config(self, name: str, value: str | None) -> ConfigValueView:
         """Configure a setting for all programs; with None each program's own setting holds again."""
-        return responses.read(ConfiguredView, self._ask(requests.configure(name, value)))
+        return responses.parse_view(ConfigValueView, self._send(requests.build_set_config(name, value)))
 
-    def targets(self) -> TargetsView:
+    def get_targets(self) -> TargetsView:
         """Return the targets file that holds now."""
-        return responses.read(TargetsView, self._ask(Ask("GET", "/targets")))
+        return responses.parse_view(TargetsView, self._send(HttpRequest("GET", "/targets")))
 
     def apply_targets(self, file: Mapping[str, Json], *, after: int) -> TargetsView:
         """Let another targets file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
-        return responses.read(TargetsView, self._ask(requests.apply_file("/targets", file, after)))
+        return responses.parse_view(TargetsView, self._send(requests.build_apply_file("/targets", file, after)))
 
     def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> DrainView:
         """Let no more jobs go to a target; raises NotFound, with the nearest name."""
-        return responses.read(DrainView, self._ask(requests.drain("target", name, reason, by)))
+        return responses.parse_view(DrainView, self._send(requests.build_drain("target", name, reason, by)))
 
     def resume_target(self, name: str) -> DrainView:
         """Let jobs go to a paused target again; raises NotFound."""
-        return responses.read(DrainView, self._ask(requests.undrain("target", name)))
+        return responses.parse_view(DrainView, self._send(requests.build_undrain("target", name)))
 
-    def members(self) -> list[MemberView]:
+    def list_members(self) -> list[MemberView]:
         """List the members of the gossip pool, as far as the gateway has heard."""
-        return [responses.read(MemberView, one) for one in self._ask(Ask("GET", "/members"))]
+        return [responses.parse_view(MemberView, item) for item in self._send(HttpRequest("GET", "/members"))]
 
-    def workers(self) -> list[WorkerView]:
+    def list_workers(self) -> list[WorkerView]:
         """List the workers that the gateway has heard."""
-        return [responses.read(WorkerView, one) for one in self._ask(Ask("GET", "/workers"))]
+        return [responses.parse_view(WorkerView, item) for item in self._send(HttpRequest("GET", "/workers"))]
 
     def drain(
         self,
@@ -134,25 +145,29 @@ class DeploymentQuestions(DataQuestions, ScheduleQuestions, PackQuestions, Mailb
         ends_at: datetime | None = None,
     ) -> DrainView:
         """Give a worker, or all workers of a host, no more work; raises NotFound, with the nearest name."""
-        ask = requests.drain("host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at)
-        return responses.read(DrainView, self._ask(ask))
+        request = requests.build_drain(
+            "host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at
+        )
+        return responses.parse_view(DrainView, self._send(request))
 
     def undrain(self, name: str, *, host: bool = False) -> DrainView:
         """Let a drained worker or host work again; raises NotFound."""
-        return responses.read(DrainView, self._ask(requests.undrain("host" if host else "worker", name)))
+        return responses.parse_view(DrainView, self._send(requests.build_undrain("host" if host else "worker", name)))
 
-    def limits(self) -> list[LimitView]:
+    def list_limits(self) -> list[LimitView]:
         """List the limits: how much work may go on at a time under one name."""
-        return [responses.read(LimitView, one) for one in self._ask(Ask("GET", "/limits"))]
+        return [responses.parse_view(LimitView, item) for item in self._send(HttpRequest("GET", "/limits"))]
 
-    def limit(self, name: str) -> LimitDetail:
+    def get_limit(self, name: str) -> LimitDetailView:
         """Return a limit with the tasks that have it, and the next ones; raises NotFound."""
-        return responses.read(LimitDetail, self._ask(Ask("GET", requests.path_of("limits", name))))
+        return responses.parse_view(
+            LimitDetailView, self._send(HttpRequest("GET", requests.build_path("limits", name)))
+        )
 
     def set_limit(
         self,
         name: str,
-        most: int | None = None,
+        maximum: int | None = None,
         *,
         rate: str | None = None,
         burst: int | None = None,
@@ -160,40 +175,42 @@ class DeploymentQuestions(DataQuestions, ScheduleQuestions, PackQuestions, Mailb
         by: str | None = None,
     ) -> LimitView:
         """Let at most so much go on at a time under a name, or under each name that fits `writer:*`."""
-        return responses.read(
-            LimitView, self._ask(requests.set_limit(name, reason, by, most=most, rate=rate, burst=burst))
+        return responses.parse_view(
+            LimitView, self._send(requests.build_set_limit(name, reason, by, most=maximum, rate=rate, burst=burst))
         )
 
     def remove_limit(self, name: str) -> LimitView:
         """Remove a limit; raises NotFound. Tasks that name it wait until there is one again."""
-        return responses.read(LimitView, self._ask(Ask("DELETE", requests.path_of("limits", name), safe=False)))
+        return responses.parse_view(
+            LimitView, self._send(HttpRequest("DELETE", requests.build_path("limits", name), idempotent=False))
+        )
 
     def hold_limit(
         self, name: str, seconds: float, *, weight: int = 1, reason: str = "", hold: str | None = None
     ) -> HoldView:
         """Take a part of a limit for a time, or renew a hold; it counts once it is `granted`. Raises Conflict."""
-        return responses.read(HoldView, self._ask(requests.hold(name, seconds, weight, reason, hold)))
+        return responses.parse_view(HoldView, self._send(requests.build_hold(name, seconds, weight, reason, hold)))
 
     def release_limit(self, name: str, hold: str) -> HoldView:
         """End a hold before its time; raises NotFound."""
-        ask = Ask("DELETE", requests.path_of("limits", name, "holds", hold), safe=False)
-        return responses.read(HoldView, self._ask(ask))
+        request = HttpRequest("DELETE", requests.build_path("limits", name, "holds", hold), idempotent=False)
+        return responses.parse_view(HoldView, self._send(request))
 
-    def scheduling(self) -> SchedulingView:
+    def get_scheduling_policy(self) -> SchedulingPolicyView:
         """Return the scheduling file that holds now, the use of shares, and all that is paused."""
-        return responses.read(SchedulingView, self._ask(Ask("GET", "/scheduling")))
+        return responses.parse_view(SchedulingPolicyView, self._send(HttpRequest("GET", "/scheduling")))
 
-    def apply_scheduling(self, file: Mapping[str, Json], *, after: int) -> FileView:
+    def apply_scheduling_policy(self, file: Mapping[str, Json], *, after: int) -> AdminFileView:
         """Let another scheduling file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
-        return responses.read(FileView, self._ask(requests.apply_file("/scheduling", file, after)))
+        return responses.parse_view(AdminFileView, self._send(requests.build_apply_file("/scheduling", file, after)))
 
-    def pause_all(self, what: str, name: str, *, reason: str = "") -> DrainView:
+    def pause_all(self, scope: str, name: str, *, reason: str = "") -> DrainView:
         """Pause a workflow, class, kind, owner, project, limit, site or worker; raises NotFound."""
-        return responses.read(DrainView, self._ask(requests.drain(what, name, reason, None)))
+        return responses.parse_view(DrainView, self._send(requests.build_drain(scope, name, reason, None)))
 
-    def resume_all(self, what: str, name: str) -> DrainView:
+    def resume_all(self, scope: str, name: str) -> DrainView:
         """End a pause of `pause_all`; raises NotFound."""
-        return responses.read(DrainView, self._ask(requests.undrain(what, name)))
+        return responses.parse_view(DrainView, self._send(requests.build_undrain(scope, name)))
 
     def plan(
         self,
@@ -201,34 +218,41 @@ class DeploymentQuestions(DataQuestions, ScheduleQuestions, PackQuestions, Mailb
         params: Mapping[str, Json] | None = None,
         *,
         owner: str | None = None,
-        **more: Any,
+        **extra: Any,
     ) -> PlanView:
         """Tell how a run would go, and write nothing; `more`: as `submit` takes it. Raises InvalidWorkflow."""
-        return responses.read(PlanView, self._ask(requests.plan(workflow, requests.one_run(params, **more), owner)))
+        return responses.parse_view(
+            PlanView, self._send(requests.build_plan(workflow, requests.build_run_request(params, **extra), owner))
+        )
 
-    def pools(self) -> list[PoolView]:
+    def list_pools(self) -> list[PoolView]:
         """List the pools of workers that elastic programs keep."""
-        return [responses.read(PoolView, one) for one in self._ask(Ask("GET", "/pools"))]
+        return [responses.parse_view(PoolView, item) for item in self._send(HttpRequest("GET", "/pools"))]
 
-    def parked(self, *, limit: int = 100) -> list[ParkedView]:
+    def list_dead_letters(self, *, limit: int = 100) -> list[DeadLetterView]:
         """List parked messages."""
-        return [responses.read(ParkedView, one) for one in self._ask(Ask("GET", "/parked", {"limit": limit}))]
+        return [
+            responses.parse_view(DeadLetterView, item)
+            for item in self._send(HttpRequest("GET", "/parked", {"limit": limit}))
+        ]
 
-    def parked_message(self, number: int) -> ParkedDetail:
+    def get_dead_letter(self, number: int) -> DeadLetterDetailView:
         """Look at a parked message."""
-        return responses.read(ParkedDetail, self._ask(Ask("GET", requests.path_of("parked", number))))
+        return responses.parse_view(
+            DeadLetterDetailView, self._send(HttpRequest("GET", requests.build_path("parked", number)))
+        )
 
-    def replay(self, number: int) -> ParkedView:
+    def replay_dead_letter(self, number: int) -> DeadLetterView:
         """Publish a parked message again."""
-        ask = Ask("POST", requests.path_of("parked", number, "replay"), safe=False)
-        return responses.read(ParkedView, self._ask(ask))
+        request = HttpRequest("POST", requests.build_path("parked", number, "replay"), idempotent=False)
+        return responses.parse_view(DeadLetterView, self._send(request))
 
-    def drop(self, number: int) -> ParkedView:
+    def delete_dead_letter(self, number: int) -> DeadLetterView:
         """Drop a parked message for good."""
-        ask = Ask("DELETE", requests.path_of("parked", number), safe=False)
-        return responses.read(ParkedView, self._ask(ask))
+        request = HttpRequest("DELETE", requests.build_path("parked", number), idempotent=False)
+        return responses.parse_view(DeadLetterView, self._send(request))
 
-    def alerts(
+    def list_alerts(
         self,
         *,
         open_only: bool = False,
@@ -240,60 +264,65 @@ class DeploymentQuestions(DataQuestions, ScheduleQuestions, PackQuestions, Mailb
         limit: int = 50,
     ) -> list[AlertView]:
         """List alerts, newest first; with `open_only`, those that are neither over nor acknowledged."""
-        ask = requests.list_alerts(
+        request = requests.build_list_alerts(
             open_only=open_only, kind=kind, severity=severity, site=site, owner=owner, before=before, limit=limit
         )
-        return [responses.read(AlertView, one) for one in self._ask(ask)]
+        return [responses.parse_view(AlertView, item) for item in self._send(request)]
 
-    def alert(self, number: int) -> AlertDetail:
+    def get_alert(self, number: int) -> AlertDetailView:
         """Look at an alert."""
-        return responses.read(AlertDetail, self._ask(Ask("GET", requests.path_of("alerts", number))))
+        return responses.parse_view(
+            AlertDetailView, self._send(HttpRequest("GET", requests.build_path("alerts", number)))
+        )
 
     def ack_alert(self, number: int, *, by: str, note: str = "") -> AlertView:
         """Acknowledge an alert: a person takes care of it; raises Conflict if it was acknowledged before."""
         body = {"by": by, "note": note}
-        ask = Ask("POST", requests.path_of("alerts", number, "ack"), body=body, safe=False)
-        return responses.read(AlertView, self._ask(ask))
+        request = HttpRequest("POST", requests.build_path("alerts", number, "ack"), body=body, idempotent=False)
+        return responses.parse_view(AlertView, self._send(request))
 
-    def test_alert(self) -> AlertDetail:
+    def send_test_alert(self) -> AlertDetailView:
         """Send a test alert; look at it with `alert` until its letters have ended."""
-        return responses.read(AlertDetail, self._ask(Ask("POST", "/alerts/test", safe=False)))
+        return responses.parse_view(AlertDetailView, self._send(HttpRequest("POST", "/alerts/test", idempotent=False)))
 
 
-class AsyncDeploymentQuestions(AsyncDataQuestions, AsyncScheduleQuestions, AsyncPackQuestions, AsyncMailboxQuestions):
+class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMailboxApi):
     """The questions of `AsyncClient` about the deployment."""
 
-    async def configuration(self) -> list[ConfiguredView]:
+    async def list_config(self) -> list[ConfigValueView]:
         """List what is configured for all programs while they run."""
-        return [responses.read(ConfiguredView, one) for one in await self._ask(Ask("GET", "/configuration"))]
+        return [
+            responses.parse_view(ConfigValueView, item)
+            for item in await self._send(HttpRequest("GET", "/configuration"))
+        ]
 
-    async def configure(self, name: str, value: str | None) -> ConfiguredView:
+    async def set_config(self, name: str, value: str | None) -> ConfigValueView:
         """Configure a setting for all programs; with None each program's own setting holds again."""
-        return responses.read(ConfiguredView, await self._ask(requests.configure(name, value)))
+        return responses.parse_view(ConfigValueView, await self._send(requests.build_set_config(name, value)))
 
-    async def targets(self) -> TargetsView:
+    async def get_targets(self) -> TargetsView:
         """Return the targets file that holds now."""
-        return responses.read(TargetsView, await self._ask(Ask("GET", "/targets")))
+        return responses.parse_view(TargetsView, await self._send(HttpRequest("GET", "/targets")))
 
     async def apply_targets(self, file: Mapping[str, Json], *, after: int) -> TargetsView:
         """Let another targets file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
-        return responses.read(TargetsView, await self._ask(requests.apply_file("/targets", file, after)))
+        return responses.parse_view(TargetsView, await self._send(requests.build_apply_file("/targets", file, after)))
 
     async def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> DrainView:
         """Let no more jobs go to a target; raises NotFound, with the nearest name."""
-        return responses.read(DrainView, await self._ask(requests.drain("target", name, reason, by)))
+        return responses.parse_view(DrainView, await self._send(requests.build_drain("target", name, reason, by)))
 
     async def resume_target(self, name: str) -> DrainView:
         """Let jobs go to a paused target again; raises NotFound."""
-        return responses.read(DrainView, await self._ask(requests.undrain("target", name)))
+        return responses.parse_view(DrainView, await self._send(requests.build_undrain("target", name)))
 
-    async def members(self) -> list[MemberView]:
+    async def list_members(self) -> list[MemberView]:
         """List the members of the gossip pool, as far as the gateway has heard."""
-        return [responses.read(MemberView, one) for one in await self._ask(Ask("GET", "/members"))]
+        return [responses.parse_view(MemberView, item) for item in await self._send(HttpRequest("GET", "/members"))]
 
-    async def workers(self) -> list[WorkerView]:
+    async def list_workers(self) -> list[WorkerView]:
         """List the workers that the gateway has heard."""
-        return [responses.read(WorkerView, one) for one in await self._ask(Ask("GET", "/workers"))]
+        return [responses.parse_view(WorkerView, item) for item in await self._send(HttpRequest("GET", "/workers"))]
 
     async def drain(
         self,
@@ -306,25 +335,31 @@ class AsyncDeploymentQuestions(AsyncDataQuestions, AsyncScheduleQuestions, Async
         ends_at: datetime | None = None,
     ) -> DrainView:
         """Give a worker, or all workers of a host, no more work; raises NotFound, with the nearest name."""
-        ask = requests.drain("host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at)
-        return responses.read(DrainView, await self._ask(ask))
+        request = requests.build_drain(
+            "host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at
+        )
+        return responses.parse_view(DrainView, await self._send(request))
 
     async def undrain(self, name: str, *, host: bool = False) -> DrainView:
         """Let a drained worker or host work again; raises NotFound."""
-        return responses.read(DrainView, await self._ask(requests.undrain("host" if host else "worker", name)))
+        return responses.parse_view(
+            DrainView, await self._send(requests.build_undrain("host" if host else "worker", name))
+        )
 
-    async def limits(self) -> list[LimitView]:
+    async def list_limits(self) -> list[LimitView]:
         """List the limits: how much work may go on at a time under one name."""
-        return [responses.read(LimitView, one) for one in await self._ask(Ask("GET", "/limits"))]
+        return [responses.parse_view(LimitView, item) for item in await self._send(HttpRequest("GET", "/limits"))]
 
-    async def limit(self, name: str) -> LimitDetail:
+    async def get_limit(self, name: str) -> LimitDetailView:
         """Return a limit with the tasks that have it, and the next ones; raises NotFound."""
-        return responses.read(LimitDetail, await self._ask(Ask("GET", requests.path_of("limits", name))))
+        return responses.parse_view(
+            LimitDetailView, await self._send(HttpRequest("GET", requests.build_path("limits", name)))
+        )
 
     async def set_limit(
         self,
         name: str,
-        most: int | None = None,
+        maximum: int | None = None,
         *,
         rate: str | None = None,
         burst: int | None = None,
@@ -332,40 +367,47 @@ class AsyncDeploymentQuestions(AsyncDataQuestions, AsyncScheduleQuestions, Async
         by: str | None = None,
     ) -> LimitView:
         """Let at most so much go on at a time under a name, or under each name that fits `writer:*`."""
-        return responses.read(
-            LimitView, await self._ask(requests.set_limit(name, reason, by, most=most, rate=rate, burst=burst))
+        return responses.parse_view(
+            LimitView,
+            await self._send(requests.build_set_limit(name, reason, by, most=maximum, rate=rate, burst=burst)),
         )
 
     async def remove_limit(self, name: str) -> LimitView:
         """Remove a limit; raises NotFound. Tasks that name it wait until there is one again."""
-        return responses.read(LimitView, await self._ask(Ask("DELETE", requests.path_of("limits", name), safe=False)))
+        return responses.parse_view(
+            LimitView, await self._send(HttpRequest("DELETE", requests.build_path("limits", name), idempotent=False))
+        )
 
     async def hold_limit(
         self, name: str, seconds: float, *, weight: int = 1, reason: str = "", hold: str | None = None
     ) -> HoldView:
         """Take a part of a limit for a time, or renew a hold; it counts once it is `granted`. Raises Conflict."""
-        return responses.read(HoldView, await self._ask(requests.hold(name, seconds, weight, reason, hold)))
+        return responses.parse_view(
+            HoldView, await self._send(requests.build_hold(name, seconds, weight, reason, hold))
+        )
 
     async def release_limit(self, name: str, hold: str) -> HoldView:
         """End a hold before its time; raises NotFound."""
-        ask = Ask("DELETE", requests.path_of("limits", name, "holds", hold), safe=False)
-        return responses.read(HoldView, await self._ask(ask))
+        request = HttpRequest("DELETE", requests.build_path("limits", name, "holds", hold), idempotent=False)
+        return responses.parse_view(HoldView, await self._send(request))
 
-    async def scheduling(self) -> SchedulingView:
+    async def get_scheduling_policy(self) -> SchedulingPolicyView:
         """Return the scheduling file that holds now, the use of shares, and all that is paused."""
-        return responses.read(SchedulingView, await self._ask(Ask("GET", "/scheduling")))
+        return responses.parse_view(SchedulingPolicyView, await self._send(HttpRequest("GET", "/scheduling")))
 
-    async def apply_scheduling(self, file: Mapping[str, Json], *, after: int) -> FileView:
+    async def apply_scheduling_policy(self, file: Mapping[str, Json], *, after: int) -> AdminFileView:
         """Let another scheduling file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
-        return responses.read(FileView, await self._ask(requests.apply_file("/scheduling", file, after)))
+        return responses.parse_view(
+            AdminFileView, await self._send(requests.build_apply_file("/scheduling", file, after))
+        )
 
-    async def pause_all(self, what: str, name: str, *, reason: str = "") -> DrainView:
+    async def pause_all(self, scope: str, name: str, *, reason: str = "") -> DrainView:
         """Pause a workflow, class, kind, owner, project, limit, site or worker; raises NotFound."""
-        return responses.read(DrainView, await self._ask(requests.drain(what, name, reason, None)))
+        return responses.parse_view(DrainView, await self._send(requests.build_drain(scope, name, reason, None)))
 
-    async def resume_all(self, what: str, name: str) -> DrainView:
+    async def resume_all(self, scope: str, name: str) -> DrainView:
         """End a pause of `pause_all`; raises NotFound."""
-        return responses.read(DrainView, await self._ask(requests.undrain(what, name)))
+        return responses.parse_view(DrainView, await self._send(requests.build_undrain(scope, name)))
 
     async def plan(
         self,
@@ -373,36 +415,42 @@ class AsyncDeploymentQuestions(AsyncDataQuestions, AsyncScheduleQuestions, Async
         params: Mapping[str, Json] | None = None,
         *,
         owner: str | None = None,
-        **more: Any,
+        **extra: Any,
     ) -> PlanView:
         """Tell how a run would go, and write nothing; `more`: as `submit` takes it. Raises InvalidWorkflow."""
-        return responses.read(
-            PlanView, await self._ask(requests.plan(workflow, requests.one_run(params, **more), owner))
+        return responses.parse_view(
+            PlanView,
+            await self._send(requests.build_plan(workflow, requests.build_run_request(params, **extra), owner)),
         )
 
-    async def pools(self) -> list[PoolView]:
+    async def list_pools(self) -> list[PoolView]:
         """List the pools of workers that elastic programs keep."""
-        return [responses.read(PoolView, one) for one in await self._ask(Ask("GET", "/pools"))]
+        return [responses.parse_view(PoolView, item) for item in await self._send(HttpRequest("GET", "/pools"))]
 
-    async def parked(self, *, limit: int = 100) -> list[ParkedView]:
+    async def list_dead_letters(self, *, limit: int = 100) -> list[DeadLetterView]:
         """List parked messages."""
-        return [responses.read(ParkedView, one) for one in await self._ask(Ask("GET", "/parked", {"limit": limit}))]
+        return [
+            responses.parse_view(DeadLetterView, item)
+            for item in await self._send(HttpRequest("GET", "/parked", {"limit": limit}))
+        ]
 
-    async def parked_message(self, number: int) -> ParkedDetail:
+    async def get_dead_letter(self, number: int) -> DeadLetterDetailView:
         """Look at a parked message."""
-        return responses.read(ParkedDetail, await self._ask(Ask("GET", requests.path_of("parked", number))))
+        return responses.parse_view(
+            DeadLetterDetailView, await self._send(HttpRequest("GET", requests.build_path("parked", number)))
+        )
 
-    async def replay(self, number: int) -> ParkedView:
+    async def replay_dead_letter(self, number: int) -> DeadLetterView:
         """Publish a parked message again."""
-        ask = Ask("POST", requests.path_of("parked", number, "replay"), safe=False)
-        return responses.read(ParkedView, await self._ask(ask))
+        request = HttpRequest("POST", requests.build_path("parked", number, "replay"), idempotent=False)
+        return responses.parse_view(DeadLetterView, await self._send(request))
 
-    async def drop(self, number: int) -> ParkedView:
+    async def delete_dead_letter(self, number: int) -> DeadLetterView:
         """Drop a parked message for good."""
-        ask = Ask("DELETE", requests.path_of("parked", number), safe=False)
-        return responses.read(ParkedView, await self._ask(ask))
+        request = HttpRequest("DELETE", requests.build_path("parked", number), idempotent=False)
+        return responses.parse_view(DeadLetterView, await self._send(request))
 
-    async def alerts(
+    async def list_alerts(
         self,
         *,
         open_only: bool = False,
@@ -414,21 +462,25 @@ class AsyncDeploymentQuestions(AsyncDataQuestions, AsyncScheduleQuestions, Async
         limit: int = 50,
     ) -> list[AlertView]:
         """List alerts, newest first; with `open_only`, those that are neither over nor acknowledged."""
-        ask = requests.list_alerts(
+        request = requests.build_list_alerts(
             open_only=open_only, kind=kind, severity=severity, site=site, owner=owner, before=before, limit=limit
         )
-        return [responses.read(AlertView, one) for one in await self._ask(ask)]
+        return [responses.parse_view(AlertView, item) for item in await self._send(request)]
 
-    async def alert(self, number: int) -> AlertDetail:
+    async def get_alert(self, number: int) -> AlertDetailView:
         """Look at an alert."""
-        return responses.read(AlertDetail, await self._ask(Ask("GET", requests.path_of("alerts", number))))
+        return responses.parse_view(
+            AlertDetailView, await self._send(HttpRequest("GET", requests.build_path("alerts", number)))
+        )
 
     async def ack_alert(self, number: int, *, by: str, note: str = "") -> AlertView:
         """Acknowledge an alert: a person takes care of it; raises Conflict if it was acknowledged before."""
         body = {"by": by, "note": note}
-        ask = Ask("POST", requests.path_of("alerts", number, "ack"), body=body, safe=False)
-        return responses.read(AlertView, await self._ask(ask))
+        request = HttpRequest("POST", requests.build_path("alerts", number, "ack"), body=body, idempotent=False)
+        return responses.parse_view(AlertView, await self._send(request))
 
-    async def test_alert(self) -> AlertDetail:
+    async def send_test_alert(self) -> AlertDetailView:
         """Send a test alert; look at it with `alert` until its letters have ended."""
-        return responses.read(AlertDetail, await self._ask(Ask("POST", "/alerts/test", safe=False)))
+        return responses.parse_view(
+            AlertDetailView, await self._send(HttpRequest("POST", "/alerts/test", idempotent=False))
+        )

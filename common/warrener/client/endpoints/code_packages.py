@@ -12,119 +12,129 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from warrener.api.code_packages import PackView
-from warrener.client.requests import Ask, definition_of
-from warrener.client.responses import read
-from warrener.core.errors import Refused
+from warrener.api.code_packages import OfferPackageResponse
+from warrener.client.requests import HttpRequest, load_definition
+from warrener.client.responses import parse_view
+from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
-from warrener.fs.code_package import GIT, PIECE_BYTES, Pack, checked_out, pack
+from warrener.fs.code_package import GIT_PREFIX, PACKAGE_CHUNK_BYTES, CodePackage, build_package, checkout_git_source
 
 if TYPE_CHECKING:
     from warrener.workflow.builder import Workflow
 
-    _Given = Workflow | Mapping[str, Json] | Path | str
+    _WorkflowSource = Workflow | Mapping[str, Json] | Path | str
 
 
-class PackQuestions(ABC):
+class CodePackageApi(ABC):
     """The questions of `Client` about packs."""
 
     @abstractmethod
-    def _ask(self, ask: Ask) -> Json: ...
+    def _send(self, request: HttpRequest) -> Json: ...
 
-    def prepare(self, workflow: _Given, *, code: Path | str | None = None, env: str | None = None) -> dict[str, Json]:
-        """Return a workflow with its code and the values of `env`, to be submitted or deployed; raises Refused.
-
-        `code` is a folder or `git+URL@COMMIT`; the gateway keeps it from now on. With git, the path of a workflow is
-        one within the repository.
-        """
-        definition, packed = _prepared(workflow, code, env)
-        if packed is not None:
-            self.send_pack(packed)
-        return definition
-
-    def send_pack(self, packed: Pack) -> None:
-        """Let the gateway keep a pack; only the pieces that it lacks travel."""
-        offer, pieces = _offer(packed)
-        while missing := read(PackView, self._ask(offer)).missing:
-            for digest in missing:
-                self._ask(_piece(packed, pieces[digest]))
-
-
-class AsyncPackQuestions(ABC):
-    """The questions of `AsyncClient` about packs."""
-
-    @abstractmethod
-    async def _ask(self, ask: Ask) -> Json: ...
-
-    async def prepare(
-        self, workflow: _Given, *, code: Path | str | None = None, env: str | None = None
+    def prepare(
+        self, workflow: _WorkflowSource, *, code: Path | str | None = None, env: str | None = None
     ) -> dict[str, Json]:
         """Return a workflow with its code and the values of `env`, to be submitted or deployed; raises Refused.
 
         `code` is a folder or `git+URL@COMMIT`; the gateway keeps it from now on. With git, the path of a workflow is
         one within the repository.
         """
-        definition, packed = await asyncio.to_thread(_prepared, workflow, code, env)
-        if packed is not None:
-            await self.send_pack(packed)
+        definition, package = _prepare_definition(workflow, code, env)
+        if package is not None:
+            self.upload_package(package)
         return definition
 
-    async def send_pack(self, packed: Pack) -> None:
+    def upload_package(self, package: CodePackage) -> None:
         """Let the gateway keep a pack; only the pieces that it lacks travel."""
-        offer, pieces = _offer(packed)
-        while missing := read(PackView, await self._ask(offer)).missing:
+        offer, chunks = _build_offer(package)
+        while missing := parse_view(OfferPackageResponse, self._send(offer)).missing:
             for digest in missing:
-                await self._ask(_piece(packed, pieces[digest]))
+                self._send(_build_chunk_upload(package, chunks[digest]))
 
 
-class Luggage(NamedTuple):
+class AsyncCodePackageApi(ABC):
+    """The questions of `AsyncClient` about packs."""
+
+    @abstractmethod
+    async def _send(self, request: HttpRequest) -> Json: ...
+
+    async def prepare(
+        self, workflow: _WorkflowSource, *, code: Path | str | None = None, env: str | None = None
+    ) -> dict[str, Json]:
+        """Return a workflow with its code and the values of `env`, to be submitted or deployed; raises Refused.
+
+        `code` is a folder or `git+URL@COMMIT`; the gateway keeps it from now on. With git, the path of a workflow is
+        one within the repository.
+        """
+        definition, package = await asyncio.to_thread(_prepare_definition, workflow, code, env)
+        if package is not None:
+            await self.upload_package(package)
+        return definition
+
+    async def upload_package(self, package: CodePackage) -> None:
+        """Let the gateway keep a pack; only the pieces that it lacks travel."""
+        offer, chunks = _build_offer(package)
+        while missing := parse_view(OfferPackageResponse, await self._send(offer)).missing:
+            for digest in missing:
+                await self._send(_build_chunk_upload(package, chunks[digest]))
+
+
+class SubmitAttachments(NamedTuple):
     """The code and the choice of values that go with a workflow. `checkout`: the folder of code from git."""
 
-    pack: Pack | None = None
+    package: CodePackage | None = None
     env: str | None = None
     checkout: Path | None = None
 
     @property
-    def top(self) -> dict[str, Json]:
+    def workflow_fields(self) -> dict[str, Json]:
         """The fields that the workflow gets."""
-        fields = {"code": None if self.pack is None else self.pack.code, "values_for": self.env}
+        fields = {"code": None if self.package is None else self.package.code, "values_for": self.env}
         return {name: value for name, value in fields.items() if value is not None}
 
-    def path_of(self, file: Path | str) -> Path:
+    def resolve_path(self, file: Path | str) -> Path:
         """Return the file of a workflow; raises Refused if a repository lacks it."""
         if self.checkout is None:
             return Path(file)
         path = Path(os.path.realpath(self.checkout / file))
         if not path.is_relative_to(self.checkout) or not path.is_file():
-            raise Refused(f"this commit has no file {file}; name the workflow by its path within the repository")
+            raise InvalidRequestError(
+                f"this commit has no file {file}; name the workflow by its path within the repository"
+            )
         return path
 
 
 @contextmanager
-def luggage_of(code: Path | str | None, env: str | None) -> Iterator[Luggage]:
+def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[SubmitAttachments]:
     """Pack a folder or a commit; the files of a commit are there while the context lasts. Raises Refused."""
-    if isinstance(code, str) and code.startswith(GIT):
-        with checked_out(code) as (folder, source):
-            yield Luggage(pack(folder, source), env, folder)
+    if isinstance(code, str) and code.startswith(GIT_PREFIX):
+        with checkout_git_source(code) as (directory, source):
+            yield SubmitAttachments(build_package(directory, source), env, directory)
     else:
-        yield Luggage(None if code is None else pack(Path(code)), env)
+        yield SubmitAttachments(None if code is None else build_package(Path(code)), env)
 
 
-def _prepared(workflow: _Given, code: Path | str | None, env: str | None) -> tuple[dict[str, Json], Pack | None]:
-    from warrener.workflow.loader import read_workflow
+def _prepare_definition(
+    workflow: _WorkflowSource, code: Path | str | None, env: str | None
+) -> tuple[dict[str, Json], CodePackage | None]:
+    from warrener.workflow.loader import load_workflow
 
-    with luggage_of(code, env) as luggage:
+    with prepare_attachments(code, env) as attachments:
         if isinstance(workflow, (str, Path)):
-            return read_workflow(luggage.path_of(workflow), str(workflow), top=luggage.top).definition, luggage.pack
-        return definition_of(workflow) | luggage.top, luggage.pack
+            return load_workflow(
+                attachments.resolve_path(workflow), str(workflow), overrides=attachments.workflow_fields
+            ).definition, attachments.package
+        return load_definition(workflow) | attachments.workflow_fields, attachments.package
 
 
-def _offer(packed: Pack) -> tuple[Ask, dict[str, memoryview]]:
-    whole = memoryview(packed.content)
-    pieces = [whole[at : at + PIECE_BYTES] for at in range(0, len(whole), PIECE_BYTES)]
-    digests = [hashlib.sha256(piece).hexdigest() for piece in pieces]
-    return Ask("PUT", f"/packs/{packed.digest}", body={"pieces": digests}), dict(zip(digests, pieces, strict=True))
+def _build_offer(package: CodePackage) -> tuple[HttpRequest, dict[str, memoryview]]:
+    content = memoryview(package.content)
+    chunks = [content[offset : offset + PACKAGE_CHUNK_BYTES] for offset in range(0, len(content), PACKAGE_CHUNK_BYTES)]
+    digests = [hashlib.sha256(chunk).hexdigest() for chunk in chunks]
+    return HttpRequest("PUT", f"/packs/{package.digest}", body={"pieces": digests}), dict(
+        zip(digests, chunks, strict=True)
+    )
 
 
-def _piece(packed: Pack, content: memoryview) -> Ask:
-    return Ask("POST", f"/packs/{packed.digest}/pieces", body={"content": urlsafe_b64encode(content).decode()})
+def _build_chunk_upload(package: CodePackage, content: memoryview) -> HttpRequest:
+    return HttpRequest("POST", f"/packs/{package.digest}/pieces", body={"content": urlsafe_b64encode(content).decode()})

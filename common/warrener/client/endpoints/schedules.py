@@ -10,59 +10,61 @@ from pathlib import Path
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any, Literal
 
-from warrener.api.base import LIMIT
+from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
-from warrener.api.schedules import BackfillView, Deployed, FirePage, ScheduleDetail, ScheduleView
-from warrener.client.address import default_owner
-from warrener.client.requests import Ask, as_dict, definition_of, json_body, path_of
-from warrener.client.responses import read
+from warrener.api.schedules import BackfillView, DeployResponse, OccurrencePage, ScheduleDetailView, ScheduleView
+from warrener.client.address import get_default_owner
+from warrener.client.requests import HttpRequest, as_dict, build_path, encode_json_body, load_definition
+from warrener.client.responses import parse_view
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
     from warrener.workflow.builder import Workflow
 
 
-class ScheduleQuestions(ABC):
+class ScheduleApi(ABC):
     """The questions of `Client` about schedules."""
 
     @abstractmethod
-    def _ask(self, ask: Ask) -> Json: ...
+    def _send(self, request: HttpRequest) -> Json: ...
 
     def deploy(
-        self, workflow: Workflow | Mapping[str, Json] | Path | str, *, project: str | None = None, **more: Any
-    ) -> Deployed:
+        self, workflow: Workflow | Mapping[str, Json] | Path | str, *, project: str | None = None, **extra: Any
+    ) -> DeployResponse:
         """Keep a workflow under its name, and let its schedule fire. Raises InvalidWorkflow, and Conflict.
 
-        `more`: `owner`, `after` and `dry_run`, as `DeployAsked` has them.
+        `more`: `owner`, `after` and `dry_run`, as `DeployRequest` has them.
         """
-        return read(Deployed, self._ask(_post(project, workflow=definition_of(workflow), **more)))
+        return parse_view(DeployResponse, self._send(_build_post(project, workflow=load_definition(workflow), **extra)))
 
     def undeploy(self, workflow: str, *, project: str | None = None) -> ScheduleView:
         """End the schedule and the backfills of a workflow; its runs and its ledger stay. Raises NotFound."""
-        return read(ScheduleView, self._ask(_post(project, workflow, "remove")))
+        return parse_view(ScheduleView, self._send(_build_post(project, workflow, "remove")))
 
-    def schedules(self, *, project: str | None = None, after: str = "", limit: int = LIMIT) -> list[ScheduleView]:
+    def list_schedules(
+        self, *, project: str | None = None, after: str = "", limit: int = MAX_PAGE_SIZE
+    ) -> list[ScheduleView]:
         """List deployed workflows by their names, behind the name `after`."""
-        return [read(ScheduleView, one) for one in self._ask(_get(project, after=after, limit=limit))]
+        return [parse_view(ScheduleView, item) for item in self._send(_build_get(project, after=after, limit=limit))]
 
-    def schedule(self, workflow: str, *, project: str | None = None, count: int = 5) -> ScheduleDetail:
+    def get_schedule(self, workflow: str, *, project: str | None = None, count: int = 5) -> ScheduleDetailView:
         """Return a deployed workflow with its next `count` fires; raises NotFound."""
-        return read(ScheduleDetail, self._ask(_get(project, workflow, count=count)))
+        return parse_view(ScheduleDetailView, self._send(_build_get(project, workflow, count=count)))
 
     def pause_schedule(self, workflow: str, *, project: str | None = None, reason: str = "") -> ScheduleView:
         """Let a schedule start no runs; its backfills go on. Raises NotFound, and Conflict without a schedule."""
-        return read(ScheduleView, self._ask(_post(project, workflow, "pause", reason=reason)))
+        return parse_view(ScheduleView, self._send(_build_post(project, workflow, "pause", reason=reason)))
 
     def resume_schedule(self, workflow: str, *, project: str | None = None) -> ScheduleView:
         """End a pause; `misfire` decides on the fires that it has missed. Raises NotFound."""
-        return read(ScheduleView, self._ask(_post(project, workflow, "resume")))
+        return parse_view(ScheduleView, self._send(_build_post(project, workflow, "resume")))
 
-    def steer_schedules(
-        self, label: str, what: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
+    def control_schedules(
+        self, label: str, action: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
     ) -> list[ScheduleView]:
         """Pause or resume all schedules with a label, as one. Raises NotFound."""
-        ask = replace(_post(project, reason=reason), path=path_of("schedule-labels", label, what))
-        return [read(ScheduleView, one) for one in self._ask(ask)]
+        request = replace(_build_post(project, reason=reason), path=build_path("schedule-labels", label, action))
+        return [parse_view(ScheduleView, item) for item in self._send(request)]
 
     def trigger(
         self,
@@ -73,72 +75,78 @@ class ScheduleQuestions(ABC):
         key: str | None = None,
     ) -> SubmittedRun:
         """Start a run of a deployed workflow now; raises NotFound, and what `submit` raises."""
-        ask = _post(project, workflow, "trigger", params=as_dict("params", params), key=key or token_hex(10))
-        return read(SubmittedRun, self._ask(ask))
+        request = _build_post(project, workflow, "trigger", params=as_dict("params", params), key=key or token_hex(10))
+        return parse_view(SubmittedRun, self._send(request))
 
-    def fires(
+    def list_occurrences(
         self, workflow: str, *, project: str | None = None, before: datetime | None = None, limit: int = 50
-    ) -> FirePage:
+    ) -> OccurrencePage:
         """Return the ledger of a schedule, the latest logical time first; raises NotFound."""
-        ask = _get(project, workflow, "fires", before=before and before.isoformat(), limit=limit)
-        return read(FirePage, self._ask(ask))
+        request = _build_get(project, workflow, "fires", before=before and before.isoformat(), limit=limit)
+        return parse_view(OccurrencePage, self._send(request))
 
-    def backfill(
-        self, workflow: str, begins: date | str, ends: date | str, *, project: str | None = None, **more: Any
+    def create_backfill(
+        self, workflow: str, start: date | str, end: date | str, *, project: str | None = None, **extra: Any
     ) -> BackfillView:
-        """Run past logical times; `more`: as `BackfillAsked` has it. Raises NotFound, InvalidWorkflow, Conflict."""
-        return read(BackfillView, self._ask(_backfill(project, workflow, begins, ends, more)))
+        """Run past logical times; `more`: as `BackfillRequest` has it. Raises NotFound, InvalidWorkflow, Conflict."""
+        return parse_view(BackfillView, self._send(_build_backfill(project, workflow, start, end, extra)))
 
-    def backfill_status(self, backfill: str) -> BackfillView:
+    def get_backfill(self, backfill: str) -> BackfillView:
         """Return how far a backfill is; raises NotFound."""
-        return read(BackfillView, self._ask(Ask("GET", path_of("backfills", backfill))))
+        return parse_view(BackfillView, self._send(HttpRequest("GET", build_path("backfills", backfill))))
 
-    def steer_backfill(self, backfill: str, what: Literal["pause", "resume", "cancel"]) -> BackfillView:
+    def control_backfill(self, backfill: str, action: Literal["pause", "resume", "cancel"]) -> BackfillView:
         """Pause, resume or cancel a backfill; the runs that it has started go on. Raises NotFound, and Conflict."""
-        return read(BackfillView, self._ask(Ask("POST", path_of("backfills", backfill, what))))
+        return parse_view(BackfillView, self._send(HttpRequest("POST", build_path("backfills", backfill, action))))
 
 
-class AsyncScheduleQuestions(ABC):
+class AsyncScheduleApi(ABC):
     """The questions of `AsyncClient` about schedules."""
 
     @abstractmethod
-    async def _ask(self, ask: Ask) -> Json: ...
+    async def _send(self, request: HttpRequest) -> Json: ...
 
     async def deploy(
-        self, workflow: Workflow | Mapping[str, Json] | Path | str, *, project: str | None = None, **more: Any
-    ) -> Deployed:
+        self, workflow: Workflow | Mapping[str, Json] | Path | str, *, project: str | None = None, **extra: Any
+    ) -> DeployResponse:
         """Keep a workflow under its name, and let its schedule fire. Raises InvalidWorkflow, and Conflict.
 
-        `more`: `owner`, `after` and `dry_run`, as `DeployAsked` has them.
+        `more`: `owner`, `after` and `dry_run`, as `DeployRequest` has them.
         """
-        return read(Deployed, await self._ask(_post(project, workflow=definition_of(workflow), **more)))
+        return parse_view(
+            DeployResponse, await self._send(_build_post(project, workflow=load_definition(workflow), **extra))
+        )
 
     async def undeploy(self, workflow: str, *, project: str | None = None) -> ScheduleView:
         """End the schedule and the backfills of a workflow; its runs and its ledger stay. Raises NotFound."""
-        return read(ScheduleView, await self._ask(_post(project, workflow, "remove")))
+        return parse_view(ScheduleView, await self._send(_build_post(project, workflow, "remove")))
 
-    async def schedules(self, *, project: str | None = None, after: str = "", limit: int = LIMIT) -> list[ScheduleView]:
+    async def list_schedules(
+        self, *, project: str | None = None, after: str = "", limit: int = MAX_PAGE_SIZE
+    ) -> list[ScheduleView]:
         """List deployed workflows by their names, behind the name `after`."""
-        return [read(ScheduleView, one) for one in await self._ask(_get(project, after=after, limit=limit))]
+        return [
+            parse_view(ScheduleView, item) for item in await self._send(_build_get(project, after=after, limit=limit))
+        ]
 
-    async def schedule(self, workflow: str, *, project: str | None = None, count: int = 5) -> ScheduleDetail:
+    async def get_schedule(self, workflow: str, *, project: str | None = None, count: int = 5) -> ScheduleDetailView:
         """Return a deployed workflow with its next `count` fires; raises NotFound."""
-        return read(ScheduleDetail, await self._ask(_get(project, workflow, count=count)))
+        return parse_view(ScheduleDetailView, await self._send(_build_get(project, workflow, count=count)))
 
     async def pause_schedule(self, workflow: str, *, project: str | None = None, reason: str = "") -> ScheduleView:
         """Let a schedule start no runs; its backfills go on. Raises NotFound, and Conflict without a schedule."""
-        return read(ScheduleView, await self._ask(_post(project, workflow, "pause", reason=reason)))
+        return parse_view(ScheduleView, await self._send(_build_post(project, workflow, "pause", reason=reason)))
 
     async def resume_schedule(self, workflow: str, *, project: str | None = None) -> ScheduleView:
         """End a pause; `misfire` decides on the fires that it has missed. Raises NotFound."""
-        return read(ScheduleView, await self._ask(_post(project, workflow, "resume")))
+        return parse_view(ScheduleView, await self._send(_build_post(project, workflow, "resume")))
 
-    async def steer_schedules(
-        self, label: str, what: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
+    async def control_schedules(
+        self, label: str, action: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
     ) -> list[ScheduleView]:
         """Pause or resume all schedules with a label, as one. Raises NotFound."""
-        ask = replace(_post(project, reason=reason), path=path_of("schedule-labels", label, what))
-        return [read(ScheduleView, one) for one in await self._ask(ask)]
+        request = replace(_build_post(project, reason=reason), path=build_path("schedule-labels", label, action))
+        return [parse_view(ScheduleView, item) for item in await self._send(request)]
 
     async def trigger(
         self,
@@ -149,43 +157,47 @@ class AsyncScheduleQuestions(ABC):
         key: str | None = None,
     ) -> SubmittedRun:
         """Start a run of a deployed workflow now; raises NotFound, and what `submit` raises."""
-        ask = _post(project, workflow, "trigger", params=as_dict("params", params), key=key or token_hex(10))
-        return read(SubmittedRun, await self._ask(ask))
+        request = _build_post(project, workflow, "trigger", params=as_dict("params", params), key=key or token_hex(10))
+        return parse_view(SubmittedRun, await self._send(request))
 
-    async def fires(
+    async def list_occurrences(
         self, workflow: str, *, project: str | None = None, before: datetime | None = None, limit: int = 50
-    ) -> FirePage:
+    ) -> OccurrencePage:
         """Return the ledger of a schedule, the latest logical time first; raises NotFound."""
-        ask = _get(project, workflow, "fires", before=before and before.isoformat(), limit=limit)
-        return read(FirePage, await self._ask(ask))
+        request = _build_get(project, workflow, "fires", before=before and before.isoformat(), limit=limit)
+        return parse_view(OccurrencePage, await self._send(request))
 
-    async def backfill(
-        self, workflow: str, begins: date | str, ends: date | str, *, project: str | None = None, **more: Any
+    async def create_backfill(
+        self, workflow: str, start: date | str, end: date | str, *, project: str | None = None, **extra: Any
     ) -> BackfillView:
-        """Run past logical times; `more`: as `BackfillAsked` has it. Raises NotFound, InvalidWorkflow, Conflict."""
-        return read(BackfillView, await self._ask(_backfill(project, workflow, begins, ends, more)))
+        """Run past logical times; `more`: as `BackfillRequest` has it. Raises NotFound, InvalidWorkflow, Conflict."""
+        return parse_view(BackfillView, await self._send(_build_backfill(project, workflow, start, end, extra)))
 
-    async def backfill_status(self, backfill: str) -> BackfillView:
+    async def get_backfill(self, backfill: str) -> BackfillView:
         """Return how far a backfill is; raises NotFound."""
-        return read(BackfillView, await self._ask(Ask("GET", path_of("backfills", backfill))))
+        return parse_view(BackfillView, await self._send(HttpRequest("GET", build_path("backfills", backfill))))
 
-    async def steer_backfill(self, backfill: str, what: Literal["pause", "resume", "cancel"]) -> BackfillView:
+    async def control_backfill(self, backfill: str, action: Literal["pause", "resume", "cancel"]) -> BackfillView:
         """Pause, resume or cancel a backfill; the runs that it has started go on. Raises NotFound, and Conflict."""
-        return read(BackfillView, await self._ask(Ask("POST", path_of("backfills", backfill, what))))
+        return parse_view(
+            BackfillView, await self._send(HttpRequest("POST", build_path("backfills", backfill, action)))
+        )
 
 
-def _get(project: str | None, /, *steps: str, **query: Json) -> Ask:
+def _build_get(project: str | None, /, *segments: str, **query: Json) -> HttpRequest:
     given = {name: value for name, value in {"project": project, **query}.items() if value is not None}
-    return Ask("GET", path_of("schedules", *steps), given)
+    return HttpRequest("GET", build_path("schedules", *segments), given)
 
 
-def _post(project: str | None, /, *steps: str, **body: Json) -> Ask:
-    at = _get(project, *steps)
-    return Ask("POST", at.path, at.query, json_body({"by": default_owner(), **body}))
+def _build_post(project: str | None, /, *segments: str, **body: Json) -> HttpRequest:
+    base = _build_get(project, *segments)
+    return HttpRequest("POST", base.path, base.query, encode_json_body({"by": get_default_owner(), **body}))
 
 
-def _backfill(
-    project: str | None, workflow: str, begins: date | str, ends: date | str, more: Mapping[str, Json]
-) -> Ask:
+def _build_backfill(
+    project: str | None, workflow: str, start: date | str, end: date | str, extra: Mapping[str, Json]
+) -> HttpRequest:
     """Ask for a backfill. It gets its id now, so that repeating the request is safe."""
-    return _post(project, workflow, "backfills", **{"id": token_hex(6), "from": str(begins), "to": str(ends), **more})
+    return _build_post(
+        project, workflow, "backfills", **{"id": token_hex(6), "from": str(start), "to": str(end), **extra}
+    )

@@ -5,19 +5,19 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 
-from warrener.api.tasks import GroupPage, TaskPage
+from warrener.api.tasks import TaskGroupPage, TaskPage
 from warrener.client import requests, responses
-from warrener.client.requests import Ask
+from warrener.client.requests import HttpRequest
 from warrener.core.json_utils import Json
 
 
-class Pages(ABC):
+class TaskListApi(ABC):
     """The questions of `Client` about the tasks of a large run."""
 
     @abstractmethod
-    def _ask(self, ask: Ask) -> Json: ...
+    def _send(self, request: HttpRequest) -> Json: ...
 
-    def tasks(
+    def list_tasks(
         self,
         run: str,
         *,
@@ -32,21 +32,23 @@ class Pages(ABC):
         `since`: `changed` of an earlier first page, for the tasks that have changed. Raises Conflict if all tasks have
         to be read anew.
         """
-        ask = requests.list_tasks(run, group=group, state=state, after=after, since=since, limit=limit)
-        return responses.read(TaskPage, self._ask(ask))
+        request = requests.build_list_tasks(run, group=group, state=state, after=after, since=since, limit=limit)
+        return responses.parse_view(TaskPage, self._send(request))
 
-    def groups(self, run: str) -> GroupPage:
+    def list_groups(self, run: str) -> TaskGroupPage:
         """Count the tasks of a run by group and state; the items of a map are a group with its name."""
-        return responses.read(GroupPage, self._ask(Ask("GET", requests.path_of("runs", run, "groups"))))
+        return responses.parse_view(
+            TaskGroupPage, self._send(HttpRequest("GET", requests.build_path("runs", run, "groups")))
+        )
 
 
-class AsyncPages(ABC):
+class AsyncTaskListApi(ABC):
     """The questions of `AsyncClient` about the tasks of a large run."""
 
     @abstractmethod
-    async def _ask(self, ask: Ask) -> Json: ...
+    async def _send(self, request: HttpRequest) -> Json: ...
 
-    async def tasks(
+    async def list_tasks(
         self,
         run: str,
         *,
@@ -61,9 +63,11 @@ class AsyncPages(ABC):
         `since`: `changed` of an earlier first page, for the tasks that have changed. Raises Conflict if all tasks have
         to be read anew.
         """
-        ask = requests.list_tasks(run, group=group, state=state, after=after, since=since, limit=limit)
-        return responses.read(TaskPage, await self._ask(ask))
+        request = requests.build_list_tasks(run, group=group, state=state, after=after, since=since, limit=limit)
+        return responses.parse_view(TaskPage, await self._send(request))
 
-    async def groups(self, run: str) -> GroupPage:
+    async def list_groups(self, run: str) -> TaskGroupPage:
         """Count the tasks of a run by group and state; the items of a map are a group with its name."""
-        return responses.read(GroupPage, await self._ask(Ask("GET", requests.path_of("runs", run, "groups"))))
+        return responses.parse_view(
+            TaskGroupPage, await self._send(HttpRequest("GET", requests.build_path("runs", run, "groups")))
+        )

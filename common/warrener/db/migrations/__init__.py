@@ -9,38 +9,38 @@ from typing import TYPE_CHECKING
 from sqlalchemy import Connection, inspect, text
 from sqlalchemy.exc import DBAPIError
 
-from warrener.core.errors import Refused, StoreUnavailable
+from warrener.core.errors import InvalidRequestError, StoreUnavailableError
 
 if TYPE_CHECKING:
     from alembic.config import Config
 
-_HERE = Path(__file__).parent
-_LOCK = 0x57617272656E6572 >> 2
+_MIGRATIONS_DIR = Path(__file__).parent
+_ADVISORY_LOCK_ID = 0x57617272656E6572 >> 2
 """PostgreSQL's advisory lock of migrations: two programs that start at the same time take turns."""
 
-_WAIT_MS = 900
+_LOCK_TIMEOUT_MS = 900
 """How long a migration waits for a table: PostgreSQL ends one of two that block each other only after a second."""
-_IN_USE = ("55P03", "40P01")
+_LOCK_ERROR_CODES = ("55P03", "40P01")
 """PostgreSQL's codes for such a failure: lock_not_available, deadlock_detected."""
 
 
-def is_done(connection: Connection) -> bool:
+def is_up_to_date(connection: Connection) -> bool:
     """Tell whether the tables are at this version, without Alembic: its import is a part of a program's start."""
     if not inspect(connection).has_table("alembic_version"):
         return False
-    newest = max(path.name.partition("_")[0] for path in (_HERE / "versions").glob("0*.py"))
+    newest = max(path.name.partition("_")[0] for path in (_MIGRATIONS_DIR / "versions").glob("0*.py"))
     return bool(connection.scalar(text("SELECT version_num FROM alembic_version")) == newest)
 
 
-def prepare() -> None:
+def import_alembic() -> None:
     """Import the modules that `upgrade` needs, before a transaction is open: a database may end an idle one."""
     importlib.import_module("alembic.command")
 
 
-def take_turn(connection: Connection) -> None:
+def acquire_lock(connection: Connection) -> None:
     """Wait until no other program migrates; none will until the connection's transaction ends."""
     if connection.dialect.name == "postgresql":
-        connection.execute(text("SELECT pg_advisory_xact_lock(:lock)"), {"lock": _LOCK})
+        connection.execute(text("SELECT pg_advisory_xact_lock(:lock)"), {"lock": _ADVISORY_LOCK_ID})
 
 
 def upgrade(connection: Connection) -> None:
@@ -52,65 +52,66 @@ def upgrade(connection: Connection) -> None:
     """
     from alembic import command
 
-    take_turn(connection)
-    config = _config()
-    newest, known = _of_this_version(config)
-    at = current(connection)
-    if at is not None and at not in known:
-        raise Refused(
-            f"The database has schema revision {at}, which this version of Warrener does not know (its newest revision "
+    acquire_lock(connection)
+    config = _build_config()
+    newest, known = _read_known_revisions(config)
+    revision = get_current_revision(connection)
+    if revision is not None and revision not in known:
+        raise InvalidRequestError(
+            f"The database has schema revision {revision}, "
+            "which this version of Warrener does not know (its newest revision "
             f"is {newest}). The database was not changed. Use the version of Warrener that last migrated it, or set "
             "WARRENER_STORE to a new, empty database."
         )
-    if at is not None and at != newest and connection.dialect.name == "postgresql":
-        _hold_tables(connection)
+    if revision is not None and revision != newest and connection.dialect.name == "postgresql":
+        _lock_tables(connection)
     config.attributes["connection"] = connection
     command.upgrade(config, "head")
 
 
-def _hold_tables(connection: Connection) -> None:
+def _lock_tables(connection: Connection) -> None:
     """Lock all tables before the first change; raises StoreUnavailable if other programs hold them for too long.
 
     A migration that locked them one by one could wait for a scheduler that waits for the migration.
     """
-    from warrener.db.change_writer import LOCKED
+    from warrener.db.change_writer import TABLE_LOCK_ORDER
 
-    there = set(inspect(connection).get_table_names())
-    names = ", ".join(name for name in LOCKED if name in there)
-    connection.execute(text(f"SET LOCAL lock_timeout = {_WAIT_MS}"))
+    existing = set(inspect(connection).get_table_names())
+    names = ", ".join(name for name in TABLE_LOCK_ORDER if name in existing)
+    connection.execute(text(f"SET LOCAL lock_timeout = {_LOCK_TIMEOUT_MS}"))
     try:
         connection.execute(text(f"LOCK TABLE {names} IN ACCESS EXCLUSIVE MODE"))
     except DBAPIError as error:
-        if getattr(error.orig, "sqlstate", None) not in _IN_USE:
+        if getattr(error.orig, "sqlstate", None) not in _LOCK_ERROR_CODES:
             raise
-        raise StoreUnavailable(
+        raise StoreUnavailableError(
             "the tables must be changed for this version of Warrener, but other programs keep them in use; if this"
             " lasts, end long transactions (SELECT * FROM pg_stat_activity), or stop the schedulers for a moment"
         ) from error
 
 
-def current(connection: Connection) -> str | None:
+def get_current_revision(connection: Connection) -> str | None:
     """Return the migration that the tables are at; None where there are none."""
     from alembic.runtime.migration import MigrationContext
 
     return MigrationContext.configure(connection).get_current_revision()
 
 
-def of_this_version() -> tuple[str, frozenset[str]]:
+def get_known_revisions() -> tuple[str, frozenset[str]]:
     """Return the newest migration that this version has, and all of them."""
-    return _of_this_version(_config())
+    return _read_known_revisions(_build_config())
 
 
-def _of_this_version(config: Config) -> tuple[str, frozenset[str]]:
+def _read_known_revisions(config: Config) -> tuple[str, frozenset[str]]:
     from alembic.script import ScriptDirectory
 
     script = ScriptDirectory.from_config(config)
     return script.get_current_head() or "", frozenset(one.revision for one in script.walk_revisions())
 
 
-def _config() -> Config:
+def _build_config() -> Config:
     from alembic.config import Config
 
     config = Config()
-    config.set_main_option("script_location", str(_HERE))
+    config.set_main_option("script_location", str(_MIGRATIONS_DIR))
     return config

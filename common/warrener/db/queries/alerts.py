@@ -17,20 +17,39 @@ from typing import Any
 from sqlalchemy import Connection, Row, bindparam, delete, false, func, insert, select, tuple_, update
 from sqlalchemy.dialects import postgresql, sqlite
 
-from warrener.core.errors import Fenced
-from warrener.core.run_states import site_name
-from warrener.db.rows.alerts import AlertFilter, AlertRow, LateTask, Letter, Mailbox, OpenRun, Sorted, UnfinishedTask
-from warrener.db.tables import HAS_DEADLINE, IS_READY, alerts, deployment, letters, mailboxes, needs, runs, tasks
+from warrener.core.errors import FencedError
+from warrener.core.run_states import parse_site_name
+from warrener.db.rows.alerts import (
+    AlertFilter,
+    AlertRow,
+    EmailAddressRow,
+    NotificationRow,
+    OverdueTask,
+    ProcessedAlerts,
+    UnfinishedRun,
+    UnfinishedTask,
+)
+from warrener.db.tables import (
+    HAS_DEADLINE,
+    IS_READY,
+    alerts,
+    email_addresses,
+    installation,
+    needs,
+    notifications,
+    runs,
+    tasks,
+)
 from warrener.scheduling.alerts import Alert, Severity
 
-_FIELDS = ("kind", "subject", "text", "severity", "site", "owner", "cause", "look", "excerpt", "over", "project")
+_ALERT_FIELDS = ("kind", "subject", "text", "severity", "site", "owner", "cause", "look", "excerpt", "over", "project")
 _SEVERITIES = frozenset(Severity)
-_OWN = (
+_ALERT_ROW_FIELDS = (
     "id", "at", "episode", "sorted_at", "repeats", "over_at", "over_text", "acked_at", "acked_by", "note",
 )  # fmt: skip
 
 
-class SqlAlerts:
+class SqlAlertQueries:
     """Queries over `alerts`."""
 
     def __init__(self, connection: Connection) -> None:
@@ -38,108 +57,113 @@ class SqlAlerts:
 
     def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
-        fields = {name: getattr(alert, name) for name in (*_FIELDS, "episode")}
+        fields = {name: getattr(alert, name) for name in (*_ALERT_FIELDS, "episode")}
         row = {**fields, "severity": str(alert.severity), "at": at, "message_id": message_id}
         self._connection.execute(insert(alerts).values(row).on_conflict_do_nothing(index_elements=["message_id"]))
 
-    def list(self, which: AlertFilter) -> Sequence[AlertRow]:
+    def list(self, criteria: AlertFilter) -> Sequence[AlertRow]:
         query = select(alerts).where(alerts.c.over == false())
-        if which.open:
+        if criteria.open:
             query = query.where(alerts.c.over_at.is_(None), alerts.c.acked_at.is_(None))
-        if which.kinds:
-            query = query.where(alerts.c.kind.in_(sorted(which.kinds)))
-        if which.severities:
-            query = query.where(alerts.c.severity.in_(sorted(which.severities)))
+        if criteria.kinds:
+            query = query.where(alerts.c.kind.in_(sorted(criteria.kinds)))
+        if criteria.severities:
+            query = query.where(alerts.c.severity.in_(sorted(criteria.severities)))
         for name in ("site", "owner", "subject"):
-            if (wanted := getattr(which, name)) is not None:
+            if (wanted := getattr(criteria, name)) is not None:
                 query = query.where(alerts.c[name] == wanted)
-        if which.before is not None:
-            query = query.where(alerts.c.id < which.before)
-        rows = self._connection.execute(query.order_by(alerts.c.id.desc()).limit(which.limit))
-        return [_row(row) for row in rows]
+        if criteria.before is not None:
+            query = query.where(alerts.c.id < criteria.before)
+        rows = self._connection.execute(query.order_by(alerts.c.id.desc()).limit(criteria.limit))
+        return [_to_alert_row(row) for row in rows]
 
     def load(self, ids: Collection[int]) -> Sequence[AlertRow]:
         if not ids:
             return []
         query = select(alerts).where(alerts.c.id.in_(sorted(ids))).order_by(alerts.c.id)
-        return [_row(row) for row in self._connection.execute(query)]
+        return [_to_alert_row(row) for row in self._connection.execute(query)]
 
-    def ack(self, number: int, by: str, note: str, at: datetime) -> None:
+    def ack(self, alert_id: int, by: str, note: str, at: datetime) -> None:
         values = {"acked_at": at, "acked_by": by, "note": note}
-        self._connection.execute(update(alerts).where(alerts.c.id == number).values(values))
+        self._connection.execute(update(alerts).where(alerts.c.id == alert_id).values(values))
 
-    def unsorted(self, limit: int, only: int | None = None) -> Sequence[AlertRow]:
+    def list_unprocessed(self, limit: int, only: int | None = None) -> Sequence[AlertRow]:
         query = select(alerts).where(alerts.c.sorted_at.is_(None)).order_by(alerts.c.id).limit(limit)
         if only is not None:
             query = query.where(alerts.c.id == only)
-        return [_row(row) for row in self._connection.execute(query)]
+        return [_to_alert_row(row) for row in self._connection.execute(query)]
 
-    def unsorted_ids(self, limit: int) -> Sequence[int]:
+    def list_unprocessed_ids(self, limit: int) -> Sequence[int]:
         query = select(alerts.c.id).where(alerts.c.sorted_at.is_(None)).order_by(alerts.c.id).limit(limit)
         return list(self._connection.scalars(query))
 
-    def set_aside(self, number: int, now: datetime) -> None:
-        values = {"sorted_at": now, "over_at": now, "over_text": "unreadable", "episode": f"unreadable:{number}"}
-        self._connection.execute(update(alerts).where(alerts.c.id == number).values(values))
+    def mark_unreadable(self, alert_id: int, now: datetime) -> None:
+        values = {"sorted_at": now, "over_at": now, "over_text": "unreadable", "episode": f"unreadable:{alert_id}"}
+        self._connection.execute(update(alerts).where(alerts.c.id == alert_id).values(values))
 
-    def latest(self, episodes: Collection[str]) -> dict[str, AlertRow]:
-        if not episodes:
+    def get_latest(self, incidents: Collection[str]) -> dict[str, AlertRow]:
+        if not incidents:
             return {}
         last = (
             select(func.max(alerts.c.id))
-            .where(alerts.c.episode.in_(sorted(episodes)), alerts.c.sorted_at.is_not(None))
+            .where(alerts.c.episode.in_(sorted(incidents)), alerts.c.sorted_at.is_not(None))
             .group_by(alerts.c.episode)
         )
         found = self._connection.execute(select(alerts).where(alerts.c.id.in_(last)))
-        return {row.episode: _row(row) for row in found}
+        return {row.episode: _to_alert_row(row) for row in found}
 
-    def running(self, kind: str, limit: int, after: int = 0) -> Sequence[AlertRow]:
+    def list_unresolved(self, kind: str, limit: int, after: int = 0) -> Sequence[AlertRow]:
         query = select(alerts).where(alerts.c.kind == kind, alerts.c.over == false(), alerts.c.over_at.is_(None))
         query = query.where(alerts.c.id > after)
-        return [_row(row) for row in self._connection.execute(query.order_by(alerts.c.id).limit(limit))]
+        return [_to_alert_row(row) for row in self._connection.execute(query.order_by(alerts.c.id).limit(limit))]
 
-    def settle(self, done: Sorted, now: datetime) -> None:
+    def save_processed(self, processed: ProcessedAlerts, now: datetime) -> None:
         changed = 0
-        if done.kept:
-            mine = alerts.c.id.in_(done.kept) & alerts.c.sorted_at.is_(None)
-            changed += self._connection.execute(update(alerts).where(mine).values(sorted_at=now)).rowcount
-        if done.dropped:
-            mine = alerts.c.id.in_(done.dropped) & alerts.c.sorted_at.is_(None)
-            changed += self._connection.execute(delete(alerts).where(mine)).rowcount
-        if changed != len(done.kept) + len(done.dropped):
-            raise Fenced("another desk has sorted these alerts meanwhile")
-        if done.repeated:
-            again = update(alerts).where(alerts.c.id == bindparam("of"))
-            again = again.values(repeats=alerts.c.repeats + bindparam("times"))
-            self._connection.execute(again, [{"of": of, "times": times} for of, times in done.repeated.items()])
-        if done.over:
-            ended = update(alerts).where(alerts.c.id == bindparam("of"), alerts.c.over_at.is_(None))
-            ended = ended.values(over_at=bindparam("ended_at"), over_text=bindparam("how"))
-            self._connection.execute(ended, [{"of": of, "ended_at": at, "how": how} for of, at, how in done.over])
+        if processed.kept:
+            condition = alerts.c.id.in_(processed.kept) & alerts.c.sorted_at.is_(None)
+            changed += self._connection.execute(update(alerts).where(condition).values(sorted_at=now)).rowcount
+        if processed.dropped:
+            condition = alerts.c.id.in_(processed.dropped) & alerts.c.sorted_at.is_(None)
+            changed += self._connection.execute(delete(alerts).where(condition)).rowcount
+        if changed != len(processed.kept) + len(processed.dropped):
+            raise FencedError("another desk has sorted these alerts meanwhile")
+        if processed.repeated:
+            increment = update(alerts).where(alerts.c.id == bindparam("of"))
+            increment = increment.values(repeats=alerts.c.repeats + bindparam("times"))
+            self._connection.execute(
+                increment, [{"of": alert_id, "times": times} for alert_id, times in processed.repeated.items()]
+            )
+        if processed.over:
+            resolve = update(alerts).where(alerts.c.id == bindparam("of"), alerts.c.over_at.is_(None))
+            resolve = resolve.values(over_at=bindparam("ended_at"), over_text=bindparam("how"))
+            self._connection.execute(
+                resolve,
+                [{"of": alert_id, "ended_at": at, "how": resolution} for alert_id, at, resolution in processed.over],
+            )
 
 
-def _row(row: Row[Any]) -> AlertRow:
-    fields = {name: getattr(row, name) for name in _FIELDS}
+def _to_alert_row(row: Row[Any]) -> AlertRow:
+    fields = {name: getattr(row, name) for name in _ALERT_FIELDS}
     if fields["severity"] not in _SEVERITIES:
         fields["severity"] = None  # of a newer program, or none at all: that of the kind
     alert = Alert(**fields)
-    return AlertRow(alert=alert, **{name: getattr(row, name) for name in _OWN})
+    return AlertRow(alert=alert, **{name: getattr(row, name) for name in _ALERT_ROW_FIELDS})
 
 
-_MOST_TASKS = 20_000
-_RUN = (
+_MAX_TASKS = 20_000
+_RUN_COLUMNS = (
     runs.c.id, runs.c.workflow, runs.c.owner, runs.c.site, runs.c.state, runs.c.accepted_at, runs.c.unfinished,
     runs.c.tasks,
 )  # fmt: skip
 
 
-class SqlDelays:
+class SqlOverdueQueries:
     """Queries over unfinished runs and tasks."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def late(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[LateTask]:
+    def list_overdue_tasks(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[OverdueTask]:
         moment, run, n = after
         further = (tasks.c.run > run) | ((tasks.c.run == run) & (tasks.c.n > n))
         first = (
@@ -155,22 +179,24 @@ class SqlDelays:
             first.deadline_at,
         ).join(runs, runs.c.id == first.run)  # fmt: skip
         rows = self._connection.execute(query.order_by(first.deadline_at, first.run, first.n))
-        return [LateTask(*row) for row in rows]
+        return [OverdueTask(*row) for row in rows]
 
-    def unfinished(self, run: str) -> dict[int, UnfinishedTask]:
+    def get_unfinished_tasks(self, run: str) -> dict[int, UnfinishedTask]:
         query = select(tasks.c.n, tasks.c.name, tasks.c.policy, tasks.c.deadline_at, tasks.c.started_at)
         rows = self._connection.execute(
             query.where(tasks.c.run == run, tasks.c.finished_at.is_(None), tasks.c.parent.is_(None))
         )
         found = {row.n: UnfinishedTask(row.name, row.policy, row.deadline_at, row.started_at, []) for row in rows}
         edges = select(needs.c.n, needs.c.upstream).where(needs.c.run == run, needs.c.condition.is_(None))
-        for n, upstream in self._connection.execute(edges.limit(_MOST_TASKS)):
+        for n, upstream in self._connection.execute(edges.limit(_MAX_TASKS)):
             if n in found and upstream in found:
                 found[n].needs.append(upstream)
         return found
 
-    def open_runs(self, after: tuple[datetime, str], before: datetime, limit: int) -> Sequence[OpenRun]:
-        query = select(*_RUN).where(runs.c.finished_at.is_(None), runs.c.accepted_at <= before)
+    def list_unfinished_runs(
+        self, after: tuple[datetime, str], before: datetime, limit: int
+    ) -> Sequence[UnfinishedRun]:
+        query = select(*_RUN_COLUMNS).where(runs.c.finished_at.is_(None), runs.c.accepted_at <= before)
         query = query.where(runs.c.counts_from.is_(None) | (runs.c.counts_from <= before))
         moment, run = after
         query = query.where(runs.c.accepted_at >= moment, (runs.c.accepted_at > moment) | (runs.c.id > run))
@@ -178,123 +204,155 @@ class SqlDelays:
         expected = 0
         for row in self._connection.execute(query.order_by(runs.c.accepted_at, runs.c.id).limit(limit)).all():
             expected += row.tasks
-            if page and expected > _MOST_TASKS:
+            if page and expected > _MAX_TASKS:
                 break
             page.append(row)
-        return self._moved(page)
+        return self._add_last_activity(page)
 
-    def runs(self, ids: Collection[str]) -> dict[str, OpenRun]:
-        found = select(*_RUN).where(runs.c.id.in_(sorted(ids)), runs.c.finished_at.is_(None)) if ids else None
+    def get_unfinished_runs(self, ids: Collection[str]) -> dict[str, UnfinishedRun]:
+        found = select(*_RUN_COLUMNS).where(runs.c.id.in_(sorted(ids)), runs.c.finished_at.is_(None)) if ids else None
         rows = [] if found is None else self._connection.execute(found).all()
-        return {run.run: run for run in self._moved(rows)}
+        return {run.run: run for run in self._add_last_activity(rows)}
 
-    def _moved(self, rows: Sequence[Any]) -> list[OpenRun]:
+    def _add_last_activity(self, rows: Sequence[Any]) -> list[UnfinishedRun]:
         """Add to runs when something last happened to one of their tasks."""
         steps = (tasks.c.ready_at, tasks.c.ordered_at, tasks.c.started_at, tasks.c.finished_at)
         query = select(tasks.c.run, *(func.max(step) for step in steps)).group_by(tasks.c.run)
         found = self._connection.execute(query.where(tasks.c.run.in_([row.id for row in rows]))) if rows else ()
-        moved = {run: [moment for moment in moments if moment is not None] for run, *moments in found}
+        activity = {run: [moment for moment in moments if moment is not None] for run, *moments in found}
         return [
-            OpenRun(
-                run=row.id, workflow=row.workflow, owner=row.owner, site=site_name(row.site), state=row.state,
-                accepted_at=row.accepted_at, moved_at=max([row.accepted_at, *moved.get(row.id, ())]),
+            UnfinishedRun(
+                run=row.id, workflow=row.workflow, owner=row.owner, site=parse_site_name(row.site), state=row.state,
+                accepted_at=row.accepted_at, moved_at=max([row.accepted_at, *activity.get(row.id, ())]),
                 unfinished=row.unfinished, tasks=row.tasks,
             )
             for row in rows
         ]  # fmt: skip
 
-    def count_ready(self, most: int) -> int:
-        some = select(tasks.c.n).where(IS_READY).limit(most).subquery()
+    def count_ready(self, maximum: int) -> int:
+        some = select(tasks.c.n).where(IS_READY).limit(maximum).subquery()
         return self._connection.scalar(select(func.count()).select_from(some)) or 0
 
 
-_FIELDS_LETTERS = tuple(field.name for field in fields(Letter))
+_NOTIFICATION_FIELDS = tuple(field.name for field in fields(NotificationRow))
 
 
-class SqlLetters:
+class SqlNotificationQueries:
     """Queries over `letters`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def hold(self) -> None:
+    def lock(self) -> None:
         # One row that else only `configuration` locks. SQLite has one writer at a time anyway.
-        self._connection.execute(select(deployment.c.id).with_for_update())
+        self._connection.execute(select(installation.c.id).with_for_update())
 
-    def latest(self, folds: Collection[tuple[str, str]]) -> dict[tuple[str, str], Letter]:
-        if not folds:
+    def get_latest(self, groups: Collection[tuple[str, str]]) -> dict[tuple[str, str], NotificationRow]:
+        if not groups:
             return {}
-        key = (letters.c.destination, letters.c.fold)
-        last = select(func.max(letters.c.id)).where(tuple_(*key).in_(sorted(folds))).group_by(*key)
-        found = self._connection.execute(select(letters).where(letters.c.id.in_(last)))
-        return {(row.destination, row.fold): _letter(row) for row in found}
+        key = (notifications.c.destination, notifications.c.fold)
+        last = select(func.max(notifications.c.id)).where(tuple_(*key).in_(sorted(groups))).group_by(*key)
+        found = self._connection.execute(select(notifications).where(notifications.c.id.in_(last)))
+        return {(row.destination, row.fold): _to_notification_row(row) for row in found}
 
-    def of_fold(self, fold: str) -> Sequence[Letter]:
-        found = self._connection.execute(select(letters).where(letters.c.fold == fold).order_by(letters.c.id))
-        return [_letter(row) for row in found]
+    def list_by_group(self, group: str) -> Sequence[NotificationRow]:
+        found = self._connection.execute(
+            select(notifications).where(notifications.c.fold == group).order_by(notifications.c.id)
+        )
+        return [_to_notification_row(row) for row in found]
 
-    def add(self, letters: Iterable[Letter]) -> None:
-        rows = [{name: getattr(letter, name) for name in _FIELDS_LETTERS if name != "id"} for letter in letters]
+    def add(self, notifications: Iterable[NotificationRow]) -> None:
+        rows = [
+            {name: getattr(notification, name) for name in _NOTIFICATION_FIELDS if name != "id"}
+            for notification in notifications
+        ]
         if rows:
-            self._connection.execute(insert(_TABLE), rows)
+            self._connection.execute(insert(_NOTIFICATIONS_TABLE), rows)
 
-    def rewrite(self, letter: Letter) -> None:
-        open_ = (_TABLE.c.id == letter.id) & ~_TABLE.c.sealed
-        written = self._connection.execute(update(_TABLE).where(open_).values(content=letter.content))
+    def update_content(self, notification: NotificationRow) -> None:
+        open_ = (_NOTIFICATIONS_TABLE.c.id == notification.id) & ~_NOTIFICATIONS_TABLE.c.sealed
+        written = self._connection.execute(
+            update(_NOTIFICATIONS_TABLE).where(open_).values(content=notification.content)
+        )
         if written.rowcount != 1:
-            raise Fenced("a letter was taken while alerts were added to it")
+            raise FencedError("a letter was taken while alerts were added to it")
 
-    def waiting(self, now: datetime, limit: int) -> Sequence[Letter]:
-        query = select(_TABLE).where(_TABLE.c.ended_at.is_(None), _TABLE.c.try_at <= now)
-        return [_letter(row) for row in self._connection.execute(query.order_by(_TABLE.c.try_at).limit(limit))]
+    def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
+        query = select(_NOTIFICATIONS_TABLE).where(
+            _NOTIFICATIONS_TABLE.c.ended_at.is_(None), _NOTIFICATIONS_TABLE.c.try_at <= now
+        )
+        return [
+            _to_notification_row(row)
+            for row in self._connection.execute(query.order_by(_NOTIFICATIONS_TABLE.c.try_at).limit(limit))
+        ]
 
-    def take(self, seen: Letter, by: str) -> Letter | None:
-        holder = _TABLE.c.taken_by.is_(None) if seen.taken_by is None else _TABLE.c.taken_by == seen.taken_by
-        unchanged = (_TABLE.c.id == seen.id) & _TABLE.c.ended_at.is_(None) & (_TABLE.c.tries == seen.tries) & holder
+    def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
+        holder = (
+            _NOTIFICATIONS_TABLE.c.taken_by.is_(None)
+            if seen.taken_by is None
+            else _NOTIFICATIONS_TABLE.c.taken_by == seen.taken_by
+        )
+        unchanged = (
+            (_NOTIFICATIONS_TABLE.c.id == seen.id)
+            & _NOTIFICATIONS_TABLE.c.ended_at.is_(None)
+            & (_NOTIFICATIONS_TABLE.c.tries == seen.tries)
+            & holder
+        )
         values = {"taken_by": by, "tries": seen.tries + 1, "sealed": True}
-        if self._connection.execute(update(_TABLE).where(unchanged).values(values)).rowcount != 1:
+        if self._connection.execute(update(_NOTIFICATIONS_TABLE).where(unchanged).values(values)).rowcount != 1:
             return None
-        return _letter(self._connection.execute(select(_TABLE).where(_TABLE.c.id == seen.id)).one())
+        return _to_notification_row(
+            self._connection.execute(select(_NOTIFICATIONS_TABLE).where(_NOTIFICATIONS_TABLE.c.id == seen.id)).one()
+        )
 
-    def end(self, taken: Letter, now: datetime, outcome: str) -> None:
-        self._finish(taken, ended_at=now, outcome=outcome, taken_by=None)
+    def finish(self, claimed: NotificationRow, now: datetime, outcome: str) -> None:
+        self._update_claimed(claimed, ended_at=now, outcome=outcome, taken_by=None)
 
-    def put_back(self, taken: Letter, try_at: datetime, outcome: str, *, sealed: bool) -> None:
-        self._finish(taken, try_at=try_at, outcome=outcome, sealed=sealed, taken_by=None)
+    def reschedule(self, claimed: NotificationRow, next_try_at: datetime, outcome: str, *, sealed: bool) -> None:
+        self._update_claimed(claimed, try_at=next_try_at, outcome=outcome, sealed=sealed, taken_by=None)
 
-    def _finish(self, taken: Letter, **values: Any) -> None:
-        mine = (_TABLE.c.id == taken.id) & (_TABLE.c.taken_by == taken.taken_by) & (_TABLE.c.tries == taken.tries)
-        self._connection.execute(update(_TABLE).where(mine).values(values))
-
-
-_TABLE = letters
-
-
-def _letter(row: Row[Any]) -> Letter:
-    return Letter(**{name: getattr(row, name) for name in _FIELDS_LETTERS})
+    def _update_claimed(self, claimed: NotificationRow, **values: Any) -> None:
+        condition = (
+            (_NOTIFICATIONS_TABLE.c.id == claimed.id)
+            & (_NOTIFICATIONS_TABLE.c.taken_by == claimed.taken_by)
+            & (_NOTIFICATIONS_TABLE.c.tries == claimed.tries)
+        )
+        self._connection.execute(update(_NOTIFICATIONS_TABLE).where(condition).values(values))
 
 
-class SqlMailboxes:
+_NOTIFICATIONS_TABLE = notifications
+
+
+def _to_notification_row(row: Row[Any]) -> NotificationRow:
+    return NotificationRow(**{name: getattr(row, name) for name in _NOTIFICATION_FIELDS})
+
+
+class SqlEmailAddressQueries:
     """Queries over `mailboxes`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def of(self, owners: Collection[str]) -> dict[str, Mailbox]:
-        query = select(mailboxes).where(mailboxes.c.owner.in_(sorted(owners)))
-        return {row.owner: Mailbox(*row) for row in self._connection.execute(query)} if owners else {}
+    def get_by_owners(self, owners: Collection[str]) -> dict[str, EmailAddressRow]:
+        query = select(email_addresses).where(email_addresses.c.owner.in_(sorted(owners)))
+        return {row.owner: EmailAddressRow(*row) for row in self._connection.execute(query)} if owners else {}
 
-    def page(self, after: str, limit: int) -> Sequence[Mailbox]:
-        query = select(mailboxes).where(mailboxes.c.owner > after).order_by(mailboxes.c.owner).limit(limit)
-        return [Mailbox(*row) for row in self._connection.execute(query)]
+    def list_page(self, after: str, limit: int) -> Sequence[EmailAddressRow]:
+        query = (
+            select(email_addresses)
+            .where(email_addresses.c.owner > after)
+            .order_by(email_addresses.c.owner)
+            .limit(limit)
+        )
+        return [EmailAddressRow(*row) for row in self._connection.execute(query)]
 
-    def with_code(self, digest: str) -> Mailbox | None:
-        row = self._connection.execute(select(mailboxes).where(mailboxes.c.code_digest == digest)).first()
-        return None if row is None else Mailbox(*row)
+    def find_by_code(self, digest: str) -> EmailAddressRow | None:
+        row = self._connection.execute(select(email_addresses).where(email_addresses.c.code_digest == digest)).first()
+        return None if row is None else EmailAddressRow(*row)
 
-    def put(self, mailbox: Mailbox) -> None:
-        self.remove(mailbox.owner)
-        self._connection.execute(insert(mailboxes), asdict(mailbox))
+    def put(self, row: EmailAddressRow) -> None:
+        self.remove(row.owner)
+        self._connection.execute(insert(email_addresses), asdict(row))
 
     def remove(self, owner: str) -> None:
-        self._connection.execute(delete(mailboxes).where(mailboxes.c.owner == owner))
+        self._connection.execute(delete(email_addresses).where(email_addresses.c.owner == owner))

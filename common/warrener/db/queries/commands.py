@@ -10,73 +10,80 @@ from typing import Any, TypeVar
 from sqlalchemy import ColumnElement, Connection, Integer, Select, Table, bindparam, exists, select
 
 from warrener.core.ids import RunId
-from warrener.db.batch_parameters import texts
-from warrener.db.queries.shards import among, owned
-from warrener.db.rows.commands import Intent, Intervention
-from warrener.db.rows.runs import Exclusion
-from warrener.db.tables import IS_PENDING, intents, interventions, runs
+from warrener.db.batch_parameters import build_text_parameter
+from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
+from warrener.db.rows.commands import AuditEntry, RunCommand
+from warrener.db.rows.runs import RunExclusion
+from warrener.db.tables import IS_PENDING, audit_entries, run_commands, runs
 
-T = TypeVar("T", Intent, Intervention)
+T = TypeVar("T", RunCommand, AuditEntry)
 
 
-class SqlIntents:
+class SqlCommandQueries:
     """Queries over `intents`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def pending(self, shards: Collection[int], limit: int, exclude: Exclusion | None = None) -> Sequence[Intent]:
-        query = _pending(owned(shards))
+    def list_pending(
+        self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
+    ) -> Sequence[RunCommand]:
+        query = _build_select_pending(to_shard_tuple(shards))
         if exclude is not None:
-            query = query.where(is_not_excluded(intents.c.run, exclude))
-        return [Intent(*row) for row in self._connection.execute(query, {"limit": limit})]
+            query = query.where(is_not_excluded(run_commands.c.run, exclude))
+        return [RunCommand(*row) for row in self._connection.execute(query, {"limit": limit})]
 
-    def of_run(self, run: RunId) -> Sequence[Intent]:
-        return [Intent(*row) for row in self._connection.execute(_of_run(), {"run": run})]
+    def list_by_run(self, run: RunId) -> Sequence[RunCommand]:
+        return [RunCommand(*row) for row in self._connection.execute(_build_select_by_run(), {"run": run})]
 
-    def with_ticket(self, runs: Collection[RunId], ticket: str) -> tuple[Sequence[Intent], Sequence[Intervention]]:
-        given = texts(self._connection.dialect.name)
+    def find_by_ticket(self, runs: Collection[RunId], ticket: str) -> tuple[Sequence[RunCommand], Sequence[AuditEntry]]:
+        bound = build_text_parameter(self._connection.dialect.name)
 
         def read(table: Table, row_type: type[T]) -> list[T]:
             query = select(*(table.c[field.name] for field in fields(row_type)))
-            query = query.join(given.table, table.c.run == given.table.c.text).where(table.c.detail.contains(ticket))
-            return [row_type(*row) for row in self._connection.execute(query, given.bind((one,) for one in runs))]
+            query = query.join(bound.table, table.c.run == bound.table.c.text).where(table.c.detail.contains(ticket))
+            return [row_type(*row) for row in self._connection.execute(query, bound.bind((one,) for one in runs))]
 
         # Intents are read first: one that is carried out meanwhile is seen twice rather than never.
-        return read(intents, Intent), read(interventions, Intervention)
+        return read(run_commands, RunCommand), read(audit_entries, AuditEntry)
 
-    def interventions(self, run: RunId) -> Sequence[Intervention]:
-        return [Intervention(*row) for row in self._connection.execute(_interventions(), {"run": run})]
+    def list_audit_entries(self, run: RunId) -> Sequence[AuditEntry]:
+        return [AuditEntry(*row) for row in self._connection.execute(_build_select_audit_entries(), {"run": run})]
 
 
-def is_not_excluded(run: ColumnElement[str], exclude: Exclusion) -> ColumnElement[bool]:
+def is_not_excluded(run: ColumnElement[str], exclude: RunExclusion) -> ColumnElement[bool]:
     """Return the condition that a column refers to a run of none of the excluded owners and workflows."""
     return exists().where(
         runs.c.id == run, runs.c.owner.not_in(exclude.owners), runs.c.workflow.not_in(exclude.workflows)
     )
 
 
-def is_wanted() -> ColumnElement[bool]:
+def has_pending_command() -> ColumnElement[bool]:
     """Return the condition that somebody wants something of a run that its owner has not done yet."""
-    return exists().where(intents.c.run == runs.c.id)
+    return exists().where(run_commands.c.run == runs.c.id)
 
 
-def _wanted() -> Select[Any]:
-    return select(*(intents.c[field.name] for field in fields(Intent)))
+def _select_commands() -> Select[Any]:
+    return select(*(run_commands.c[field.name] for field in fields(RunCommand)))
 
 
 @lru_cache
-def _pending(shards: tuple[int, ...]) -> Select[Any]:
+def _build_select_pending(shards: tuple[int, ...]) -> Select[Any]:
     limit = bindparam("limit", type_=Integer())
-    return _wanted().where(IS_PENDING, among(intents.c.shard, shards)).order_by(intents.c.id).limit(limit)
+    return (
+        _select_commands()
+        .where(IS_PENDING, build_shard_condition(run_commands.c.shard, shards))
+        .order_by(run_commands.c.id)
+        .limit(limit)
+    )
 
 
 @lru_cache
-def _of_run() -> Select[Any]:
-    return _wanted().where(intents.c.run == bindparam("run")).order_by(intents.c.id)
+def _build_select_by_run() -> Select[Any]:
+    return _select_commands().where(run_commands.c.run == bindparam("run")).order_by(run_commands.c.id)
 
 
 @lru_cache
-def _interventions() -> Select[Any]:
-    columns = [interventions.c[field.name] for field in fields(Intervention)]
-    return select(*columns).where(interventions.c.run == bindparam("run")).order_by(interventions.c.id)
+def _build_select_audit_entries() -> Select[Any]:
+    columns = [audit_entries.c[field.name] for field in fields(AuditEntry)]
+    return select(*columns).where(audit_entries.c.run == bindparam("run")).order_by(audit_entries.c.id)

@@ -11,23 +11,23 @@ from functools import cache
 
 from sqlalchemy import Connection, Executable, Table, delete, func, insert, select, update
 
-from warrener.db.rows.configuration import ConfiguredRow, FileVersion
-from warrener.db.tables import configuration, deployment
+from warrener.db.rows.configuration import ConfigFileRow, SettingRow
+from warrener.db.tables import configuration, installation
 
 
-class SqlConfiguration:
+class SqlSettingQueries:
     """A row for each name that was ever set, with the version at which it changed last."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def all(self) -> Sequence[ConfiguredRow]:
+    def list_all(self) -> Sequence[SettingRow]:
         rows = self._connection.execute(select(configuration).order_by(configuration.c.name))
-        return [ConfiguredRow(row.name, row.value, row.version, row.at) for row in rows]
+        return [SettingRow(row.name, row.value, row.version, row.at) for row in rows]
 
     def set(self, name: str, value: str | None, at: datetime) -> int:
         self._connection.execute(
-            select(deployment).with_for_update()
+            select(installation).with_for_update()
         )  # one after another; SQLite has one writer anyway
         newest = select(func.coalesce(func.max(configuration.c.version), 0))
         version: int = self._connection.execute(newest).scalar_one() + 1
@@ -38,7 +38,7 @@ class SqlConfiguration:
         return version
 
 
-_KEPT = 100
+_RETAINED_VERSIONS = 100
 """How many versions are kept."""
 
 
@@ -48,24 +48,24 @@ def _newest_version(table: Table) -> Executable:
     return select(func.coalesce(func.max(table.c.version), 0))
 
 
-class SqlAdminFile:
+class SqlConfigFileQueries:
     """Queries over `targets`, or over `scheduling`."""
 
     def __init__(self, connection: Connection, table: Table) -> None:
         self._connection, self._table = connection, table
 
-    def version(self) -> int:
+    def get_version(self) -> int:
         newest: int = self._connection.execute(_newest_version(self._table)).scalar_one()
         return newest
 
-    def newest(self) -> FileVersion | None:
+    def get_latest(self) -> ConfigFileRow | None:
         row = self._connection.execute(
             select(self._table).order_by(self._table.c.version.desc()).limit(1)
         ).one_or_none()
-        return None if row is None else FileVersion(row.version, row.text, row.by, row.at)
+        return None if row is None else ConfigFileRow(row.version, row.text, row.by, row.at)
 
-    def add(self, row: FileVersion) -> None:
+    def add(self, row: ConfigFileRow) -> None:
         self._connection.execute(
             insert(self._table), {"version": row.version, "text": row.text, "by": row.by, "at": row.at}
         )
-        self._connection.execute(delete(self._table).where(self._table.c.version <= row.version - _KEPT))
+        self._connection.execute(delete(self._table).where(self._table.c.version <= row.version - _RETAINED_VERSIONS))

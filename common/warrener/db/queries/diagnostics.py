@@ -14,13 +14,13 @@ from sqlalchemy import Connection, Row, delete, func, select
 
 from warrener.broker.base import Message
 from warrener.core.ids import TaskRef
-from warrener.db.batch_parameters import texts
-from warrener.db.rows.diagnostics import LogPiece, ParkedMessage, Stray
-from warrener.db.tables import inbox, logs, outbox, parked, strays
-from warrener.messages.reports import MAX_PIECE
+from warrener.db.batch_parameters import build_text_parameter
+from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.tables import dead_letters, inbox, logs, outbox, stale_reports
+from warrener.messages.reports import MAX_LOG_CHUNK_CHARS
 
 
-def read_headers(text: str) -> dict[str, str]:
+def parse_headers(text: str) -> dict[str, str]:
     """Return the headers of a row; none if they are damaged, because one message must not hide the others."""
     try:
         found = json.loads(text)
@@ -29,18 +29,18 @@ def read_headers(text: str) -> dict[str, str]:
     return {str(name): str(value) for name, value in found.items()} if isinstance(found, dict) else {}
 
 
-class SqlMail:
+class SqlMessageQueries:
     """Queries over `inbox` and `outbox`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def handled(self, message_ids: Sequence[str]) -> set[str]:
-        given = texts(self._connection.dialect.name)
-        query = select(inbox.c.message_id).where(inbox.c.message_id.in_(select(given.table.c.text)))
-        return set(self._connection.scalars(query, given.bind((one,) for one in message_ids)))
+    def filter_handled(self, message_ids: Sequence[str]) -> set[str]:
+        bound = build_text_parameter(self._connection.dialect.name)
+        query = select(inbox.c.message_id).where(inbox.c.message_id.in_(select(bound.table.c.text)))
+        return set(self._connection.scalars(query, bound.bind((one,) for one in message_ids)))
 
-    def unsent(self, shards: Collection[int], limit: int) -> Sequence[Message]:
+    def list_unsent(self, shards: Collection[int], limit: int) -> Sequence[Message]:
         rows = self._connection.execute(select(outbox).where(outbox.c.shard.in_(sorted(shards))).limit(limit))
         return [
             Message(
@@ -52,67 +52,73 @@ class SqlMail:
                 priority=row.priority,
                 mandatory=row.mandatory,
                 correlation_id=row.correlation_id,
-                headers=read_headers(row.headers),
+                headers=parse_headers(row.headers),
             )
             for row in rows
         ]
 
-    def forget(self, before: datetime, limit: int) -> int:
+    def purge_inbox(self, before: datetime, limit: int) -> int:
         old = select(inbox.c.message_id).where(inbox.c.at < before).limit(limit)
         return self._connection.execute(delete(inbox).where(inbox.c.message_id.in_(old))).rowcount
 
 
-_STRAY_NAMES = ("run", "n", "attempt", "worker", "reason", "report", "at")
+_STALE_REPORT_COLUMNS = ("run", "n", "attempt", "worker", "reason", "report", "at")
 
 
-class SqlEvidence:
+class SqlDiagnosticQueries:
     """Queries over `logs`, `strays` and `parked`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def logs(self, ref: TaskRef, attempt: int, stream: str, start: int, limit: int) -> Sequence[LogPiece]:
+    def list_log_chunks(self, ref: TaskRef, attempt: int, stream: str, start: int, limit: int) -> Sequence[LogChunkRow]:
         rows = self._connection.execute(
             select(logs.c.run, logs.c.n, logs.c.attempt, logs.c.stream, logs.c.start, logs.c.text, logs.c.at)
             .where(logs.c.run == ref.run, logs.c.n == ref.n, logs.c.attempt == attempt)
-            .where(logs.c.stream == stream, logs.c.start > start - MAX_PIECE)  # the index serves this condition
+            .where(
+                logs.c.stream == stream, logs.c.start > start - MAX_LOG_CHUNK_CHARS
+            )  # the index serves this condition
             .where(logs.c.start + func.length(logs.c.text) > start)
             .order_by(logs.c.start)
             .limit(limit)
         )
-        return [LogPiece(*row) for row in rows]
+        return [LogChunkRow(*row) for row in rows]
 
-    def strays(self, ref: TaskRef) -> Sequence[Stray]:
+    def list_stale_reports(self, ref: TaskRef) -> Sequence[StaleReportRow]:
         rows = self._connection.execute(
-            select(*(strays.c[name] for name in _STRAY_NAMES))
-            .where(strays.c.run == ref.run, strays.c.n == ref.n)
-            .order_by(strays.c.id)
+            select(*(stale_reports.c[name] for name in _STALE_REPORT_COLUMNS))
+            .where(stale_reports.c.run == ref.run, stale_reports.c.n == ref.n)
+            .order_by(stale_reports.c.id)
         )
-        return [Stray(*row) for row in rows]
+        return [StaleReportRow(*row) for row in rows]
 
-    def parked(self, limit: int) -> Sequence[ParkedMessage]:
-        rows = self._connection.execute(select(parked).order_by(parked.c.id.desc()).limit(limit))
-        return [_parked(row) for row in rows]
+    def list_dead_letters(self, limit: int) -> Sequence[DeadLetterRow]:
+        rows = self._connection.execute(select(dead_letters).order_by(dead_letters.c.id.desc()).limit(limit))
+        return [_to_dead_letter_row(row) for row in rows]
 
-    def parked_one(self, number: int) -> ParkedMessage | None:
-        row = self._connection.execute(select(parked).where(parked.c.id == number)).one_or_none()
-        return None if row is None else _parked(row)
+    def get_dead_letter(self, dead_letter_id: int) -> DeadLetterRow | None:
+        row = self._connection.execute(select(dead_letters).where(dead_letters.c.id == dead_letter_id)).one_or_none()
+        return None if row is None else _to_dead_letter_row(row)
 
-    def unpark(self, number: int) -> None:
-        self._connection.execute(delete(parked).where(parked.c.id == number))
+    def delete_dead_letter(self, dead_letter_id: int) -> None:
+        self._connection.execute(delete(dead_letters).where(dead_letters.c.id == dead_letter_id))
 
-    def trim_parked(self, most: int, most_bytes: int) -> int:
-        newest = select(parked.c.id, func.length(parked.c.body)).order_by(parked.c.id.desc()).limit(most + 1)
-        kept, size = 0, 0
+    def trim_dead_letters(self, max_count: int, max_bytes: int) -> int:
+        newest = (
+            select(dead_letters.c.id, func.length(dead_letters.c.body))
+            .order_by(dead_letters.c.id.desc())
+            .limit(max_count + 1)
+        )
+        count, size = 0, 0
         for number, length in self._connection.execute(newest):
-            kept, size = kept + 1, size + length
-            if kept > most or size > most_bytes:
-                return self._connection.execute(delete(parked).where(parked.c.id <= number)).rowcount
+            count, size = count + 1, size + length
+            if count > max_count or size > max_bytes:
+                return self._connection.execute(delete(dead_letters).where(dead_letters.c.id <= number)).rowcount
         return 0
 
 
-def _parked(row: Row[Any]) -> ParkedMessage:
-    return ParkedMessage(
+def _to_dead_letter_row(row: Row[Any]) -> DeadLetterRow:
+    return DeadLetterRow(
         id=row.id,
         message_id=row.message_id,
         reason=row.reason,
@@ -120,7 +126,7 @@ def _parked(row: Row[Any]) -> ParkedMessage:
         routing_key=row.routing_key,
         kind=row.kind,
         body=bytes(row.body),
-        headers=read_headers(row.headers),
+        headers=parse_headers(row.headers),
         at=row.at,
         project=row.project,
     )

@@ -33,178 +33,195 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects import postgresql, sqlite
 
-from warrener.core.field_types import EARLIEST
+from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.db.batch_parameters import Rows, one_of
+from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition
 from warrener.db.queries.commands import is_not_excluded
-from warrener.db.queries.shards import among, owned
-from warrener.db.rows.commands import REOPENING
-from warrener.db.rows.events import ANY, LOAN, EntryRow, Memo, R, RunOfTime, VersionRow, Wakeup
-from warrener.db.rows.runs import Exclusion
+from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
+from warrener.db.rows.commands import REOPENING_ACTIONS
+from warrener.db.rows.events import (
+    ANY_KEY,
+    INHERITANCE_TOPIC,
+    DatasetVersionRow,
+    InboxItemRow,
+    JournalEntryRow,
+    R,
+    TimedRun,
+    WakeupRow,
+)
+from warrener.db.rows.runs import RunExclusion
 from warrener.db.tables import (
+    audit_entries,
     entries,
-    intents,
+    inbox_items,
+    inherited_urgencies,
     interests,
-    interventions,
     journal,
-    loans,
-    memos,
     metadata,
+    run_commands,
     run_outcomes,
     runs,
     versions,
     waits,
     wakeups,
 )
-from warrener.scheduling.ordering import Urgency, greatest
+from warrener.scheduling.ordering import Urgency, combine_urgencies
 
-LIMIT = bindparam("limit", type_=Integer())
-_Names = tuple[str, ...]
+LIMIT_PARAMETER = bindparam("limit", type_=Integer())
+_ColumnNames = tuple[str, ...]
 
 
-class SqlKeyed(Generic[R]):
+class SqlKeyedTable(Generic[R]):
     """Queries over a table that was made of a class of rows."""
 
     def __init__(self, connection: Connection, table: Table) -> None:
         self._connection, self._table, self._dialect = connection, table, connection.dialect.name
-        self._keys = _keys_of(table)
-        self._key_of: Any = itemgetter(*range(len(self._keys)))
+        self._keys = _get_key_columns(table)
+        self._get_key: Any = itemgetter(*range(len(self._keys)))
 
-    def one(self, key: Any) -> R | None:
+    def get_one(self, key: Any) -> R | None:
         return self.get([key]).get(key)
 
     def get(self, keys: Iterable[Any]) -> dict[Any, R]:
-        return {self._key_of(row): row for row in self._with(self._keys, self._tuples(keys), {})}
+        return {self._get_key(row): row for row in self._select_matching(self._keys, self._to_key_tuples(keys), {})}
 
-    def among(self, column: str, values: Iterable[Any], /, **equal: Any) -> list[R]:
-        return sorted(self._with((column,), [(one,) for one in {*values}], equal), key=self._key_of)
+    def list_where_in(self, column: str, values: Iterable[Any], /, **equal: Any) -> list[R]:
+        return sorted(self._select_matching((column,), [(one,) for one in {*values}], equal), key=self._get_key)
 
     def find(self, limit: int, /, *, after: Any = None, backwards: bool = False, **equal: Any) -> list[R]:
-        query = _found(self._table, (*equal,), is_bounded=after is not None, backwards=backwards)
+        query = _build_find(self._table, (*equal,), is_bounded=after is not None, backwards=backwards)
         return self.read(query, {**equal, "after": after, "limit": limit})
 
-    def due(
+    def list_due(
         self, by: datetime, limit: int, exclude: tuple[str, Sequence[Any]] | None = None, /, **equal: Any
     ) -> list[R]:
-        query = _due(self._table, (*equal,))
+        query = _build_select_due(self._table, (*equal,))
         if exclude is not None:
             query = query.where(self._table.c[exclude[0]].not_in(exclude[1]))
         return self.read(query, {**equal, "until": by, "limit": limit})
 
-    def count(self, most: int, /, *, after: Any = None, **equal: Any) -> int:
-        found = _found(self._table, (*equal,), is_bounded=after is not None, backwards=False)
+    def count(self, maximum: int, /, *, after: Any = None, **equal: Any) -> int:
+        found = _build_find(self._table, (*equal,), is_bounded=after is not None, backwards=False)
         query = select(func.count()).select_from(found.with_only_columns(self._table.c[0]).subquery())
-        return self._connection.execute(query, {**equal, "after": after, "limit": most}).scalar_one()
+        return self._connection.execute(query, {**equal, "after": after, "limit": maximum}).scalar_one()
 
-    def put(self, *rows: R, keep: bool = False) -> None:
-        last: list[Any] = [*{self._key_of(row): row for row in rows}.values()]
+    def put(self, *rows: R, keep_existing: bool = False) -> None:
+        last: list[Any] = [*{self._get_key(row): row for row in rows}.values()]
         if last:
-            statement, given = _put(self._table, self._dialect, keep=keep)
-            self._connection.execute(statement, given.bind(last) if given else [row._asdict() for row in last])
+            statement, bound = _build_upsert(self._table, self._dialect, keep_existing=keep_existing)
+            self._connection.execute(statement, bound.bind(last) if bound else [row._asdict() for row in last])
 
-    def drop(self, keys: Iterable[Any]) -> None:
-        if tuples := self._tuples(keys):
-            statement, given = _dropped(self._table, self._dialect)
-            self._connection.execute(statement, given.bind(tuples))
+    def delete(self, keys: Iterable[Any]) -> None:
+        if tuples := self._to_key_tuples(keys):
+            statement, bound = _build_delete(self._table, self._dialect)
+            self._connection.execute(statement, bound.bind(tuples))
 
-    def drop_all(self, **equal: Any) -> None:
-        self._connection.execute(delete(self._table).where(*_equal(self._table, equal)), equal)
+    def delete_where(self, **equal: Any) -> None:
+        self._connection.execute(delete(self._table).where(*_build_equalities(self._table, equal)), equal)
 
-    def read(self, query: Select[Any], given: dict[str, Any]) -> list[R]:
-        return [*map(self._table.info["row"]._make, self._connection.execute(query, given).all())]
+    def read(self, query: Select[Any], bound: dict[str, Any]) -> list[R]:
+        return [*map(self._table.info["row"]._make, self._connection.execute(query, bound).all())]
 
-    def _tuples(self, keys: Iterable[Any]) -> list[Any]:
+    def _to_key_tuples(self, keys: Iterable[Any]) -> list[Any]:
         return [*{*keys}] if len(self._keys) > 1 else [(key,) for key in {*keys}]
 
-    def _with(self, columns: _Names, values: Sequence[Any], equal: dict[str, Any]) -> list[R]:
-        query, given = _among(self._table, self._dialect, columns, (*equal,))
-        return self.read(query, {**equal, **given.bind(values)}) if values else []
+    def _select_matching(self, columns: _ColumnNames, values: Sequence[Any], equal: dict[str, Any]) -> list[R]:
+        query, bound = _build_select_in(self._table, self._dialect, columns, (*equal,))
+        return self.read(query, {**equal, **bound.bind(values)}) if values else []
 
 
 @lru_cache
-def _keys_of(table: Table) -> _Names:
+def _get_key_columns(table: Table) -> _ColumnNames:
     return (*table.primary_key.columns.keys(),)
 
 
-def is_among(table: Table, dialect: str, columns: _Names) -> tuple[ColumnElement[bool], Rows]:
+def build_in_condition(table: Table, dialect: str, columns: _ColumnNames) -> tuple[ColumnElement[bool], RowsParameter]:
     """Return the condition that some columns have the values of one of the given rows."""
-    given = Rows(dialect, {name: table.c[name].type for name in columns})
+    bound = RowsParameter(dialect, {name: table.c[name].type for name in columns})
     if dialect == "postgresql" and len(columns) == 1:  # no join, which a planner could turn round
         column = table.c[columns[0]]
-        return column == any_(bindparam(f"rows_{column.name}", type_=postgresql.ARRAY(column.type))), given
-    ours = tuple_(*table.c[columns]) if len(columns) > 1 else table.c[columns[0]]
-    return ours.in_(select(*given.table.c)), given
+        return column == any_(bindparam(f"rows_{column.name}", type_=postgresql.ARRAY(column.type))), bound
+    key = tuple_(*table.c[columns]) if len(columns) > 1 else table.c[columns[0]]
+    return key.in_(select(*bound.table.c)), bound
 
 
-def _equal(table: Table, names: Iterable[str]) -> list[ColumnElement[bool]]:
+def _build_equalities(table: Table, names: Iterable[str]) -> list[ColumnElement[bool]]:
     return [table.c[name] == bindparam(name) for name in names]
 
 
 @lru_cache
-def _among(table: Table, dialect: str, columns: _Names, equal: _Names) -> tuple[Select[Any], Rows]:
-    condition, given = is_among(table, dialect, columns)
-    return select(table).where(condition, *_equal(table, equal)), given
+def _build_select_in(
+    table: Table, dialect: str, columns: _ColumnNames, equal: _ColumnNames
+) -> tuple[Select[Any], RowsParameter]:
+    condition, bound = build_in_condition(table, dialect, columns)
+    return select(table).where(condition, *_build_equalities(table, equal)), bound
 
 
 @lru_cache
-def _dropped(table: Table, dialect: str) -> tuple[Executable, Rows]:
-    condition, given = is_among(table, dialect, _keys_of(table))
-    return delete(table).where(condition), given
+def _build_delete(table: Table, dialect: str) -> tuple[Executable, RowsParameter]:
+    condition, bound = build_in_condition(table, dialect, _get_key_columns(table))
+    return delete(table).where(condition), bound
 
 
 @lru_cache
-def _found(table: Table, equal: _Names, *, is_bounded: bool, backwards: bool) -> Select[Any]:
-    keys, query = [*table.primary_key], select(table).where(*_equal(table, equal)).limit(LIMIT)
+def _build_find(table: Table, equal: _ColumnNames, *, is_bounded: bool, backwards: bool) -> Select[Any]:
+    keys, query = [*table.primary_key], select(table).where(*_build_equalities(table, equal)).limit(LIMIT_PARAMETER)
     if is_bounded:
         query = query.where(keys[-1] < bindparam("after") if backwards else keys[-1] > bindparam("after"))
     return query.order_by(*(key.desc() if backwards else key for key in keys))
 
 
 @lru_cache
-def _due(table: Table, equal: _Names) -> Select[Any]:
-    query = select(table).where(table.c.due_at <= bindparam("until"), *_equal(table, equal))
-    return query.order_by(table.c.due_at).limit(LIMIT)
+def _build_select_due(table: Table, equal: _ColumnNames) -> Select[Any]:
+    query = select(table).where(table.c.due_at <= bindparam("until"), *_build_equalities(table, equal))
+    return query.order_by(table.c.due_at).limit(LIMIT_PARAMETER)
 
 
 @lru_cache
-def _put(table: Table, dialect: str, *, keep: bool) -> tuple[Executable, Rows | None]:
+def _build_upsert(table: Table, dialect: str, *, keep_existing: bool) -> tuple[Executable, RowsParameter | None]:
     insert: Any = sqlite.insert(table)
-    given, keys = None, _keys_of(table)
+    bound, keys = None, _get_key_columns(table)
     if dialect == "postgresql":
-        given = Rows(dialect, {column.name: column.type for column in table.c})
-        insert = postgresql.insert(table).from_select([*table.c], select(given.table))
+        bound = RowsParameter(dialect, {column.name: column.type for column in table.c})
+        insert = postgresql.insert(table).from_select([*table.c], select(bound.table))
     others = {column.name: column for column in insert.excluded if column.name not in keys}
-    if keep or not others:
-        return insert.on_conflict_do_nothing(), given
-    return insert.on_conflict_do_update(index_elements=keys, set_=others), given
+    if keep_existing or not others:
+        return insert.on_conflict_do_nothing(), bound
+    return insert.on_conflict_do_update(index_elements=keys, set_=others), bound
 
 
 _PAGE_CHARACTERS = 1_000_000
-_LOCK = text('INSERT INTO journal VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET id = 1 RETURNING "offset"')
-_BY_INDEX = text(
+_LOCK_JOURNAL = text('INSERT INTO journal VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET id = 1 RETURNING "offset"')
+_FORCE_INDEX_SCANS = text(
     "SELECT set_config(name, 'off', true) FROM unnest(ARRAY['enable_seqscan', 'enable_hashjoin', 'enable_mergejoin'])"
     " AS name"
 )
 """These tables grow a thousandfold between two of PostgreSQL's looks at them."""
-_TIMED = [metadata.tables[name] for name in ("waits", "consumers", "datasets", "results", "entries")]
-_AGENDA = select(
-    select(func.min(memos.c.id)).scalar_subquery(),
-    *(select(func.min(one.c.due_at)).where(one.c.due_at.is_not(None)).scalar_subquery() for one in _TIMED),
+_TIMED_TABLES = [metadata.tables[name] for name in ("waits", "consumers", "datasets", "results", "entries")]
+_SELECT_NEXT_DUE = select(
+    select(func.min(inbox_items.c.id)).scalar_subquery(),
+    *(select(func.min(one.c.due_at)).where(one.c.due_at.is_not(None)).scalar_subquery() for one in _TIMED_TABLES),
 )
 _RESTART_REQUESTED = exists().where(
-    intents.c.shard == runs.c.shard, intents.c.run == runs.c.id, intents.c.what.in_(sorted(REOPENING))
+    run_commands.c.shard == runs.c.shard,
+    run_commands.c.run == runs.c.id,
+    run_commands.c.what.in_(sorted(REOPENING_ACTIONS)),
 )
 _WAS_RESTARTED = exists().where(
-    interventions.c.run == runs.c.id, interventions.c.what.in_(sorted(REOPENING)), interventions.c.problem.is_(None)
+    audit_entries.c.run == runs.c.id,
+    audit_entries.c.what.in_(sorted(REOPENING_ACTIONS)),
+    audit_entries.c.problem.is_(None),
 )
 # An ended run is paused while a large restart is written in parts.
 _IS_RESTARTING = runs.c.finished_at.is_not(None) & (runs.c.paused_at.is_not(None) | _RESTART_REQUESTED)
-_OF_RUN = runs.c.id, runs.c.state, runs.c.finished_at, _IS_RESTARTING
-_OUTCOMES = select(*run_outcomes.c["time", "run", "state", "finished_at"]).where(run_outcomes.c.state.is_not(None))
+_RUN_COLUMNS = runs.c.id, runs.c.state, runs.c.finished_at, _IS_RESTARTING
+_SELECT_OUTCOMES = select(*run_outcomes.c["time", "run", "state", "finished_at"]).where(
+    run_outcomes.c.state.is_not(None)
+)
 
 
-class SqlDispatchRows:
+class SqlEventQueries:
     """Queries of the dispatcher."""
 
     def __init__(self, connection: Connection) -> None:
@@ -212,140 +229,160 @@ class SqlDispatchRows:
 
     def __getattr__(self, table: str) -> Any:
         """Return the rows of a table. Most transactions need none, so they are made when they are asked for."""
-        return SqlKeyed(self._connection, metadata.tables[table])
+        return SqlKeyedTable(self._connection, metadata.tables[table])
 
     def lock(self) -> int:
         if self._dialect == "postgresql":
-            self._connection.execute(_BY_INDEX)
-        return int(self._connection.execute(_LOCK).scalar_one())
+            self._connection.execute(_FORCE_INDEX_SCANS)
+        return int(self._connection.execute(_LOCK_JOURNAL).scalar_one())
 
-    def advance(self, offset: int) -> None:
+    def set_offset(self, offset: int) -> None:
         self._connection.execute(update(journal), {"offset": offset})
 
-    def last_offset(self) -> int:
+    def get_last_offset(self) -> int:
         return self._connection.scalar(select(journal.c.offset)) or 0
 
-    def agenda(self) -> dict[str, datetime]:
-        memo, *moments = self._connection.execute(_AGENDA).one()
-        timed = {table.name: moment for table, moment in zip(_TIMED, moments, strict=True) if moment}
-        return timed if memo is None else {memos.name: EARLIEST, **timed}
+    def get_next_due_times(self) -> dict[str, datetime]:
+        first_item_id, *moments = self._connection.execute(_SELECT_NEXT_DUE).one()
+        timed = {table.name: moment for table, moment in zip(_TIMED_TABLES, moments, strict=True) if moment}
+        return timed if first_item_id is None else {inbox_items.name: MIN_DATETIME, **timed}
 
-    def first_memos(self, limit: int) -> tuple[Sequence[Memo], bool]:
-        return self._page(memos, 0, limit)
+    def list_inbox_items(self, limit: int) -> tuple[Sequence[InboxItemRow], bool]:
+        return self._read_page(inbox_items, 0, limit)
 
-    def wakeups_of(self, shards: Collection[int], limit: int, exclude: Exclusion | None = None) -> Sequence[Wakeup]:
-        query = _wakeups(owned(shards))
+    def list_wakeups(
+        self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
+    ) -> Sequence[WakeupRow]:
+        query = _build_select_wakeups(to_shard_tuple(shards))
         if exclude is not None:
             query = query.where(is_not_excluded(wakeups.c.run, exclude))
         return [*self.wakeups.read(query, {"limit": limit})]
 
-    def page(self, topic: str, after: int, limit: int, key: str | None = None) -> tuple[Sequence[EntryRow], bool]:
-        return self._page(entries, after, limit, topic=topic, **({} if key is None else {"key": key}))
+    def list_entries(
+        self, topic: str, after: int, limit: int, key: str | None = None
+    ) -> tuple[Sequence[JournalEntryRow], bool]:
+        return self._read_page(entries, after, limit, topic=topic, **({} if key is None else {"key": key}))
 
-    def _page(self, table: Table, after: int, limit: int, **equal: Any) -> tuple[list[Any], bool]:
-        lengths = self._connection.scalars(_lengths(table, (*equal,)), {**equal, "after": after, "limit": limit}).all()
+    def _read_page(self, table: Table, after: int, limit: int, **equal: Any) -> tuple[list[Any], bool]:
+        lengths = self._connection.scalars(
+            _build_select_lengths(table, (*equal,)), {**equal, "after": after, "limit": limit}
+        ).all()
         fit = max(1, sum(length <= _PAGE_CHARACTERS for length in accumulate(lengths)))
-        rows = SqlKeyed[Any](self._connection, table).find(fit, after=after, **equal) if lengths else []
+        rows = SqlKeyedTable[Any](self._connection, table).find(fit, after=after, **equal) if lengths else []
         return rows, len(rows) == len(lengths) < limit
 
-    def offset_before(self, topic: str, moment: datetime) -> int:
+    def get_offset_before(self, topic: str, moment: datetime) -> int:
         query = select(entries.c.offset).where(entries.c.topic == topic, entries.c.at < moment)
         return self._connection.scalar(query.order_by(entries.c.offset.desc()).limit(1)) or 0
 
-    def newest(self, partitions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], VersionRow]:
-        query, given = _newest(self._dialect)
-        return {(row.topic, row.partition): row for row in self.versions.read(query, given.bind({*partitions}))}
+    def get_latest_versions(self, partitions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], DatasetVersionRow]:
+        query, bound = _build_select_latest(self._dialect)
+        return {(row.topic, row.partition): row for row in self.versions.read(query, bound.bind({*partitions}))}
 
-    def wake(self, news: Collection[tuple[str, str]], now: datetime) -> None:
-        some = {one for topic, key in news if key != ANY for one in ((topic, key), (topic, ANY))}
-        for columns, values in ((("topic", "key"), some), (("topic",), {one[:1] for one in news if one[1] == ANY})):
+    def wake_waits(self, updates: Collection[tuple[str, str]], now: datetime) -> None:
+        keys = {one for topic, key in updates if key != ANY_KEY for one in ((topic, key), (topic, ANY_KEY))}
+        for columns, values in (
+            (("topic", "key"), keys),
+            (("topic",), {one[:1] for one in updates if one[1] == ANY_KEY}),
+        ):
             if values:
-                statement, given = _wake(self._dialect, columns)
-                self._connection.execute(statement, {"now": now, **given.bind(values)})
+                statement, bound = _build_wake(self._dialect, columns)
+                self._connection.execute(statement, {"now": now, **bound.bind(values)})
 
-    def lent(self, borrowers: Collection[str]) -> dict[str, Urgency]:
-        is_ours, given = one_of(self._connection, interests.c.key, borrowers)
-        lenders = interests.join(waits, waits.c.name == interests.c.wait)
-        query = select(interests.c.key, *_most_urgent(waits), *_most_urgent(loans)).group_by(interests.c.key)
-        query = query.select_from(lenders.outerjoin(loans, loans.c.borrower == waits.c.root))
+    def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, Urgency]:
+        condition, bound = build_in_texts_condition(self._connection, interests.c.key, recipients)
+        waiters = interests.join(waits, waits.c.name == interests.c.wait)
+        query = select(interests.c.key, *_aggregate_urgency(waits), *_aggregate_urgency(inherited_urgencies)).group_by(
+            interests.c.key
+        )
+        query = query.select_from(
+            waiters.outerjoin(inherited_urgencies, inherited_urgencies.c.borrower == waits.c.root)
+        )
         return {
-            row[0]: greatest(Urgency(*one) for one in (row[1:4], row[4:]) if one[0] is not None)
-            for row in self._connection.execute(query.where(interests.c.topic == LOAN, is_ours), given)
+            row[0]: combine_urgencies(Urgency(*one) for one in (row[1:4], row[4:]) if one[0] is not None)
+            for row in self._connection.execute(query.where(interests.c.topic == INHERITANCE_TOPIC, condition), bound)
         }
 
-    def runs_between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> Sequence[RunOfTime]:
-        return self._runs(schedule, begins, ends, limit)
+    def list_runs_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[TimedRun]:
+        return self._list_runs(schedule, start, end, limit)
 
-    def runs_by_id(self, ids: Collection[RunId]) -> Sequence[RunOfTime]:
-        among, given = one_of(self._connection, runs.c.id, ids)
-        query = select(func.coalesce(runs.c.logical_time, runs.c.accepted_at), *_OF_RUN).where(among)
-        found = [*map(RunOfTime._make, self._connection.execute(query, given))]
+    def list_runs_by_id(self, ids: Collection[RunId]) -> Sequence[TimedRun]:
+        condition, bound = build_in_texts_condition(self._connection, runs.c.id, ids)
+        query = select(func.coalesce(runs.c.logical_time, runs.c.accepted_at), *_RUN_COLUMNS).where(condition)
+        found = [*map(TimedRun._make, self._connection.execute(query, bound))]
         if left := {*ids} - {one.run for one in found}:
-            among, given = one_of(self._connection, run_outcomes.c.run, left)
-            found += (RunOfTime(*row) for row in self._connection.execute(_OUTCOMES.where(among), given))
+            condition, bound = build_in_texts_condition(self._connection, run_outcomes.c.run, left)
+            found += (TimedRun(*row) for row in self._connection.execute(_SELECT_OUTCOMES.where(condition), bound))
         return found
 
-    def last_runs(self, schedule: str, before: datetime, states: Collection[str], limit: int) -> Sequence[RunOfTime]:
-        return self._runs(schedule, EARLIEST, before, limit, sorted(states))
+    def list_latest_runs(
+        self, schedule: str, before: datetime, states: Collection[str], limit: int
+    ) -> Sequence[TimedRun]:
+        return self._list_runs(schedule, MIN_DATETIME, before, limit, sorted(states))
 
-    def forgotten_until(self, schedule: str) -> datetime | None:
+    def get_purged_until(self, schedule: str) -> datetime | None:
         at = run_outcomes.c
         query = select(at.time, at.state).where(at.workflow == schedule).order_by(at.time, at.run)
         oldest = self._connection.execute(query.limit(1)).first()
         return oldest.time if oldest is not None and oldest.state is None else None
 
-    def _runs(
-        self, schedule: str, begins: datetime, ends: datetime, limit: int, states: Sequence[str] = ()
-    ) -> list[RunOfTime]:
+    def _list_runs(
+        self, schedule: str, start: datetime, end: datetime, limit: int, states: Sequence[str] = ()
+    ) -> list[TimedRun]:
         project, _, workflow = schedule.partition("/")
-        ours = [runs.c.workflow == workflow, runs.c.project == project, runs.c.parent.is_(None)]
+        conditions = [runs.c.workflow == workflow, runs.c.project == project, runs.c.parent.is_(None)]
         if states:
-            ours.append(or_(runs.c.state.in_(states), *([_WAS_RESTARTED] if RunState.FAILED in states else [])))
-        found: list[RunOfTime] = []
+            conditions.append(or_(runs.c.state.in_(states), *([_WAS_RESTARTED] if RunState.FAILED in states else [])))
+        found: list[TimedRun] = []
         for time, *only in ([runs.c.logical_time], [runs.c.accepted_at, runs.c.logical_time.is_(None)]):
-            query = select(time, *_OF_RUN).where(*ours, *only, time >= begins, time < ends)
+            query = select(time, *_RUN_COLUMNS).where(*conditions, *only, time >= start, time < end)
             query = query.order_by(runs.c.logical_time.desc(), runs.c.accepted_at.desc()).limit(limit)
-            found += map(RunOfTime._make, self._connection.execute(query))
+            found += map(TimedRun._make, self._connection.execute(query))
         # The outcomes come second: a run that leaves meanwhile is seen twice, rather than never.
         at = run_outcomes.c
-        query = _OUTCOMES.where(at.workflow == schedule, at.time >= begins, at.time < ends)
+        query = _SELECT_OUTCOMES.where(at.workflow == schedule, at.time >= start, at.time < end)
         query = query.where(~exists().where(runs.c.id == at.run), *([at.state.in_(states)] if states else []))
         query = query.order_by(at.time.desc(), at.run.desc()).limit(limit)
-        found += (RunOfTime(*row) for row in self._connection.execute(query))
+        found += (TimedRun(*row) for row in self._connection.execute(query))
         return sorted({one.run: one for one in found}.values(), reverse=True)[:limit]
 
 
-def _most_urgent(table: Table) -> list[ColumnElement[Any]]:
+def _aggregate_urgency(table: Table) -> list[ColumnElement[Any]]:
     return [func.max(table.c.priority), func.min(table.c.deadline_at), func.max(table.c.path_s)]
 
 
 @lru_cache
-def _wakeups(shards: tuple[int, ...]) -> Select[Any]:
-    return select(wakeups).where(among(wakeups.c.shard, shards)).order_by(wakeups.c.id).limit(LIMIT)
+def _build_select_wakeups(shards: tuple[int, ...]) -> Select[Any]:
+    return (
+        select(wakeups)
+        .where(build_shard_condition(wakeups.c.shard, shards))
+        .order_by(wakeups.c.id)
+        .limit(LIMIT_PARAMETER)
+    )
 
 
 @lru_cache
-def _lengths(table: Table, equal: tuple[str, ...]) -> Select[Any]:
-    ours = table.c[0] > bindparam("after"), *(table.c[name] == bindparam(name) for name in equal)
-    return select(func.length(table.c.body)).where(*ours).order_by(table.c[0]).limit(LIMIT)
+def _build_select_lengths(table: Table, equal: tuple[str, ...]) -> Select[Any]:
+    conditions = table.c[0] > bindparam("after"), *(table.c[name] == bindparam(name) for name in equal)
+    return select(func.length(table.c.body)).where(*conditions).order_by(table.c[0]).limit(LIMIT_PARAMETER)
 
 
 @lru_cache
-def _newest(dialect: str) -> tuple[Select[Any], Rows]:
-    given, its = Rows(dialect, {"topic": Text(), "partition": Text()}), versions.alias()
-    last = select(its.c.offset).where(its.c.topic == given.table.c.topic)
+def _build_select_latest(dialect: str) -> tuple[Select[Any], RowsParameter]:
+    bound, inner = RowsParameter(dialect, {"topic": Text(), "partition": Text()}), versions.alias()
+    last = select(inner.c.offset).where(inner.c.topic == bound.table.c.topic)
     # A range and this order leave a planner no other index than that of partitions.
-    last = last.where(its.c.partition.between(given.table.c.partition, given.table.c.partition))
-    last = last.order_by(its.c.partition.desc(), its.c.offset.desc()).limit(1).correlate(given.table)
-    return select(versions).where(versions.c.offset.in_(select(last.scalar_subquery()).select_from(given.table))), given
+    last = last.where(inner.c.partition.between(bound.table.c.partition, bound.table.c.partition))
+    last = last.order_by(inner.c.partition.desc(), inner.c.offset.desc()).limit(1).correlate(bound.table)
+    return select(versions).where(versions.c.offset.in_(select(last.scalar_subquery()).select_from(bound.table))), bound
 
 
 @lru_cache
-def _wake(dialect: str, columns: tuple[str, ...]) -> tuple[Executable, Rows]:
-    condition, given = is_among(interests, dialect, columns)
+def _build_wake(dialect: str, columns: tuple[str, ...]) -> tuple[Executable, RowsParameter]:
+    condition, bound = build_in_condition(interests, dialect, columns)
     now = bindparam("now", type_=waits.c.due_at.type)
-    asleep = (
+    is_sleeping = (
         waits.c.name.in_(select(interests.c.wait).where(condition)),
         or_(waits.c.due_at.is_(None), waits.c.due_at > now),
     )
-    return update(waits).where(*asleep).values(due_at=now), given
+    return update(waits).where(*is_sleeping).values(due_at=now), bound

@@ -7,43 +7,43 @@ from dataclasses import asdict
 
 from sqlalchemy import Connection, delete, insert, select
 
-from warrener.db.rows.host_restrictions import Death, Drain
-from warrener.db.tables import deaths, drains, penalties, tasks
-from warrener.scheduling.fleet.quarantine import Penalty
+from warrener.db.rows.host_restrictions import DrainRow, WorkerCrashRow
+from warrener.db.tables import drains, quarantines, tasks, worker_crashes
+from warrener.scheduling.fleet.quarantine import HostQuarantine
 
-_DEATHS = ("run", "n", "attempt", "shard", "worker", "boot", "at")
+_CRASH_COLUMNS = ("run", "n", "attempt", "shard", "worker", "boot", "at")
 # Schedulers poll with these queries, so they are built once.
 _DRAINS = select(drains).order_by(drains.c.what, drains.c.name)
-_PENALTIES = select(penalties).order_by(penalties.c.host)
+_PENALTIES = select(quarantines).order_by(quarantines.c.host)
 
 
-class SqlRestraints:
+class SqlHostRestrictionQueries:
     """Queries over `drains`, `penalties` and `deaths`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def drains(self) -> Sequence[Drain]:
+    def list_drains(self) -> Sequence[DrainRow]:
         rows = self._connection.execute(_DRAINS)
-        return [Drain(**row) for row in rows.mappings()]
+        return [DrainRow(**row) for row in rows.mappings()]
 
-    def drain(self, drain: Drain) -> None:
-        self.undrain(drain.what, drain.name)
+    def set_drain(self, drain: DrainRow) -> None:
+        self.delete_drain(drain.what, drain.name)
         self._connection.execute(insert(drains), asdict(drain))
 
-    def undrain(self, what: str, name: str) -> bool:
-        gone = delete(drains).where(drains.c.what == what, drains.c.name == name)
-        return bool(self._connection.execute(gone).rowcount)
+    def delete_drain(self, scope: str, name: str) -> bool:
+        statement = delete(drains).where(drains.c.what == scope, drains.c.name == name)
+        return bool(self._connection.execute(statement).rowcount)
 
-    def penalties(self) -> Sequence[Penalty]:
+    def list_quarantines(self) -> Sequence[HostQuarantine]:
         rows = self._connection.execute(_PENALTIES)
-        return [Penalty(row.host, row.strikes, row.quarantines, row.until, row.reason, row.at) for row in rows]
+        return [HostQuarantine(row.host, row.strikes, row.quarantines, row.until, row.reason, row.at) for row in rows]
 
-    def deaths(self, shards: Collection[int]) -> Sequence[Death]:
+    def list_worker_crashes(self, shards: Collection[int]) -> Sequence[WorkerCrashRow]:
         rows = self._connection.execute(
-            select(*(deaths.c[name] for name in _DEATHS))
-            .join(tasks, (tasks.c.run == deaths.c.run) & (tasks.c.n == deaths.c.n))
-            .where(deaths.c.shard.in_(sorted(shards)), tasks.c.finished_at.is_(None))
-            .order_by(deaths.c.run, deaths.c.n, deaths.c.attempt)
+            select(*(worker_crashes.c[name] for name in _CRASH_COLUMNS))
+            .join(tasks, (tasks.c.run == worker_crashes.c.run) & (tasks.c.n == worker_crashes.c.n))
+            .where(worker_crashes.c.shard.in_(sorted(shards)), tasks.c.finished_at.is_(None))
+            .order_by(worker_crashes.c.run, worker_crashes.c.n, worker_crashes.c.attempt)
         )
-        return [Death(*row) for row in rows]
+        return [WorkerCrashRow(*row) for row in rows]

@@ -10,41 +10,51 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Insert, Row, TextClause, bindparam, delete, func, insert, select
 
-from warrener.core.task_queues import Lane
-from warrener.db.batch_parameters import Rows, one_of
-from warrener.db.rows.limits import Bucket, Charge, Hold, Holder, KeptLimit, LimitRow, Standing
+from warrener.core.task_queues import TaskQueue
+from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition
+from warrener.db.rows.limits import (
+    LimitedTaskCount,
+    LimitHolder,
+    LimitHoldRow,
+    LimitRow,
+    RetainedLimitRow,
+    ShareUsageRow,
+    TokenBucketRow,
+)
 from warrener.db.tables import (
     IS_IN_FLIGHT,
     IS_READY,
     buckets,
-    charges,
-    deployment,
     holds,
-    kept_limits,
+    installation,
+    limit_allocations,
     limits,
-    portions,
+    retained_limits,
+    share_usage,
     tasks,
 )
-from warrener.scheduling.limits import Portion, StartRate
-from warrener.scheduling.ordering import Turn
+from warrener.scheduling.limits import LimitAllocation, StartRate
+from warrener.scheduling.ordering import TaskSortKey
 
 _HAS_LIMITS = tasks.c.lane.contains("@")
-_ALL = select(limits).order_by(limits.c.name)
-_TURN = select(deployment).with_for_update()
-_LEAVE = delete(portions).where(portions.c.scheduler.not_in(bindparam("staying", expanding=True)))
-_HOLDS = select(holds).order_by(holds.c.at, holds.c.id)
-_PORTION = tuple(portions.c[name] for name in Portion._fields)
+_SELECT_LIMITS = select(limits).order_by(limits.c.name)
+_LOCK_LIMITS = select(installation).with_for_update()
+_DELETE_OTHER_ALLOCATIONS = delete(limit_allocations).where(
+    limit_allocations.c.scheduler.not_in(bindparam("staying", expanding=True))
+)
+_SELECT_HOLDS = select(holds).order_by(holds.c.at, holds.c.id)
+_ALLOCATION_COLUMNS = tuple(limit_allocations.c[name] for name in LimitAllocation._fields)
 
 
-class SqlLimits:
-    """Queries over `limits`, `portions`, `kept_limits`, `holds`, `buckets` and `charges`."""
+class SqlLimitQueries:
+    """Queries over `limits`, `portions`, `retained_limits`, `holds`, `buckets` and `charges`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def all(self) -> Sequence[LimitRow]:
-        rows = self._connection.execute(_ALL)
-        return [LimitRow(row.name, row.most, row.by, row.reason, row.at, _rate(row)) for row in rows]
+    def list_all(self) -> Sequence[LimitRow]:
+        rows = self._connection.execute(_SELECT_LIMITS)
+        return [LimitRow(row.name, row.most, row.by, row.reason, row.at, _to_start_rate(row)) for row in rows]
 
     def set(self, limit: LimitRow) -> None:
         self.remove(limit.name)
@@ -54,91 +64,110 @@ class SqlLimits:
     def remove(self, name: str) -> bool:
         return bool(self._connection.execute(delete(limits).where(limits.c.name == name)).rowcount)
 
-    def standing(self) -> Sequence[Standing]:
-        return [*self._counted(IS_IN_FLIGHT, in_flight=True), *self._counted(IS_READY, in_flight=False)]
+    def count_limited_tasks(self) -> Sequence[LimitedTaskCount]:
+        return [
+            *self._count_by_ready_queue(IS_IN_FLIGHT, in_flight=True),
+            *self._count_by_ready_queue(IS_READY, in_flight=False),
+        ]
 
-    def in_flight(self, shards: Collection[int]) -> Sequence[Standing]:
-        return self._counted(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards)), in_flight=True)
+    def count_in_flight(self, shards: Collection[int]) -> Sequence[LimitedTaskCount]:
+        return self._count_by_ready_queue(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards)), in_flight=True)
 
-    def _counted(self, *conditions: ColumnElement[bool] | TextClause, in_flight: bool) -> Sequence[Standing]:
+    def _count_by_ready_queue(
+        self, *conditions: ColumnElement[bool] | TextClause, in_flight: bool
+    ) -> Sequence[LimitedTaskCount]:
         query = select(tasks.c.lane, func.count()).where(*conditions, _HAS_LIMITS).group_by(tasks.c.lane)
-        return [Standing(line, in_flight, number) for line, number in self._connection.execute(query)]
+        return [
+            LimitedTaskCount(ready_queue, in_flight, number) for ready_queue, number in self._connection.execute(query)
+        ]
 
-    def tasks(self, lines: Collection[Lane], limit: int, *, in_flight: bool) -> Sequence[Holder]:
+    def list_tasks(self, ready_queues: Collection[TaskQueue], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
         since = tasks.c.ordered_at if in_flight else tasks.c.ready_at
-        order = (since,) if in_flight else tuple(tasks.c[name] for name in Turn._fields)
+        order = (since,) if in_flight else tuple(tasks.c[name] for name in TaskSortKey._fields)
         query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
-        among, given = one_of(self._connection, tasks.c.lane, lines)
-        rows = self._connection.execute(query.where(among).order_by(*order).limit(limit), given)
-        return [Holder(*row) for row in rows]
+        condition, bound = build_in_texts_condition(self._connection, tasks.c.lane, ready_queues)
+        rows = self._connection.execute(query.where(condition).order_by(*order).limit(limit), bound)
+        return [LimitHolder(*row) for row in rows]
 
-    def kept(self, shards: Collection[int] | None = None) -> Sequence[KeptLimit]:
-        ours = () if shards is None else (kept_limits.c.shard.in_(sorted(shards)),)
-        query = select(kept_limits).where(*ours).order_by(kept_limits.c.at)
-        return [KeptLimit(*row) for row in self._connection.execute(query)]
+    def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitRow]:
+        conditions = () if shards is None else (retained_limits.c.shard.in_(sorted(shards)),)
+        query = select(retained_limits).where(*conditions).order_by(retained_limits.c.at)
+        return [RetainedLimitRow(*row) for row in self._connection.execute(query)]
 
-    def holds(self) -> Sequence[Hold]:
-        return [Hold(*row) for row in self._connection.execute(_HOLDS)]
+    def list_holds(self) -> Sequence[LimitHoldRow]:
+        return [LimitHoldRow(*row) for row in self._connection.execute(_SELECT_HOLDS)]
 
-    def hold(self, hold: Hold) -> None:
+    def add_hold(self, hold: LimitHoldRow) -> None:
         self._connection.execute(insert(holds), hold._asdict())
 
-    def release(self, hold: str) -> None:
-        self._connection.execute(delete(holds).where(holds.c.id == hold))
+    def release_hold(self, hold_id: str) -> None:
+        self._connection.execute(delete(holds).where(holds.c.id == hold_id))
 
-    def buckets(self, names: Collection[str]) -> Mapping[str, Bucket]:
-        among, given = one_of(self._connection, buckets.c.name, names)
-        return {row.name: Bucket(*row) for row in self._connection.execute(select(buckets).where(among), given)}
+    def get_buckets(self, names: Collection[str]) -> Mapping[str, TokenBucketRow]:
+        condition, bound = build_in_texts_condition(self._connection, buckets.c.name, names)
+        return {
+            row.name: TokenBucketRow(*row) for row in self._connection.execute(select(buckets).where(condition), bound)
+        }
 
-    def keep_buckets(self, rows: Sequence[Bucket], /) -> None:
+    def save_buckets(self, rows: Sequence[TokenBucketRow], /) -> None:
         if rows:
-            among, given = one_of(self._connection, buckets.c.name, [row.name for row in rows])
-            self._connection.execute(delete(buckets).where(among), given)
+            condition, bound = build_in_texts_condition(self._connection, buckets.c.name, [row.name for row in rows])
+            self._connection.execute(delete(buckets).where(condition), bound)
             self._connection.execute(insert(buckets), [row._asdict() for row in rows])
 
-    def charges(self, since: datetime | None = None, *, but: str = "") -> Sequence[Charge]:
-        query = select(charges).where(charges.c.scheduler != but, *(() if since is None else (charges.c.at >= since,)))
-        return [Charge(*row) for row in self._connection.execute(query)]
+    def list_share_usage(
+        self, since: datetime | None = None, *, exclude_scheduler: str = ""
+    ) -> Sequence[ShareUsageRow]:
+        query = select(share_usage).where(
+            share_usage.c.scheduler != exclude_scheduler, *(() if since is None else (share_usage.c.at >= since,))
+        )
+        return [ShareUsageRow(*row) for row in self._connection.execute(query)]
 
-    def forget(self, now: datetime, charged_before: datetime) -> None:
-        self.turn()
+    def purge(self, now: datetime, usage_before: datetime) -> None:
+        self.lock()
         self._connection.execute(delete(buckets).where(buckets.c.full_at < now))
-        self._connection.execute(delete(charges).where(charges.c.at < charged_before))
+        self._connection.execute(delete(share_usage).where(share_usage.c.at < usage_before))
 
-    def turn(self) -> None:
-        self._connection.execute(_TURN)  # SQLite has one writer anyway
+    def lock(self) -> None:
+        self._connection.execute(_LOCK_LIMITS)  # SQLite has one writer anyway
 
-    def portions(self, names: Collection[str]) -> Mapping[str, Mapping[str, Portion]]:
-        found: dict[str, dict[str, Portion]] = defaultdict(dict)
-        among, given = one_of(self._connection, portions.c.name, names)
-        query = select(portions.c.name, portions.c.scheduler, *_PORTION).where(among)
-        for name, scheduler, *portion in self._connection.execute(query, given):
-            found[name][scheduler] = Portion(*portion)
+    def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, LimitAllocation]]:
+        found: dict[str, dict[str, LimitAllocation]] = defaultdict(dict)
+        condition, bound = build_in_texts_condition(self._connection, limit_allocations.c.name, names)
+        query = select(limit_allocations.c.name, limit_allocations.c.scheduler, *_ALLOCATION_COLUMNS).where(condition)
+        for name, scheduler, *allocation in self._connection.execute(query, bound):
+            found[name][scheduler] = LimitAllocation(*allocation)
         return found
 
-    def keep(self, scheduler: str, portions_: Mapping[str, Portion]) -> None:
-        if not portions_:
+    def save_allocations(self, scheduler: str, allocations: Mapping[str, LimitAllocation]) -> None:
+        if not allocations:
             return
-        among, given = one_of(self._connection, portions.c.name, portions_)
-        self._connection.execute(delete(portions).where(portions.c.scheduler == scheduler, among), given)
-        if rows := [(name, scheduler, *one) for name, one in sorted(portions_.items()) if one.size or one.wanted]:
-            statement, new = _insertion(self._connection.dialect.name)
+        condition, bound = build_in_texts_condition(self._connection, limit_allocations.c.name, allocations)
+        self._connection.execute(
+            delete(limit_allocations).where(limit_allocations.c.scheduler == scheduler, condition), bound
+        )
+        if rows := [
+            (name, scheduler, *allocation)
+            for name, allocation in sorted(allocations.items())
+            if allocation.size or allocation.wanted
+        ]:
+            statement, new = _build_allocation_insert(self._connection.dialect.name)
             self._connection.execute(statement, new.bind(rows))
 
-    def leave(self, schedulers: Collection[str]) -> None:
-        self._connection.execute(_LEAVE, {"staying": sorted(schedulers)})
+    def delete_other_allocations(self, schedulers: Collection[str]) -> None:
+        self._connection.execute(_DELETE_OTHER_ALLOCATIONS, {"staying": sorted(schedulers)})
 
-    def of(self, scheduler: str) -> Mapping[str, Portion]:
-        query = select(portions.c.name, *_PORTION).where(portions.c.scheduler == scheduler)
-        return {name: Portion(*portion) for name, *portion in self._connection.execute(query)}
+    def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, LimitAllocation]:
+        query = select(limit_allocations.c.name, *_ALLOCATION_COLUMNS).where(limit_allocations.c.scheduler == scheduler)
+        return {name: LimitAllocation(*allocation) for name, *allocation in self._connection.execute(query)}
 
 
 @cache
-def _insertion(dialect: str) -> tuple[Insert, Rows]:
-    columns = (portions.c.name, portions.c.scheduler, *_PORTION)
-    new = Rows(dialect, {one.name: one.type for one in columns})
-    return insert(portions).from_select(columns, select(*new.table.c)), new
+def _build_allocation_insert(dialect: str) -> tuple[Insert, RowsParameter]:
+    columns = (limit_allocations.c.name, limit_allocations.c.scheduler, *_ALLOCATION_COLUMNS)
+    new = RowsParameter(dialect, {column.name: column.type for column in columns})
+    return insert(limit_allocations).from_select(columns, select(*new.table.c)), new
 
 
-def _rate(row: Row[Any]) -> StartRate | None:
+def _to_start_rate(row: Row[Any]) -> StartRate | None:
     return StartRate(row.starts, row.per_s, row.burst) if row.starts and row.per_s and row.burst else None

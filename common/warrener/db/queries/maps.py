@@ -8,9 +8,9 @@ from functools import lru_cache
 from sqlalchemy import Connection, Integer, Text, and_, exists, func, select
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import State
-from warrener.db.batch_parameters import Rows
-from warrener.db.rows.maps import ItemsRow, MapRow
+from warrener.core.task_states import TaskState
+from warrener.db.batch_parameters import RowsParameter
+from warrener.db.rows.maps import MapItemsRow, MapRow
 from warrener.db.tables import IS_OPEN, items, maps, tasks
 
 IS_REPLACED = (
@@ -19,48 +19,54 @@ IS_REPLACED = (
 """The condition that a task is an item of an earlier list: each new list of a map gets greater numbers."""
 
 
-class SqlMaps:
+class SqlMapQueries:
     """Queries over `maps` and `items`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def open(self, shards: Collection[int]) -> Sequence[MapRow]:
+    def list_open(self, shards: Collection[int]) -> Sequence[MapRow]:
         query = select(maps).where(IS_OPEN, maps.c.shard.in_(sorted(shards)))
         return [MapRow(**row) for row in self._connection.execute(query).mappings()]
 
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, MapRow]:
         if not refs:
             return {}
-        given = _refs(self._connection.dialect.name)  # a run may have more tasks than a statement may have parameters
-        key = given.table.c
-        query = select(maps).join(given.table, and_(maps.c.run == key.run, maps.c.n == key.n))
-        rows = [MapRow(**row) for row in self._connection.execute(query, given.bind(refs)).mappings()]
+        bound = _build_task_refs_parameter(
+            self._connection.dialect.name
+        )  # a run may have more tasks than a statement may have parameters
+        key = bound.table.c
+        query = select(maps).join(bound.table, and_(maps.c.run == key.run, maps.c.n == key.n))
+        rows = [MapRow(**row) for row in self._connection.execute(query, bound.bind(refs)).mappings()]
         return {row.ref: row for row in rows}
 
-    def last_number(self, run: RunId) -> int:
+    def get_last_task_number(self, run: RunId) -> int:
         last = self._connection.scalar(select(func.max(tasks.c.n)).where(tasks.c.run == run))
         reserved = self._connection.scalar(select(func.max(maps.c.first + maps.c.size - 1)).where(maps.c.run == run))
         return max(last or 0, reserved or 0)
 
-    def items(self, ref: TaskRef, place: int) -> ItemsRow | None:
-        query = select(items).where(items.c.run == ref.run, items.c.n == ref.n, items.c.first <= place)
+    def get_item_chunk(self, ref: TaskRef, index: int) -> MapItemsRow | None:
+        query = select(items).where(items.c.run == ref.run, items.c.n == ref.n, items.c.first <= index)
         row = self._connection.execute(query.order_by(items.c.first.desc()).limit(1)).mappings().one_or_none()
-        return None if row is None else ItemsRow(**row)
+        return None if row is None else MapItemsRow(**row)
 
-    def parts(self, ref: TaskRef) -> Sequence[int]:
+    def list_chunk_starts(self, ref: TaskRef) -> Sequence[int]:
         return self._connection.scalars(select(items.c.first).where(items.c.run == ref.run, items.c.n == ref.n)).all()
 
-    def ends(self, which: MapRow) -> Sequence[tuple[int, State, str | None]]:
-        ours = tasks.c.n.between(which.first, which.first + which.made - 1)
-        query = select(tasks.c.n, tasks.c.state, tasks.c.output).where(tasks.c.run == which.run, ours)
-        return [(n, State(state), output) for n, state, output in self._connection.execute(query.order_by(tasks.c.n))]
+    def list_item_results(self, map_row: MapRow) -> Sequence[tuple[int, TaskState, str | None]]:
+        condition = tasks.c.n.between(map_row.first, map_row.first + map_row.made - 1)
+        query = select(tasks.c.n, tasks.c.state, tasks.c.output).where(tasks.c.run == map_row.run, condition)
+        return [
+            (n, TaskState(state), output) for n, state, output in self._connection.execute(query.order_by(tasks.c.n))
+        ]
 
-    def progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
+    def get_progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
         present = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
-        ours = (maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, present)
+        condition = (maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, present)
         group = (maps.c.n, maps.c.size, tasks.c.state)
-        query = select(*group, func.count()).outerjoin(tasks, and_(*ours)).where(maps.c.run == run, maps.c.size > 0)
+        query = (
+            select(*group, func.count()).outerjoin(tasks, and_(*condition)).where(maps.c.run == run, maps.c.size > 0)
+        )
         if only is not None:
             query = query.where(maps.c.n == only)
         found: dict[int, tuple[int, dict[str, int]]] = {}
@@ -72,5 +78,5 @@ class SqlMaps:
 
 
 @lru_cache
-def _refs(dialect: str) -> Rows:
-    return Rows(dialect, {"run": Text(), "n": Integer()})
+def _build_task_refs_parameter(dialect: str) -> RowsParameter:
+    return RowsParameter(dialect, {"run": Text(), "n": Integer()})

@@ -18,87 +18,95 @@ from functools import lru_cache
 
 from sqlalchemy import BigInteger, ColumnElement, Integer, Text, TextClause, TextualSelect, bindparam, text
 
-from warrener.db.tables import AGEING, to_microseconds
-from warrener.scheduling.ordering import BOTTOM, MOST_LIFTS, STEP, Turn
+from warrener.db.tables import AGEING_EXPRESSION, to_microseconds
+from warrener.scheduling.ordering import AGEING_INTERVAL, BOTTOM_LEVEL, MAX_AGEING_LEVELS, TaskSortKey
 
-_ORDER = ", ".join(Turn._fields)
-_STANDING = "state = 'ready' AND shard = {0} AND lane = :lane"
+_ORDER_BY = ", ".join(TaskSortKey._fields)
+_READY_CONDITION = "state = 'ready' AND shard = {0} AND lane = :lane"
 _UNION = " UNION ALL "
-_AT_ONCE = 16
+_POSTGRESQL_MERGE_WIDTH = 16
 """How many branches PostgreSQL merges at a time: the planning of one merge grows with more than their square."""
-_SQLITE_BRANCHES = 400
+_MAX_SQLITE_BRANCHES = 400
 """SQLite takes 500 branches (https://www.sqlite.org/limits.html, 5). With more shards it sorts all ready tasks of the
 lane."""
 
-_STEP_US = STEP // STEP.resolution
+_STEP_US = AGEING_INTERVAL // AGEING_INTERVAL.resolution
 
 
 @lru_cache
-def first(dialect: str, shards: tuple[int, ...], columns: tuple[ColumnElement[object], ...]) -> TextualSelect:
+def build_select_first_ready(
+    dialect: str, shards: tuple[int, ...], columns: tuple[ColumnElement[object], ...]
+) -> TextualSelect:
     """Select the first `limit` ready tasks of a `lane`, in their order."""
-    merged = _merged_by_postgresql if dialect == "postgresql" else _merged_by_sqlite
-    query = text(merged(shards, [column.name for column in columns]))
+    merge = _build_postgresql_merge if dialect == "postgresql" else _build_sqlite_merge
+    query = text(merge(shards, [column.name for column in columns]))
     return query.bindparams(bindparam("lane", type_=Text()), bindparam("limit", type_=Integer())).columns(*columns)
 
 
-def _merged_by_postgresql(shards: Sequence[int], names: Sequence[str]) -> str:
+def _build_postgresql_merge(shards: Sequence[int], names: Sequence[str]) -> str:
     # Each branch has the order and the limit of the whole: without them all rows of all branches are sorted.
-    first = f" ORDER BY {_ORDER} LIMIT :limit"
-    parts = [f"SELECT {', '.join(names)} FROM tasks WHERE {_STANDING.format(shard)}{first}" for shard in shards]
+    order_and_limit = f" ORDER BY {_ORDER_BY} LIMIT :limit"
+    parts = [
+        f"SELECT {', '.join(names)} FROM tasks WHERE {_READY_CONDITION.format(shard)}{order_and_limit}"
+        for shard in shards
+    ]
     while len(parts) > 1:
         parts = [
-            f"SELECT * FROM ({_UNION.join(f'({part})' for part in parts[at : at + _AT_ONCE])}) AS merged{first}"
-            for at in range(0, len(parts), _AT_ONCE)
+            f"SELECT * FROM ({_UNION.join(f'({part})' for part in parts[at : at + _POSTGRESQL_MERGE_WIDTH])}) "
+            f"AS merged{order_and_limit}"
+            for at in range(0, len(parts), _POSTGRESQL_MERGE_WIDTH)
         ]
     return parts[0]
 
 
-def _merged_by_sqlite(shards: Sequence[int], names: Sequence[str]) -> str:
-    if len(shards) > _SQLITE_BRANCHES:
-        among = f"state = 'ready' AND lane = :lane AND shard IN ({', '.join(map(str, shards))})"
-        return f"SELECT {', '.join(names)} FROM tasks WHERE {among} ORDER BY {_ORDER} LIMIT :limit"
+def _build_sqlite_merge(shards: Sequence[int], names: Sequence[str]) -> str:
+    if len(shards) > _MAX_SQLITE_BRANCHES:
+        condition = f"state = 'ready' AND lane = :lane AND shard IN ({', '.join(map(str, shards))})"
+        return f"SELECT {', '.join(names)} FROM tasks WHERE {condition} ORDER BY {_ORDER_BY} LIMIT :limit"
     # A row passes half of all branches, so it carries only the columns for merging.
     branches = _UNION.join(
-        f"SELECT rowid AS place, {_ORDER} FROM tasks WHERE {_STANDING.format(shard)}" for shard in shards
+        f"SELECT rowid AS place, {_ORDER_BY} FROM tasks WHERE {_READY_CONDITION.format(shard)}" for shard in shards
     )
-    order = ", ".join(f"merged.{name}" for name in _ORDER.split(", "))
+    order = ", ".join(f"merged.{name}" for name in _ORDER_BY.split(", "))
     return (
         f"SELECT {', '.join(f'tasks.{name}' for name in names)}"
-        f" FROM ({branches} ORDER BY {_ORDER} LIMIT :limit) AS merged JOIN tasks ON tasks.rowid = merged.place"
+        f" FROM ({branches} ORDER BY {_ORDER_BY} LIMIT :limit) AS merged JOIN tasks ON tasks.rowid = merged.place"
         f" ORDER BY {order}"
     )
 
 
 @lru_cache
-def lanes(shards: tuple[int, ...]) -> TextualSelect:
+def build_select_ready_queues(shards: tuple[int, ...]) -> TextualSelect:
     """Select the lanes that have ready tasks: one step of the index for each shard and lane, not for each task."""
-    next_lane = "SELECT lane FROM tasks WHERE state = 'ready' AND shard = {0}.shard{1} ORDER BY lane LIMIT 1"
+    next_queue = "SELECT lane FROM tasks WHERE state = 'ready' AND shard = {0}.shard{1} ORDER BY lane LIMIT 1"
     owned = ", ".join(f"({shard})" for shard in shards)
     query = text(
         f"WITH RECURSIVE owned(shard) AS (VALUES {owned}), found(shard, lane) AS ("
-        f"SELECT shard, ({next_lane.format('owned', '')}) FROM owned"
+        f"SELECT shard, ({next_queue.format('owned', '')}) FROM owned"
         f" UNION ALL "
-        f"SELECT shard, ({next_lane.format('found', ' AND lane > found.lane')}) FROM found WHERE lane IS NOT NULL"
+        f"SELECT shard, ({next_queue.format('found', ' AND lane > found.lane')}) FROM found WHERE lane IS NOT NULL"
         f") SELECT DISTINCT lane FROM found WHERE lane IS NOT NULL"
     )
     return query.columns(lane=Text())
 
 
 @lru_cache
-def lift(dialect: str, shards: tuple[int, ...]) -> TextClause:
+def build_age_priorities(dialect: str, shards: tuple[int, ...]) -> TextClause:
     """Lift the `limit` ready tasks that have waited longest for it by one level; returns their lanes."""
     row = "ctid" if dialect == "postgresql" else "rowid"
     # With a plus the shard cannot tempt SQLite to another index.
     due = (
-        f"SELECT {row} FROM tasks WHERE state = 'ready' AND level > 0 AND priority + level > {BOTTOM - MOST_LIFTS}"
-        f" AND {AGEING} <= :before AND +shard IN ({', '.join(map(str, shards))}) ORDER BY {AGEING} LIMIT :limit"
+        f"SELECT {row} FROM tasks WHERE state = 'ready' AND level > 0 AND priority + level > "
+        f"{BOTTOM_LEVEL - MAX_AGEING_LEVELS}"
+        f" AND {AGEING_EXPRESSION} <= :before AND +shard IN ({', '.join(map(str, shards))}) ORDER BY "
+        f"{AGEING_EXPRESSION} LIMIT :limit"
     )
     # Rows are found by their place: a join by key is planned anew, and badly, while statistics are young.
-    found = f"ctid = ANY(ARRAY({due}))" if dialect == "postgresql" else f"rowid IN ({due})"
-    query = text(f"UPDATE tasks SET level = level - 1 WHERE {found} RETURNING lane")
+    condition = f"ctid = ANY(ARRAY({due}))" if dialect == "postgresql" else f"rowid IN ({due})"
+    query = text(f"UPDATE tasks SET level = level - 1 WHERE {condition} RETURNING lane")
     return query.bindparams(bindparam("before", type_=BigInteger()), bindparam("limit", type_=Integer()))
 
 
-def lifted_before(now: datetime) -> int:
-    """Return the largest `AGEING` of a task that stands below its `ordering.aged_level`."""
-    return to_microseconds(now) - (BOTTOM + 1) * _STEP_US
+def compute_ageing_cutoff(now: datetime) -> int:
+    """Return the largest `AGEING` of a task that stands below its `ordering.get_aged_level`."""
+    return to_microseconds(now) - (BOTTOM_LEVEL + 1) * _STEP_US

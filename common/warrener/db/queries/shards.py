@@ -7,17 +7,17 @@ from datetime import datetime
 
 from sqlalchemy import ColumnElement, Connection, bindparam, delete, insert, literal_column, select, update
 
-from warrener.core.errors import Fenced
+from warrener.core.errors import FencedError
 from warrener.db.rows.shards import SchedulerRow, ShardRow
 from warrener.db.tables import schedulers, shards
 
 
-def owned(shards: Collection[int]) -> tuple[int, ...]:
+def to_shard_tuple(shards: Collection[int]) -> tuple[int, ...]:
     """Return shards in the form that the functions with a kept statement take."""
     return tuple(sorted(shards))
 
 
-def among(column: ColumnElement[int], shards: tuple[int, ...]) -> ColumnElement[bool]:
+def build_shard_condition(column: ColumnElement[int], shards: tuple[int, ...]) -> ColumnElement[bool]:
     """Return the condition that a column has one of these shards, as text of the statement.
 
     A scheduler asks for the same ones hundreds of times a second, and SQLAlchemy would write a list of parameters anew
@@ -27,30 +27,32 @@ def among(column: ColumnElement[int], shards: tuple[int, ...]) -> ColumnElement[
 
 
 # Each scheduler runs these every second, so they are built once.
-_OURS = shards.c.shard.in_(bindparam("ours", expanding=True))
-_ALL = select(shards.c.shard, shards.c.owner, shards.c.epoch, shards.c.beat, shards.c.at).order_by(shards.c.shard)
-_KEEP = update(shards).where(_OURS).values(beat=shards.c.beat + 1)
+_IS_GIVEN_SHARD = shards.c.shard.in_(bindparam("ours", expanding=True))
+_SELECT_SHARDS = select(shards.c.shard, shards.c.owner, shards.c.epoch, shards.c.beat, shards.c.at).order_by(
+    shards.c.shard
+)
+_RENEW_SHARDS = update(shards).where(_IS_GIVEN_SHARD).values(beat=shards.c.beat + 1)
 _FENCE = (
     select(shards.c.shard, shards.c.epoch)
-    .where(_OURS)
+    .where(_IS_GIVEN_SHARD)
     .order_by(shards.c.shard)
     # Holds a new owner off until our commit, but not our own beat. SQLite has one writer anyway.
     .with_for_update(read=True, key_share=True)
 )
-_SCHEDULERS = select(schedulers).order_by(schedulers.c.name)
-_BEAT = update(schedulers).where(schedulers.c.name == bindparam("who")).values(beat=schedulers.c.beat + 1)
+_SELECT_SCHEDULERS = select(schedulers).order_by(schedulers.c.name)
+_RECORD_HEARTBEAT = update(schedulers).where(schedulers.c.name == bindparam("who")).values(beat=schedulers.c.beat + 1)
 
 
-class SqlShards:
+class SqlShardQueries:
     """Lease rows. Taking and keeping are guarded by the values seen before, so no clocks of hosts are compared."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def all(self) -> Sequence[ShardRow]:
-        return [ShardRow(*row) for row in self._connection.execute(_ALL)]
+    def list_all(self) -> Sequence[ShardRow]:
+        return [ShardRow(*row) for row in self._connection.execute(_SELECT_SHARDS)]
 
-    def take(self, seen: Iterable[ShardRow], owner: str) -> dict[int, int]:
+    def acquire(self, seen: Iterable[ShardRow], leader: str) -> dict[int, int]:
         wanted = {row.shard: row for row in seen}
         self._connection.execute(
             select(shards.c.shard)
@@ -58,20 +60,20 @@ class SqlShards:
             .order_by(shards.c.shard)
             .with_for_update()  # waits for every transaction that has passed `fence`
         )
-        taken: dict[int, int] = {}
+        acquired: dict[int, int] = {}
         for row in wanted.values():
             result = self._connection.execute(
                 update(shards)
                 .where(shards.c.shard == row.shard, shards.c.epoch == row.epoch, shards.c.beat == row.beat)
-                .values(owner=owner, epoch=row.epoch + 1, beat=row.beat + 1, at=None)
+                .values(owner=leader, epoch=row.epoch + 1, beat=row.beat + 1, at=None)
             )
             if result.rowcount:
-                taken[row.shard] = row.epoch + 1
-        return taken
+                acquired[row.shard] = row.epoch + 1
+        return acquired
 
-    def keep(self, epochs: Mapping[int, int], at: datetime | None = None) -> None:
+    def renew(self, epochs: Mapping[int, int], at: datetime | None = None) -> None:
         self.fence(epochs)
-        self._connection.execute(_KEEP, {"ours": sorted(epochs), "at": at})
+        self._connection.execute(_RENEW_SHARDS, {"ours": sorted(epochs), "at": at})
 
     def release(self, epochs: Mapping[int, int]) -> None:
         for shard, epoch in sorted(epochs.items()):
@@ -84,10 +86,10 @@ class SqlShards:
         found = {row.shard: row.epoch for row in rows}
         lost = sorted(shard for shard, epoch in epochs.items() if found.get(shard) != epoch)
         if lost:
-            raise Fenced(f"shards {', '.join(map(str, lost))} belong to another scheduler by now")
+            raise FencedError(f"shards {', '.join(map(str, lost))} belong to another scheduler by now")
 
 
-class SqlSchedulers:
+class SqlSchedulerQueries:
     """A row for each scheduler.
 
     As with shards, a beat that stands still means silence, and no clocks of hosts are compared.
@@ -96,15 +98,15 @@ class SqlSchedulers:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def all(self) -> Sequence[SchedulerRow]:
-        rows = self._connection.execute(_SCHEDULERS)
+    def list_all(self) -> Sequence[SchedulerRow]:
+        rows = self._connection.execute(_SELECT_SCHEDULERS)
         return [SchedulerRow(row.name, row.life, row.beat) for row in rows]
 
-    def beat(self, name: str, life: str) -> None:
-        if not self._connection.execute(_BEAT, {"who": name, "life": life}).rowcount:
-            self._connection.execute(insert(schedulers), {"name": name, "life": life, "beat": 1})
+    def record_heartbeat(self, name: str, instance_id: str) -> None:
+        if not self._connection.execute(_RECORD_HEARTBEAT, {"who": name, "life": instance_id}).rowcount:
+            self._connection.execute(insert(schedulers), {"name": name, "life": instance_id, "beat": 1})
 
-    def drop(self, seen: Iterable[SchedulerRow]) -> None:
+    def delete_stale(self, seen: Iterable[SchedulerRow]) -> None:
         for row in sorted(seen, key=lambda row: row.name):
             self._connection.execute(
                 delete(schedulers).where(

@@ -32,21 +32,30 @@ from sqlalchemy import (
 from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.core.ids import RunId, TaskRef, WorkerName
-from warrener.core.task_queues import Lane
-from warrener.core.task_states import FINAL, State
-from warrener.db.batch_parameters import Rows, one_of, texts
+from warrener.core.task_queues import TaskQueue
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition, build_text_parameter
 from warrener.db.queries import ready_queues
 from warrener.db.queries.maps import IS_REPLACED
-from warrener.db.queries.shards import among, owned
-from warrener.db.rows.runs import Exclusion
-from warrener.db.rows.tasks import HEAVY, AttemptRow, Count, LastChange, RunTime, TaskFilter, TaskRow, UsageRow
+from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
+from warrener.db.rows.runs import RunExclusion
+from warrener.db.rows.tasks import (
+    LARGE_COLUMNS,
+    AttemptRow,
+    ChangeCursor,
+    RunTimeRow,
+    TaskFilter,
+    TaskRow,
+    TaskStateCount,
+    UsageRow,
+)
 from warrener.db.tables import (
     IS_IN_FLIGHT,
     IS_READY,
     attempts,
-    incarnations,
     maps,
     needs,
+    restore_points,
     run_times,
     runs,
     tasks,
@@ -54,33 +63,46 @@ from warrener.db.tables import (
     usage,
 )
 from warrener.db.tables import shards as all_shards
-from warrener.scheduling.ordering import Turn
-from warrener.workflow.spec.policy import MAP_GROUP_SUFFIX, policy_of
+from warrener.scheduling.ordering import TaskSortKey
+from warrener.workflow.spec.policy import MAP_GROUP_SUFFIX, parse_policy
 
-_NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
-_COLUMNS = tuple(tasks.c[name] for name in _NAMES)
-_LIGHT = _COLUMNS[: -len(HEAVY)]
-_LISTED = (*(literal_column("''") if one is tasks.c.section else one for one in _LIGHT), tasks.c.message)
+_COLUMN_NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
+_COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
+_SMALL_COLUMNS = _COLUMNS[: -len(LARGE_COLUMNS)]
+_LIST_COLUMNS = (*(literal_column("''") if one is tasks.c.section else one for one in _SMALL_COLUMNS), tasks.c.message)
 _GROUP_POLICY = literal_column("""CASE WHEN policy LIKE '%"group%' THEN policy END""", Text)
 """The policy of a task if it may name a group. A run has few different ones, and only those are read."""
-_OF_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
-_STATES = {state.value: state for state in State}
-_SHOWN_FIRST = (
-    State.FAILED, State.EXPIRED, State.RUNNING, State.DEFERRED, State.UNREACHABLE, State.CANCELLING, State.ORDERED,
-    State.READY, State.WAITING, State.CANCELLED, State.UPSTREAM_FAILED, State.SKIPPED, State.SUCCEEDED,
-)  # fmt: skip
-_FOLDED = or_(tasks.c.parent.is_(None), and_(tasks.c.state.in_([State.FAILED, State.EXPIRED]), ~IS_REPLACED))
-_OPEN = sorted({*State} - FINAL - {State.CANCELLING})
-_BEGUN = sorted({*State} - FINAL - {State.WAITING})
+_SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
+_STATES = {state.value: state for state in TaskState}
+_DISPLAY_ORDER = (
+    TaskState.FAILED,
+    TaskState.EXPIRED,
+    TaskState.RUNNING,
+    TaskState.DEFERRED,
+    TaskState.UNREACHABLE,
+    TaskState.CANCELLING,
+    TaskState.DISPATCHED,
+    TaskState.READY,
+    TaskState.WAITING,
+    TaskState.CANCELLED,
+    TaskState.UPSTREAM_FAILED,
+    TaskState.SKIPPED,
+    TaskState.SUCCEEDED,
+)
+_IS_VISIBLE_WHEN_COLLAPSED = or_(
+    tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), ~IS_REPLACED)
+)
+_OPEN_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.CANCELLING})
+_STARTED_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.WAITING})
 
-_MOST_GROUPS = 100
+_MAX_EXCLUDED_GROUPS = 100
 """How many full groups a query leaves out: a statement may not grow without a bound."""
 
-_SET_BACK_READY = text(
+_CORRECT_READY_TIMES = text(
     "UPDATE tasks SET ready_at = ready_at - :ahead, queued_at = queued_at - :ahead, due_at = due_at - :ahead"
     " WHERE state = 'ready' AND shard IN :shards AND ready_at > :now"
 ).bindparams(bindparam("shards", expanding=True))
-_SET_BACK_RETRIES = text(
+_CORRECT_RETRY_TIMES = text(
     "UPDATE tasks SET due_at = due_at - :ahead WHERE state = 'waiting' AND shard IN :shards AND due_at > :now"
     " AND EXISTS (SELECT 1 FROM attempts AS last WHERE last.run = tasks.run AND last.n = tasks.n"
     " AND last.attempt = tasks.attempt AND last.ended_at > :now)"
@@ -88,7 +110,7 @@ _SET_BACK_RETRIES = text(
 """Sets back only graces and retries that begin in the future. Long ones from a correct clock stay."""
 
 
-class SqlTasks:
+class SqlTaskQueries:
     """Queries over `tasks`, `needs`, `attempts` and `usage`."""
 
     def __init__(self, connection: Connection) -> None:
@@ -98,304 +120,334 @@ class SqlTasks:
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, TaskRow]:
         if not refs:
             return {}
-        query, given = _by_refs(self._connection.dialect.name, _NAMES)
-        return {row.ref: row for row in self._read(self._connection.execute(query, given.bind(refs)))}
+        query, bound = _build_select_by_refs(self._connection.dialect.name, _COLUMN_NAMES)
+        return {row.ref: row for row in self._parse_rows(self._connection.execute(query, bound.bind(refs)))}
 
-    def of_run(self, run: RunId, *, folded: bool = False) -> Sequence[TaskRow]:
-        return self._read(self._connection.execute(_OF_RUN.where(_FOLDED) if folded else _OF_RUN, {"run": run}))
+    def list_by_run(self, run: RunId, *, collapse_maps: bool = False) -> Sequence[TaskRow]:
+        return self._parse_rows(
+            self._connection.execute(
+                _SELECT_BY_RUN.where(_IS_VISIBLE_WHEN_COLLAPSED) if collapse_maps else _SELECT_BY_RUN, {"run": run}
+            )
+        )
 
-    def output_length(self, run: RunId, numbers: range | None = None) -> int:
-        query = select(func.sum(func.length(tasks.c.output))).where(_of_run(run, numbers))
+    def get_output_length(self, run: RunId, numbers: range | None = None) -> int:
+        query = select(func.sum(func.length(tasks.c.output))).where(_build_run_condition(run, numbers))
         if numbers is None:
             query = query.where(~IS_REPLACED)
         return int(self._connection.scalar(query) or 0)
 
-    def first_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        place = case({state.value: n for n, state in enumerate(_SHOWN_FIRST)}, value=tasks.c.state, else_=len(State))
-        query = select(*_COLUMNS).where(tasks.c.run == run, _FOLDED)
-        return self._select(query.order_by(place, tasks.c.n).limit(limit))
+    def list_for_display(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+        rank = case(
+            {state.value: n for n, state in enumerate(_DISPLAY_ORDER)}, value=tasks.c.state, else_=len(TaskState)
+        )
+        query = select(*_COLUMNS).where(tasks.c.run == run, _IS_VISIBLE_WHEN_COLLAPSED)
+        return self._select(query.order_by(rank, tasks.c.n).limit(limit))
 
-    def counts_of_run(self, run: RunId) -> dict[str, int]:
+    def count_by_state(self, run: RunId) -> dict[str, int]:
         query = select(tasks.c.state, func.count()).where(tasks.c.run == run, ~IS_REPLACED).group_by(tasks.c.state)
         return {state: number for state, number in self._connection.execute(query)}  # noqa: C416 - dict() of rows is not typed
 
-    def groups(self, run: RunId) -> dict[str, list[Count]]:
-        alike = (tasks.c.parent, _GROUP_POLICY, tasks.c.state)
-        query = select(*alike, func.count(), func.min(tasks.c.started_at), func.max(tasks.c.finished_at))
-        query = query.where(tasks.c.run == run, ~IS_REPLACED).group_by(*alike).order_by(func.min(tasks.c.n))
-        names = {one.n: one.name for one in self._connection.execute(_maps(run))}
-        found: dict[str, list[Count]] = {"": []}
+    def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
+        group_columns = (tasks.c.parent, _GROUP_POLICY, tasks.c.state)
+        query = select(*group_columns, func.count(), func.min(tasks.c.started_at), func.max(tasks.c.finished_at))
+        query = query.where(tasks.c.run == run, ~IS_REPLACED).group_by(*group_columns).order_by(func.min(tasks.c.n))
+        names = {one.n: one.name for one in self._connection.execute(_select_maps(run))}
+        found: dict[str, list[TaskStateCount]] = {"": []}
         for parent, policy, *count in self._connection.execute(query):
-            for group in sorted({"", names.get(parent, ""), *_groups_in(policy)}):
-                found.setdefault(group, []).append(Count(*count))
+            for group in sorted({"", names.get(parent, ""), *_parse_policy_groups(policy)}):
+                found.setdefault(group, []).append(TaskStateCount(*count))
         return found
 
-    def page(self, run: RunId, which: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
-        query = select(*_LISTED).where(tasks.c.run == run, ~IS_REPLACED).order_by(tasks.c.n).limit(which.limit + 1)
-        given: dict[str, Any] = {}
-        if which.group:
-            belongs, given = self._in_group(run, which.group)
+    def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
+        query = (
+            select(*_LIST_COLUMNS).where(tasks.c.run == run, ~IS_REPLACED).order_by(tasks.c.n).limit(criteria.limit + 1)
+        )
+        bound: dict[str, Any] = {}
+        if criteria.group:
+            belongs, bound = self._build_group_condition(run, criteria.group)
             query = query.where(belongs)
-        if which.states:
-            query = query.where(tasks.c.state.in_(sorted(which.states)))
-        if which.after is not None:
-            query = query.where(tasks.c.n > which.after)
-        if which.since is not None:
-            query = query.where(tasks.c.changed > which.since)
-        rows = self._connection.execute(query, given).all()
-        return self._read(rows[: which.limit]), rows[-2].n if len(rows) > which.limit else None
+        if criteria.states:
+            query = query.where(tasks.c.state.in_(sorted(criteria.states)))
+        if criteria.after is not None:
+            query = query.where(tasks.c.n > criteria.after)
+        if criteria.since is not None:
+            query = query.where(tasks.c.changed > criteria.since)
+        rows = self._connection.execute(query, bound).all()
+        return self._parse_rows(rows[: criteria.limit]), rows[-2].n if len(rows) > criteria.limit else None
 
-    def _in_group(self, run: RunId, group: str) -> tuple[ColumnElement[bool], dict[str, Any]]:
+    def _build_group_condition(self, run: RunId, group: str) -> tuple[ColumnElement[bool], dict[str, Any]]:
         """Return the condition that a task of a run belongs to a group, and its parameters."""
         policies = self._connection.scalars(select(_GROUP_POLICY).where(tasks.c.run == run).distinct())
-        names_it, given = one_of(self._connection, tasks.c.policy, [p for p in policies if group in _groups_in(p)])
-        its_map = self._connection.scalar(_maps(run).where(tasks.c.name == group))
-        return names_it if its_map is None else or_(tasks.c.parent == its_map, names_it), given
+        names_group, bound = build_in_texts_condition(
+            self._connection, tasks.c.policy, [p for p in policies if group in _parse_policy_groups(p)]
+        )
+        map_number = self._connection.scalar(_select_maps(run).where(tasks.c.name == group))
+        return names_group if map_number is None else or_(tasks.c.parent == map_number, names_group), bound
 
-    def last_change(self, run: RunId) -> LastChange:
-        questions = (
+    def get_change_cursor(self, run: RunId) -> ChangeCursor:
+        subqueries = (
             select(func.max(tasks.c.changed)).where(tasks.c.run == run),
             select(func.count()).where(tasks.c.run == run, tasks.c.parent.is_not(None), IS_REPLACED),
-            select(func.max(incarnations.c.number)),
+            select(func.max(restore_points.c.number)),
             select(runs.c.brought_back_at).where(runs.c.id == run),
         )
-        number, *era = self._connection.execute(select(*(one.scalar_subquery() for one in questions))).one()
-        return LastChange(number or 0, " ".join(map(str, (run, *era))))
+        number, *era = self._connection.execute(select(*(one.scalar_subquery() for one in subqueries))).one()
+        return ChangeCursor(number or 0, " ".join(map(str, (run, *era))))
 
-    def open_of_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
-        return self._select(_light().where(_of_run(run, numbers), tasks.c.state.in_(_OPEN)).limit(limit))
+    def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
+        return self._select(
+            _select_small_columns()
+            .where(_build_run_condition(run, numbers), tasks.c.state.in_(_OPEN_STATES))
+            .limit(limit)
+        )
 
-    def begun_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        query = _light().where(tasks.c.run == run, tasks.c.state.in_(_BEGUN))
+    def list_started(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+        query = _select_small_columns().where(tasks.c.run == run, tasks.c.state.in_(_STARTED_STATES))
         return self._select(query.order_by(tasks.c.n).limit(limit))
 
-    def ready_of_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
-        return self._select(_light().where(_of_run(run, numbers), IS_READY).limit(limit))
+    def list_ready_by_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
+        return self._select(_select_small_columns().where(_build_run_condition(run, numbers), IS_READY).limit(limit))
 
-    def held_of_run(
-        self, run: RunId, limit: int, full: Sequence[str] = (), numbers: range | None = None
+    def list_held(
+        self, run: RunId, limit: int, full_groups: Sequence[str] = (), numbers: range | None = None
     ) -> Sequence[TaskRow]:
-        is_held = (tasks.c.state == State.WAITING, tasks.c.unmet == 0, tasks.c.due_at.is_(None))
-        names = [json.dumps(group, ensure_ascii=False) for group in full[:_MOST_GROUPS]]
-        has_room = [~tasks.c.policy.contains(name, autoescape=True) for name in names]
-        return self._select(_light().where(_of_run(run, numbers), *is_held, *has_room).limit(limit))
+        is_held = (tasks.c.state == TaskState.WAITING, tasks.c.unmet == 0, tasks.c.due_at.is_(None))
+        names = [json.dumps(group, ensure_ascii=False) for group in full_groups[:_MAX_EXCLUDED_GROUPS]]
+        has_capacity = [~tasks.c.policy.contains(name, autoescape=True) for name in names]
+        return self._select(
+            _select_small_columns().where(_build_run_condition(run, numbers), *is_held, *has_capacity).limit(limit)
+        )
 
-    def open_of_map(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
-        ours = (tasks.c.run == ref.run, tasks.c.parent == ref.n)
-        return self._select(_light().where(*ours, tasks.c.state.in_(_OPEN)).limit(limit))
+    def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
+        conditions = (tasks.c.run == ref.run, tasks.c.parent == ref.n)
+        return self._select(_select_small_columns().where(*conditions, tasks.c.state.in_(_OPEN_STATES)).limit(limit))
 
-    def numbers(self, run: RunId) -> Collection[int]:
+    def list_numbers(self, run: RunId) -> Collection[int]:
         return frozenset(self._connection.scalars(select(tasks.c.n).where(tasks.c.run == run)))
 
-    def done_by_kind(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
+    def filter_runs_with_success(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
         if not runs:
             return set()
-        given = texts(self._connection.dialect.name)
-        query = select(tasks.c.run).join(given.table, tasks.c.run == given.table.c.text).distinct()
-        done = query.where(tasks.c.state == State.SUCCEEDED, tasks.c.kind.in_(sorted(kinds)))
-        return set(self._connection.scalars(done, given.bind((run,) for run in runs)))
+        bound = build_text_parameter(self._connection.dialect.name)
+        query = select(tasks.c.run).join(bound.table, tasks.c.run == bound.table.c.text).distinct()
+        done = query.where(tasks.c.state == TaskState.SUCCEEDED, tasks.c.kind.in_(sorted(kinds)))
+        return set(self._connection.scalars(done, bound.bind((run,) for run in runs)))
 
-    def lines_of_run(self, run: RunId) -> set[Lane]:
+    def list_run_ready_queues(self, run: RunId) -> set[TaskQueue]:
         return set(self._connection.scalars(select(tasks.c.lane).where(tasks.c.run == run).distinct()))
 
-    def first_together(self, run: RunId) -> WorkerName | None:
-        says = tasks.c.policy.contains('"together":{'), ~tasks.c.policy.contains('"together":{"with"')
-        done = tasks.c.run == run, tasks.c.state == State.SUCCEEDED, tasks.c.worker.is_not(None)
-        found: WorkerName | None = self._connection.scalar(select(tasks.c.worker).where(*done, *says).limit(1))
+    def find_affinity_worker(self, run: RunId) -> WorkerName | None:
+        has_affinity = tasks.c.policy.contains('"together":{'), ~tasks.c.policy.contains('"together":{"with"')
+        done = tasks.c.run == run, tasks.c.state == TaskState.SUCCEEDED, tasks.c.worker.is_not(None)
+        found: WorkerName | None = self._connection.scalar(select(tasks.c.worker).where(*done, *has_affinity).limit(1))
         return found
 
-    def numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
+    def get_numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
         query = select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, tasks.c.name.in_(sorted(names)))
         if any("[" in name for name in names):  # only items are replaced, and ticks ask for other tasks
             query = query.where(~IS_REPLACED)
         return {name: n for name, n in self._connection.execute(query)}  # noqa: C416 - dict() of rows is not typed
 
-    def needs_of_run(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
+    def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
         query = select(needs.c.upstream, needs.c.n, needs.c.condition).where(needs.c.run == run)
         return [(upstream, n, condition) for upstream, n, condition in self._connection.execute(query)]
 
-    def needs_of(self, ref: TaskRef) -> Sequence[tuple[int, str | None]]:
+    def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, str | None]]:
         query = select(needs.c.upstream, needs.c.condition).where(needs.c.run == ref.run, needs.c.n == ref.n)
         return [(upstream, condition) for upstream, condition in self._connection.execute(query)]
 
-    def names_needed(self, ref: TaskRef) -> Sequence[str]:
+    def list_upstream_names(self, ref: TaskRef) -> Sequence[str]:
         needed = select(needs.c.upstream).where(needs.c.run == ref.run, needs.c.n == ref.n)
         query = select(tasks.c.name).where(tasks.c.run == ref.run, tasks.c.n.in_(needed)).order_by(tasks.c.n)
         return self._connection.scalars(query).all()
 
-    def successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:
+    def list_successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:
         if not refs:
             return []
-        query, given = _successors(self._connection.dialect.name)
-        rows = self._connection.execute(query, given.bind(refs)).all()
-        tasks_of = {task.ref: task for task in self._read(row[2:] for row in rows)}
+        query, bound = _build_select_successors(self._connection.dialect.name)
+        rows = self._connection.execute(query, bound.bind(refs)).all()
+        tasks_of = {task.ref: task for task in self._parse_rows(row[2:] for row in rows)}
         return [(row[0], row[1], tasks_of[ref]) for row in rows if (ref := TaskRef(row.run, row.n)) in tasks_of]
 
-    def ends(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[State, str | None]]:
+    def get_results(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[TaskState, str | None]]:
         if not refs:
             return {}
-        query, given = _by_refs(self._connection.dialect.name, ("run", "n", "state", "output"))
-        rows = self._connection.execute(query, given.bind(refs))
-        return {TaskRef(run, n): (State(state), output) for run, n, state, output in rows}
+        query, bound = _build_select_by_refs(self._connection.dialect.name, ("run", "n", "state", "output"))
+        rows = self._connection.execute(query, bound.bind(refs))
+        return {TaskRef(run, n): (TaskState(state), output) for run, n, state, output in rows}
 
-    def in_flight(self, shards: Collection[int]) -> Sequence[TaskRow]:
-        return self._select(_light().where(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards))))
+    def list_in_flight(self, shards: Collection[int]) -> Sequence[TaskRow]:
+        return self._select(_select_small_columns().where(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards))))
 
-    def ready(self, shards: Collection[int], lane: Lane, limit: int) -> Sequence[TaskRow]:
+    def list_ready(self, shards: Collection[int], ready_queue: TaskQueue, limit: int) -> Sequence[TaskRow]:
         if not shards:
             return []
-        query = ready_queues.first(self._connection.dialect.name, owned(shards), _LIGHT)
-        return self._read(self._connection.execute(query, {"lane": lane, "limit": limit}))
+        query = ready_queues.build_select_first_ready(
+            self._connection.dialect.name, to_shard_tuple(shards), _SMALL_COLUMNS
+        )
+        return self._parse_rows(self._connection.execute(query, {"lane": ready_queue, "limit": limit}))
 
-    def ahead(self, row: TaskRow, lines: Collection[Lane], limit: int) -> Sequence[tuple[RunId, str]]:
-        turn = [tasks.c[name] for name in Turn._fields]
-        is_before = tuple_(*turn) < tuple(getattr(row, name) for name in Turn._fields)
-        in_lines, given = one_of(self._connection, tasks.c.lane, lines)
-        is_waiting = IS_READY, tasks.c.shard.in_(select(all_shards.c.shard)), in_lines
-        some = select(*turn, tasks.c.name).where(*is_waiting, is_before).limit(limit).subquery()
-        query = select(some.c.run, some.c.name).order_by(*(some.c[name] for name in Turn._fields))
-        return [(run, name) for run, name in self._connection.execute(query, given)]
+    def list_ahead_of(
+        self, row: TaskRow, ready_queues: Collection[TaskQueue], limit: int
+    ) -> Sequence[tuple[RunId, str]]:
+        sort_columns = [tasks.c[name] for name in TaskSortKey._fields]
+        is_before = tuple_(*sort_columns) < tuple(getattr(row, name) for name in TaskSortKey._fields)
+        in_queues, bound = build_in_texts_condition(self._connection, tasks.c.lane, ready_queues)
+        is_waiting = IS_READY, tasks.c.shard.in_(select(all_shards.c.shard)), in_queues
+        some = select(*sort_columns, tasks.c.name).where(*is_waiting, is_before).limit(limit).subquery()
+        query = select(some.c.run, some.c.name).order_by(*(some.c[name] for name in TaskSortKey._fields))
+        return [(run, name) for run, name in self._connection.execute(query, bound)]
 
-    def at_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
-        theirs, given = one_of(self._connection, tasks.c.worker, workers)
-        return self._read(self._connection.execute(select(*_LISTED).where(IS_IN_FLIGHT, theirs), given))
+    def list_by_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
+        condition, bound = build_in_texts_condition(self._connection, tasks.c.worker, workers)
+        return self._parse_rows(self._connection.execute(select(*_LIST_COLUMNS).where(IS_IN_FLIGHT, condition), bound))
 
-    def ready_lanes(self, shards: Collection[int]) -> Sequence[Lane]:
-        return list(self._connection.scalars(ready_queues.lanes(owned(shards)))) if shards else []
-
-    def lift(self, shards: Collection[int], now: datetime, limit: int) -> set[Lane]:
-        if not shards:
-            return set()
-        statement = ready_queues.lift(self._connection.dialect.name, owned(shards))
-        given = {"before": ready_queues.lifted_before(now), "limit": limit}
-        return set(self._connection.scalars(statement, given))
-
-    def due(
-        self, shards: Collection[int], now: datetime, limit: int, exclude: Exclusion | None = None
-    ) -> Sequence[TaskRow]:
-        query = _due(owned(shards))
-        if exclude is not None:
-            query = query.where(tasks.c.owner.not_in(exclude.owners), tasks.c.workflow.not_in(exclude.workflows))
-        return self._read(self._connection.execute(query, {"now": now, "limit": limit}))
-
-    def set_back(self, shards: Collection[int], ahead: timedelta, now: datetime) -> int:
-        given = {"shards": sorted(shards), "now": to_microseconds(now), "ahead": ahead // ahead.resolution}
-        return sum(
-            self._connection.execute(statement, given).rowcount for statement in (_SET_BACK_READY, _SET_BACK_RETRIES)
+    def list_ready_queues(self, shards: Collection[int]) -> Sequence[TaskQueue]:
+        return (
+            list(self._connection.scalars(ready_queues.build_select_ready_queues(to_shard_tuple(shards))))
+            if shards
+            else []
         )
 
-    def attempts(self, ref: TaskRef) -> Sequence[AttemptRow]:
+    def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[TaskQueue]:
+        if not shards:
+            return set()
+        statement = ready_queues.build_age_priorities(self._connection.dialect.name, to_shard_tuple(shards))
+        bound = {"before": ready_queues.compute_ageing_cutoff(now), "limit": limit}
+        return set(self._connection.scalars(statement, bound))
+
+    def list_due(
+        self, shards: Collection[int], now: datetime, limit: int, exclude: RunExclusion | None = None
+    ) -> Sequence[TaskRow]:
+        query = _build_select_due(to_shard_tuple(shards))
+        if exclude is not None:
+            query = query.where(tasks.c.owner.not_in(exclude.owners), tasks.c.workflow.not_in(exclude.workflows))
+        return self._parse_rows(self._connection.execute(query, {"now": now, "limit": limit}))
+
+    def correct_clock_skew(self, shards: Collection[int], skew: timedelta, now: datetime) -> int:
+        bound = {"shards": sorted(shards), "now": to_microseconds(now), "ahead": skew // skew.resolution}
+        return sum(
+            self._connection.execute(statement, bound).rowcount
+            for statement in (_CORRECT_READY_TIMES, _CORRECT_RETRY_TIMES)
+        )
+
+    def list_attempts(self, ref: TaskRef) -> Sequence[AttemptRow]:
         rows = self._connection.execute(
             select(attempts).where(attempts.c.run == ref.run, attempts.c.n == ref.n).order_by(attempts.c.attempt)
         )
         return [AttemptRow(**row) for row in rows.mappings()]
 
-    def usage(self, refs: Collection[TaskRef]) -> Sequence[UsageRow]:
+    def list_usage(self, refs: Collection[TaskRef]) -> Sequence[UsageRow]:
         if not refs:
             return []
-        given = _refs(self._connection.dialect.name)
-        key = given.table.c
-        query = select(usage).join(given.table, and_(usage.c.run == key.run, usage.c.n == key.n))
-        rows = self._connection.execute(query.order_by(*usage.primary_key.columns), given.bind(refs))
+        bound = _build_task_refs_parameter(self._connection.dialect.name)
+        key = bound.table.c
+        query = select(usage).join(bound.table, and_(usage.c.run == key.run, usage.c.n == key.n))
+        rows = self._connection.execute(query.order_by(*usage.primary_key.columns), bound.bind(refs))
         return [UsageRow(**row) for row in rows.mappings()]
 
     def _select(self, query: Select[Any]) -> Sequence[TaskRow]:
-        return self._read(self._connection.execute(query))
+        return self._parse_rows(self._connection.execute(query))
 
-    def _read(self, rows: Iterable[Sequence[Any]]) -> list[TaskRow]:
+    def _parse_rows(self, rows: Iterable[Sequence[Any]]) -> list[TaskRow]:
         found: list[TaskRow] = []
         for row in rows:
             try:
-                found.append(_task(row))
+                found.append(_to_task_row(row))
             except ValueError as error:
                 self.unreadable[TaskRef(row[0], row[1])] = str(error)
         return found
 
 
-def _of_run(run: RunId, numbers: range | None) -> ColumnElement[bool]:
+def _build_run_condition(run: RunId, numbers: range | None) -> ColumnElement[bool]:
     """Return the condition that a task belongs to a run, and has one of these numbers if any are given."""
     if numbers is None:
         return tasks.c.run == run
     return and_(tasks.c.run == run, tasks.c.n >= numbers.start, tasks.c.n < numbers.stop)
 
 
-def _maps(run: RunId) -> Select[Any]:
+def _select_maps(run: RunId) -> Select[Any]:
     """Select the numbers and names of the maps of a run."""
     numbers = select(maps.c.n).where(maps.c.run == run)
     return select(tasks.c.n, tasks.c.name).where(tasks.c.run == run, tasks.c.n.in_(numbers))
 
 
-def _groups_in(policy: str | None) -> Collection[str]:
+def _parse_policy_groups(policy: str | None) -> Collection[str]:
     """Return the groups that a policy names; a damaged one names none."""
     try:
-        said = policy_of(policy or "{}")
+        parsed = parse_policy(policy or "{}")
     except ValueError:
         return ()
-    return (*(group for group in said.groups if not group.endswith(MAP_GROUP_SUFFIX)), said.group or "")
+    return (*(group for group in parsed.groups if not group.endswith(MAP_GROUP_SUFFIX)), parsed.group or "")
 
 
-def _light() -> Select[Any]:
+def _select_small_columns() -> Select[Any]:
     """Select all columns but messages and outputs, which may be large; such rows come without them."""
-    return select(*_LIGHT)
+    return select(*_SMALL_COLUMNS)
 
 
 @lru_cache  # to build a statement takes longer than to run it
-def _by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[Any], Rows]:
-    given = _refs(dialect)
-    is_given = and_(tasks.c.run == given.table.c.run, tasks.c.n == given.table.c.n)
-    return select(*(tasks.c[name] for name in names)).join(given.table, is_given), given
+def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[Any], RowsParameter]:
+    bound = _build_task_refs_parameter(dialect)
+    is_given = and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)
+    return select(*(tasks.c[name] for name in names)).join(bound.table, is_given), bound
 
 
 @lru_cache
-def _successors(dialect: str) -> tuple[Select[Any], Rows]:
-    given = _refs(dialect)
+def _build_select_successors(dialect: str) -> tuple[Select[Any], RowsParameter]:
+    bound = _build_task_refs_parameter(dialect)
     query = (
         select(needs.c.upstream, needs.c.condition, *_COLUMNS)
-        .select_from(given.table)
-        .join(needs, and_(needs.c.run == given.table.c.run, needs.c.upstream == given.table.c.n))
+        .select_from(bound.table)
+        .join(needs, and_(needs.c.run == bound.table.c.run, needs.c.upstream == bound.table.c.n))
         .join(tasks, and_(tasks.c.run == needs.c.run, tasks.c.n == needs.c.n))
     )
-    return query, given
+    return query, bound
 
 
 @lru_cache
-def _due(shards: tuple[int, ...]) -> Select[Any]:
+def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
     now, limit = bindparam("now", type_=tasks.c.due_at.type), bindparam("limit", type_=Integer())
-    return _light().where(tasks.c.due_at <= now, among(tasks.c.shard, shards)).order_by(tasks.c.due_at).limit(limit)
+    return (
+        _select_small_columns()
+        .where(tasks.c.due_at <= now, build_shard_condition(tasks.c.shard, shards))
+        .order_by(tasks.c.due_at)
+        .limit(limit)
+    )
 
 
-def _task(row: Sequence[Any]) -> TaskRow:
+def _to_task_row(row: Sequence[Any]) -> TaskRow:
     task = TaskRow(*row)
-    task.state = _STATES.get(task.state) or State(task.state)  # the enumeration takes long, and tells what is wrong
+    task.state = _STATES.get(task.state) or TaskState(task.state)  # the enumeration takes long, and tells what is wrong
     return task
 
 
 @lru_cache
-def _refs(dialect: str) -> Rows:
-    return Rows(dialect, {"run": Text(), "n": Integer()})
+def _build_task_refs_parameter(dialect: str) -> RowsParameter:
+    return RowsParameter(dialect, {"run": Text(), "n": Integer()})
 
 
-class SqlRunTimes:
+class SqlRunTimeQueries:
     """Queries over `run_times`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def of(self, workflow: str, limit: int) -> dict[str, float]:
+    def get_means(self, workflow: str, limit: int) -> dict[str, float]:
         query = select(run_times.c.task, run_times.c.mean_s).where(run_times.c.workflow == workflow)
         rows = self._connection.execute(query.order_by(run_times.c.at.desc()).limit(limit))
         return {task: mean_s for task, mean_s in rows}  # noqa: C416 - dict() of rows is not typed
 
-    def of_all(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
-        among, given = one_of(self._connection, run_times.c.workflow, workflows)
-        query = select(run_times.c.workflow, run_times.c.task, run_times.c.mean_s).where(among)
-        rows = self._connection.execute(query.limit(limit + 1), given).all()
+    def get_means_by_workflow(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
+        condition, bound = build_in_texts_condition(self._connection, run_times.c.workflow, workflows)
+        query = select(run_times.c.workflow, run_times.c.task, run_times.c.mean_s).where(condition)
+        rows = self._connection.execute(query.limit(limit + 1), bound).all()
         found: dict[str, dict[str, float]] = {workflow: {} for workflow in workflows}
         for workflow, task, mean_s in rows:
             found[workflow][task] = mean_s
         return found if len(rows) <= limit else {}
 
-    def keep(self, rows: Sequence[RunTime]) -> None:
+    def save(self, rows: Sequence[RunTimeRow]) -> None:
         if not rows:
             return
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
@@ -404,13 +456,15 @@ class SqlRunTimes:
             index_elements=["workflow", "task"],
             set_={"mean_s": statement.excluded.mean_s, "at": statement.excluded["at"]},
         )
-        in_turn = sorted(rows, key=lambda row: (row.workflow, row.task))  # two schedulers must lock rows in one order
+        sorted_rows = sorted(
+            rows, key=lambda row: (row.workflow, row.task)
+        )  # two schedulers must lock rows in one order
         self._connection.execute(
             statement,
-            [{"workflow": row.workflow, "task": row.task, "mean_s": row.mean_s, "at": row.at} for row in in_turn],
+            [{"workflow": row.workflow, "task": row.task, "mean_s": row.mean_s, "at": row.at} for row in sorted_rows],
         )
 
-    def forget(self, before: datetime, limit: int) -> int:
+    def purge(self, before: datetime, limit: int) -> int:
         key = (run_times.c.workflow, run_times.c.task)
         old = select(*key).where(run_times.c.at < before).limit(limit)
         return self._connection.execute(delete(run_times).where(tuple_(*key).in_(old))).rowcount

@@ -49,7 +49,7 @@ class AlertFilter:
 
 
 @dataclass(slots=True)
-class Letter:
+class NotificationRow:
     """A letter.
 
     `content` is text of the desk's. `sealed`: the letter may be out already, and gets no more alerts.
@@ -72,7 +72,7 @@ class Letter:
 
 
 @dataclass(slots=True)
-class Sorted:
+class ProcessedAlerts:
     """Alerts that a desk has sorted: `kept` became episodes, `dropped` had no news."""
 
     kept: list[int] = field(default_factory=list)
@@ -81,84 +81,84 @@ class Sorted:
     over: list[tuple[int, datetime, str]] = field(default_factory=list)  # episodes, when they ended, and how
 
 
-class Alerts(Protocol):
+class AlertQueries(Protocol):
     """The alerts."""
 
     def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
         """Keep an alert that came by message, once for each message."""
         ...
 
-    def list(self, which: AlertFilter) -> Sequence[AlertRow]: ...
+    def list(self, criteria: AlertFilter) -> Sequence[AlertRow]: ...
     def load(self, ids: Collection[int]) -> Sequence[AlertRow]:
         """Return these alerts, oldest first."""
         ...
 
-    def ack(self, number: int, by: str, note: str, at: datetime) -> None: ...
-    def unsorted(self, limit: int, only: int | None = None) -> Sequence[AlertRow]:
+    def ack(self, alert_id: int, by: str, note: str, at: datetime) -> None: ...
+    def list_unprocessed(self, limit: int, only: int | None = None) -> Sequence[AlertRow]:
         """Return the alerts that no desk has sorted yet, oldest first; with `only`, that alert if it is one of them."""
         ...
 
-    def unsorted_ids(self, limit: int) -> Sequence[int]:
+    def list_unprocessed_ids(self, limit: int) -> Sequence[int]:
         """Return the numbers of the alerts that no desk has sorted yet, oldest first."""
         ...
 
-    def set_aside(self, number: int, now: datetime) -> None:
+    def mark_unreadable(self, alert_id: int, now: datetime) -> None:
         """Let an unreadable alert count as sorted and over; its episode is free for another one."""
         ...
 
-    def latest(self, episodes: Collection[str]) -> dict[str, AlertRow]:
+    def get_latest(self, incidents: Collection[str]) -> dict[str, AlertRow]:
         """Return the latest sorted alert of each of these episodes."""
         ...
 
-    def running(self, kind: str, limit: int, after: int = 0) -> Sequence[AlertRow]:
+    def list_unresolved(self, kind: str, limit: int, after: int = 0) -> Sequence[AlertRow]:
         """Return episodes of a kind that are not over, oldest first, from the one behind the number `after` on."""
         ...
 
-    def settle(self, done: Sorted, now: datetime) -> None:
+    def save_processed(self, processed: ProcessedAlerts, now: datetime) -> None:
         """Write the results for unsorted alerts. Raises Fenced if another desk has sorted one of them."""
         ...
 
 
-class Letters(Protocol):
+class NotificationQueries(Protocol):
     """The letters."""
 
-    def hold(self) -> None:
+    def lock(self) -> None:
         """Keep other desks from sorting until the commit."""
         ...
 
-    def latest(self, folds: Collection[tuple[str, str]]) -> dict[tuple[str, str], Letter]:
+    def get_latest(self, groups: Collection[tuple[str, str]]) -> dict[tuple[str, str], NotificationRow]:
         """Return the latest letter of each (destination, fold)."""
         ...
 
-    def of_fold(self, fold: str) -> Sequence[Letter]: ...
-    def add(self, letters: Iterable[Letter]) -> None: ...
-    def rewrite(self, letter: Letter) -> None:
+    def list_by_group(self, group: str) -> Sequence[NotificationRow]: ...
+    def add(self, notifications: Iterable[NotificationRow]) -> None: ...
+    def update_content(self, notification: NotificationRow) -> None:
         """Write the content of a letter that is not sealed; raises Fenced if the letter is sealed by now."""
         ...
 
-    def waiting(self, now: datetime, limit: int) -> Sequence[Letter]:
+    def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
         """Return letters whose time has come, taken or not."""
         ...
 
-    def take(self, seen: Letter, by: str) -> Letter | None:
+    def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
         """Take and seal a letter that is unchanged since it was seen; None if it has changed."""
         ...
 
-    def end(self, taken: Letter, now: datetime, outcome: str) -> None:
+    def finish(self, claimed: NotificationRow, now: datetime, outcome: str) -> None:
         """End a letter that one took."""
         ...
 
-    def put_back(self, taken: Letter, try_at: datetime, outcome: str, *, sealed: bool) -> None:
+    def reschedule(self, claimed: NotificationRow, next_try_at: datetime, outcome: str, *, sealed: bool) -> None:
         """Let a letter that one took wait for another try."""
         ...
 
 
-CODE_FOLD = "code:"
+CONFIRMATION_GROUP_PREFIX = "code:"
 """The fold of a letter with the code for an address, before the owner's name."""
 
 
 @dataclass(frozen=True, slots=True)
-class Mailbox:
+class EmailAddressRow:
     """The confirmed `address` of an owner, and a `wanted` one that waits for its code."""
 
     owner: str
@@ -168,18 +168,18 @@ class Mailbox:
     set_at: datetime
 
 
-class Mailboxes(Protocol):
+class EmailAddressQueries(Protocol):
     """The mailboxes of owners. Writers take turns by `Letters.hold`."""
 
-    def of(self, owners: Collection[str]) -> dict[str, Mailbox]: ...
-    def page(self, after: str, limit: int) -> Sequence[Mailbox]: ...
-    def with_code(self, digest: str) -> Mailbox | None: ...
-    def put(self, mailbox: Mailbox) -> None: ...
+    def get_by_owners(self, owners: Collection[str]) -> dict[str, EmailAddressRow]: ...
+    def list_page(self, after: str, limit: int) -> Sequence[EmailAddressRow]: ...
+    def find_by_code(self, digest: str) -> EmailAddressRow | None: ...
+    def put(self, row: EmailAddressRow) -> None: ...
     def remove(self, owner: str) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
-class LateTask:
+class OverdueTask:
     """A task without a result at its deadline."""
 
     run: str
@@ -193,7 +193,7 @@ class LateTask:
 
 
 @dataclass(frozen=True, slots=True)
-class OpenRun:
+class UnfinishedRun:
     """An unfinished run, and the last time at which one of its tasks changed."""
 
     run: str
@@ -218,28 +218,30 @@ class UnfinishedTask:
     needs: list[int]
 
 
-class Delays(Protocol):
+class OverdueQueries(Protocol):
     """Tasks and runs that take longer than they should."""
 
-    def late(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[LateTask]:
+    def list_overdue_tasks(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[OverdueTask]:
         """Return unfinished tasks whose deadline has passed, earliest first; `after` is (deadline_at, run, n)."""
         ...
 
-    def unfinished(self, run: str) -> dict[int, UnfinishedTask]:
+    def get_unfinished_tasks(self, run: str) -> dict[int, UnfinishedTask]:
         """Return the unfinished tasks of a run by their numbers."""
         ...
 
-    def open_runs(self, after: tuple[datetime, str], before: datetime, limit: int) -> Sequence[OpenRun]:
+    def list_unfinished_runs(
+        self, after: tuple[datetime, str], before: datetime, limit: int
+    ) -> Sequence[UnfinishedRun]:
         """Return unfinished runs accepted between, oldest first; `after` is (accepted_at, run) of the last one seen.
 
         Returns fewer if they have many tasks.
         """
         ...
 
-    def runs(self, ids: Collection[str]) -> dict[str, OpenRun]:
+    def get_unfinished_runs(self, ids: Collection[str]) -> dict[str, UnfinishedRun]:
         """Return the unfinished ones of these runs."""
         ...
 
-    def count_ready(self, most: int) -> int:
+    def count_ready(self, maximum: int) -> int:
         """Count the tasks of all shards that are ready, up to a number."""
         ...

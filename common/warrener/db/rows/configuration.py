@@ -12,7 +12,7 @@ from typing import Protocol
 
 
 @dataclass(frozen=True, slots=True)
-class ConfiguredRow:
+class SettingRow:
     """A setting of all programs; None: the setting is not configured any more.
 
     `version` counts changes of any setting.
@@ -24,15 +24,15 @@ class ConfiguredRow:
     at: datetime
 
 
-def values_of(rows: Sequence[ConfiguredRow]) -> dict[str, str]:
+def get_setting_values(rows: Sequence[SettingRow]) -> dict[str, str]:
     """Return the values of the settings that are configured, by name."""
     return {row.name: row.value for row in rows if row.value is not None}
 
 
-class Configuration(Protocol):
+class SettingQueries(Protocol):
     """The configuration of all programs while they run."""
 
-    def all(self) -> Sequence[ConfiguredRow]:
+    def list_all(self) -> Sequence[SettingRow]:
         """Return every row, by name; the largest version is that of the whole."""
         ...
 
@@ -42,7 +42,7 @@ class Configuration(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class FileVersion:
+class ConfigFileRow:
     """A version of a file. `text` is JSON; `by` is who has applied it."""
 
     version: int
@@ -51,17 +51,17 @@ class FileVersion:
     at: datetime
 
 
-class AdminFile(Protocol):
+class ConfigFileQueries(Protocol):
     """The versions of one file. They count from 1."""
 
-    def version(self) -> int:
+    def get_version(self) -> int:
         """Return the newest version; 0 if there never was a file."""
         ...
 
-    def newest(self) -> FileVersion | None:
+    def get_latest(self) -> ConfigFileRow | None:
         """Return the file that holds now."""
         ...
 
-    def add(self, row: FileVersion) -> None:
+    def add(self, row: ConfigFileRow) -> None:
         """Let a new version hold; raises StoreRefused if there is one of this number. Very old ones are removed."""
         ...

@@ -15,7 +15,7 @@ from warrener.core.ids import DEFAULT_PROJECT, RunId, TaskRef
 
 
 @dataclass(frozen=True, slots=True)
-class LogPiece:
+class LogChunkRow:
     """A piece of what an attempt printed on a stream, from an offset in characters.
 
     `at` is the offset in both streams together, in the order in which they were read; a worker may leave it out.
@@ -31,7 +31,7 @@ class LogPiece:
 
 
 @dataclass(frozen=True, slots=True)
-class Stray:
+class StaleReportRow:
     """A report that was not applied, kept as evidence."""
 
     run: RunId
@@ -44,7 +44,7 @@ class Stray:
 
 
 @dataclass(frozen=True, slots=True)
-class ParkedMessage:
+class DeadLetterRow:
     """A parked message, with its reason and its origin."""
 
     id: int
@@ -59,18 +59,18 @@ class ParkedMessage:
     project: str = DEFAULT_PROJECT
 
 
-class Evidence(Protocol):
+class DiagnosticQueries(Protocol):
     """Logs, reports that were not applied, and parked messages."""
 
-    def logs(self, ref: TaskRef, attempt: int, stream: str, start: int, limit: int) -> Sequence[LogPiece]:
+    def list_log_chunks(self, ref: TaskRef, attempt: int, stream: str, start: int, limit: int) -> Sequence[LogChunkRow]:
         """Return pieces that reach beyond `start`, in order; they may overlap."""
         ...
 
-    def strays(self, ref: TaskRef) -> Sequence[Stray]: ...
-    def parked(self, limit: int) -> Sequence[ParkedMessage]: ...
-    def parked_one(self, number: int) -> ParkedMessage | None: ...
-    def unpark(self, number: int) -> None: ...
-    def trim_parked(self, most: int, most_bytes: int) -> int:
+    def list_stale_reports(self, ref: TaskRef) -> Sequence[StaleReportRow]: ...
+    def list_dead_letters(self, limit: int) -> Sequence[DeadLetterRow]: ...
+    def get_dead_letter(self, dead_letter_id: int) -> DeadLetterRow | None: ...
+    def delete_dead_letter(self, dead_letter_id: int) -> None: ...
+    def trim_dead_letters(self, max_count: int, max_bytes: int) -> int:
         """Drop the oldest parked messages beyond this number, or this many bytes; return how many.
 
         The change is written at once.
@@ -78,14 +78,14 @@ class Evidence(Protocol):
         ...
 
 
-class Mail(Protocol):
+class MessageQueries(Protocol):
     """The inbox and the outbox."""
 
-    def handled(self, message_ids: Sequence[str]) -> set[str]:
+    def filter_handled(self, message_ids: Sequence[str]) -> set[str]:
         """Return those of these messages that are in the inbox."""
         ...
 
-    def unsent(self, shards: Collection[int], limit: int) -> Sequence[Message]: ...
-    def forget(self, before: datetime, limit: int) -> int:
+    def list_unsent(self, shards: Collection[int], limit: int) -> Sequence[Message]: ...
+    def purge_inbox(self, before: datetime, limit: int) -> int:
         """Drop old inbox rows; return how many."""
         ...

@@ -1,6 +1,6 @@
 """The rows of the dispatcher: the journal, data sets, consumers, waits, the cache, circuits and subscriptions.
 
-They are written only under one lock, `DispatchRows.lock`. So offsets are committed in their order, and a wait cannot
+They are written only under one lock, `EventQueries.lock`. So offsets are committed in their order, and a wait cannot
 miss an announcement of the same moment. Ticks never take that lock: they add memos, and remove wakeups.
 
 The fields of a row are the columns of its table, and the first ones are its key.
@@ -14,27 +14,27 @@ from enum import StrEnum
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from warrener.core.ids import RunId
-from warrener.db.rows.runs import Exclusion
+from warrener.db.rows.runs import RunExclusion
 from warrener.scheduling.circuits import Circuit
 from warrener.scheduling.ordering import Urgency
 
 R = TypeVar("R")
 
-DISPATCH_SHARD = 0
+EVENT_PROCESSOR_SHARD = 0
 """The scheduler that owns this shard runs the dispatcher."""
-ANY = "*"
+ANY_KEY = "*"
 """The key of an interest in a whole topic."""
-LOAN = "loan"
+INHERITANCE_TOPIC = "loan"
 """The topic of an interest whose key is a run, or a task, that a wait lends its urgency."""
 
 
-class About(StrEnum):
+class InboxItemType(StrEnum):
     """The sorts of memos, each with its subject."""
 
     WAIT = "wait"  # a wait begins
     STOP = "stop"  # a task is cancelled, and its framework has to end its job
-    LEFT = "left"  # a task has ended, or begins anew
-    MADE = "made"  # a task has computed the result that others wait for
+    TASK_ENDED = "left"  # a task has ended, or begins anew
+    RESULT_COMPUTED = "made"  # a task has computed the result that others wait for
     RELEASED = "released"  # a task has given up the lead of its cache key
     PROMISE = "promise"  # a task will produce data sets
     PRODUCED = "produced"  # a task has done so
@@ -59,7 +59,7 @@ class WakeReason(StrEnum):
     UPSTREAM_FAILED = "upstream_failed"
 
 
-class Memo(NamedTuple):
+class InboxItemRow(NamedTuple):
     """A tick's word to the dispatcher."""
 
     id: int
@@ -69,7 +69,7 @@ class Memo(NamedTuple):
     at: datetime
 
 
-class Wakeup(NamedTuple):
+class WakeupRow(NamedTuple):
     """The dispatcher's word to the owner of a task: the wait with this ticket is over. `value` is JSON."""
 
     id: int
@@ -82,7 +82,7 @@ class Wakeup(NamedTuple):
     value: str
 
 
-class EntryRow(NamedTuple):
+class JournalEntryRow(NamedTuple):
     """An entry of the journal. One of a subscription has a line for each event, and the offset of the last."""
 
     offset: int
@@ -105,7 +105,7 @@ class DatasetRow(NamedTuple):
     due_at: datetime | None = None
 
 
-class VersionRow(NamedTuple):
+class DatasetVersionRow(NamedTuple):
     """A version of a partition, by the offset of its announcement.
 
     `run` and `task` made it, within the outermost run `root`. `reached`: 1 once it was usable, 2 once it was checked.
@@ -130,7 +130,7 @@ class VersionRow(NamedTuple):
     reason: str = ""
 
 
-class ReadRow(NamedTuple):
+class DatasetReadRow(NamedTuple):
     """A run has taken a version, by its offset. The versions that it announces after `since` are made from that one."""
 
     run: RunId
@@ -138,7 +138,7 @@ class ReadRow(NamedTuple):
     since: int
 
 
-class LinkRow(NamedTuple):
+class TopicLinkRow(NamedTuple):
     """A deployed workflow or a source `consumes`, `produces` or `awaits` a topic, or keeps it `fresh`."""
 
     name: str
@@ -164,13 +164,13 @@ class ConsumerRow(NamedTuple):
     recent: str = "{}"
 
 
-class Uptake(StrEnum):
+class DeliveryOutcome(StrEnum):
     """The decisions of a consumer on an entry."""
 
     TAKEN = "taken"
     HELD = "held"
     FILTERED = "filtered"
-    DOUBLE = "double"
+    DUPLICATE = "double"
     DROPPED = "dropped"
     SUPERSEDED = "superseded"
     INCOMPLETE = "incomplete"
@@ -179,7 +179,7 @@ class Uptake(StrEnum):
     REPLAYED = "replayed"
 
 
-class UptakeRow(NamedTuple):
+class DeliveryRow(NamedTuple):
     """The decision of a consumer on an entry. By `key` it knows doubles; `at` is the time of the entry."""
 
     consumer: str
@@ -191,7 +191,7 @@ class UptakeRow(NamedTuple):
     run: RunId | None = None
 
 
-class GatheringRow(NamedTuple):
+class PendingBatchRow(NamedTuple):
     """Entries that a consumer holds together. `offsets` is a JSON list, and `size` the length of their bodies."""
 
     consumer: str
@@ -227,7 +227,7 @@ class WaitRow(NamedTuple):
     owner: str = ""
 
 
-class InterestRow(NamedTuple):
+class WaitInterestRow(NamedTuple):
     """A wait is looked at again when a topic has news for this key."""
 
     topic: str
@@ -235,7 +235,7 @@ class InterestRow(NamedTuple):
     wait: str
 
 
-class LoanRow(NamedTuple):
+class InheritedUrgencyRow(NamedTuple):
     """The urgency that a run, or a task as `RUN/N`, has from those that wait for it."""
 
     borrower: str
@@ -244,7 +244,7 @@ class LoanRow(NamedTuple):
     path_s: float
 
 
-class ResultRow(NamedTuple):
+class CacheEntryRow(NamedTuple):
     """A key of the cache, and the wait that leads it. It has an output once it is computed, until `due_at`."""
 
     key: str
@@ -264,7 +264,7 @@ class ResultRow(NamedTuple):
     """The attempt that computed it. A rerun of the same task may replace its files with those of another key."""
 
 
-class TallyRow(NamedTuple):
+class CacheStatsRow(NamedTuple):
     """The counters of a project's cache. asked = returned + waited + executed."""
 
     project: str
@@ -291,7 +291,7 @@ class SubscriptionRow(NamedTuple):
     says: str = ""
 
 
-class RunOfTime(NamedTuple):
+class TimedRun(NamedTuple):
     """A run with its logical time, or else that of its acceptance."""
 
     time: datetime
@@ -302,12 +302,12 @@ class RunOfTime(NamedTuple):
     """Whether it has ended, but a retry or rerun has been requested."""
 
 
-class Keyed(Protocol[R]):
+class KeyedTable(Protocol[R]):
     """The rows of one table. A key of several columns is a tuple."""
 
-    def one(self, key: Any) -> R | None: ...
+    def get_one(self, key: Any) -> R | None: ...
     def get(self, keys: Iterable[Any]) -> dict[Any, R]: ...
-    def among(self, column: str, values: Iterable[Any], /, **equal: Any) -> list[R]:
+    def list_where_in(self, column: str, values: Iterable[Any], /, **equal: Any) -> list[R]:
         """Return the rows that have one of some values in a column."""
         ...
 
@@ -315,89 +315,95 @@ class Keyed(Protocol[R]):
         """Return rows with these values in the order of their keys, behind a value of the key's last column."""
         ...
 
-    def due(
+    def list_due(
         self, by: datetime, limit: int, exclude: tuple[str, Sequence[Any]] | None = None, /, **equal: Any
     ) -> list[R]:
         """Return the rows whose `due_at` has come, the earliest first. `exclude`: a column and values to skip."""
         ...
 
-    def count(self, most: int, /, *, after: Any = None, **equal: Any) -> int: ...
-    def put(self, *rows: R, keep: bool = False) -> None:
+    def count(self, maximum: int, /, *, after: Any = None, **equal: Any) -> int: ...
+    def put(self, *rows: R, keep_existing: bool = False) -> None:
         """Write rows in place of those with their keys; with `keep` the old ones stay."""
         ...
 
-    def drop(self, keys: Iterable[Any]) -> None: ...
-    def drop_all(self, **equal: Any) -> None: ...
+    def delete(self, keys: Iterable[Any]) -> None: ...
+    def delete_where(self, **equal: Any) -> None: ...
 
 
-class DispatchRows(Protocol):
+class EventQueries(Protocol):
     """The tables of the dispatcher, and the questions that go beyond a key."""
 
-    memos: Keyed[Memo]
-    wakeups: Keyed[Wakeup]
-    entries: Keyed[EntryRow]
-    datasets: Keyed[DatasetRow]
-    versions: Keyed[VersionRow]
-    reads: Keyed[ReadRow]
-    links: Keyed[LinkRow]
-    consumers: Keyed[ConsumerRow]
-    uptakes: Keyed[UptakeRow]
-    gatherings: Keyed[GatheringRow]
-    waits: Keyed[WaitRow]
-    interests: Keyed[InterestRow]
-    loans: Keyed[LoanRow]
-    results: Keyed[ResultRow]
-    tallies: Keyed[TallyRow]
-    circuits: Keyed[Circuit]
-    subscriptions: Keyed[SubscriptionRow]
+    inbox_items: KeyedTable[InboxItemRow]
+    wakeups: KeyedTable[WakeupRow]
+    entries: KeyedTable[JournalEntryRow]
+    datasets: KeyedTable[DatasetRow]
+    versions: KeyedTable[DatasetVersionRow]
+    reads: KeyedTable[DatasetReadRow]
+    links: KeyedTable[TopicLinkRow]
+    consumers: KeyedTable[ConsumerRow]
+    deliveries: KeyedTable[DeliveryRow]
+    pending_batches: KeyedTable[PendingBatchRow]
+    waits: KeyedTable[WaitRow]
+    interests: KeyedTable[WaitInterestRow]
+    inherited_urgencies: KeyedTable[InheritedUrgencyRow]
+    results: KeyedTable[CacheEntryRow]
+    cache_stats: KeyedTable[CacheStatsRow]
+    circuits: KeyedTable[Circuit]
+    subscriptions: KeyedTable[SubscriptionRow]
 
     def lock(self) -> int:
         """Let other writers wait until the commit; return the last offset."""
         ...
 
-    def advance(self, offset: int) -> None: ...
-    def last_offset(self) -> int: ...
-    def agenda(self) -> dict[str, datetime]:
+    def set_offset(self, offset: int) -> None: ...
+    def get_last_offset(self) -> int: ...
+    def get_next_due_times(self) -> dict[str, datetime]:
         """Return when each table has work next, by its name; memos are due at once."""
         ...
 
-    def first_memos(self, limit: int) -> tuple[Sequence[Memo], bool]:
+    def list_inbox_items(self, limit: int) -> tuple[Sequence[InboxItemRow], bool]:
         """Return the oldest memos, fewer if they are long, and whether these are all."""
         ...
 
-    def wakeups_of(self, shards: Collection[int], limit: int, exclude: Exclusion | None = None) -> Sequence[Wakeup]: ...
-    def page(self, topic: str, after: int, limit: int, key: str | None = None) -> tuple[Sequence[EntryRow], bool]:
+    def list_wakeups(
+        self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
+    ) -> Sequence[WakeupRow]: ...
+    def list_entries(
+        self, topic: str, after: int, limit: int, key: str | None = None
+    ) -> tuple[Sequence[JournalEntryRow], bool]:
         """Return the next entries of a topic, fewer if they are long, and whether these are all."""
         ...
 
-    def offset_before(self, topic: str, moment: datetime) -> int:
+    def get_offset_before(self, topic: str, moment: datetime) -> int:
         """Return the offset of a topic's last entry before a moment; 0 without one."""
         ...
 
-    def newest(self, partitions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], VersionRow]:
+    def get_latest_versions(self, partitions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], DatasetVersionRow]:
         """Return the newest versions, by topic and partition."""
         ...
 
-    def wake(self, news: Collection[tuple[str, str]], now: datetime) -> None:
+    def wake_waits(self, updates: Collection[tuple[str, str]], now: datetime) -> None:
         """Let the waits with an interest in these topics and keys be due. The key ANY means all of a topic."""
         ...
 
-    def lent(self, borrowers: Collection[str]) -> dict[str, Urgency]:
+    def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, Urgency]:
         """Return the greatest urgency among the waits for each borrower, and among the loans of their runs."""
         ...
 
-    def runs_between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> Sequence[RunOfTime]:
+    def list_runs_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[TimedRun]:
         """Return the latest outermost runs of a workflow from one time on and before another.
 
         This and the next two methods also find the outcomes of runs that have left the store.
         """
         ...
 
-    def runs_by_id(self, ids: Collection[RunId]) -> Sequence[RunOfTime]: ...
-    def last_runs(self, schedule: str, before: datetime, states: Collection[str], limit: int) -> Sequence[RunOfTime]:
+    def list_runs_by_id(self, ids: Collection[RunId]) -> Sequence[TimedRun]: ...
+    def list_latest_runs(
+        self, schedule: str, before: datetime, states: Collection[str], limit: int
+    ) -> Sequence[TimedRun]:
         """Return the latest ones in some states. With `failed` among them, also those that are being retried."""
         ...
 
-    def forgotten_until(self, schedule: str) -> datetime | None:
+    def get_purged_until(self, schedule: str) -> datetime | None:
         """Return the time up to which outcomes of a workflow's runs have been dropped; None if none were."""
         ...

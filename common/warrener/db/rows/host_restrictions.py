@@ -7,20 +7,20 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal, Protocol
 
-from warrener.core.ids import BootId, RunId, TaskRef, WorkerName
-from warrener.core.task_queues import targets_of
-from warrener.scheduling.fleet.quarantine import Penalty
+from warrener.core.ids import InstanceId, RunId, TaskRef, WorkerName
+from warrener.core.task_queues import get_queue_targets
+from warrener.scheduling.fleet.quarantine import HostQuarantine
 
-Drained = Literal["worker", "host", "target", "site", "workflow", "class", "kind", "owner", "project", "limit"]
-OF_WORKERS = ("worker", "host", "target", "site")
+DrainScope = Literal["worker", "host", "target", "site", "workflow", "class", "kind", "owner", "project", "limit"]
+WORKER_DRAIN_SCOPES = ("worker", "host", "target", "site")
 """A drain of these stops workers. One of the others is a pause, and stops tasks."""
 
 
 @dataclass(frozen=True, slots=True)
-class Drain:
+class DrainRow:
     """Workers that get no more work, or tasks that do not start, by the word of a person; perhaps for a time."""
 
-    what: Drained
+    what: DrainScope
     name: str
     by: str
     reason: str
@@ -32,18 +32,23 @@ class Drain:
         """Tell whether it is still to begin."""
         return self.begins_at is not None and now < self.begins_at
 
-    def holds(self, now: datetime) -> bool:
+    def is_active(self, now: datetime) -> bool:
         """Tell whether it has begun, and is not over."""
         return not self.is_planned(now) and (self.ends_at is None or now < self.ends_at)
 
 
-def names_of_worker(name: str, host: str, site: str, lanes: Iterable[str]) -> list[tuple[str, str]]:
+def list_worker_drain_keys(name: str, host: str, site: str, task_queues: Iterable[str]) -> list[tuple[str, str]]:
     """Return the names by which a worker can be drained."""
-    return [("worker", name), ("host", host), *(("target", one) for one in targets_of(lanes)), ("site", site)]
+    return [
+        ("worker", name),
+        ("host", host),
+        *(("target", target) for target in get_queue_targets(task_queues)),
+        ("site", site),
+    ]
 
 
 @dataclass(frozen=True, slots=True)
-class Death:
+class WorkerCrashRow:
     """A life of a worker that ended while it held an attempt."""
 
     run: RunId
@@ -51,7 +56,7 @@ class Death:
     attempt: int
     shard: int
     worker: WorkerName
-    boot: BootId
+    boot: InstanceId
     at: datetime
 
     @property
@@ -59,19 +64,19 @@ class Death:
         return TaskRef(self.run, self.n)
 
 
-class Restraints(Protocol):
+class HostRestrictionQueries(Protocol):
     """The restraints of workers and hosts."""
 
-    def drains(self) -> Sequence[Drain]: ...
-    def drain(self, drain: Drain) -> None:
+    def list_drains(self) -> Sequence[DrainRow]: ...
+    def set_drain(self, drain: DrainRow) -> None:
         """Keep a drain, in place of an earlier one for the same worker or host."""
         ...
 
-    def undrain(self, what: str, name: str) -> bool:
+    def delete_drain(self, scope: str, name: str) -> bool:
         """Remove a drain; return whether there was one."""
         ...
 
-    def penalties(self) -> Sequence[Penalty]: ...
-    def deaths(self, shards: Collection[int]) -> Sequence[Death]:
+    def list_quarantines(self) -> Sequence[HostQuarantine]: ...
+    def list_worker_crashes(self, shards: Collection[int]) -> Sequence[WorkerCrashRow]:
         """Return the deaths that unfinished tasks are suspected of, by attempt."""
         ...

@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import NamedTuple, Protocol
 
 from warrener.core.ids import RunId
-from warrener.core.task_queues import Lane, limits_in
-from warrener.scheduling.limits import ATTEMPT, Portion, StartRate, bound_of, uses_of
+from warrener.core.task_queues import TaskQueue, parse_queue_limits
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, LimitAllocation, StartRate, get_limit_maximum, parse_limit_uses
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +25,7 @@ class LimitRow:
     rate: StartRate | None = None
 
 
-class KeptLimit(NamedTuple):
+class RetainedLimitRow(NamedTuple):
     """A limit that a task keeps beyond its attempt."""
 
     run: RunId
@@ -36,7 +36,7 @@ class KeptLimit(NamedTuple):
     at: datetime
 
 
-class Hold(NamedTuple):
+class LimitHoldRow(NamedTuple):
     """A part of a limit that a person or an outside program has, for a time."""
 
     id: str
@@ -48,7 +48,7 @@ class Hold(NamedTuple):
     until: datetime
 
 
-class Bucket(NamedTuple):
+class TokenBucketRow(NamedTuple):
     """The tokens of a rate at some moment, and when the bucket will be full."""
 
     name: str
@@ -57,25 +57,25 @@ class Bucket(NamedTuple):
     full_at: datetime
 
 
-class Charge(NamedTuple):
+class ShareUsageRow(NamedTuple):
     """The slot-seconds of a lane that one scheduler has charged to an owner or a project, as decayed until `at`."""
 
-    lane: Lane
+    lane: TaskQueue
     key: str
     scheduler: str
     slot_s: float
     at: datetime
 
 
-class Standing(NamedTuple):
+class LimitedTaskCount(NamedTuple):
     """How many tasks of a line with limits are in flight, or ready."""
 
-    line: Lane
+    line: TaskQueue
     in_flight: bool
     tasks: int
 
 
-class Holder(NamedTuple):
+class LimitHolder(NamedTuple):
     """A task that has a limit since then, or waits for it."""
 
     run: RunId
@@ -83,10 +83,10 @@ class Holder(NamedTuple):
     since: datetime | None
 
 
-class Limits(Protocol):
+class LimitQueries(Protocol):
     """The limits of a deployment."""
 
-    def all(self) -> Sequence[LimitRow]:
+    def list_all(self) -> Sequence[LimitRow]:
         """Return every limit, by name."""
         ...
 
@@ -98,83 +98,85 @@ class Limits(Protocol):
         """Remove a limit; return whether there was one."""
         ...
 
-    def standing(self) -> Sequence[Standing]:
+    def count_limited_tasks(self) -> Sequence[LimitedTaskCount]:
         """Count the tasks with limits that are in flight or ready."""
         ...
 
-    def tasks(self, lines: Collection[Lane], limit: int, *, in_flight: bool) -> Sequence[Holder]:
+    def list_tasks(self, ready_queues: Collection[TaskQueue], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
         """Return the first tasks of these lines that are in flight, or ready."""
         ...
 
-    def in_flight(self, shards: Collection[int]) -> Sequence[Standing]:
+    def count_in_flight(self, shards: Collection[int]) -> Sequence[LimitedTaskCount]:
         """Count those of some shards that are in flight."""
         ...
 
-    def kept(self, shards: Collection[int] | None = None) -> Sequence[KeptLimit]:
+    def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitRow]:
         """Return the limits that the tasks of some shards keep, or of all; the oldest first."""
         ...
 
-    def holds(self) -> Sequence[Hold]:
+    def list_holds(self) -> Sequence[LimitHoldRow]:
         """Return the holds, the oldest first. Schedulers remove those whose time is over."""
         ...
 
-    def hold(self, hold: Hold) -> None: ...
-    def release(self, hold: str) -> None: ...
-    def buckets(self, names: Collection[str]) -> Mapping[str, Bucket]:
+    def add_hold(self, hold: LimitHoldRow) -> None: ...
+    def release_hold(self, hold_id: str) -> None: ...
+    def get_buckets(self, names: Collection[str]) -> Mapping[str, TokenBucketRow]:
         """Return the buckets of these limits; a missing one is full."""
         ...
 
-    def keep_buckets(self, buckets: Sequence[Bucket], /) -> None: ...
-    def charges(self, since: datetime | None = None, *, but: str = "") -> Sequence[Charge]:
+    def save_buckets(self, buckets: Sequence[TokenBucketRow], /) -> None: ...
+    def list_share_usage(
+        self, since: datetime | None = None, *, exclude_scheduler: str = ""
+    ) -> Sequence[ShareUsageRow]:
         """Return the charges that were written since some moment, but for those of one scheduler."""
         ...
 
-    def forget(self, now: datetime, charged_before: datetime) -> None:
+    def purge(self, now: datetime, usage_before: datetime) -> None:
         """Remove full buckets, and old charges."""
         ...
 
-    def turn(self) -> None:
+    def lock(self) -> None:
         """Wait until no other transaction changes portions, and keep others from it until the commit."""
         ...
 
-    def portions(self, names: Collection[str]) -> Mapping[str, Mapping[str, Portion]]:
+    def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, LimitAllocation]]:
         """Return the portions of these limits, by limit and scheduler."""
         ...
 
-    def keep(self, scheduler: str, portions: Mapping[str, Portion]) -> None:
+    def save_allocations(self, scheduler: str, allocations: Mapping[str, LimitAllocation]) -> None:
         """Keep portions of a scheduler, in place of earlier ones of the same limits; one of size 0 is removed."""
         ...
 
-    def leave(self, schedulers: Collection[str]) -> None:
+    def delete_other_allocations(self, schedulers: Collection[str]) -> None:
         """Remove the portions of all schedulers but these."""
         ...
 
-    def of(self, scheduler: str) -> Mapping[str, Portion]:
+    def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, LimitAllocation]:
         """Return the portions of a scheduler, by limit."""
         ...
 
 
-def bounds_in(limits: Limits) -> dict[str, int]:
+def load_limit_maximums(limits: LimitQueries) -> dict[str, int]:
     """Read the most that may go on under each name."""
-    return {limit.name: limit.most for limit in limits.all()}
+    return {limit.name: limit.most for limit in limits.list_all()}
 
 
-def less_holds(rows: Iterable[LimitRow], holds: Iterable[Hold]) -> dict[str, int]:
+def subtract_holds(rows: Iterable[LimitRow], holds: Iterable[LimitHoldRow]) -> dict[str, int]:
     """Return the most that tasks may have under each name, beside the holds of people."""
-    bounds = {limit.name: limit.most for limit in rows}
+    maximums = {limit.name: limit.most for limit in rows}
     for hold in holds:
-        if (most := bound_of(hold.name, bounds)) is not None:
-            bounds[hold.name] = max(0, most - hold.weight)
-    return bounds
+        if (maximum := get_limit_maximum(hold.name, maximums)) is not None:
+            maximums[hold.name] = max(0, maximum - hold.weight)
+    return maximums
 
 
-def taken(in_flight: Iterable[Standing], kept: Iterable[KeptLimit]) -> Counter[str]:
+def compute_limit_usage(in_flight: Iterable[LimitedTaskCount], retained: Iterable[RetainedLimitRow]) -> Counter[str]:
     """Return how much of each limit some attempts take, and some tasks keep."""
     used: Counter[str] = Counter()
-    for one in in_flight:
-        for name, weight, keep in uses_of(limits_in(one.line)):
-            if keep == ATTEMPT:
-                used[name] += weight * one.tasks
-    for limit in kept:
+    for count in in_flight:
+        for name, weight, keep in parse_limit_uses(parse_queue_limits(count.line)):
+            if keep == KEEP_FOR_ATTEMPT:
+                used[name] += weight * count.tasks
+    for limit in retained:
         used[limit.name] += limit.weight
     return used

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 
 
 @dataclass(slots=True)
@@ -38,13 +38,13 @@ class MapRow:
         """The task that reads the file of an open map without items."""
         return TaskRef(self.run, self.first)
 
-    def counts(self, n: int) -> bool:
+    def is_waiting_for(self, n: int) -> bool:
         """Tell whether an open map waits for the task of this number: one of its items, or its reader."""
         return self.first <= n < self.first + (self.size or self.made)
 
 
 @dataclass(frozen=True, slots=True)
-class ItemsRow:
+class MapItemsRow:
     """Some items of a map, as a list in JSON; `first` is the place of the first of them."""
 
     run: RunId
@@ -53,31 +53,31 @@ class ItemsRow:
     items: str
 
 
-class Maps(Protocol):
+class MapQueries(Protocol):
     """Maps and their items."""
 
-    def open(self, shards: Collection[int]) -> Sequence[MapRow]:
+    def list_open(self, shards: Collection[int]) -> Sequence[MapRow]:
         """Return the maps whose items go on."""
         ...
 
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, MapRow]: ...
-    def last_number(self, run: RunId) -> int:
+    def get_last_task_number(self, run: RunId) -> int:
         """Return the greatest number that a task of a run has, or will have as an item."""
         ...
 
-    def items(self, ref: TaskRef, place: int) -> ItemsRow | None:
+    def get_item_chunk(self, ref: TaskRef, index: int) -> MapItemsRow | None:
         """Return the part with the item of this place."""
         ...
 
-    def parts(self, ref: TaskRef) -> Sequence[int]:
+    def list_chunk_starts(self, ref: TaskRef) -> Sequence[int]:
         """Return the place of the first item of each part."""
         ...
 
-    def ends(self, which: MapRow) -> Sequence[tuple[int, State, str | None]]:
+    def list_item_results(self, map_row: MapRow) -> Sequence[tuple[int, TaskState, str | None]]:
         """Return the number, state and output of each item that was begun, in their order."""
         ...
 
-    def progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
+    def get_progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
         """Return how many items each map of a run has, and how many are in each state, by the number of the map.
 
         `only`: the number of the one map to look at.

@@ -11,7 +11,7 @@ from warrener.core.ids import RunId
 
 
 @dataclass(frozen=True, slots=True)
-class PastRow:
+class ArchiveRow:
     """A row of a finished run, in the form of JSON; `finished_at` is the end of the run."""
 
     table: str
@@ -20,10 +20,10 @@ class PastRow:
     fields: Mapping[str, Any]
 
 
-class Past(Protocol):
+class RetentionQueries(Protocol):
     """The rows of finished runs, which may leave the store."""
 
-    def find(self, shard: int, before: datetime, limit: int) -> Sequence[PastRow]:
+    def find_expired_rows(self, shard: int, before: datetime, limit: int) -> Sequence[ArchiveRow]:
         """Return about `limit` rows of the runs of a shard that finished before a moment, the earliest first.
 
         Runs of which somebody still wants something stay.
@@ -31,19 +31,19 @@ class Past(Protocol):
         """
         ...
 
-    def drop(self, rows: Sequence[PastRow], before: datetime) -> None:
+    def delete_rows(self, rows: Sequence[ArchiveRow], before: datetime) -> None:
         """Drop these rows, without those of runs that were retried meanwhile. Definitions stay."""
         ...
 
-    def unused_definitions(self, limit: int) -> Sequence[str]:
+    def list_unused_definitions(self, limit: int) -> Sequence[str]:
         """Return the digests of definitions without runs. This reads all runs, so now and then is often enough."""
         ...
 
-    def drop_definitions(self, digests: Sequence[str]) -> int:
+    def delete_definitions(self, digests: Sequence[str]) -> int:
         """Drop those of these definitions that have no run; return how many. New runs wait meanwhile."""
         ...
 
-    def bring_back(self, run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime) -> bool:
+    def restore_run(self, run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime) -> bool:
         """Write the archived rows of a finished run again; return whether any was missing.
 
         The run is kept as if it had ended now.
@@ -53,6 +53,6 @@ class Past(Protocol):
         """
         ...
 
-    def forget(self, before: datetime, limit: int) -> int:
+    def purge_diagnostics(self, before: datetime, limit: int) -> int:
         """Drop old strays and parked messages; return how many."""
         ...

@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Literal, NamedTuple, Protocol
 
 from warrener.core.ids import DEFAULT_PROJECT, RunId, RunKey, TaskRef
-from warrener.core.run_states import FINAL, RunState
-from warrener.db.rows.schedules import schedule_name
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.db.rows.schedules import build_schedule_name
 
 
 @dataclass(slots=True)
@@ -81,29 +81,29 @@ class RunRow:
     """Whether its definition, its parameters or its priority have changed since it was read."""
 
     @property
-    def name(self) -> RunKey:
+    def run_key(self) -> RunKey:
         """The key of the run."""
         return RunKey(self.owner, self.key, self.project)
 
     @property
     def origin_schedule(self) -> str:
         """The deployed workflow that its `origin` belongs to."""
-        return schedule_name(self.project, self.origin_workflow or self.workflow)
+        return build_schedule_name(self.project, self.origin_workflow or self.workflow)
 
     @property
-    def works_for(self) -> TaskRef | None:
+    def parent_task(self) -> TaskRef | None:
         """The task of another run that this one works for."""
         return None if self.parent is None or self.parent_n is None else TaskRef(self.parent, self.parent_n)
 
     @property
-    def reopens(self) -> bool:
+    def is_reopening(self) -> bool:
         """Whether it has ended, and is about to go on in parts; it is paused until then."""
-        return self.state in FINAL and self.paused_at is not None
+        return self.state in FINAL_RUN_STATES and self.paused_at is not None
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether it has ended, and is not being reopened."""
-        return self.state in FINAL and self.paused_at is None
+        return self.state in FINAL_RUN_STATES and self.paused_at is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,39 +119,39 @@ class DefinitionRow:
 
 
 @dataclass(frozen=True, slots=True)
-class PackRow:
+class CodePackageRow:
     """A whole pack. `pieces`: their digests, in order. `key` is known to programs with a store only."""
 
     digest: str
     key: str = field(repr=False)
     pieces: Sequence[str]
 
-    def signature(self, until_s: int) -> str:
+    def sign(self, until_s: int) -> str:
         """Return the proof that lets a worker fetch this pack until a moment, in seconds since 1970."""
         return hmac.new(self.key.encode(), f"{self.digest} {until_s}".encode(), "sha256").hexdigest()[:32]
 
 
-class Packs(Protocol):
+class CodePackageQueries(Protocol):
     """The packs. A piece is named by its own digest, so no sender can replace that of another."""
 
-    def offer(self, digest: str, key: str, now: datetime) -> None:
+    def register(self, digest: str, key: str, now: datetime) -> None:
         """Note that a client wants a pack kept; a known pack keeps its key."""
         ...
 
-    def add_piece(self, pack: str, content: bytes) -> None: ...
-    def pieces(self, pack: str) -> Collection[str]:
+    def add_chunk(self, package: str, content: bytes) -> None: ...
+    def list_chunks(self, package: str) -> Collection[str]:
         """Return the digests of the pieces that have arrived."""
         ...
 
-    def piece(self, pack: str, digest: str) -> bytes | None: ...
-    def complete(self, digest: str, pieces: Sequence[str]) -> None: ...
-    def whole(self, digest: str) -> PackRow | None: ...
-    def drop_unused(self, before: datetime) -> int:
+    def get_chunk(self, package: str, digest: str) -> bytes | None: ...
+    def mark_complete(self, digest: str, chunks: Sequence[str]) -> None: ...
+    def get_complete(self, digest: str) -> CodePackageRow | None: ...
+    def delete_unused(self, before: datetime) -> int:
         """Drop one pack without a definition that was last offered before a moment; return 1, or 0 without any."""
         ...
 
 
-class Mark(NamedTuple):
+class AnnotationRow(NamedTuple):
     """The note of a run, whose number is 0, or one of its tags."""
 
     run: RunId
@@ -159,13 +159,13 @@ class Mark(NamedTuple):
     text: str
 
 
-def marks_of(run: RunId, tags: Iterable[str], note: str) -> list[Mark]:
+def build_annotations(run: RunId, tags: Iterable[str], note: str) -> list[AnnotationRow]:
     """Return the marks of a run; a repeated tag counts once."""
-    noted = [Mark(run, 0, note)] if note else []
-    return noted + [Mark(run, n, tag) for n, tag in enumerate(dict.fromkeys(tags), start=1)]
+    notes = [AnnotationRow(run, 0, note)] if note else []
+    return notes + [AnnotationRow(run, n, tag) for n, tag in enumerate(dict.fromkeys(tags), start=1)]
 
 
-class Exclusion(NamedTuple):
+class RunExclusion(NamedTuple):
     """Owners and workflow names whose rows a query leaves out."""
 
     owners: Sequence[str] = ()
@@ -190,25 +190,25 @@ class RunFilter:
     outputs: Sequence[tuple[str, str]] = ()
 
     @property
-    def searches(self) -> bool:
+    def needs_search(self) -> bool:
         """Whether runs have to be looked into."""
         return bool(self.tags or self.params or self.outputs)
 
 
-class Runs(Protocol):
+class RunQueries(Protocol):
     """Runs and definitions."""
 
-    def definition(self, digest: str) -> str | None: ...
-    def short_definitions(self, digests: Collection[str]) -> dict[str, str]:
+    def get_definition(self, digest: str) -> str | None: ...
+    def get_short_definitions(self, digests: Collection[str]) -> dict[str, str]:
         """Return those of some definitions that have a few thousand characters at most."""
         ...
 
-    def known(self, names: Collection[RunKey]) -> dict[RunKey, RunRow]:
+    def get_by_keys(self, keys: Collection[RunKey]) -> dict[RunKey, RunRow]:
         """Return the runs of these keys."""
         ...
 
-    def accepted(
-        self, shards: Collection[int], limit: int, exclude: Exclusion | None = None
+    def list_accepted(
+        self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[tuple[RunRow, str | None]]:
         """Return runs that are not expanded yet, oldest first, each with its definition, unless that is long.
 
@@ -216,26 +216,26 @@ class Runs(Protocol):
         """
         ...
 
-    def timed(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
+    def list_timers(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
         """Return the first runs with a `not_before` up to a moment, and the first that expire by then."""
         ...
 
-    def has_begun(self, run: RunId) -> bool:
+    def has_started(self, run: RunId) -> bool:
         """Tell whether an attempt of a run has started, or a call of it was ordered."""
         ...
 
-    def count_accepted(self, most: int) -> int:
+    def count_accepted(self, maximum: int) -> int:
         """Count the runs of all shards that are not expanded yet, up to a number."""
         ...
 
-    def concurrent(self, key: str, limit: int) -> Sequence[RunRow]:
+    def list_by_concurrency_key(self, key: str, limit: int) -> Sequence[RunRow]:
         """Return the runs that hold or want a `concurrency` key: the admitted, the blocked, and the undecided.
 
         Returns at most `limit` of each: the oldest, and of blocked runs those with the highest priority first.
         """
         ...
 
-    def queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
+    def list_queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
         """Return blocked runs that restart or have an origin, in the order of their ids, starting after an id."""
         ...
 
@@ -243,43 +243,43 @@ class Runs(Protocol):
         """Return whether one of these runs has a task that is at work, or that can start without another event."""
         ...
 
-    def open_by_owner(self) -> dict[str, int]:
+    def count_unfinished_by_owner(self) -> dict[str, int]:
         """Count the unfinished runs of each owner, except inner runs and restarts that wait for the quota."""
         ...
 
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]: ...
-    def over(self, ids: Collection[RunId]) -> dict[RunId, bool]:
+    def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
         """Return for each of these runs whether it is over, at a third of the cost of `load`."""
         ...
 
-    def sites(self, shards: Collection[int]) -> dict[RunId, str]:
+    def get_sites(self, shards: Collection[int]) -> dict[RunId, str]:
         """Return the sites of unfinished runs that have one."""
         ...
 
-    def child_of(self, ref: TaskRef) -> RunRow | None:
+    def get_child(self, ref: TaskRef) -> RunRow | None:
         """Return the latest run that worked for a task."""
         ...
 
-    def children_of(self, run: RunId) -> Sequence[RunId]:
+    def list_active_children(self, run: RunId) -> Sequence[RunId]:
         """Return the runs that work for tasks of a run: unfinished ones, and those of which something is wanted."""
         ...
 
-    def paused(self, shards: Collection[int]) -> Sequence[RunId]:
+    def list_paused(self, shards: Collection[int]) -> Sequence[RunId]:
         """Return the paused runs."""
         ...
 
-    def find(self, prefix: str) -> Sequence[RunRow]:
+    def find_by_prefix(self, prefix: str) -> Sequence[RunRow]:
         """Return up to three runs whose id begins with this text."""
         ...
 
-    def list(self, which: RunFilter) -> Sequence[RunRow]: ...
-    def search(self, which: RunFilter) -> tuple[Sequence[RunRow], RunId | None]:
+    def list(self, criteria: RunFilter) -> Sequence[RunRow]: ...
+    def search(self, criteria: RunFilter) -> tuple[Sequence[RunRow], RunId | None]:
         """Look through a bounded number of runs; return those that fit, and where the next search goes on.
 
         There may be more to find even if none fits.
         """
         ...
 
-    def marks(self, run: RunId) -> Sequence[Mark]:
+    def list_annotations(self, run: RunId) -> Sequence[AnnotationRow]:
         """Return the note and the tags of a run, in this order."""
         ...

@@ -14,30 +14,30 @@ from enum import StrEnum
 from typing import Literal, NamedTuple, Protocol
 from zoneinfo import ZoneInfo
 
-from warrener.core.ids import RunId, RunKey, shard_for
+from warrener.core.ids import RunId, RunKey, choose_shard
 from warrener.core.timezones import SECOND, TZ_VERSION
 
-FOLDED_AFTER = timedelta(days=90)
-CLOCK = ""
+COMPACT_AFTER = timedelta(days=90)
+SCHEDULE_ORIGIN = ""
 """The origin of a schedule's own fires. Those of a backfill have its id."""
-HAND = "hand:"
+MANUAL_ORIGIN_PREFIX = "hand:"
 """The beginning of the origin of a fire that a person has triggered; the id of its run follows."""
 BACKFILL_CLASS = "batch"
 
-BackfillWish = Literal["running", "paused", "cancelled"]
+BackfillDesiredState = Literal["running", "paused", "cancelled"]
 
 
-def schedule_name(project: str, workflow: str) -> str:
+def build_schedule_name(project: str, workflow: str) -> str:
     """Return the name by which the store knows a deployed workflow."""
     return f"{project}/{workflow}"
 
 
-def home_shard(schedule: str, shards: int) -> int:
+def get_schedule_shard(schedule: str, shards: int) -> int:
     """Return the shard of a schedule."""
-    return shard_for(RunKey("", schedule), shards)
+    return choose_shard(RunKey("", schedule), shards)
 
 
-class DeployedRow(NamedTuple):
+class DeploymentRow(NamedTuple):
     """A version of a deployed workflow, counted from 1. It never changes; one without a digest removes the workflow.
 
     `rule`: its schedule as JSON, if it has one. `since`: when its logical times were last changed.
@@ -65,7 +65,7 @@ class DeployedRow(NamedTuple):
 class ScheduleRow:
     """A deployed workflow in its newest version, and how far its schedule is."""
 
-    deployed: DeployedRow
+    deployed: DeploymentRow
     name: str
     shard: int
     cursor: datetime
@@ -81,7 +81,7 @@ class ScheduleRow:
     paused_for: str = ""
 
 
-class FireState(StrEnum):
+class OccurrenceState(StrEnum):
     """The state of a fire. Only one that is `waiting` changes."""
 
     WAITING = "waiting"
@@ -89,7 +89,7 @@ class FireState(StrEnum):
     SKIPPED = "skipped"
 
 
-class FireRow(NamedTuple):
+class OccurrenceRow(NamedTuple):
     """The decision on one logical time. `offset_s` is that of the schedule's zone, by the tz database `tz`."""
 
     schedule: str
@@ -99,7 +99,7 @@ class FireRow(NamedTuple):
     tz: str
     version: int
     at: datetime
-    state: str = FireState.WAITING
+    state: str = OccurrenceState.WAITING
     reason: str | None = None
     detail: str | None = None
     run: RunId | None = None
@@ -109,13 +109,15 @@ class FireRow(NamedTuple):
     """When that end was."""
 
 
-def new_fire(deployed: DeployedRow, logical: datetime, origin: str, zone: ZoneInfo, now: datetime) -> FireRow:
+def new_occurrence(
+    deployed: DeploymentRow, logical_time: datetime, origin: str, zone: ZoneInfo, now: datetime
+) -> OccurrenceRow:
     """Make a fire that waits."""
-    offset = logical.astimezone(zone).utcoffset() or timedelta()
-    return FireRow(deployed.schedule, logical, origin, offset // SECOND, TZ_VERSION, deployed.version, now)
+    offset = logical_time.astimezone(zone).utcoffset() or timedelta()
+    return OccurrenceRow(deployed.schedule, logical_time, origin, offset // SECOND, TZ_VERSION, deployed.version, now)
 
 
-class FoldedDay(NamedTuple):
+class CompactedDay(NamedTuple):
     """The old fires of a day in UTC, counted."""
 
     day: datetime
@@ -127,7 +129,7 @@ class FoldedDay(NamedTuple):
 class BackfillRow:
     """Runs for the logical times from `begins_at` on and before `ends_at`, by one version of a workflow."""
 
-    deployed: DeployedRow
+    deployed: DeploymentRow
     id: str
     begins_at: datetime
     ends_at: datetime
@@ -140,7 +142,7 @@ class BackfillRow:
     by: str
     at: datetime
     cursor: datetime
-    wish: BackfillWish = "running"
+    wish: BackfillDesiredState = "running"
     started: int = 0
     existing: int = 0
     refused: int = 0
@@ -163,29 +165,31 @@ class OriginSlot(NamedTuple):
     is_granted: bool
 
 
-class Schedules(Protocol):
+class ScheduleQueries(Protocol):
     """Deployed workflows and their backfills."""
 
-    def stirs(self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()) -> Mapping[int, str]:
+    def list_refreshes(
+        self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()
+    ) -> Mapping[int, str]:
         """Return the schedules of the oldest stirs, by the ids of the stirs."""
         ...
 
-    def due(
+    def list_due(
         self, shards: Collection[int], by: datetime, limit: int, exclude_owners: Sequence[str] = ()
     ) -> Mapping[str, datetime]:
         """Return when schedules are due, up to a moment; the earliest first."""
         ...
 
     def load(self, names: Collection[str]) -> dict[str, ScheduleRow]: ...
-    def of_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
+    def list_by_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
         """Return the deployed workflows behind the name of one, without those that were removed."""
         ...
 
-    def versions(self, name: str, limit: int) -> Sequence[DeployedRow]:
+    def list_versions(self, name: str, limit: int) -> Sequence[DeploymentRow]:
         """Return the newest versions."""
         ...
 
-    def rule_at(self, name: str, moment: datetime) -> str | None:
+    def get_rule_at(self, name: str, moment: datetime) -> str | None:
         """Return the newest rule among those whose times held at a moment."""
         ...
 
@@ -193,86 +197,88 @@ class Schedules(Protocol):
         """Let other transactions that change this schedule wait until the commit."""
         ...
 
-    def deploy(self, version: DeployedRow, shard: int) -> None:
+    def deploy(self, version: DeploymentRow, shard: int) -> None:
         """Let a version hold; raises StoreRefused if there is one of this number."""
         ...
 
-    def pause(self, name: str, at: datetime | None, why: str) -> None:
+    def set_paused(self, name: str, at: datetime | None, reason: str) -> None:
         """Pause a schedule; without a moment, resume it."""
         ...
 
-    def going(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
+    def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
         """Return unfinished runs by schedule and origin; those of a person count as the clock's."""
         ...
 
-    def slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
+    def list_origin_slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
         """Return the slots of some deployed workflows from one snapshot. A run with a grant can appear twice."""
         ...
 
-    def open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
+    def list_open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
         """Return the unfinished backfills of schedules, the oldest first."""
         ...
 
-    def backfills(self, name: str, limit: int) -> Sequence[BackfillRow]:
+    def list_backfills(self, name: str, limit: int) -> Sequence[BackfillRow]:
         """Return backfills of a schedule: the unfinished ones, and then the newest."""
         ...
 
-    def backfill(self, backfill: str) -> BackfillRow | None: ...
+    def get_backfill(self, backfill_id: str) -> BackfillRow | None: ...
     def add_backfill(self, row: BackfillRow) -> None: ...
-    def steer_backfill(self, backfill: str, wish: BackfillWish) -> None: ...
+    def set_backfill_state(self, backfill_id: str, desired_state: BackfillDesiredState) -> None: ...
 
 
-class Fires(Protocol):
+class OccurrenceQueries(Protocol):
     """The ledger."""
 
-    def waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[FireRow]:
+    def list_waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[OccurrenceRow]:
         """Return the oldest fires that wait, or the newest."""
         ...
 
-    def history(self, schedule: str, before: datetime, limit: int) -> Sequence[FireRow]:
+    def list_history(self, schedule: str, before: datetime, limit: int) -> Sequence[OccurrenceRow]:
         """Return the fires of the latest logical times before a moment: `limit`, and the others of the last time."""
         ...
 
-    def between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> Sequence[FireRow]:
+    def list_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[OccurrenceRow]:
         """Return the first fires from one logical time on and before another, without those of a person."""
         ...
 
-    def folded_between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> dict[datetime, FireState]:
+    def list_compacted_between(
+        self, schedule: str, start: datetime, end: datetime, limit: int
+    ) -> dict[datetime, OccurrenceState]:
         """Return the first logical times of folded fires in an interval, each as started or skipped.
 
         Times that were never due, such as holidays, are left out, and so are the fires of a person.
         """
         ...
 
-    def first_clock_time(self, schedule: str) -> datetime | None:
+    def get_first_scheduled_time(self, schedule: str) -> datetime | None:
         """Return the earliest logical time that the schedule itself has fired, however long ago."""
         ...
 
-    def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+    def filter_with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of some logical times for which the clock or a backfill has started a run, however long ago."""
         ...
 
-    def with_failures(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+    def filter_failed(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of some logical times whose runs have all ended, the last one failed or cancelled.
 
         The runs of the clock and of backfills count, until their fires are folded.
         """
         ...
 
-    def run_times(
-        self, schedule: str, begins: datetime, ends: datetime, limit: int, *, newest_first: bool = False
+    def list_times_with_runs(
+        self, schedule: str, start: datetime, end: datetime, limit: int, *, newest_first: bool = False
     ) -> Sequence[datetime]:
         """Return the first logical times from `begins` and before `ends` that have a scheduled or backfilled run."""
         ...
 
-    def ends(self, backfill: BackfillRow) -> Mapping[str, int]:
+    def count_backfill_states(self, backfill: BackfillRow) -> Mapping[str, int]:
         """Count the runs of a backfill by their states, as far as the store still has them."""
         ...
 
-    def folded(self, schedule: str, before: datetime, limit: int) -> Sequence[FoldedDay]:
+    def list_compacted_days(self, schedule: str, before: datetime, limit: int) -> Sequence[CompactedDay]:
         """Return the latest folded days before a moment."""
         ...
 
-    def fold(self, before: datetime, limit: int) -> int:
+    def compact(self, before: datetime, limit: int) -> int:
         """Fold fires that were decided before a moment into their days; return how many. One program at a time."""
         ...

@@ -31,15 +31,15 @@ class SchedulerRow:
     beat: int
 
 
-class Shards(Protocol):
+class ShardQueries(Protocol):
     """The shards and their owners."""
 
-    def all(self) -> Sequence[ShardRow]: ...
-    def take(self, seen: Iterable[ShardRow], owner: str) -> dict[int, int]:
+    def list_all(self) -> Sequence[ShardRow]: ...
+    def acquire(self, seen: Iterable[ShardRow], leader: str) -> dict[int, int]:
         """Take those of these shards that are unchanged since they were seen; return their new epochs."""
         ...
 
-    def keep(self, epochs: Mapping[int, int], at: datetime | None = None) -> None:
+    def renew(self, epochs: Mapping[int, int], at: datetime | None = None) -> None:
         """Move the beat of owned shards, and note the owner's time of day; raises Fenced if one is lost."""
         ...
 
@@ -52,14 +52,14 @@ class Shards(Protocol):
         ...
 
 
-class Schedulers(Protocol):
+class SchedulerQueries(Protocol):
     """The schedulers that take part, so that shards can be spread."""
 
-    def all(self) -> Sequence[SchedulerRow]: ...
-    def beat(self, name: str, life: str) -> None:
+    def list_all(self) -> Sequence[SchedulerRow]: ...
+    def record_heartbeat(self, name: str, instance_id: str) -> None:
         """Take part, or go on taking part: the beat moves."""
         ...
 
-    def drop(self, seen: Iterable[SchedulerRow]) -> None:
+    def delete_stale(self, seen: Iterable[SchedulerRow]) -> None:
         """Remove the schedulers whose beat has not moved since they were seen."""
         ...

@@ -10,14 +10,21 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Protocol
 
-from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, BootId, RunId, TaskRef, WorkerName
+from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_queues import Lane, lane_in, limits_in, line_of, profile_in, site_in
-from warrener.core.task_states import Move, State
-from warrener.db.rows.runs import Exclusion
-from warrener.scheduling.retries import Failure, names_of
+from warrener.core.task_queues import (
+    TaskQueue,
+    build_ready_queue_name,
+    parse_queue_limits,
+    parse_queue_scheduling_key,
+    parse_queue_site,
+    parse_task_queue,
+)
+from warrener.core.task_states import TaskState, Transition
+from warrener.db.rows.runs import RunExclusion
+from warrener.scheduling.retries import FailureNames, get_failure_names
 
-Need = tuple[RunId, int, int, str | None]
+DependencyEdge = tuple[RunId, int, int, str | None]
 """A run, the number of a task in it, that of one that needs this task, and the condition of the edge."""
 
 
@@ -34,7 +41,7 @@ class TaskRow:
     shard: int
     name: str
     kind: str
-    lane: Lane
+    lane: TaskQueue
     workflow: str
     section: str
     templated: bool
@@ -43,7 +50,7 @@ class TaskRow:
     weight: int
     deadline_at: datetime
     fanout: int
-    state: State
+    state: TaskState
     unmet: int
     level: int
     minus_path_s: float = 0.0
@@ -54,7 +61,7 @@ class TaskRow:
     tries: int = 0
     requeues: int = 0
     worker: WorkerName | None = None
-    boot: BootId | None = None
+    boot: InstanceId | None = None
     ordered_at: datetime | None = None
     started_at: datetime | None = None
     finished_at: datetime | None = None
@@ -76,23 +83,27 @@ class TaskRow:
     def __post_init__(self) -> None:
         self.ref = TaskRef(self.run, self.n)
         if "@" in self.lane or "/" in self.lane or "?" in self.lane:
-            self.profile = profile_in(self.lane)
-            self.limits, self.site, self.lane = limits_in(self.lane), site_in(self.lane), lane_in(self.lane)
+            self.profile = parse_queue_scheduling_key(self.lane)
+            self.limits, self.site, self.lane = (
+                parse_queue_limits(self.lane),
+                parse_queue_site(self.lane),
+                parse_task_queue(self.lane),
+            )
 
     @property
-    def line(self) -> Lane:
+    def ready_queue(self) -> TaskQueue:
         """The line in which it stands while it is ready."""
-        return line_of(self.lane, self.limits, self.site, self.profile)
+        return build_ready_queue_name(self.lane, self.limits, self.site, self.profile)
 
     @property
     def has_failed(self) -> bool:
         """Whether its end fails its run, unless it is excused. That of a run which it awaits counts as its own."""
-        return self.state in COUNTS_AS_FAILED or (self.cause == "awaits" and self.state is State.UPSTREAM_FAILED)
+        return self.state in COUNTS_AS_FAILED or (self.cause == "awaits" and self.state is TaskState.UPSTREAM_FAILED)
 
     @property
     def has_worked(self) -> bool:
         """Whether the task has had an attempt, or has succeeded without one, as in a run that continues another."""
-        return self.attempt > 0 or self.state is State.SUCCEEDED
+        return self.attempt > 0 or self.state is TaskState.SUCCEEDED
 
     @property
     def can_resume(self) -> bool:
@@ -104,7 +115,7 @@ class TaskRow:
         return AttemptRef(self.run, self.n, self.attempt)
 
 
-HEAVY = ("message", "output")
+LARGE_COLUMNS = ("message", "output")
 """The last columns of a task, which may be large: most queries leave them out."""
 
 
@@ -116,7 +127,7 @@ class TaskChange:
     """
 
     row: TaskRow
-    was: State
+    was: TaskState
     was_attempt: int
     rewritten: bool = False
     relined: bool = False
@@ -139,9 +150,13 @@ class AttemptRow:
     exit_code: int | None = None
 
 
-def failed_tries(row: TaskRow, attempts: Sequence[AttemptRow]) -> Sequence[Failure]:
+def list_failed_tries(row: TaskRow, attempts: Sequence[AttemptRow]) -> Sequence[FailureNames]:
     """Return why the tries of a task have failed, since it was first ready or a person retried it."""
-    failed = [names_of(one.cause or "", one.exit_code) for one in attempts if one.ended == Move.RETRY]
+    failed = [
+        get_failure_names(attempt.cause or "", attempt.exit_code)
+        for attempt in attempts
+        if attempt.ended == Transition.RETRY
+    ]
     return failed[-row.tries :] if row.tries else ()
 
 
@@ -161,14 +176,14 @@ class TaskFilter:
     """The tasks of a page. `after`: the number of a task; `since`: a change number."""
 
     group: str = ""
-    states: Collection[State] = ()
+    states: Collection[TaskState] = ()
     after: int | None = None
     since: int | None = None
     limit: int = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Count:
+class TaskStateCount:
     """Some tasks of a run in one state: how many they are, when the first started, and when the last ended."""
 
     state: str
@@ -178,7 +193,7 @@ class Count:
 
 
 @dataclass(frozen=True, slots=True)
-class LastChange:
+class ChangeCursor:
     """The greatest change number among the tasks of a run.
 
     `era` becomes another text with changes that numbers cannot tell: items were replaced, or the run came back from a
@@ -189,7 +204,7 @@ class LastChange:
     era: str
 
 
-class Tasks(Protocol):
+class TaskQueries(Protocol):
     """Tasks and what they need.
 
     An unreadable row, such as one with an unknown state, is listed in `unreadable` with its fault. The other rows are
@@ -202,48 +217,48 @@ class Tasks(Protocol):
     unreadable: dict[TaskRef, str]
 
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, TaskRow]: ...
-    def of_run(self, run: RunId, *, folded: bool = False) -> Sequence[TaskRow]:
+    def list_by_run(self, run: RunId, *, collapse_maps: bool = False) -> Sequence[TaskRow]:
         """Return the tasks of a run by their numbers; `folded`: of the items of maps only those that failed."""
         ...
 
-    def output_length(self, run: RunId, numbers: range | None = None) -> int:
+    def get_output_length(self, run: RunId, numbers: range | None = None) -> int:
         """Return how long the outputs of a run's tasks are together, or of those with some numbers, in characters."""
         ...
 
-    def first_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+    def list_for_display(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return the first tasks of a run for people: the failed, then the running ones.
 
         Of the items of maps only those that failed are among them.
         """
         ...
 
-    def counts_of_run(self, run: RunId) -> dict[str, int]:
+    def count_by_state(self, run: RunId) -> dict[str, int]:
         """Return how many tasks of a run are in each state."""
         ...
 
-    def groups(self, run: RunId) -> dict[str, list[Count]]:
+    def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
         """Return the counts of a run's tasks by group, in the order of their first tasks; a state may have several.
 
         The group "" has every task, and the items of a map are a group with its name.
         """
         ...
 
-    def page(self, run: RunId, which: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
+    def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
         """Return tasks by their numbers, without sections and outputs, and `after` of the next page if there is one."""
         ...
 
-    def last_change(self, run: RunId) -> LastChange: ...
-    def open_of_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
+    def get_change_cursor(self, run: RunId) -> ChangeCursor: ...
+    def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
         """Return tasks of a run that are neither final nor being cancelled; with `numbers`, only among those."""
         ...
 
-    def begun_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+    def list_started(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return the first tasks of a run that are neither waiting nor final."""
         ...
 
-    def ready_of_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]: ...
-    def held_of_run(
-        self, run: RunId, limit: int, full: Sequence[str] = (), numbers: range | None = None
+    def list_ready_by_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]: ...
+    def list_held(
+        self, run: RunId, limit: int, full_groups: Sequence[str] = (), numbers: range | None = None
     ) -> Sequence[TaskRow]:
         """Return tasks of a run that wait for nothing but the end of a pause, or for room in their groups.
 
@@ -251,60 +266,62 @@ class Tasks(Protocol):
         """
         ...
 
-    def open_of_map(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
+    def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
         """Return items of a map that are neither final nor being cancelled."""
         ...
 
-    def numbers(self, run: RunId) -> Collection[int]:
+    def list_numbers(self, run: RunId) -> Collection[int]:
         """Return the numbers of a run's tasks in the store."""
         ...
 
-    def done_by_kind(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
+    def filter_runs_with_success(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
         """Return those of the runs that have a succeeded task of one of these kinds."""
         ...
 
-    def lines_of_run(self, run: RunId) -> set[Lane]:
+    def list_run_ready_queues(self, run: RunId) -> set[TaskQueue]:
         """Return the lines of all tasks of a run."""
         ...
 
-    def first_together(self, run: RunId) -> WorkerName | None:
+    def find_affinity_worker(self, run: RunId) -> WorkerName | None:
         """Return the worker of a succeeded task of a run that says `together`, and names no others in it."""
         ...
 
-    def numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
+    def get_numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
         """Return the numbers of those tasks of a run that have one of these names."""
         ...
 
-    def needs_of_run(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
+    def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
         """Return (upstream, n, condition) for each need."""
         ...
 
-    def needs_of(self, ref: TaskRef) -> Sequence[tuple[int, str | None]]:
+    def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, str | None]]:
         """Return (upstream, condition) for each need of a task."""
         ...
 
-    def names_needed(self, ref: TaskRef) -> Sequence[str]:
+    def list_upstream_names(self, ref: TaskRef) -> Sequence[str]:
         """Return the names of the tasks that a task needs, by their numbers."""
         ...
 
-    def successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:
+    def list_successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:
         """Return every successor of these tasks, with the number of the task that it needs, and the condition."""
         ...
 
-    def ends(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[State, str | None]]:
+    def get_results(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[TaskState, str | None]]:
         """Return the states and outputs of tasks."""
         ...
 
-    def in_flight(self, shards: Collection[int]) -> Sequence[TaskRow]: ...
-    def at_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
+    def list_in_flight(self, shards: Collection[int]) -> Sequence[TaskRow]: ...
+    def list_by_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
         """Return the tasks in flight at some workers, without their sections."""
         ...
 
-    def ready(self, shards: Collection[int], lane: Lane, limit: int) -> Sequence[TaskRow]:
+    def list_ready(self, shards: Collection[int], ready_queue: TaskQueue, limit: int) -> Sequence[TaskRow]:
         """Return the first ready tasks of a lane, in their order."""
         ...
 
-    def ahead(self, row: TaskRow, lines: Collection[Lane], limit: int) -> Sequence[tuple[RunId, str]]:
+    def list_ahead_of(
+        self, row: TaskRow, ready_queues: Collection[TaskQueue], limit: int
+    ) -> Sequence[tuple[RunId, str]]:
         """Return the runs and names of the ready tasks that go before a task, in their order.
 
         Args:
@@ -314,8 +331,8 @@ class Tasks(Protocol):
         """
         ...
 
-    def ready_lanes(self, shards: Collection[int]) -> Sequence[Lane]: ...
-    def lift(self, shards: Collection[int], now: datetime, limit: int) -> set[Lane]:
+    def list_ready_queues(self, shards: Collection[int]) -> Sequence[TaskQueue]: ...
+    def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[TaskQueue]:
         """Lift ready tasks by one level if their age deserves it, the longest overdue first; return their lanes.
 
         The change is written at once, and needs no epoch: the level follows from the row's age, whichever program
@@ -323,27 +340,27 @@ class Tasks(Protocol):
         """
         ...
 
-    def due(
-        self, shards: Collection[int], now: datetime, limit: int, exclude: Exclusion | None = None
+    def list_due(
+        self, shards: Collection[int], now: datetime, limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[TaskRow]:
         """Return tasks whose `due_at` has come, earliest first."""
         ...
 
-    def set_back(self, shards: Collection[int], ahead: timedelta, now: datetime) -> int:
+    def correct_clock_skew(self, shards: Collection[int], skew: timedelta, now: datetime) -> int:
         """Correct the due times of an owner whose clock was ahead; return how many.
 
         Otherwise graces and retries would end late.
         """
         ...
 
-    def attempts(self, ref: TaskRef) -> Sequence[AttemptRow]: ...
-    def usage(self, refs: Collection[TaskRef]) -> Sequence[UsageRow]:
+    def list_attempts(self, ref: TaskRef) -> Sequence[AttemptRow]: ...
+    def list_usage(self, refs: Collection[TaskRef]) -> Sequence[UsageRow]:
         """Return what is known of the attempts of these tasks, by run, task and attempt."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class RunTime:
+class RunTimeRow:
     """The run time of a task of a workflow, as known at the time `at`."""
 
     workflow: str
@@ -352,21 +369,21 @@ class RunTime:
     at: datetime
 
 
-class RunTimes(Protocol):
+class RunTimeQueries(Protocol):
     """The run times of tasks. They are hints: the last writer wins, and only the order of tasks depends on them."""
 
-    def of(self, workflow: str, limit: int) -> dict[str, float]:
+    def get_means(self, workflow: str, limit: int) -> dict[str, float]:
         """Return the means of a workflow's tasks in seconds, by the tasks' names; the latest if there are more."""
         ...
 
-    def of_all(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
+    def get_means_by_workflow(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
         """Return the means of each of some workflows; of none if they have more than `limit` together."""
         ...
 
-    def keep(self, rows: Sequence[RunTime]) -> None:
+    def save(self, rows: Sequence[RunTimeRow]) -> None:
         """Write means, new or instead of older ones; each task at most once."""
         ...
 
-    def forget(self, before: datetime, limit: int) -> int:
+    def purge(self, before: datetime, limit: int) -> int:
         """Drop run times that are older than this; return how many."""
         ...

@@ -9,67 +9,69 @@ from typing import Any, NamedTuple, TypeVar
 
 from warrener.core.json_utils import Json
 from warrener.db.rows.events import WakeReason
-from warrener.events.journal import Journal
-from warrener.messages.sensors import LookAt, Sighting
+from warrener.events.journal import EventJournal
+from warrener.messages.sensors import SensorCheck, SensorResult
 
 T = TypeVar("T")
-Fields = Mapping[str, Json]
-MOST_KEYS = 50
+JsonObject = Mapping[str, Json]
+MAX_INTEREST_KEYS = 50
 """A condition with more keys has an interest in their whole topic, and lends to no more runs than these."""
-_NAMED = 5
-_A_QUERY = 500_000
+_MAX_LISTED_NAMES = 5
+_QUERY_COST = 500_000
 
 
-class WaitFinding(NamedTuple):
+class ConditionResult(NamedTuple):
     """The state of a condition: it is open without a `reason`.
 
-    `progress` is given to the next look, which comes at `again_at`, or by one of the `interests`. `reads`: the offsets
+    `progress` is given to the next look, which comes at `recheck_at`, or by one of the `interests`. `reads`: the offsets
     of the versions in its value. `searches`: how often the look may have asked a rhythm for a time.
     """
 
     reason: WakeReason | None
-    says: str
+    message: str
     value: Json = None
     progress: Mapping[str, Json] = {}
     interests: Sequence[tuple[str, str]] = ()
-    again_at: datetime | None = None
-    reads: Sequence[int] = ()
-    searches: int = 0
+    recheck_at: datetime | None = None
+    read_offsets: Sequence[int] = ()
+    search_count: int = 0
 
 
-class WantedLook(NamedTuple):
+class SensorRequest(NamedTuple):
     """A look, the workers that can take it, and the circuit that hears of its faults."""
 
-    look: LookAt
-    lane: str
+    check: SensorCheck
+    task_queue: str
     site: str | None
     circuit: str | None
 
 
 @dataclass(slots=True)
-class Lookout:
+class SensorCache:
     """The looks that workers should take, and their last sightings. If it is lost, they look again."""
 
-    wanted: dict[str, WantedLook] = field(default_factory=dict)
-    seen: dict[str, tuple[datetime, Sighting]] = field(default_factory=dict)
+    requests: dict[str, SensorRequest] = field(default_factory=dict)
+    results: dict[str, tuple[datetime, SensorResult]] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
-class Inquiry:
+class CheckContext:
     """One turn at the waits. Thousands may wait for the same, so each question is asked once."""
 
-    journal: Journal
-    lookout: Lookout
-    answers: dict[Hashable, Any] = field(default_factory=dict)
+    journal: EventJournal
+    sensors: SensorCache
+    cache: dict[Hashable, Any] = field(default_factory=dict)
 
-    def once(self, question: Hashable, ask: Callable[[], T]) -> T:
-        if question not in self.answers:
-            self.journal.work += _A_QUERY
-            self.answers[question] = ask()
-        found: T = self.answers[question]
+    def get_or_compute(self, key: Hashable, compute: Callable[[], T]) -> T:
+        if key not in self.cache:
+            self.journal.cost += _QUERY_COST
+            self.cache[key] = compute()
+        found: T = self.cache[key]
         return found
 
 
-def some_of(names: Sequence[str]) -> str:
+def format_names(names: Sequence[str]) -> str:
     """Name the first few."""
-    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED:,} more" if len(names) > _NAMED else "")
+    return ", ".join(names[:_MAX_LISTED_NAMES]) + (
+        f" and {len(names) - _MAX_LISTED_NAMES:,} more" if len(names) > _MAX_LISTED_NAMES else ""
+    )

@@ -9,129 +9,171 @@ import json
 from datetime import datetime
 from functools import partial
 
-from warrener.core.json_utils import compact
-from warrener.core.timezones import SECOND, stamp
-from warrener.db.rows.events import ANY, LOAN, EntryRow, VersionRow, WaitRow, WakeReason
-from warrener.events.conditions.base import MOST_KEYS, Fields, Inquiry, WaitFinding, some_of
-from warrener.events.datasets import told
-from warrener.events.rendering import placed
-from warrener.events.topics import place_of, topic
-from warrener.scheduling.partitions import grade
-from warrener.workflow.templates.compiler import truth
-from warrener.workflow.templates.filters import Budget
+from warrener.core.json_utils import dump_json
+from warrener.core.timezones import SECOND, format_timestamp
+from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, DatasetVersionRow, JournalEntryRow, WaitRow, WakeReason
+from warrener.events.conditions.base import MAX_INTEREST_KEYS, CheckContext, ConditionResult, JsonObject, format_names
+from warrener.events.datasets import serialize_version
+from warrener.events.rendering import wrap_template_errors
+from warrener.events.topics import format_topic, split_data_path
+from warrener.scheduling.partitions import rank_version_state
+from warrener.workflow.templates.compiler import evaluate_condition
+from warrener.workflow.templates.filters import RenderBudget
 
-_AT_ONCE = 200
-_SHOWN = 100
-_AN_EVENT, _A_CHARACTER = 20_000, 50
+_PAGE_SIZE = 200
+_MAX_EXCERPT_LENGTH = 100
+_EVENT_COST, _CHARACTER_COST = 20_000, 50
 
 
-def look_at_events(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fields) -> WaitFinding:
+def check_events(
+    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
+) -> ConditionResult:
     """Look through the events behind the offset of a wait. Raises TaskFailed(TEMPLATE) if `match` has no value.
 
     `progress["taken"]` has the events that other conditions of the wait have taken.
     """
-    journal, topics = inquiry.journal, {topic("event", wait.project, name): name for name in asked["event"]}
-    needed, found = asked.get("first", len(topics)), [*progress.get("found", ())]
-    began = progress.get("began", journal.offset)
+    journal, topics = (
+        check_context.journal,
+        {format_topic("event", wait.project, name): name for name in condition["event"]},
+    )
+    needed, found = condition.get("first", len(topics)), [*progress.get("found", ())]
+    start_offset = progress.get("began", journal.offset)
     unmatched, last = progress.get("unmatched", (0, ""))
-    entries, after = _next_entries(inquiry, wait, asked, progress.get("after"), began)
+    entries, after = _read_next_entries(check_context, wait, condition, progress.get("after"), start_offset)
     for entry in entries:
         is_new = len(topics) == 1 or all(name != topics[entry.topic] for _, name in found)
         is_free = is_new and entry.offset not in progress["taken"]
-        if is_free and _matches(inquiry, asked, entry):
+        if is_free and _matches(check_context, condition, entry):
             found.append([entry.offset, topics[entry.topic]])
             progress = {**progress, "events": [*progress.get("events", ()), json.loads(entry.body)]}
         elif is_free:
-            unmatched, last = unmatched + 1, _excerpt(entry)
-        if len(found) == needed or journal.is_long:
+            unmatched, last = unmatched + 1, _format_excerpt(entry)
+        if len(found) == needed or journal.is_over_budget:
             after = entry.offset
             break
-    events, key = progress.get("events", []), f" with the key {asked['key']}" if "key" in asked else ""
+    events, key = progress.get("events", []), f" with the key {condition['key']}" if "key" in condition else ""
     if len(found) == needed:
         value = dict(zip((name for _, name in found), events, strict=True)) if len(topics) > 1 else events
-        value = events[0] if len(topics) == 1 and "first" not in asked else value
-        return WaitFinding(
-            WakeReason.MET, f"the event {some_of([name for _, name in found])}{key}", value, {"found": found}
+        value = events[0] if len(topics) == 1 and "first" not in condition else value
+        return ConditionResult(
+            WakeReason.MET, f"the event {format_names([name for _, name in found])}{key}", value, {"found": found}
         )
-    missing = [name for name in asked["event"] if len(topics) == 1 or all(name != its for _, its in found)]
-    says = f"the event {some_of(missing)}{key}" + (f" for which {asked['match']}" if "match" in asked else "")
-    says += f" ({len(found)} of {needed} have come)" * (needed > 1)
-    return WaitFinding(
-        None, says + f" ({unmatched:,} did not match, the last {last})" * bool(unmatched), None,
-        {"began": began, "after": after, "found": found, "events": events, "unmatched": [unmatched, last]},
-        [(name, asked.get("key", ANY)) for name in topics],
+    missing = [
+        name for name in condition["event"] if len(topics) == 1 or all(name != found_name for _, found_name in found)
+    ]
+    summary = f"the event {format_names(missing)}{key}" + (
+        f" for which {condition['match']}" if "match" in condition else ""
+    )
+    summary += f" ({len(found)} of {needed} have come)" * (needed > 1)
+    return ConditionResult(
+        None, summary + f" ({unmatched:,} did not match, the last {last})" * bool(unmatched), None,
+        {"began": start_offset, "after": after, "found": found, "events": events, "unmatched": [unmatched, last]},
+        [(name, condition.get("key", ANY_KEY)) for name in topics],
         journal.now if after < journal.offset else None,
     )  # fmt: skip
 
 
-def _next_entries(
-    inquiry: Inquiry, wait: WaitRow, asked: Fields, after: int | None, began: int
-) -> tuple[list[EntryRow], int]:
+def _read_next_entries(
+    check_context: CheckContext, wait: WaitRow, condition: JsonObject, after: int | None, start_offset: int
+) -> tuple[list[JournalEntryRow], int]:
     """Return the next entries in their order, and the offset up to which these are all.
 
     Those behind the offset `began` have come during the wait, whatever a clock has said.
     """
-    rows, since, key, pages = inquiry.journal.rows, wait.at - asked["look_back"] * SECOND, asked.get("key"), []
-    for name in (topic("event", wait.project, one) for one in asked["event"]):
-        begins = after or 0
+    rows, since, key, pages = (
+        check_context.journal.rows,
+        wait.at - condition["look_back"] * SECOND,
+        condition.get("key"),
+        [],
+    )
+    for name in (format_topic("event", wait.project, item) for item in condition["event"]):
+        page_start = after or 0
         if after is None and not key:
-            begins = inquiry.once((name, since), partial(rows.offset_before, name, since))
-        pages.append(inquiry.once((name, begins, key), partial(rows.page, name, begins, _AT_ONCE, key)))
-    end = min((page[-1].offset for page, is_whole in pages if not is_whole), default=inquiry.journal.offset)
+            page_start = check_context.get_or_compute((name, since), partial(rows.get_offset_before, name, since))
+        pages.append(
+            check_context.get_or_compute(
+                (name, page_start, key), partial(rows.list_entries, name, page_start, _PAGE_SIZE, key)
+            )
+        )
+    end = min((page[-1].offset for page, is_complete in pages if not is_complete), default=check_context.journal.offset)
     return sorted(
-        one for page, _ in pages for one in page if one.offset <= end and (one.at >= since or one.offset > began)
+        item
+        for page, _ in pages
+        for item in page
+        if item.offset <= end and (item.at >= since or item.offset > start_offset)
     ), end
 
 
-def _matches(inquiry: Inquiry, asked: Fields, entry: EntryRow) -> bool:
-    inquiry.journal.work += _AN_EVENT + _A_CHARACTER * (len(entry.body) + len(asked.get("match", "")))
-    if "match" not in asked:
+def _matches(check_context: CheckContext, condition: JsonObject, entry: JournalEntryRow) -> bool:
+    check_context.journal.cost += _EVENT_COST + _CHARACTER_COST * (len(entry.body) + len(condition.get("match", "")))
+    if "match" not in condition:
         return True
-    with placed(f"awaits, match, for the event {entry.offset}"), inquiry.journal.effort() as work:
-        return truth(asked["match"], {**asked["known"], "event": json.loads(entry.body)}, Budget(work=work))
+    with (
+        wrap_template_errors(f"awaits, match, for the event {entry.offset}"),
+        check_context.journal.open_budget() as eval_budget,
+    ):
+        return evaluate_condition(
+            condition["match"],
+            {**condition["known"], "event": json.loads(entry.body)},
+            RenderBudget(eval_budget=eval_budget),
+        )
 
 
-def _excerpt(entry: EntryRow) -> str:
-    return f"at {stamp(entry.at.replace(microsecond=0))}: {entry.body[:_SHOWN]}{'…' * (len(entry.body) > _SHOWN)}"
+def _format_excerpt(entry: JournalEntryRow) -> str:
+    return (
+        f"at {format_timestamp(entry.at.replace(microsecond=0))}: "
+        f"{entry.body[:_MAX_EXCERPT_LENGTH]}{'…' * (len(entry.body) > _MAX_EXCERPT_LENGTH)}"
+    )
 
 
-PROMISED = "promised:"
+EXPECTED_TOPIC_PREFIX = "promised:"
 """Before the topic of a data set: the tasks that will produce it."""
-_A_PARTITION = 30_000
+_PARTITION_COST = 30_000
 
 
-def look_at_partitions(inquiry: Inquiry, wait: WaitRow, asked: Fields, _: Fields) -> WaitFinding:
+def check_partitions(
+    check_context: CheckContext, wait: WaitRow, condition: JsonObject, _: JsonObject
+) -> ConditionResult:
     """Look whether enough partitions have a usable version; lend to the runs that will make the others."""
-    return inquiry.once((wait.project, compact(asked)), partial(_look, inquiry, wait.project, asked))
+    return check_context.get_or_compute(
+        (wait.project, dump_json(condition)), partial(_evaluate_partitions, check_context, wait.project, condition)
+    )
 
 
-def _look(inquiry: Inquiry, project: str, asked: Fields) -> WaitFinding:
-    if not asked["dataset"]:
-        return WaitFinding(WakeReason.MET, "an empty list of times", [])
-    journal, places = inquiry.journal, {path: place_of(project, path) for path in asked["dataset"]}
-    journal.work += _A_PARTITION * len(places)
-    newest, name = journal.rows.newest(places.values()), places[asked["dataset"][0]][0]
-    flaws = {path: flaw for path, place in places.items() if (flaw := _flaw(newest.get(place), asked, journal.now))}
-    usable = [newest[place] for path, place in places.items() if path not in flaws]
-    is_window = "days" in asked or "times" in asked
-    count = f" ({len(usable):,} of {len(places):,} are there)" * is_window
-    if len(usable) >= asked.get("at_least", len(places)):
-        says = some_of([path for path in places if path not in flaws]) + count
-        value = [*map(told, usable)] if is_window else told(usable[0])
-        return WaitFinding(WakeReason.MET, says, value, reads=[one.offset for one in usable])
-    keys = [places[path][1] for path in flaws]
-    makers = {
-        one.wait.partition("/")[0] for one in journal.rows.interests.among("key", [*keys, ANY], topic=PROMISED + name)
+def _evaluate_partitions(check_context: CheckContext, project: str, condition: JsonObject) -> ConditionResult:
+    if not condition["dataset"]:
+        return ConditionResult(WakeReason.MET, "an empty list of times", [])
+    journal, partitions = check_context.journal, {path: split_data_path(project, path) for path in condition["dataset"]}
+    journal.cost += _PARTITION_COST * len(partitions)
+    newest, name = journal.rows.get_latest_versions(partitions.values()), partitions[condition["dataset"][0]][0]
+    blockers = {
+        path: blocker
+        for path, partition in partitions.items()
+        if (blocker := _get_unusable_reason(newest.get(partition), condition, journal.now))
     }
-    interests = [(name, key) for key in (keys if len(keys) <= MOST_KEYS else [ANY])]
-    says = some_of([f"{path} ({flaw})" for path, flaw in flaws.items()]) + count
-    says += f"; it is expected from run {some_of(sorted(makers))}" * bool(makers)
-    return WaitFinding(None, says, interests=interests + [(LOAN, run) for run in sorted(makers)[:MOST_KEYS]])
+    usable = [newest[partition] for path, partition in partitions.items() if path not in blockers]
+    is_window = "days" in condition or "times" in condition
+    count = f" ({len(usable):,} of {len(partitions):,} are there)" * is_window
+    if len(usable) >= condition.get("at_least", len(partitions)):
+        message = format_names([path for path in partitions if path not in blockers]) + count
+        value = [*map(serialize_version, usable)] if is_window else serialize_version(usable[0])
+        return ConditionResult(WakeReason.MET, message, value, read_offsets=[row.offset for row in usable])
+    keys = [partitions[path][1] for path in blockers]
+    producers = {
+        row.wait.partition("/")[0]
+        for row in journal.rows.interests.list_where_in("key", [*keys, ANY_KEY], topic=EXPECTED_TOPIC_PREFIX + name)
+    }
+    interests = [(name, key) for key in (keys if len(keys) <= MAX_INTEREST_KEYS else [ANY_KEY])]
+    message = format_names([f"{path} ({blocker})" for path, blocker in blockers.items()]) + count
+    message += f"; it is expected from run {format_names(sorted(producers))}" * bool(producers)
+    return ConditionResult(
+        None, message, interests=interests + [(INHERITANCE_TOPIC, run) for run in sorted(producers)[:MAX_INTEREST_KEYS]]
+    )
 
 
-def _flaw(version: VersionRow | None, asked: Fields, now: datetime) -> str | None:
+def _get_unusable_reason(version: DatasetVersionRow | None, condition: JsonObject, now: datetime) -> str | None:
     if version is None:
         return "not announced"
-    if grade(version.state) < grade(asked["needs"]):
-        return "not checked" if grade(version.state) else version.state
-    return "too old" if "fresh" in asked and now - version.at > asked["fresh"] * SECOND else None
+    if rank_version_state(version.state) < rank_version_state(condition["needs"]):
+        return "not checked" if rank_version_state(version.state) else version.state
+    return "too old" if "fresh" in condition and now - version.at > condition["fresh"] * SECOND else None

@@ -16,144 +16,180 @@ from urllib.parse import urlsplit
 
 from warrener.core import task_queues
 from warrener.core.ids import TaskRef
-from warrener.core.kinds import Kind
-from warrener.core.timezones import SECOND, stamp
+from warrener.core.kinds import TaskKind
+from warrener.core.timezones import SECOND, format_timestamp
 from warrener.db.rows.events import WaitRow, WakeReason
-from warrener.events.circuits import CIRCUIT, grant_probe
-from warrener.events.conditions.base import Fields, Inquiry, WaitFinding, WantedLook
-from warrener.events.topics import answers_topic, short_digest, topic
-from warrener.messages.sensors import LookAt, Sighting
-from warrener.scheduling.circuits import LONGEST, Circuit, circuit_of
-from warrener.scheduling.retries import duration_text
+from warrener.events.circuits import CIRCUIT_TOPIC, grant_probe
+from warrener.events.conditions.base import CheckContext, ConditionResult, JsonObject, SensorRequest
+from warrener.events.topics import compute_short_digest, format_deferred_topic, format_topic
+from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.scheduling.circuits import MAX_PROBE_DELAY, Circuit, get_circuit_name
+from warrener.scheduling.retries import format_duration
 
-LOOK = "look"
+SENSOR_TOPIC = "look"
 """The topic of sightings."""
-_ASK_AGAIN = timedelta(seconds=10)
-_OWN_FAULTS = 2
+_REQUEST_RETRY_INTERVAL = timedelta(seconds=10)
+_MIN_FAILURES_TO_BLOCK = 2
 
 
-def sight(
-    inquiry: Inquiry, wait: WaitRow, wanted: WantedLook, every: timedelta, progress: Fields
-) -> tuple[Sighting | None, WaitFinding]:
+def poll_sensor(
+    check_context: CheckContext, wait: WaitRow, request: SensorRequest, interval: timedelta, progress: JsonObject
+) -> tuple[SensorResult | None, ConditionResult]:
     """Return a sighting that a wait has not had yet, and its finding if it goes on. Ask for a look when it is time."""
-    journal, now, name = inquiry.journal, inquiry.journal.now, short_digest(repr(wanted))
+    journal, now, name = check_context.journal, check_context.journal.now, compute_short_digest(repr(request))
     last = datetime.fromisoformat(progress["seen_at"]) if "seen_at" in progress else None
-    says = progress.get("says", f"no worker of {wanted.lane} has looked yet")
-    goes_on = WaitFinding(
-        None, says, None, progress, [(LOOK, name), *([(CIRCUIT, wanted.circuit)] if wanted.circuit else ())]
+    message = progress.get("says", f"no worker of {request.task_queue} has looked yet")
+    pending = ConditionResult(
+        None,
+        message,
+        None,
+        progress,
+        [(SENSOR_TOPIC, name), *([(CIRCUIT_TOPIC, request.circuit)] if request.circuit else ())],
     )
-    seen_at, seen = inquiry.lookout.seen.get(name, (now, None))
-    if seen is not None and seen_at != last and seen_at >= min(wait.at, now):
-        state = "cannot be asked" if seen.state == "down" else seen.state
-        says = f"{state} at {stamp(seen_at)}{': ' * bool(seen.says)}{seen.says}"
-        faults = progress.get("faults", 0) + 1 if seen.state == "down" else 0
-        progress = {**progress, "seen_at": seen_at.isoformat(), "says": says, "faults": faults}
-        return seen, goes_on._replace(says=says, progress=progress, again_at=seen_at + every)
-    if last is not None and last <= now < last + every:
-        return None, goes_on._replace(again_at=last + every)
+    checked_at, result = check_context.sensors.results.get(name, (now, None))
+    if result is not None and checked_at != last and checked_at >= min(wait.at, now):
+        state = "cannot be asked" if result.state == "down" else result.state
+        message = f"{state} at {format_timestamp(checked_at)}{': ' * bool(result.says)}{result.says}"
+        failures = progress.get("faults", 0) + 1 if result.state == "down" else 0
+        progress = {**progress, "seen_at": checked_at.isoformat(), "says": message, "faults": failures}
+        return result, pending._replace(message=message, progress=progress, recheck_at=checked_at + interval)
+    if last is not None and last <= now < last + interval:
+        return None, pending._replace(recheck_at=last + interval)
     circuit = (
-        inquiry.once(wanted.circuit, partial(journal.rows.circuits.one, wanted.circuit)) if wanted.circuit else None
+        check_context.get_or_compute(request.circuit, partial(journal.rows.circuits.get_one, request.circuit))
+        if request.circuit
+        else None
     )
-    if circuit is not None and _is_held(circuit, progress, now):
+    if circuit is not None and _is_blocked_by_circuit(circuit, progress, now):
         if not grant_probe(journal, circuit, None):
-            return None, goes_on._replace(says=circuit.blockage(), again_at=circuit.try_at)
-        del inquiry.answers[wanted.circuit]
-    inquiry.lookout.wanted[name] = wanted
-    return None, goes_on._replace(again_at=now + min(every, _ASK_AGAIN))
+            return None, pending._replace(message=circuit.describe_blockage(), recheck_at=circuit.next_try_at)
+        del check_context.cache[request.circuit]
+    check_context.sensors.requests[name] = request
+    return None, pending._replace(recheck_at=now + min(interval, _REQUEST_RETRY_INTERVAL))
 
 
-def _is_held(circuit: Circuit, progress: Fields, now: datetime) -> bool:
+def _is_blocked_by_circuit(circuit: Circuit, progress: JsonObject, now: datetime) -> bool:
     """Tell whether a look has to wait for a circuit.
 
     One broken URL or job can open a circuit, and can take all of its probes. So the circuit holds only waits whose own
     looks have failed lately, unless a person has opened it.
     """
-    if circuit.try_at is None:
+    if circuit.next_try_at is None:
         return circuit.opened_at is not None
-    return progress.get("faults", 0) >= _OWN_FAULTS and now - datetime.fromisoformat(progress["seen_at"]) < LONGEST
+    return (
+        progress.get("faults", 0) >= _MIN_FAILURES_TO_BLOCK
+        and now - datetime.fromisoformat(progress["seen_at"]) < MAX_PROBE_DELAY
+    )
 
 
-def look_at_place(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fields) -> WaitFinding:
+def check_sensor(
+    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
+) -> ConditionResult:
     """Look whether a file or a URL is there, and has rested for long enough."""
-    place = asked[asked["sort"]]
-    look, shown = LookAt(what=asked["sort"], at=place, done=asked.get("done", "")), place.partition("?")[0]
-    wanted = WantedLook(look, Kind.STAGE.value, asked.get("site"), _circuit_of(place))
-    seen, goes_on = sight(inquiry, wait, wanted, asked["every"] * SECOND, progress)
-    if seen is not None and seen.state == "refused":
-        return WaitFinding(WakeReason.REFUSED, f"{shown}: {seen.says}")
-    if seen is not None and seen.state != "down":
-        mark, at = [seen.state, seen.mark], goes_on.progress["seen_at"]
-        since = progress["since"] if progress.get("mark") == mark else at
-        rested = datetime.fromisoformat(at) - datetime.fromisoformat(since)
-        if seen.state == "there" and (look.done or rested >= asked["stable"] * SECOND):
-            return WaitFinding(WakeReason.MET, shown, seen.output)
-        goes_on = goes_on._replace(progress={**goes_on.progress, "mark": mark, "since": since})
-    rests = "; it has to rest for longer" * (goes_on.progress.get("mark", [""])[0] == "there")
-    return goes_on._replace(says=f"{shown} ({goes_on.says}{rests})")
+    location = condition[condition["sort"]]
+    check, display_location = (
+        SensorCheck(what=condition["sort"], at=location, done=condition.get("done", "")),
+        location.partition("?")[0],
+    )
+    request = SensorRequest(check, TaskKind.STAGE.value, condition.get("site"), _get_host_circuit(location))
+    result, pending = poll_sensor(check_context, wait, request, condition["every"] * SECOND, progress)
+    if result is not None and result.state == "refused":
+        return ConditionResult(WakeReason.REFUSED, f"{display_location}: {result.says}")
+    if result is not None and result.state != "down":
+        signature, checked_at = [result.state, result.mark], pending.progress["seen_at"]
+        since = progress["since"] if progress.get("mark") == signature else checked_at
+        stable_for = datetime.fromisoformat(checked_at) - datetime.fromisoformat(since)
+        if result.state == "there" and (check.done or stable_for >= condition["stable"] * SECOND):
+            return ConditionResult(WakeReason.MET, display_location, result.output)
+        pending = pending._replace(progress={**pending.progress, "mark": signature, "since": since})
+    hint = "; it has to rest for longer" * (pending.progress.get("mark", [""])[0] == "there")
+    return pending._replace(message=f"{display_location} ({pending.message}{hint})")
 
 
-def _circuit_of(place: str) -> str | None:
+def _get_host_circuit(location: str) -> str | None:
     with suppress(ValueError):
-        if host := urlsplit(place).netloc.rpartition("@")[2].lower():
+        if host := urlsplit(location).netloc.rpartition("@")[2].lower():
             return f"host:{host[:200]}"
     return None
 
 
-_KILLED_EVERY, _KILLED_FOR = timedelta(seconds=2), timedelta(hours=1)
+_CANCEL_POLL_INTERVAL, _CANCEL_TIMEOUT = timedelta(seconds=2), timedelta(hours=1)
 
 
-def look_at_answer(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fields) -> WaitFinding:
+def check_deferred_result(
+    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
+) -> ConditionResult:
     """Look for an answer, `{"output": …}` or `{"error": …}`; `progress["ends"]` says why a job is being killed."""
-    rows, places = inquiry.journal.rows, [(answers_topic(TaskRef(wait.run, wait.n)), asked["key"])]
-    if "id" in asked:
-        places.append((topic("jobs", wait.project, asked["framework"]), asked["id"]))
+    rows, subjects = check_context.journal.rows, [(format_deferred_topic(TaskRef(wait.run, wait.n)), condition["key"])]
+    if "id" in condition:
+        subjects.append((format_topic("jobs", wait.project, condition["framework"]), condition["id"]))
     found = (
-        inquiry.once((name, key), partial(rows.entries.find, 1, backwards=True, topic=name, key=key))
-        for name, key in places
+        check_context.get_or_compute((name, key), partial(rows.entries.find, 1, backwards=True, topic=name, key=key))
+        for name, key in subjects
     )
-    since = datetime.fromisoformat(asked["since"])  # a framework may use an id again
-    answers = sorted(one for some in found for one in some if one.key == asked["key"] or one.at >= since)
-    if answers and "ends" not in progress:
-        answer = json.loads(answers[0].body)
-        if answer.get("error") is not None:
-            return WaitFinding(WakeReason.FAILED, answer["error"], progress={"answer": answers[0].offset})
-        return WaitFinding(WakeReason.MET, "its answer", answer.get("output"), {"answer": answers[0].offset})
-    if "id" not in asked:
-        return WaitFinding(None, "its answer, by `warrener complete TOKEN`", interests=places)
-    finding = _look_at_job(inquiry, wait, asked, progress)
-    return finding._replace(interests=[*places, *finding.interests])
+    since = datetime.fromisoformat(condition["since"])  # a framework may use an id again
+    entries = sorted(entry for page in found for entry in page if entry.key == condition["key"] or entry.at >= since)
+    if entries and "ends" not in progress:
+        result = json.loads(entries[0].body)
+        if result.get("error") is not None:
+            return ConditionResult(WakeReason.FAILED, result["error"], progress={"answer": entries[0].offset})
+        return ConditionResult(WakeReason.MET, "its answer", result.get("output"), {"answer": entries[0].offset})
+    if "id" not in condition:
+        return ConditionResult(None, "its answer, by `warrener complete TOKEN`", interests=subjects)
+    job_result = _check_external_job(check_context, wait, condition, progress)
+    return job_result._replace(interests=[*subjects, *job_result.interests])
 
 
-def ending(why: str, now: datetime) -> Fields:
+def build_cancel_progress(reason: str, now: datetime) -> JsonObject:
     """Return the progress of a job that has to be killed."""
-    return {"ends": why, "ends_since": now.isoformat()}
+    return {"ends": reason, "ends_since": now.isoformat()}
 
 
-def _look_at_job(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fields) -> WaitFinding:
-    now, lane, job = (
-        inquiry.journal.now,
-        task_queues.of_app(asked["framework"]),
-        f"the job {asked['id']} of {asked['framework']}",
+def _check_external_job(
+    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
+) -> ConditionResult:
+    now, task_queue, job = (
+        check_context.journal.now,
+        task_queues.get_app_queue(condition["framework"]),
+        f"the job {condition['id']} of {condition['framework']}",
     )
-    until = wait.at + asked["kill_after"] * SECOND if "kill_after" in asked else None
+    until = wait.at + condition["kill_after"] * SECOND if "kill_after" in condition else None
     if "ends" not in progress and until is not None and now >= until:
-        progress = ending(f"took longer than its timeout of {duration_text(asked['kill_after'])}", now)
-    ends = progress.get("ends")
-    look = LookAt(what="end" if ends else "job", at=asked["id"], framework=asked["framework"], job=asked["job"])
-    every = _KILLED_EVERY if ends else asked["every"] * SECOND
-    seen, goes_on = sight(inquiry, wait, WantedLook(look, lane, None, circuit_of(lane)), every, progress)
-    if seen is not None and seen.state == "succeeded":
-        return WaitFinding(WakeReason.MET, job, seen.output)
-    if seen is not None and seen.state in ("failed", "absent"):
-        how = f"{ends}, and was ended" if ends else "has failed" if seen.state == "failed" else "is unknown there"
-        return WaitFinding(
-            WakeReason.TIMEOUT if ends else WakeReason.FAILED, f"{job} {how}{': ' * bool(seen.says)}{seen.says}"
+        progress = build_cancel_progress(
+            f"took longer than its timeout of {format_duration(condition['kill_after'])}", now
         )
-    if ends:
-        until = datetime.fromisoformat(progress["ends_since"]) + _KILLED_FOR
-    if (seen is not None and seen.state == "refused") or (until is not None and now >= until):
-        return WaitFinding(
-            WakeReason.REFUSED, f"{job} {ends or 'cannot be looked at'}, and may still run: {goes_on.says}"
+    cancel_reason = progress.get("ends")
+    check = SensorCheck(
+        what="end" if cancel_reason else "job",
+        at=condition["id"],
+        framework=condition["framework"],
+        job=condition["job"],
+    )
+    interval = _CANCEL_POLL_INTERVAL if cancel_reason else condition["every"] * SECOND
+    result, pending = poll_sensor(
+        check_context, wait, SensorRequest(check, task_queue, None, get_circuit_name(task_queue)), interval, progress
+    )
+    if result is not None and result.state == "succeeded":
+        return ConditionResult(WakeReason.MET, job, result.output)
+    if result is not None and result.state in ("failed", "absent"):
+        detail = (
+            f"{cancel_reason}, and was ended"
+            if cancel_reason
+            else "has failed"
+            if result.state == "failed"
+            else "is unknown there"
         )
-    again_at = min(filter(None, (goes_on.again_at, until)), default=None)
-    return goes_on._replace(says=f"{'the end of ' * bool(ends)}{job} ({goes_on.says})", again_at=again_at)
+        return ConditionResult(
+            WakeReason.TIMEOUT if cancel_reason else WakeReason.FAILED,
+            f"{job} {detail}{': ' * bool(result.says)}{result.says}",
+        )
+    if cancel_reason:
+        until = datetime.fromisoformat(progress["ends_since"]) + _CANCEL_TIMEOUT
+    if (result is not None and result.state == "refused") or (until is not None and now >= until):
+        return ConditionResult(
+            WakeReason.REFUSED, f"{job} {cancel_reason or 'cannot be looked at'}, and may still run: {pending.message}"
+        )
+    recheck_at = min(filter(None, (pending.recheck_at, until)), default=None)
+    return pending._replace(
+        message=f"{'the end of ' * bool(cancel_reason)}{job} ({pending.message})", recheck_at=recheck_at
+    )

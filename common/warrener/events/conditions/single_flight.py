@@ -14,90 +14,112 @@ import json
 from datetime import datetime, timedelta
 from functools import partial
 
-from warrener.core.ids import TaskRef, shard_of
-from warrener.core.task_states import State
+from warrener.core.ids import TaskRef, get_run_shard
+from warrener.core.task_states import TaskState
 from warrener.core.timezones import SECOND
-from warrener.db.rows.events import LOAN, ResultRow, WaitRow, WakeReason, Wakeup
-from warrener.events.conditions.base import Fields, Inquiry, WaitFinding
-from warrener.events.journal import Journal
-from warrener.events.topics import CACHE, task_name
+from warrener.db.rows.events import INHERITANCE_TOPIC, CacheEntryRow, WaitRow, WakeReason, WakeupRow
+from warrener.events.conditions.base import CheckContext, ConditionResult, JsonObject
+from warrener.events.journal import EventJournal
+from warrener.events.topics import CACHE_WAIT, format_task_key
 
 _MIN_IDLE, _MAX_IDLE = timedelta(seconds=5), timedelta(minutes=5)
 """How long a follower waits for an idle leader. The time doubles whenever the follower itself has handed over."""
 
 
-def look_at_cache(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fields) -> WaitFinding:
+def check_cache(
+    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
+) -> ConditionResult:
     """Return the result of a key, or follow its leader, or lead.
 
     `asked["gone"]` names a result whose files are gone, and `asked["counted"]` how its hit was counted.
     `asked["queue"]` is the same for tasks that would wait for the same workers and limits. `asked["handovers"]` counts
     how often the task has given up the lead.
     """
-    journal, key, counted = inquiry.journal, asked["key"], progress.get("counted", asked.get("counted"))
-    result = inquiry.once((CACHE, key), partial(journal.rows.results.one, key))
+    journal, key, counted = check_context.journal, condition["key"], progress.get("counted", condition.get("counted"))
+    result = check_context.get_or_compute((CACHE_WAIT, key), partial(journal.rows.results.get_one, key))
     if result is not None and result.output is None:
-        return _follow(inquiry, wait, asked, progress, result)
-    is_gone = result is not None and result.ticket == asked.get("gone")
-    if result is not None and not is_gone and wait.at - result.at < asked["ttl"] * SECOND:
-        progress = _count(inquiry, wait, counted, counted or "returned")
+        return _follow_leader(check_context, wait, condition, progress, result)
+    is_missing = result is not None and result.ticket == condition.get("gone")
+    if result is not None and not is_missing and wait.at - result.at < condition["ttl"] * SECOND:
+        progress = _update_stats(check_context, wait, counted, counted or "returned")
         made_by = {"run": result.run, "n": result.n, "attempt": result.attempt}
         hit = {"output": result.output, "made_by": made_by, "ticket": result.ticket, **progress}
-        return WaitFinding(WakeReason.HIT, f"from the cache, made by {result.run}/{result.task}", hit, progress)
-    result = ResultRow(
-        key, wait.project, asked["workflow"], asked["task"], wait.run, wait.n, wait.root, wait.ticket, journal.now
+        return ConditionResult(WakeReason.HIT, f"from the cache, made by {result.run}/{result.task}", hit, progress)
+    result = CacheEntryRow(
+        key,
+        wait.project,
+        condition["workflow"],
+        condition["task"],
+        wait.run,
+        wait.n,
+        wait.root,
+        wait.ticket,
+        journal.now,
     )
     journal.rows.results.put(result)
-    inquiry.answers[CACHE, key] = result
-    journal.tallies[wait.project]["gone"] += is_gone
-    says = f"a miss of the cache{', as the files of its result are gone' * is_gone}; its key is {key}"
+    check_context.cache[CACHE_WAIT, key] = result
+    journal.cache_stats[wait.project]["gone"] += is_missing
+    message = f"a miss of the cache{', as the files of its result are gone' * is_missing}; its key is {key}"
     value = {"has_followed": counted == "waited"}
-    return WaitFinding(WakeReason.LEAD, says, value, _count(inquiry, wait, counted, "executed"))
+    return ConditionResult(WakeReason.LEAD, message, value, _update_stats(check_context, wait, counted, "executed"))
 
 
-def _follow(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fields, result: ResultRow) -> WaitFinding:
+def _follow_leader(
+    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject, result: CacheEntryRow
+) -> ConditionResult:
     """Wait for the leader of a key, and request a handover if it has been idle for too long."""
-    ref, now = TaskRef(result.run, result.n), inquiry.journal.now
-    counted = _count(inquiry, wait, progress.get("counted", asked.get("counted")), "waited")
-    says = f"the same work, which runs in {result.run}/{result.task}"
-    following = WaitFinding(None, says, None, counted, [(CACHE, result.key), (LOAN, task_name(ref))])
-    is_idle, queue = inquiry.once(("leader", result.ticket), partial(_leader_status, inquiry.journal, result))
-    if not is_idle or queue == asked["queue"]:
-        return following
+    ref, now = TaskRef(result.run, result.n), check_context.journal.now
+    counted = _update_stats(check_context, wait, progress.get("counted", condition.get("counted")), "waited")
+    message = f"the same work, which runs in {result.run}/{result.task}"
+    pending = ConditionResult(
+        None, message, None, counted, [(CACHE_WAIT, result.key), (INHERITANCE_TOPIC, format_task_key(ref))]
+    )
+    is_idle, queue = check_context.get_or_compute(
+        ("leader", result.ticket), partial(_get_leader_status, check_context.journal, result)
+    )
+    if not is_idle or queue == condition["queue"]:
+        return pending
     idle_since = max(result.at, datetime.fromisoformat(progress["idle_since"]) if "idle_since" in progress else now)
-    again_at = idle_since + min(_MIN_IDLE * 2 ** min(asked.get("handovers", 0), 10), _MAX_IDLE)
-    if again_at <= now:
-        again_at = now + min(now - idle_since, _MAX_IDLE)
-        if not inquiry.once(("paused", wait.run), partial(_is_paused, inquiry.journal, wait)):
-            inquiry.once(("handover", result.ticket), partial(_request_handover, inquiry.journal, result))
-    return following._replace(progress={**counted, "idle_since": idle_since.isoformat()}, again_at=again_at)
+    recheck_at = idle_since + min(_MIN_IDLE * 2 ** min(condition.get("handovers", 0), 10), _MAX_IDLE)
+    if recheck_at <= now:
+        recheck_at = now + min(now - idle_since, _MAX_IDLE)
+        if not check_context.get_or_compute(("paused", wait.run), partial(_is_paused, check_context.journal, wait)):
+            check_context.get_or_compute(
+                ("handover", result.ticket), partial(_request_handover, check_context.journal, result)
+            )
+    return pending._replace(progress={**counted, "idle_since": idle_since.isoformat()}, recheck_at=recheck_at)
 
 
-def _leader_status(journal: Journal, result: ResultRow) -> tuple[bool, str | None]:
+def _get_leader_status(journal: EventJournal, result: CacheEntryRow) -> tuple[bool, str | None]:
     """Return whether a leader is idle, and the queue in which it waits, unless something else holds it."""
     ref = TaskRef(result.run, result.n)
     leader = journal.tx.tasks.load([ref]).get(ref)
-    if leader is None or leader.state not in (State.WAITING, State.READY, State.DEFERRED):
+    if leader is None or leader.state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         return False, None
-    if leader.state is State.DEFERRED and leader.cause != CACHE:
+    if leader.state is TaskState.DEFERRED and leader.cause != CACHE_WAIT:
         return False, None  # an external system does its work
-    wait = None if leader.state is State.WAITING else journal.rows.waits.one(f"{task_name(ref)}/{CACHE}")
+    wait = (
+        None
+        if leader.state is TaskState.WAITING
+        else journal.rows.waits.get_one(f"{format_task_key(ref)}/{CACHE_WAIT}")
+    )
     return True, None if wait is None else json.loads(wait.conditions)[0]["queue"]
 
 
-def _is_paused(journal: Journal, wait: WaitRow) -> bool:
+def _is_paused(journal: EventJournal, wait: WaitRow) -> bool:
     return any(run.paused_at is not None for run in journal.tx.runs.load([wait.run]).values())
 
 
-def _request_handover(journal: Journal, result: ResultRow) -> None:
-    shard = shard_of(result.run)
-    wakeup = Wakeup(0, shard, result.run, result.n, result.ticket, WakeReason.HAND_OVER, "", "null")
+def _request_handover(journal: EventJournal, result: CacheEntryRow) -> None:
+    shard = get_run_shard(result.run)
+    wakeup = WakeupRow(0, shard, result.run, result.n, result.ticket, WakeReason.HAND_OVER, "", "null")
     journal.changes.wakeups.append(wakeup)
-    journal.shards.add(shard)
+    journal.shards_to_wake.add(shard)
 
 
-def _count(inquiry: Inquiry, wait: WaitRow, before: str | None, now: str) -> Fields:
+def _update_stats(check_context: CheckContext, wait: WaitRow, previous: str | None, outcome: str) -> JsonObject:
     """Count a question under exactly one word."""
-    tally = inquiry.journal.tallies[wait.project]
-    tally.update({"asked": 1} if before is None else {before: -1})
-    tally[now] += 1
-    return {"counted": now}
+    stats = check_context.journal.cache_stats[wait.project]
+    stats.update({"asked": 1} if previous is None else {previous: -1})
+    stats[outcome] += 1
+    return {"counted": outcome}

@@ -30,16 +30,22 @@ from random import Random, SystemRandom
 import structlog
 
 from warrener.config.settings import Settings
-from warrener.core.backoff import Pauses
-from warrener.core.errors import InvalidSettings
+from warrener.core.backoff import Backoff
+from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
-from warrener.membership.serf.agent_config import LOOPBACK, AgentPlan, configuration, free_port, plan_of
-from warrener.membership.serf.agent_dir import AgentFolder
+from warrener.membership.serf.agent_config import (
+    LOOPBACK,
+    SerfAgentConfig,
+    build_agent_config,
+    find_free_port,
+    render_config_file,
+)
+from warrener.membership.serf.agent_dir import AgentDirectory
 from warrener.membership.serf.rpc.client import SerfClient
 from warrener.membership.serf.rpc.protocol import SerfError
 
 
-class Trouble(StrEnum):
+class AgentProblemKind(StrEnum):
     """A fault of an agent."""
 
     KEY = "key"  # this host and a member have different gossip keys
@@ -53,92 +59,96 @@ class Trouble(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Sentence:
+class AgentProblem:
     """One sentence about one trouble."""
 
-    trouble: Trouble
-    sentence: str
+    kind: AgentProblemKind
+    message: str
 
 
-_SAME_KEY = "the file of WARRENER_GOSSIP_KEY (gossip.key) must have the same content on every host of the pool"
+_SAME_KEY_HINT = "the file of WARRENER_GOSSIP_KEY (gossip.key) must have the same content on every host of the pool"
 
-_READINGS: tuple[tuple[re.Pattern[str], Trouble, str], ...] = tuple(
+_LOG_PATTERNS: tuple[tuple[re.Pattern[str], AgentProblemKind, str], ...] = tuple(
     (re.compile(pattern), trouble, sentence)
     for pattern, trouble, sentence in (
         (
             r"Failed to join (\S+): (?:No installed keys could decrypt|Remote state is encrypted)",
-            Trouble.KEY,
-            f"the member at {{0}} gossips with another key than this host: {_SAME_KEY}",
+            AgentProblemKind.KEY,
+            f"the member at {{0}} gossips with another key than this host: {_SAME_KEY_HINT}",
         ),
         (
             r"Failed to join (\S+): .*dial tcp (\S+): (?:.*: )?(.+)",
-            Trouble.SEED,
+            AgentProblemKind.SEED,
             "the seed {1} does not answer ({2}): is an agent up, its port open for TCP and UDP? It is tried again",
         ),
-        (r"Failed to join (\S+): (.+)", Trouble.SEED, "the seed {0} cannot be joined ({1}); it is tried again"),
+        (
+            r"Failed to join (\S+): (.+)",
+            AgentProblemKind.SEED,
+            "the seed {0} cannot be joined ({1}); it is tried again",
+        ),
         (
             r"Failed to resolve (\S+?): (.+)",
-            Trouble.SEED,
+            AgentProblemKind.SEED,
             "the seed {0} has no address ({1}): correct WARRENER_SEEDS or the name service; it is tried again",
         ),
         (
             r"No installed keys could decrypt the message from=(\S+?)(?::\d+)?$",
-            Trouble.STRANGER,
-            f"an agent at {{0}} gossips with another key than this host: {_SAME_KEY}",
+            AgentProblemKind.STRANGER,
+            f"an agent at {{0}} gossips with another key than this host: {_SAME_KEY_HINT}",
         ),
         (
             r"remote state is not encrypted from=(\S+?)(?::\d+)?$",
-            Trouble.STRANGER,
-            f"an agent at {{0}} gossips without encryption, and is not let in: {_SAME_KEY}",
+            AgentProblemKind.STRANGER,
+            f"an agent at {{0}} gossips without encryption, and is not let in: {_SAME_KEY_HINT}",
         ),
         (
             r"listen (?:tcp|udp) (\S+): bind: address already in use",
-            Trouble.PORT,
+            AgentProblemKind.PORT,
             "another program listens on {0}, perhaps another Serf agent: end it, or give WARRENER_AGENT another port",
         ),
         (
             r"listen (?:tcp|udp) (\S+): bind: permission denied",
-            Trouble.PORT,
+            AgentProblemKind.PORT,
             "this user may not listen on {0}: give WARRENER_AGENT a port above 1023",
         ),
         (
             r"listen (?:tcp|udp) (\S+): bind: cannot assign requested address",
-            Trouble.ADDRESS,
+            AgentProblemKind.ADDRESS,
             "{0} is no address of this host: correct WARRENER_AGENT",
         ),
         (
             r"Node name conflicts with another node at (\S+?)\. ",
-            Trouble.NAME,
+            AgentProblemKind.NAME,
             "the member at {0} has this one's name, as after a copy of a disk; a new one is taken",
         ),
         (
             r"minority in name conflict resolution",
-            Trouble.NAME,
+            AgentProblemKind.NAME,
             "another member has this member's name, and the pool keeps the other",
         ),
         (
             r"Refuting a (?:suspect|dead) message \(from: (\S+?)\)",
-            Trouble.SLOW,
+            AgentProblemKind.SLOW,
             "the member {0} did not hear this one in time: this host is overloaded, or packets get lost",
         ),
-        (r"^==> (?:Failed to start the Serf agent|Error [^:]+): (.+)", Trouble.OTHER, "Serf says: {0}"),
-        (r"^==> (Invalid .+|Failed .+)", Trouble.OTHER, "Serf says: {0}"),
+        (r"^==> (?:Failed to start the Serf agent|Error [^:]+): (.+)", AgentProblemKind.OTHER, "Serf says: {0}"),
+        (r"^==> (Invalid .+|Failed .+)", AgentProblemKind.OTHER, "Serf says: {0}"),
     )
 )
 
 
-def told_by(line: str) -> Sentence | None:
+def parse_agent_problem(line: str) -> AgentProblem | None:
     """Read one line; None if it names no fault."""
     line = " ".join(line.split())
     if "error joining" in line or "Join failed" in line:  # the reason follows, in a line of its own
         return None
-    for pattern, trouble, sentence in _READINGS:
+    for pattern, kind, template in _LOG_PATTERNS:
         if (found := pattern.search(line)) is not None:
-            return Sentence(trouble, sentence.format(*(group.strip() for group in found.groups())))
+            return AgentProblem(kind, template.format(*(group.strip() for group in found.groups())))
     return None
 
 
-def joined_by(line: str) -> int | None:
+def parse_joined_count(line: str) -> int | None:
     """Return how many members an agent has just joined; None if the line does not say so."""
     found = re.search(r"agent: joined: (\d+) nodes", line)
     return int(found.group(1)) if found else None
@@ -146,29 +156,29 @@ def joined_by(line: str) -> int | None:
 
 log = structlog.get_logger("warrener.agent")
 
-LEAVING_S = 4.0
+LEAVE_TIMEOUT_S = 4.0
 """How long a planned end may take: the others are told, and pass it on."""
 
-_READY_WITHIN_S = 10.0
-_ENDING_WITHIN_S = 5.0
-_TELL_AGAIN_S = 600.0
-_LAST_LINES = 5
+_READY_TIMEOUT_S = 10.0
+_EXIT_TIMEOUT_S = 5.0
+_REPEAT_WARNING_S = 600.0
+_LOG_TAIL_LINES = 5
 
 
 @dataclass(frozen=True, slots=True)
-class AgentPatience:
+class AgentTimeouts:
     """How long an agent may take, in seconds; tests are less patient."""
 
-    check_every_s: float = 10.0
-    answer_within_s: float = 5.0
-    misses: int = 3
-    rejoin_every_s: float = 60.0
-    first_pause_s: float = 1.0
-    longest_pause_s: float = 60.0
+    check_interval_s: float = 10.0
+    response_timeout_s: float = 5.0
+    max_missed_checks: int = 3
+    rejoin_interval_s: float = 60.0
+    initial_backoff_s: float = 1.0
+    max_backoff_s: float = 60.0
 
 
 @asynccontextmanager
-async def agent_of(settings: Settings) -> AsyncIterator[Settings]:
+async def run_configured_agent(settings: Settings) -> AsyncIterator[Settings]:
     """Run the agent that the settings ask for, if any; lend settings whose gossip is that agent.
 
     Raises InvalidSettings. Leaving takes a few seconds, which are taken from `stop_timeout`.
@@ -176,9 +186,9 @@ async def agent_of(settings: Settings) -> AsyncIterator[Settings]:
     if not settings.agent and not settings.join:
         yield settings
         return
-    plan = await plan_of(settings)
-    stop_timeout = settings.stop_timeout - timedelta(seconds=LEAVING_S)
-    async with running_agent(plan) as agent:
+    config = await build_agent_config(settings)
+    stop_timeout = settings.stop_timeout - timedelta(seconds=LEAVE_TIMEOUT_S)
+    async with run_agent(config) as agent:
         yield settings.model_copy(
             update={
                 "gossip": agent.url,
@@ -188,16 +198,16 @@ async def agent_of(settings: Settings) -> AsyncIterator[Settings]:
 
 
 @asynccontextmanager
-async def running_agent(
-    plan: AgentPlan, *, patience: AgentPatience | None = None, rng: Random | None = None
-) -> AsyncIterator[Agent]:
+async def run_agent(
+    config: SerfAgentConfig, *, timeouts: AgentTimeouts | None = None, rng: Random | None = None
+) -> AsyncIterator[SerfAgentSupervisor]:
     """Run an agent for as long as the context lasts; waits a moment for its first answer. Raises InvalidSettings."""
-    agent = Agent(plan, serf_program(), patience or AgentPatience(), rng or SystemRandom())
-    with agent.folder.held():
+    agent = SerfAgentSupervisor(config, find_serf_binary(), timeouts or AgentTimeouts(), rng or SystemRandom())
+    with agent.directory.lock():
         running = asyncio.create_task(agent.run(), name="the Serf agent")
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_READY_WITHIN_S):
+                async with asyncio.timeout(_READY_TIMEOUT_S):
                     await agent.ready.wait()
             yield agent
         finally:
@@ -207,67 +217,67 @@ async def running_agent(
                 log.error("the supervisor of the Serf agent broke", exc_info=error)
 
 
-def serf_program() -> str:
+def find_serf_binary() -> str:
     """Return the path of the program `serf` on this host; raises InvalidSettings."""
     found = shutil.which("serf")
     if found is None:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             "WARRENER_AGENT: there is no program `serf` on the PATH of this host; install it (Debian and Ubuntu:"
             " apt-get install serf), or unset WARRENER_AGENT to do without gossip"
         )
     return found
 
 
-class Agent:
+class SerfAgentSupervisor:
     """One agent and its supervisor; `run` keeps it running."""
 
-    def __init__(self, plan: AgentPlan, program: str, patience: AgentPatience, rng: Random) -> None:
-        self.plan = plan
-        self.folder = AgentFolder(plan.folder)
+    def __init__(self, config: SerfAgentConfig, binary: str, timeouts: AgentTimeouts, rng: Random) -> None:
+        self.config = config
+        self.directory = AgentDirectory(config.directory)
         self.ready = asyncio.Event()
         """Set once the agent has answered."""
         self.name = ""
         """The member's name."""
-        self._program = program
-        self._patience = patience
+        self._binary = binary
+        self._timeouts = timeouts
         self._rng = rng
         self._rpc: tuple[int, str] = (0, "")
-        self._told: dict[Trouble, tuple[str, float]] = {}
-        self._last: deque[str] = deque(maxlen=_LAST_LINES)
+        self._logged_problems: dict[AgentProblemKind, tuple[str, float]] = {}
+        self._log_tail: deque[str] = deque(maxlen=_LOG_TAIL_LINES)
 
     @property
     def url(self) -> str:
         """The value of WARRENER_GOSSIP for programs of this host and user."""
-        return f"agent://{self.folder.path}"
+        return f"agent://{self.directory.path}"
 
     async def run(self) -> None:
         """Keep the agent running until cancelled; then have it leave."""
-        patience = self._patience
-        pauses = Pauses(self._rng, first_s=patience.first_pause_s, longest_s=patience.longest_pause_s)
+        timeouts = self._timeouts
+        backoff = Backoff(self._rng, initial_s=timeouts.initial_backoff_s, max_s=timeouts.max_backoff_s)
         while True:
             try:
-                why = await self._one_life()
+                reason = await self._run_once()
             finally:
-                self.folder.forget_url()
-            log.warning("the Serf agent ended; it is started again after a pause", reason=why)
-            await pauses.rest()
+                self.directory.delete_url()
+            log.warning("the Serf agent ended; it is started again after a pause", reason=reason)
+            await backoff.wait()
 
-    async def _one_life(self) -> str:
+    async def _run_once(self) -> str:
         """Run the agent until it ends or must be ended; return the reason."""
-        self._last.clear()
+        self._log_tail.clear()
         try:
             child = await self._start()
         except OSError as error:
             return f"it cannot be started: {error}"
-        reading = asyncio.create_task(self._read(child))
-        checking = asyncio.create_task(self._check())
+        reading = asyncio.create_task(self._read_log(child))
+        checking = asyncio.create_task(self._run_health_checks())
         ending = asyncio.create_task(child.wait())
         try:
             await asyncio.wait([checking, ending], return_when=asyncio.FIRST_COMPLETED)
             if not ending.done():
                 return await checking
-            await asyncio.wait([reading], timeout=_ENDING_WITHIN_S)
-            return self._why_ended(ending.result())
+            await asyncio.wait([reading], timeout=_EXIT_TIMEOUT_S)
+            return self._describe_exit(ending.result())
         except asyncio.CancelledError:
             checking.cancel()
             await self._leave(child, ending)
@@ -278,68 +288,68 @@ class Agent:
                     child.kill()
             checking.cancel()
             # The last lines first: a child counts as ended when its output has been read.
-            await asyncio.wait([reading, ending], timeout=_ENDING_WITHIN_S)
+            await asyncio.wait([reading, ending], timeout=_EXIT_TIMEOUT_S)
             reading.cancel()
             ending.cancel()
             await asyncio.wait([checking, reading, ending])
 
     async def _start(self) -> asyncio.subprocess.Process:
-        folder = self.folder
-        folder.end_leftover()
-        self.name = folder.name(self.plan.host, self._rng)
-        port, auth = free_port(), new_token(self._rng)
+        directory = self.directory
+        directory.kill_leftover_agent()
+        self.name = directory.get_member_name(self.config.host, self._rng)
+        port, auth = find_free_port(), new_token(self._rng)
         self._rpc = port, auth
-        folder.write_configuration(
-            configuration(self.plan, self.name, rpc_port=port, rpc_auth=auth, snapshot=folder.snapshot),
+        directory.write_configuration(
+            render_config_file(self.config, self.name, rpc_port=port, rpc_auth=auth, snapshot=directory.snapshot_path),
             f"serf://{auth}@{LOOPBACK}:{port}",
         )
         child = await asyncio.create_subprocess_exec(
-            *_dying_with_us(), self._program, "agent", f"-config-file={folder.configuration}",
+            *_build_pdeathsig_prefix(), self._binary, "agent", f"-config-file={directory.config_path}",
             stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
             env={"PATH": os.environ.get("PATH", "")},  # the agent gets no secret of the program
-            cwd=folder.path, start_new_session=True,
+            cwd=directory.path, start_new_session=True,
         )  # fmt: skip
-        folder.note_process(child.pid)
+        directory.write_pid(child.pid)
         log.info(
-            "the Serf agent starts", member=self.name, bind=str(self.plan.bind), seeds=len(self.plan.seeds),
-            folder=str(folder.path),
+            "the Serf agent starts", member=self.name, bind=str(self.config.bind), seeds=len(self.config.seeds),
+            folder=str(directory.path),
         )  # fmt: skip
         return child
 
     # ── whether it lives ─────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _check(self) -> str:
+    async def _run_health_checks(self) -> str:
         """Return when the agent has missed several answers; join the seeds now and then."""
-        patience, loop = self._patience, asyncio.get_running_loop()
-        misses, rejoin_at_s = 0, loop.time() + patience.rejoin_every_s
+        timeouts, loop = self._timeouts, asyncio.get_running_loop()
+        misses, rejoin_at_s = 0, loop.time() + timeouts.rejoin_interval_s
         first, pause_s = True, 0.05
-        while misses < patience.misses:
+        while misses < timeouts.max_missed_checks:
             await asyncio.sleep(pause_s)
             try:
-                async with await self._client() as serf:
-                    await serf.stats()
+                async with await self._connect() as serf:
+                    await serf.get_stats()
                     if first:
                         log.info("the Serf agent runs", member=self.name)
                     first, misses = False, 0
                     self.ready.set()
-                    if self.plan.seeds and loop.time() >= rejoin_at_s:
-                        rejoin_at_s = loop.time() + patience.rejoin_every_s
-                        await serf.join(self.plan.seeds)
+                    if self.config.seeds and loop.time() >= rejoin_at_s:
+                        rejoin_at_s = loop.time() + timeouts.rejoin_interval_s
+                        await serf.join(self.config.seeds)
             except SerfError as error:
                 log.debug("the Serf agent did not answer", reason=str(error))
                 # While the agent starts, it does not listen yet. Its end, or a longer silence, is noticed anyway.
-                misses += not first or pause_s >= patience.check_every_s
-            pause_s = min(2 * pause_s, patience.check_every_s) if first else patience.check_every_s
+                misses += not first or pause_s >= timeouts.check_interval_s
+            pause_s = min(2 * pause_s, timeouts.check_interval_s) if first else timeouts.check_interval_s
         return f"it did not answer {misses} times"
 
-    async def _client(self) -> SerfClient:
+    async def _connect(self) -> SerfClient:
         port, auth = self._rpc
-        within = timedelta(seconds=self._patience.answer_within_s)
-        return await SerfClient.connect(LOOPBACK, port, auth_key=auth, answer_within=within)
+        within = timedelta(seconds=self._timeouts.response_timeout_s)
+        return await SerfClient.connect(LOOPBACK, port, auth_key=auth, response_timeout=within)
 
     # ── what it says ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _read(self, child: asyncio.subprocess.Process) -> None:
+    async def _read_log(self, child: asyncio.subprocess.Process) -> None:
         assert child.stdout is not None
         while True:
             try:
@@ -349,44 +359,48 @@ class Agent:
             if not raw:
                 return
             if line := raw.decode(errors="replace").strip():
-                self._hear(line)
+                self._handle_log_line(line)
 
-    def _hear(self, line: str) -> None:
-        self._last.append(line)
+    def _handle_log_line(self, line: str) -> None:
+        self._log_tail.append(line)
         log.debug("the Serf agent says", line=line)
-        if joined_by(line):
-            for cured in (Trouble.SEED, Trouble.KEY):
-                self._told.pop(cured, None)
-        told = told_by(line)
-        if told is not None:
-            self._tell(told)
+        if parse_joined_count(line):
+            for cured in (AgentProblemKind.SEED, AgentProblemKind.KEY):
+                self._logged_problems.pop(cured, None)
+        problem = parse_agent_problem(line)
+        if problem is not None:
+            self._log_problem(problem)
 
-    def _tell(self, told: Sentence) -> None:
+    def _log_problem(self, problem: AgentProblem) -> None:
         """Log a sentence once, and again after ten minutes if it is still true."""
         now_s = asyncio.get_running_loop().time()
-        sentence, at_s = self._told.get(told.trouble, ("", float("-inf")))
-        if sentence != told.sentence or now_s - at_s > _TELL_AGAIN_S:
-            self._told[told.trouble] = told.sentence, now_s
-            if told.trouble is Trouble.SLOW:
-                log.info("gossip took this host for dead", reason=told.sentence)
+        message, at_s = self._logged_problems.get(problem.kind, ("", float("-inf")))
+        if message != problem.message or now_s - at_s > _REPEAT_WARNING_S:
+            self._logged_problems[problem.kind] = problem.message, now_s
+            if problem.kind is AgentProblemKind.SLOW:
+                log.info("gossip took this host for dead", reason=problem.message)
             else:
-                log.warning("the Serf agent has a problem", problem=told.trouble.value, reason=told.sentence)
+                log.warning("the Serf agent has a problem", problem=problem.kind.value, reason=problem.message)
 
-    def _why_ended(self, code: int) -> str:
-        fatal = (Trouble.NAME, Trouble.PORT, Trouble.ADDRESS, Trouble.OTHER)
-        found = [told for line in self._last if (told := told_by(line)) is not None and told.trouble in fatal]
-        if any(told.trouble is Trouble.NAME for told in found):
-            self.folder.forget_name()
+    def _describe_exit(self, code: int) -> str:
+        fatal = (AgentProblemKind.NAME, AgentProblemKind.PORT, AgentProblemKind.ADDRESS, AgentProblemKind.OTHER)
+        found = [
+            problem
+            for line in self._log_tail
+            if (problem := parse_agent_problem(line)) is not None and problem.kind in fatal
+        ]
+        if any(problem.kind is AgentProblemKind.NAME for problem in found):
+            self.directory.delete_name()
         if found:
-            return found[-1].sentence
-        return f"it ended with {code}; its last words: {self._last[-1] if self._last else 'none'}"
+            return found[-1].message
+        return f"it ended with {code}; its last words: {self._log_tail[-1] if self._log_tail else 'none'}"
 
     # ── its end ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def _leave(self, child: asyncio.subprocess.Process, ending: asyncio.Task[int]) -> None:
         """Have the agent tell the others that this end is planned; after a while, end it anyway."""
         with suppress(SerfError, TimeoutError):
-            async with asyncio.timeout(LEAVING_S - 1), await self._client() as serf:
+            async with asyncio.timeout(LEAVE_TIMEOUT_S - 1), await self._connect() as serf:
                 await serf.leave()
         for number in (signal.SIGTERM, signal.SIGKILL):
             with suppress(TimeoutError):
@@ -397,7 +411,7 @@ class Agent:
                 child.send_signal(number)
 
 
-def _dying_with_us() -> list[str]:
+def _build_pdeathsig_prefix() -> list[str]:
     """Return the means by which a child dies with this process, however that ends.
 
     Without it, the next start ends the child.

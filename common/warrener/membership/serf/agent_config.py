@@ -15,16 +15,16 @@ from pathlib import Path
 from typing import Any
 
 from warrener.config.settings import AgentSettings, Settings
-from warrener.core.errors import InvalidSettings
-from warrener.membership.tags import ASKS, SITE
+from warrener.core.errors import InvalidSettingsError
+from warrener.membership.tags import QUERY_ONLY_TAG, SITE_TAG
 from warrener.messages.signing import read_gossip_key
 
-PORT = 7946
+DEFAULT_GOSSIP_PORT = 7946
 """Serf's own port, for TCP and UDP."""
 
 LOOPBACK = "127.0.0.1"
 
-EVENT_BYTES = 1024
+MAX_EVENT_BYTES = 1024
 """The largest event. A signed configuration with every setting that can change has about 540; a packet holds 1400."""
 
 
@@ -40,12 +40,12 @@ class GossipAddress:
 
 
 @dataclass(frozen=True, slots=True)
-class AgentPlan:
+class SerfAgentConfig:
     """The plan of an agent. `key` encrypts gossip; `host` begins the member's name."""
 
     bind: GossipAddress
     host: str
-    folder: Path
+    directory: Path
     key: bytes
     seeds: Sequence[str] = ()
     advertise: GossipAddress | None = None
@@ -56,82 +56,86 @@ class AgentPlan:
         return f"AgentPlan({self.bind}, {self.host!r})"
 
 
-async def plan_of(settings: Settings) -> AgentPlan:
+async def build_agent_config(settings: Settings) -> SerfAgentConfig:
     """Make the plan of an agent; raises InvalidSettings, naming the variable."""
     if settings.gossip != Settings.model_fields["gossip"].default:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             f"WARRENER_{'AGENT' if settings.agent else 'JOIN'} and WARRENER_GOSSIP are both set: the first runs an"
             " agent within this program, the second uses one beside it; unset one of them"
         )
-    return AgentPlan(
-        bind=await _address("WARRENER_AGENT", settings.agent or f"0.0.0.0:{PORT}"),
+    return SerfAgentConfig(
+        bind=await _resolve_address("WARRENER_AGENT", settings.agent or f"0.0.0.0:{DEFAULT_GOSSIP_PORT}"),
         host=settings.host,
-        folder=settings.agent_folder,
+        directory=settings.agent_dir,
         key=read_gossip_key(settings.gossip_key_file),
-        seeds=[seed_of(text) for text in (settings.join, *settings.seeds) if text],
-        advertise=await _address("WARRENER_AGENT_ADVERTISE", settings.agent_advertise)
+        seeds=[parse_seed(text) for text in (settings.join, *settings.seeds) if text],
+        advertise=await _resolve_address("WARRENER_AGENT_ADVERTISE", settings.agent_advertise)
         if settings.agent_advertise
         else None,
         profile=settings.agent_profile,
-        tags={SITE: settings.site},
+        tags={SITE_TAG: settings.site},
     )
 
 
-async def plan_to_ask(settings: AgentSettings, member: str, folder: Path) -> AgentPlan:
+async def build_query_agent_config(settings: AgentSettings, member: str, directory: Path) -> SerfAgentConfig:
     """Make the plan of an agent that only asks the pool of a member; raises InvalidSettings."""
-    seed = await _address("HOST:PORT", member)
-    own = LOOPBACK if ipaddress.ip_address(seed.host).is_loopback else "0.0.0.0"  # noqa: S104 - UDP answers come here
-    return AgentPlan(
-        bind=GossipAddress(own, free_port()),
+    seed = await _resolve_address("HOST:PORT", member)
+    bind_host = LOOPBACK if ipaddress.ip_address(seed.host).is_loopback else "0.0.0.0"  # noqa: S104 - UDP answers come here
+    return SerfAgentConfig(
+        bind=GossipAddress(bind_host, find_free_port()),
         host=f"find-{settings.host}",
-        folder=folder,
+        directory=directory,
         key=read_gossip_key(settings.gossip_key_file),
         seeds=[str(seed)],
         profile=settings.agent_profile,
-        tags={ASKS: "1"},
+        tags={QUERY_ONLY_TAG: "1"},
     )
 
 
-def seed_of(text: str) -> str:
+def parse_seed(text: str) -> str:
     """Read `host[:port]`; the host is looked up at each join. Raises InvalidSettings."""
-    host, port = _parts("WARRENER_SEEDS", text)
+    host, port = _split_host_port("WARRENER_SEEDS", text)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _parts(variable: str, text: str) -> tuple[str, int]:
+def _split_host_port(variable: str, text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":") if not text.endswith("]") else (text, "", "")
     if not colon or (":" in host and not host.startswith("[")):  # an IPv6 address without a port
-        host, port = text, str(PORT)
+        host, port = text, str(DEFAULT_GOSSIP_PORT)
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal() or not 0 < int(port) < 65_536:  # noqa: PLR2004 - what a port is
-        raise InvalidSettings(f"{variable}: {text!r} is no address; give host:port, or a host alone for port {PORT}")
+        raise InvalidSettingsError(
+            f"{variable}: {text!r} is no address; give host:port, or a host alone for port {DEFAULT_GOSSIP_PORT}"
+        )
     return host, int(port)
 
 
-async def _address(variable: str, text: str) -> GossipAddress:
-    host, port = _parts(variable, text)
+async def _resolve_address(variable: str, text: str) -> GossipAddress:
+    host, port = _split_host_port(variable, text)
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise InvalidSettings(f"{variable}: there is no address for {host}: {error.strerror}") from error
+        raise InvalidSettingsError(f"{variable}: there is no address for {host}: {error.strerror}") from error
     return GossipAddress(str(found[0][4][0]), port)
 
 
-def configuration(plan: AgentPlan, name: str, *, rpc_port: int, rpc_auth: str, snapshot: Path) -> Mapping[str, Any]:
+def render_config_file(
+    config: SerfAgentConfig, name: str, *, rpc_port: int, rpc_auth: str, snapshot: Path
+) -> Mapping[str, Any]:
     """Write an agent's configuration, in the form of its file."""
     return {
         "node_name": name,
-        "bind": str(plan.bind),
-        **({"advertise": str(plan.advertise)} if plan.advertise else {}),
-        "profile": plan.profile,
-        "tags": dict(plan.tags),
-        "encrypt_key": base64.b64encode(plan.key).decode(),
+        "bind": str(config.bind),
+        **({"advertise": str(config.advertise)} if config.advertise else {}),
+        "profile": config.profile,
+        "tags": dict(config.tags),
+        "encrypt_key": base64.b64encode(config.key).decode(),
         "rpc_addr": f"{LOOPBACK}:{rpc_port}",
         "rpc_auth": rpc_auth,
-        "retry_join": list(plan.seeds),
+        "retry_join": list(config.seeds),
         "retry_interval": "5s",
         "snapshot_path": str(snapshot),
-        "user_event_size_limit": EVENT_BYTES,
+        "user_event_size_limit": MAX_EVENT_BYTES,
         "rejoin_after_leave": True,
         "leave_on_terminate": True,
         "reconnect_timeout": "72h",
@@ -142,7 +146,7 @@ def configuration(plan: AgentPlan, name: str, *, rpc_port: int, rpc_auth: str, s
     }
 
 
-def free_port() -> int:
+def find_free_port() -> int:
     """Return a port of the loopback that is free now.
 
     An agent that loses it meanwhile is started again with another one.

@@ -16,28 +16,33 @@ import structlog
 from pydantic import Field
 
 from warrener.config.settings import Settings
-from warrener.core.backoff import Pauses
-from warrener.core.credentials import without_login
-from warrener.core.errors import Forged, GossipUnavailable, InvalidMessage, InvalidSettings
-from warrener.membership.base import Gossip
-from warrener.membership.factory import open_gossip
-from warrener.membership.serf.membership import SerfGossip
-from warrener.messages.base import Body
-from warrener.messages.signing import OrderSigner, OrderVerifier, proved, read_proved, read_verifier
+from warrener.core.backoff import Backoff
+from warrener.core.credentials import strip_credentials
+from warrener.core.errors import (
+    ForgedMessageError,
+    InvalidMessageError,
+    InvalidSettingsError,
+    MembershipUnavailableError,
+)
+from warrener.membership.base import Membership
+from warrener.membership.factory import open_membership
+from warrener.membership.serf.membership import SerfMembership
+from warrener.messages.base import MessageBody
+from warrener.messages.signing import DispatchSigner, DispatchVerifier, decode_signed, encode_signed, read_verifier
 
-QUERY = "warrener-find"
-MAX_BYTES = 900
+DISCOVERY_QUERY = "warrener-find"
+MAX_REPLY_BYTES = 900
 """The largest answer: Serf carries 1024 bytes, with its own words around it."""
 
-_SEEDS = 5
-_WITHIN = timedelta(seconds=2)
-_LONGEST_PAUSE_S = 10.0
+_MAX_SEEDS = 5
+_QUERY_TIMEOUT = timedelta(seconds=2)
+_MAX_BACKOFF_S = 10.0
 """Between the questions of one program: each reaches the whole pool."""
 
 log = structlog.get_logger("warrener.agent")
 
 
-class FoundDeployment(Body):
+class InstallationAddresses(MessageBody):
     """The addresses of a deployment's parts; empty if an address is not to be told."""
 
     kind: Literal["found/1"] = "found/1"
@@ -47,107 +52,111 @@ class FoundDeployment(Body):
     seeds: list[str] = Field(default=[], max_length=100)
 
 
-def deployment_of(settings: Settings, members: Sequence[str] = ()) -> FoundDeployment:
+def get_installation_addresses(settings: Settings, members: Sequence[str] = ()) -> InstallationAddresses:
     """Return the addresses in the settings: servers only, without files of this host and without logins.
 
     Addresses of living members stand in for seeds that are not set.
     """
-    return FoundDeployment(
-        broker=_told(settings.broker, "amqp"),
-        store=_told(settings.store, "postgresql"),
-        gateway=_told(settings.gateway, "http"),
-        seeds=list(settings.seeds or members)[:_SEEDS],
+    return InstallationAddresses(
+        broker=_get_public_url(settings.broker, "amqp"),
+        store=_get_public_url(settings.store, "postgresql"),
+        gateway=_get_public_url(settings.gateway, "http"),
+        seeds=list(settings.seeds or members)[:_MAX_SEEDS],
     )
 
 
-def signed(found: FoundDeployment, signer: OrderSigner) -> bytes:
+def encode_discovery_reply(addresses: InstallationAddresses, signer: DispatchSigner) -> bytes:
     """Write an answer; seeds beyond its room are left out."""
     while True:
-        answer = proved(found, signer)
-        if len(answer) <= MAX_BYTES:
-            return answer
-        if not found.seeds:
-            raise InvalidSettings(f"the addresses of this deployment take more than {MAX_BYTES} bytes")
-        found = found.model_copy(update={"seeds": found.seeds[:-1]})
+        reply = encode_signed(addresses, signer)
+        if len(reply) <= MAX_REPLY_BYTES:
+            return reply
+        if not addresses.seeds:
+            raise InvalidSettingsError(f"the addresses of this deployment take more than {MAX_REPLY_BYTES} bytes")
+        addresses = addresses.model_copy(update={"seeds": addresses.seeds[:-1]})
 
 
-async def answer_for_ever(gossip: SerfGossip, answer: Callable[[], bytes]) -> None:
+async def serve_discovery(membership: SerfMembership, build_reply: Callable[[], bytes]) -> None:
     """Answer each question for the deployment, until cancelled."""
-    pauses = Pauses()
+    backoff = Backoff()
     while True:
         try:
-            await gossip.answer(QUERY, answer)
-        except GossipUnavailable as error:
+            await membership.serve_queries(DISCOVERY_QUERY, build_reply)
+        except MembershipUnavailableError as error:
             log.debug("questions for the deployment cannot be answered", reason=str(error))
-        await pauses.rest()
+        await backoff.wait()
 
 
-async def find(gossip: Gossip, verifier: OrderVerifier) -> FoundDeployment:
+async def discover_installation(membership: Membership, verifier: DispatchVerifier) -> InstallationAddresses:
     """Ask until an answer has its proof. Log the wait once, and each member that answers without proof."""
-    if not isinstance(gossip, SerfGossip):
-        raise InvalidSettings("WARRENER_GOSSIP: without a Serf agent there is no member to ask where the deployment is")
-    doubted: set[str] = set()
-    pauses, said = Pauses(longest_s=_LONGEST_PAUSE_S), False
+    if not isinstance(membership, SerfMembership):
+        raise InvalidSettingsError(
+            "WARRENER_GOSSIP: without a Serf agent there is no member to ask where the deployment is"
+        )
+    unverified: set[str] = set()
+    backoff, logged = Backoff(max_s=_MAX_BACKOFF_S), False
     while True:
         try:
-            for member, payload in await gossip.ask(QUERY, within=_WITHIN):
+            for member, payload in await membership.query(DISCOVERY_QUERY, within=_QUERY_TIMEOUT):
                 try:
-                    return read_proved(payload, verifier, FoundDeployment)
-                except (Forged, InvalidMessage) as error:
-                    if member not in doubted:
+                    return decode_signed(payload, verifier, InstallationAddresses)
+                except (ForgedMessageError, InvalidMessageError) as error:
+                    if member not in unverified:
                         log.warning(
                             "passed over a member that names no proved deployment", member=member, reason=str(error)
                         )
-                    doubted.add(member)
-        except GossipUnavailable as error:
+                    unverified.add(member)
+        except MembershipUnavailableError as error:
             log.debug("gossip cannot be asked", reason=str(error))
-        if not said:
+        if not logged:
             log.info("waiting for a program `gossip` that says where broker and store are")
-            said = True
-        await pauses.rest()
+            logged = True
+        await backoff.wait()
 
 
-async def found_by(settings: Settings) -> Settings:
+async def discover_settings(settings: Settings) -> Settings:
     """Return the settings with the deployment that WARRENER_JOIN leads to; unchanged without it.
 
     Raises InvalidSettings.
     """
     if not settings.join:
         return settings
-    verifier = read_verifier(settings.keys_folder)
-    async with open_gossip(settings.gossip) as gossip:
-        found = await find(gossip, verifier)
-    log.info("gossip told where the deployment is", broker=found.broker, store=found.store, gateway=found.gateway)
-    return with_found(settings, found)
+    verifier = read_verifier(settings.keys_dir)
+    async with open_membership(settings.gossip) as membership:
+        addresses = await discover_installation(membership, verifier)
+    log.info(
+        "gossip told where the deployment is", broker=addresses.broker, store=addresses.store, gateway=addresses.gateway
+    )
+    return apply_discovered_addresses(settings, addresses)
 
 
-def with_found(settings: Settings, found: FoundDeployment) -> Settings:
+def apply_discovered_addresses(settings: Settings, addresses: InstallationAddresses) -> Settings:
     """Return the settings with found addresses for those not set, and with this program's own logins.
 
     Raises InvalidSettings.
     """
-    given: dict[str, object] = {}
-    if settings.broker == Settings.model_fields["broker"].default and found.broker:
-        given["broker"] = _with_login(found.broker, settings.broker_login, "WARRENER_BROKER_LOGIN")
-    if not settings.store and found.store and settings.store_login:
-        given["store"] = _with_login(found.store, settings.store_login, "WARRENER_STORE_LOGIN")
-    if not settings.gateway and found.gateway:
-        given["gateway"] = found.gateway
-    return settings.model_copy(update=given)
+    updates: dict[str, object] = {}
+    if settings.broker == Settings.model_fields["broker"].default and addresses.broker:
+        updates["broker"] = _add_credentials(addresses.broker, settings.broker_login, "WARRENER_BROKER_LOGIN")
+    if not settings.store and addresses.store and settings.store_login:
+        updates["store"] = _add_credentials(addresses.store, settings.store_login, "WARRENER_STORE_LOGIN")
+    if not settings.gateway and addresses.gateway:
+        updates["gateway"] = addresses.gateway
+    return settings.model_copy(update=updates)
 
 
-def _told(url: str, scheme: str) -> str:
+def _get_public_url(url: str, scheme: str) -> str:
     """Return a URL without its login; empty for a URL of another kind."""
-    address = without_login(url)
+    address = strip_credentials(url)
     return address if address.startswith(scheme) else ""
 
 
-def _with_login(url: str, login: str, variable: str) -> str:
+def _add_credentials(url: str, login: str, variable: str) -> str:
     if not login:
         return url
     user, colon, password = login.partition(":")
     if not user or not colon:
-        raise InvalidSettings(f"{variable}: give user:password")
+        raise InvalidSettingsError(f"{variable}: give user:password")
     parts = urlsplit(url)
     netloc = f"{quote(user, safe='')}:{quote(password, safe='')}@{parts.netloc}"
     return urlunsplit(parts._replace(netloc=netloc))

@@ -16,24 +16,29 @@ from typing import Literal
 import structlog
 from pydantic import Field
 
-from warrener.core.backoff import Pauses
-from warrener.core.errors import Forged, GossipUnavailable, InvalidMessage, Refused
-from warrener.membership.serf.membership import SerfGossip
-from warrener.messages.base import Body
-from warrener.messages.signing import OrderSigner, OrderVerifier, proved, read_proved
+from warrener.core.backoff import Backoff
+from warrener.core.errors import (
+    ForgedMessageError,
+    InvalidMessageError,
+    InvalidRequestError,
+    MembershipUnavailableError,
+)
+from warrener.membership.serf.membership import SerfMembership
+from warrener.messages.base import MessageBody
+from warrener.messages.signing import DispatchSigner, DispatchVerifier, decode_signed, encode_signed
 
-NAME = "warrener-config"
+CONFIG_EVENT_NAME = "warrener-config"
 """The name of the event and of the query."""
-TAG = "cfg"
-LOOK_EVERY_S = 5.0
+CONFIG_VERSION_TAG = "cfg"
+POLL_INTERVAL_S = 5.0
 """How often the table and the tags are read."""
 
-_TELL_AGAIN = 12
+_REPUBLISH_EVERY_ROUNDS = 12
 
 log = structlog.get_logger("warrener.agent")
 
 
-class ToldConfiguration(Body):
+class ConfigBroadcast(MessageBody):
     """All configured values; for any other setting each program's own value holds."""
 
     kind: Literal["configuration/1"] = "configuration/1"
@@ -41,83 +46,93 @@ class ToldConfiguration(Body):
     values: dict[str, str] = Field(default={}, max_length=100)
 
 
-async def tell(gossip: SerfGossip, read: Callable[[], Awaitable[ToldConfiguration]], signer: OrderSigner) -> None:
+async def broadcast_config(
+    membership: SerfMembership, read: Callable[[], Awaitable[ConfigBroadcast]], signer: DispatchSigner
+) -> None:
     """Tell the pool each change of the configuration, until cancelled. `read` may not raise."""
-    told = ToldConfiguration(version=0)
+    published = ConfigBroadcast(version=0)
     rounds = 0
 
-    async def answer() -> None:
-        pauses = Pauses()
+    async def serve_queries() -> None:
+        backoff = Backoff()
         while True:
             try:
-                await gossip.answer(NAME, lambda: proved(told, signer))
-            except GossipUnavailable as error:
+                await membership.serve_queries(CONFIG_EVENT_NAME, lambda: encode_signed(published, signer))
+            except MembershipUnavailableError as error:
                 log.debug("questions for the configuration cannot be answered", reason=str(error))
-            await pauses.rest()
+            await backoff.wait()
 
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(answer())
+        tasks.create_task(serve_queries())
         while True:
-            now = await read()
-            news = now.version > told.version
-            told = now if news else told
+            latest = await read()
+            is_newer = latest.version > published.version
+            published = latest if is_newer else published
             try:
-                if news:
-                    log.info("telling the pool a new configuration", version=now.version)
-                    await gossip.announce(NAME, proved(now, signer))
-                if now.version and (news or rounds % _TELL_AGAIN == 0):  # a restarted agent has lost its tags
-                    await gossip.tell({TAG: str(now.version)})
-            except (GossipUnavailable, Refused) as error:
+                if is_newer:
+                    log.info("telling the pool a new configuration", version=latest.version)
+                    await membership.broadcast_event(CONFIG_EVENT_NAME, encode_signed(latest, signer))
+                if latest.version and (
+                    is_newer or rounds % _REPUBLISH_EVERY_ROUNDS == 0
+                ):  # a restarted agent has lost its tags
+                    await membership.set_tags({CONFIG_VERSION_TAG: str(latest.version)})
+            except (MembershipUnavailableError, InvalidRequestError) as error:
                 log.warning("the configuration cannot be told; it is tried again", reason=str(error))
                 rounds = -1
             rounds += 1
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
 
-class Follower:
+class ConfigSubscriber:
     """Follows the configuration for one program; `take` gets the values of each newer version."""
 
-    def __init__(self, gossip: SerfGossip, verifier: OrderVerifier, take: Callable[[Mapping[str, str]], None]) -> None:
-        self._gossip, self._verifier, self._take = gossip, verifier, take
+    def __init__(
+        self, membership: SerfMembership, verifier: DispatchVerifier, on_change: Callable[[Mapping[str, str]], None]
+    ) -> None:
+        self._membership, self._verifier, self._on_change = membership, verifier, on_change
         self.version = 0
 
     async def run(self) -> None:
         """Follow until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._hear())
-            tasks.create_task(self._look())
+            tasks.create_task(self._consume_events())
+            tasks.create_task(self._poll_version())
 
-    async def _hear(self) -> None:
-        pauses = Pauses()
+    async def _consume_events(self) -> None:
+        backoff = Backoff()
         while True:
             try:
-                async for payload in self._gossip.announcements(NAME):
-                    self._consider(payload)
-            except GossipUnavailable as error:
+                async for payload in self._membership.iter_events(CONFIG_EVENT_NAME):
+                    self._apply_if_newer(payload)
+            except MembershipUnavailableError as error:
                 log.debug("the configuration cannot be followed", reason=str(error))
-            await pauses.rest()
+            await backoff.wait()
 
-    async def _look(self) -> None:
+    async def _poll_version(self) -> None:
         while True:
             try:
-                if await self._newest() > self.version:
-                    for _, payload in await self._gossip.ask(NAME):
-                        self._consider(payload)
-            except GossipUnavailable as error:
+                if await self._get_latest_version() > self.version:
+                    for _, payload in await self._membership.query(CONFIG_EVENT_NAME):
+                        self._apply_if_newer(payload)
+            except MembershipUnavailableError as error:
                 log.debug("the configuration cannot be asked for", reason=str(error))
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _newest(self) -> int:
+    async def _get_latest_version(self) -> int:
         """Return the newest version in a tag of a living member."""
-        tags = [member.tags.get(TAG, "") for member in await self._gossip.members() if member.status == "alive"]
+        tags = [
+            member.tags.get(CONFIG_VERSION_TAG, "")
+            for member in await self._membership.list_members()
+            if member.status == "alive"
+        ]
         return max((int(tag) for tag in tags if tag.isdecimal()), default=0)
 
-    def _consider(self, payload: bytes) -> None:
+    def _apply_if_newer(self, payload: bytes) -> None:
         try:
-            told = read_proved(payload, self._verifier, ToldConfiguration)
-        except (Forged, InvalidMessage) as error:
+            broadcast = decode_signed(payload, self._verifier, ConfigBroadcast)
+        except (ForgedMessageError, InvalidMessageError) as error:
             log.warning("passed over a configuration", reason=str(error))
             return
-        if told.version > self.version:
-            self.version = told.version
-            self._take(told.values)
+        if broadcast.version > self.version:
+            self.version = broadcast.version
+            self._on_change(broadcast.values)

@@ -13,22 +13,27 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 from typing import Any, Self, TypeAlias, TypeVar
 
-from warrener.core.closeable import Closing
-from warrener.core.errors import GossipUnavailable, Refused, WarrenerError, plain_words
-from warrener.membership.base import Change, Member, Status
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import (
+    InvalidRequestError,
+    MembershipUnavailableError,
+    WarrenerError,
+    explain_connection_error,
+)
+from warrener.membership.base import Member, MembershipChange, MemberStatus
 from warrener.membership.serf.rpc.client import EventStream, SerfClient
-from warrener.membership.serf.rpc.models import Event, MemberEvent, QueryEvent, SerfMember, UserEvent
-from warrener.membership.serf.rpc.protocol import CommandRejected, KeyRejected, SerfError
+from warrener.membership.serf.rpc.models import MemberEvent, QueryEvent, SerfEvent, SerfMember, UserEvent
+from warrener.membership.serf.rpc.protocol import CommandRejectedError, KeyRejectedError, SerfError
 
 T = TypeVar("T")
 
-Find: TypeAlias = Callable[[], tuple[str, int, str | None]]
+AgentLocator: TypeAlias = Callable[[], tuple[str, int, str | None]]
 """Finds an agent's RPC address and key; raises GossipUnavailable if there is none now."""
 
 _MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
 
 
-class SerfGossip(Closing):
+class SerfMembership(AsyncCloseable):
     """The pool as one agent sees it. It connects at the first question, and again at the next one after a loss."""
 
     def __init__(
@@ -37,188 +42,188 @@ class SerfGossip(Closing):
         port: int,
         *,
         auth_key: str | None = None,
-        full_every: timedelta = timedelta(seconds=10),
-        answer_within: timedelta = timedelta(seconds=5),
+        snapshot_interval: timedelta = timedelta(seconds=10),
+        response_timeout: timedelta = timedelta(seconds=5),
     ) -> None:
-        self._where = f"{host}:{port}"
-        self._find: Find = lambda: (host, port, auth_key)
-        self._full_every_s = full_every.total_seconds()
-        self._answer_within = answer_within
-        self._commands: SerfClient | None = None
+        self._address = f"{host}:{port}"
+        self._locate: AgentLocator = lambda: (host, port, auth_key)
+        self._snapshot_interval_s = snapshot_interval.total_seconds()
+        self._response_timeout = response_timeout
+        self._command_client: SerfClient | None = None
         self._connecting = asyncio.Lock()
-        self._streaming: set[SerfClient] = set()
+        self._stream_clients: set[SerfClient] = set()
         self._closed = False
 
     @classmethod
-    def found_by(cls, find: Find, where: object) -> Self:
+    def from_locator(cls, locate: AgentLocator, description: object) -> Self:
         """Return a gossip whose agent is looked for at every connection; `where` is for people."""
-        gossip = cls("", 0)
-        gossip._find, gossip._where = find, str(where)
-        return gossip
+        membership = cls("", 0)
+        membership._locate, membership._address = locate, str(description)
+        return membership
 
     def __repr__(self) -> str:
-        return f"SerfGossip({self._where})"
+        return f"SerfGossip({self._address})"
 
-    async def members(self) -> Sequence[Member]:
-        return _members(await self._command(SerfClient.members))
+    async def list_members(self) -> Sequence[Member]:
+        return _to_members(await self._run_command(SerfClient.list_members))
 
-    async def changes(self) -> AsyncIterator[Change]:
+    async def watch_changes(self) -> AsyncIterator[MembershipChange]:
         loop = asyncio.get_running_loop()
         # The stream begins before the picture is taken, so no change is missed between the two.
-        async with self._stream(*_MEMBER_EVENTS) as (_, events):
+        async with self._open_stream(*_MEMBER_EVENTS) as (_, events):
             while True:
-                yield Change(await self.members(), full=True)
-                deadline = loop.time() + self._full_every_s
-                while (change := await self._next(events, deadline)) is not None:
+                yield MembershipChange(await self.list_members(), is_snapshot=True)
+                deadline = loop.time() + self._snapshot_interval_s
+                while (change := await self._wait_for_change(events, deadline)) is not None:
                     yield change
 
-    async def own_name(self) -> str | None:
-        return (await self.stats()).get("agent", {}).get("name")
+    async def get_local_name(self) -> str | None:
+        return (await self.get_stats()).get("agent", {}).get("name")
 
-    async def stats(self) -> dict[str, dict[str, str]]:
+    async def get_stats(self) -> dict[str, dict[str, str]]:
         """Return the agent's own figures, by section; raises GossipUnavailable."""
-        return await self._command(SerfClient.stats)
+        return await self._run_command(SerfClient.get_stats)
 
-    async def told(self) -> Mapping[str, str]:
-        return (await self.stats()).get("tags", {})
+    async def get_local_tags(self) -> Mapping[str, str]:
+        return (await self.get_stats()).get("tags", {})
 
-    async def ask(self, name: str, *, within: timedelta = timedelta(seconds=2)) -> Sequence[tuple[str, bytes]]:
+    async def query(self, name: str, *, within: timedelta = timedelta(seconds=2)) -> Sequence[tuple[str, bytes]]:
         """Ask the pool; return the members that have heard the query, and the answers.
 
         Best effort; raises GossipUnavailable.
         """
-        with self._translating():
+        with self._translate_errors():
             client = await self._connect()
             try:
-                async with asyncio.timeout((within + self._answer_within).total_seconds()):
-                    _, answers = await (await client.query(name, within=within)).all()
+                async with asyncio.timeout((within + self._response_timeout).total_seconds()):
+                    _, responses = await (await client.query(name, within=within)).collect()
             except TimeoutError:
                 return ()
             finally:
                 await client.close()
-        return [(answer.member, answer.payload) for answer in answers]
+        return [(response.member, response.payload) for response in responses]
 
-    async def answer(self, name: str, payload: Callable[[], bytes]) -> None:
+    async def serve_queries(self, name: str, payload: Callable[[], bytes]) -> None:
         """Answer the pool's queries of this name until cancelled; raises GossipUnavailable when the agent goes."""
-        async with self._stream(f"query:{name}") as (client, events):
-            with self._translating():
+        async with self._open_stream(f"query:{name}") as (client, events):
+            with self._translate_errors():
                 async for query in events:
                     if isinstance(query, QueryEvent):
-                        with suppress(CommandRejected):  # the answer came too late
+                        with suppress(CommandRejectedError):  # the answer came too late
                             await client.respond(query, payload())
 
-    async def announce(self, name: str, payload: bytes) -> None:
+    async def broadcast_event(self, name: str, payload: bytes) -> None:
         """Send a user event to the pool: best effort.
 
         Raises GossipUnavailable, and Refused if the event is too large.
         """
-        await self._command(lambda serf: serf.event(name, payload), refusal=Refused)
+        await self._run_command(lambda serf: serf.send_event(name, payload), rejection_error=InvalidRequestError)
 
-    async def announcements(self, name: str) -> AsyncIterator[bytes]:
+    async def iter_events(self, name: str) -> AsyncIterator[bytes]:
         """Yield the payloads of user events of this name; raises GossipUnavailable when the agent goes."""
-        async with self._stream(f"user:{name}") as (_, events):
-            with self._translating():
+        async with self._open_stream(f"user:{name}") as (_, events):
+            with self._translate_errors():
                 async for event in events:
                     if isinstance(event, UserEvent):
                         yield event.payload
 
-    async def tell(self, tags: Mapping[str, str | None]) -> None:
+    async def set_tags(self, tags: Mapping[str, str | None]) -> None:
         values = {name: value for name, value in tags.items() if value is not None}
         gone = [name for name, value in tags.items() if value is None]
-        await self._command(lambda serf: serf.tags(values, delete=gone), refusal=Refused)
+        await self._run_command(lambda serf: serf.set_tags(values, delete=gone), rejection_error=InvalidRequestError)
 
     async def close(self) -> None:
         self._closed = True
-        for client in list(self._streaming):
+        for client in list(self._stream_clients):
             await client.close()
         async with self._connecting:
-            if self._commands is not None:
-                await self._commands.close()
+            if self._command_client is not None:
+                await self._command_client.close()
 
-    async def _command(
+    async def _run_command(
         self,
-        ask: Callable[[SerfClient], Coroutine[Any, Any, T]],
+        command: Callable[[SerfClient], Coroutine[Any, Any, T]],
         *,
-        refusal: type[WarrenerError] = GossipUnavailable,
+        rejection_error: type[WarrenerError] = MembershipUnavailableError,
     ) -> T:
-        with self._translating(refusal):
-            client = await self._command_connection()
+        with self._translate_errors(rejection_error):
+            client = await self._get_command_client()
             try:
-                return await ask(client)
-            except CommandRejected:
+                return await command(client)
+            except CommandRejectedError:
                 raise
             except SerfError:
                 # A silent agent may hang on this connection only: begin with a fresh one.
                 await client.close()
                 raise
 
-    async def _command_connection(self) -> SerfClient:
+    async def _get_command_client(self) -> SerfClient:
         async with self._connecting:
-            if self._commands is None or self._commands.lost:
-                if self._commands is not None:
-                    await self._commands.close()
-                self._commands = await self._connect()
-            return self._commands
+            if self._command_client is None or self._command_client.is_closed:
+                if self._command_client is not None:
+                    await self._command_client.close()
+                self._command_client = await self._connect()
+            return self._command_client
 
     async def _connect(self) -> SerfClient:
         if self._closed:
-            raise GossipUnavailable("this gossip was closed")
-        host, port, auth_key = self._find()
-        return await SerfClient.connect(host, port, auth_key=auth_key, answer_within=self._answer_within)
+            raise MembershipUnavailableError("this gossip was closed")
+        host, port, auth_key = self._locate()
+        return await SerfClient.connect(host, port, auth_key=auth_key, response_timeout=self._response_timeout)
 
     @asynccontextmanager
-    async def _stream(self, *types: str) -> AsyncIterator[tuple[SerfClient, EventStream]]:
-        with self._translating():
+    async def _open_stream(self, *types: str) -> AsyncIterator[tuple[SerfClient, EventStream]]:
+        with self._translate_errors():
             client = await self._connect()
-        self._streaming.add(client)
+        self._stream_clients.add(client)
         try:
-            with self._translating():
+            with self._translate_errors():
                 events = await client.stream(*types)
             yield client, events
         finally:
-            self._streaming.discard(client)
+            self._stream_clients.discard(client)
             await client.close()
 
-    async def _next(self, events: EventStream, deadline: float) -> Change | None:
+    async def _wait_for_change(self, events: EventStream, deadline: float) -> MembershipChange | None:
         """Wait for a change; None when it is time for the full picture."""
         try:
-            with self._translating():
+            with self._translate_errors():
                 async with asyncio.timeout_at(deadline):
-                    return _change(await anext(events))
+                    return _to_change(await anext(events))
         except TimeoutError:
             return None
 
     @contextmanager
-    def _translating(self, refusal: type[WarrenerError] = GossipUnavailable) -> Iterator[None]:
+    def _translate_errors(self, rejection_error: type[WarrenerError] = MembershipUnavailableError) -> Iterator[None]:
         try:
             yield
-        except KeyRejected as error:
-            raise GossipUnavailable(
-                f"the Serf agent at {self._where} refused the key: {error.reason}; "
+        except KeyRejectedError as error:
+            raise MembershipUnavailableError(
+                f"the Serf agent at {self._address} refused the key: {error.reason}; "
                 "put its rpc_auth into WARRENER_GOSSIP, as serf://key@host:port"
             ) from error
-        except CommandRejected as error:
-            raise refusal(str(error)) from error
+        except CommandRejectedError as error:
+            raise rejection_error(str(error)) from error
         except SerfError as error:
-            raise GossipUnavailable(_plain(error)) from error
+            raise MembershipUnavailableError(_describe_error(error)) from error
 
 
-def _plain(error: SerfError) -> str:
+def _describe_error(error: SerfError) -> str:
     subject, colon, reason = str(error).partition(": ")
-    return f"{subject}{colon}{plain_words(reason)}"
+    return f"{subject}{colon}{explain_connection_error(reason)}"
 
 
-def _change(event: Event) -> Change | None:
+def _to_change(event: SerfEvent) -> MembershipChange | None:
     """Read an event; None asks for the full picture, because only that shows a forgotten member."""
     if isinstance(event, MemberEvent) and event.event != "member-reap":
-        return Change(_members(event.members), full=False)
+        return MembershipChange(_to_members(event.members), is_snapshot=False)
     return None
 
 
-def _members(members: Sequence[SerfMember]) -> tuple[Member, ...]:
-    known = frozenset(Status)
+def _to_members(members: Sequence[SerfMember]) -> tuple[Member, ...]:
+    known = frozenset(MemberStatus)
     return tuple(
-        Member(member.name, Status(member.status), member.address, member.tags)
+        Member(member.name, MemberStatus(member.status), member.address, member.tags)
         for member in members
         if member.status in known  # `none` is the status of a member that the agent knows by hearsay only
     )

@@ -11,31 +11,31 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-_LOOKS: Final = 6
+_POLLS_PER_LEASE: Final = 6
 
 
-def pause_s(lease_s: float) -> float:
+def get_poll_interval_s(lease_s: float) -> float:
     """Return how long to wait between two looks, and between two words."""
-    return lease_s / _LOOKS
+    return lease_s / _POLLS_PER_LEASE
 
 
-def speaks_for_s(lease_s: float) -> float:
+def get_active_period_s(lease_s: float) -> float:
     """Return how long a worker may speak in its name after it began to say words that arrived."""
     return lease_s * 2 / 3
 
 
 @dataclass(frozen=True, slots=True)
-class Silence:
+class FailoverDetector:
     """The looks in a row that found the same words again."""
 
-    words: object = None
-    looks: int = 0
+    last_record: object = None
+    unchanged_polls: int = 0
 
-    def after(self, words: object) -> Silence:
+    def observe(self, record: object) -> FailoverDetector:
         """Return what another look makes of it."""
-        return Silence(words, self.looks + 1 if words == self.words else 0)
+        return FailoverDetector(record, self.unchanged_polls + 1 if record == self.last_record else 0)
 
     @property
-    def is_long(self) -> bool:
+    def is_expired(self) -> bool:
         """Whether the worker with these words counts as gone."""
-        return self.looks >= _LOOKS
+        return self.unchanged_polls >= _POLLS_PER_LEASE

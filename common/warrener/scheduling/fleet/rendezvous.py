@@ -15,32 +15,34 @@ from collections.abc import Collection, Iterable
 from functools import lru_cache
 
 
-def shards_of(member: str, members: Collection[str], shards: int) -> frozenset[int]:
+def get_assigned_shards(member: str, members: Collection[str], shards: int) -> frozenset[int]:
     """Return the shards that one of the members should take; `members` includes it."""
-    return frozenset(shard for shard, owner in enumerate(_spread(tuple(sorted(members)), shards)) if owner == member)
-
-
-@lru_cache(maxsize=8)
-def _spread(members: tuple[str, ...], shards: int) -> tuple[str, ...]:
-    """Return the member of each shard."""
-    share, one_more = divmod(shards, len(members))
-    count = dict.fromkeys(members, 0)
-    owners: dict[int, str] = {}
-    for _, member, shard in _pairs(members, shards):
-        if shard in owners or count[member] > share or (count[member] == share and not one_more):
-            continue
-        one_more -= count[member] == share
-        count[member] += 1
-        owners[shard] = member
-    return tuple(owners[shard] for shard in range(shards))
-
-
-def _pairs(members: Iterable[str], shards: int) -> list[tuple[int, str, int]]:
-    return sorted(
-        ((_weight(member, shard), member, shard) for member in members for shard in range(shards)), reverse=True
+    return frozenset(
+        shard for shard, leader in enumerate(_assign_shards(tuple(sorted(members)), shards)) if leader == member
     )
 
 
-def _weight(member: str, shard: int) -> int:
+@lru_cache(maxsize=8)
+def _assign_shards(members: tuple[str, ...], shards: int) -> tuple[str, ...]:
+    """Return the member of each shard."""
+    share, remainder = divmod(shards, len(members))
+    count = dict.fromkeys(members, 0)
+    leaders: dict[int, str] = {}
+    for _, member, shard in _rank_pairs(members, shards):
+        if shard in leaders or count[member] > share or (count[member] == share and not remainder):
+            continue
+        remainder -= count[member] == share
+        count[member] += 1
+        leaders[shard] = member
+    return tuple(leaders[shard] for shard in range(shards))
+
+
+def _rank_pairs(members: Iterable[str], shards: int) -> list[tuple[int, str, int]]:
+    return sorted(
+        ((_compute_weight(member, shard), member, shard) for member in members for shard in range(shards)), reverse=True
+    )
+
+
+def _compute_weight(member: str, shard: int) -> int:
     digest = hashlib.blake2b(f"{member}\0{shard}".encode(), digest_size=8).digest()
     return int.from_bytes(digest)

@@ -19,11 +19,11 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-MARGIN = 1.25
+SHIFT_MARGIN = 1.25
 """After a shift the giver must lack fewer slots than the taker did, by this factor. Larger: fewer shifts, less even
 waiting."""
 
-_MOST_STEPS = 1_000
+_MAX_STEPS = 1_000
 """How many slots of a fleet one division moves at most; the next one goes on."""
 
 
@@ -31,144 +31,185 @@ _MOST_STEPS = 1_000
 class SlotBounds:
     """How many of a worker's slots one lane may have."""
 
-    least: int = 1
-    most: int = 100_000
+    minimum: int = 1
+    maximum: int = 100_000
 
 
 @dataclass(frozen=True, slots=True)
-class Want:
+class SlotDemand:
     """The schedulers' demand for one lane, in slots. `wanted`: in flight or ready."""
 
     wanted: int = 0
     slots: int = 0
     """The slots of all workers of the lane."""
-    heaviest: int = 1
+    max_task_slots: int = 1
     """The slots of its heaviest task: one worker must have as many together, or the task never starts."""
 
 
-def first_division(lanes: Mapping[str, SlotBounds], budget: int) -> dict[str, int]:
+def divide_slots_evenly(task_queues: Mapping[str, SlotBounds], budget: int) -> dict[str, int]:
     """Divide slots while demand is unknown: the least for each lane, and the rest in turn."""
-    held = {lane: bounds.least for lane, bounds in lanes.items()}
-    left = budget - sum(held.values())
-    while left > 0 and (open_lanes := [lane for lane in lanes if held[lane] < lanes[lane].most]):
-        for lane in open_lanes[:left]:
-            held[lane] += 1
-        left = budget - sum(held.values())
-    return held
+    assigned = {task_queue: bounds.minimum for task_queue, bounds in task_queues.items()}
+    remaining = budget - sum(assigned.values())
+    while remaining > 0 and (
+        open_queues := [
+            task_queue for task_queue in task_queues if assigned[task_queue] < task_queues[task_queue].maximum
+        ]
+    ):
+        for task_queue in open_queues[:remaining]:
+            assigned[task_queue] += 1
+        remaining = budget - sum(assigned.values())
+    return assigned
 
 
-def wrong_bounds(lanes: Mapping[str, SlotBounds], budget: int) -> str | None:
+def check_slot_bounds(task_queues: Mapping[str, SlotBounds], budget: int) -> str | None:
     """Return the fault of bounds under a budget; None if they can be kept."""
-    for lane, bounds in lanes.items():
-        if bounds.least > bounds.most:
-            return f"{lane} has at least {bounds.least} slots and at most {bounds.most}; swap them"
-    least, most = sum(one.least for one in lanes.values()), sum(one.most for one in lanes.values())
-    if least > budget:
-        return f"the lanes have at least {least} slots together, of {budget}; give the worker more, or them less"
-    if most < budget:
-        return f"the lanes have at most {most} slots together, of {budget}; give the worker fewer, or them more"
+    for task_queue, bounds in task_queues.items():
+        if bounds.minimum > bounds.maximum:
+            return f"{task_queue} has at least {bounds.minimum} slots and at most {bounds.maximum}; swap them"
+    minimum, maximum = (
+        sum(entry.minimum for entry in task_queues.values()),
+        sum(entry.maximum for entry in task_queues.values()),
+    )
+    if minimum > budget:
+        return f"the lanes have at least {minimum} slots together, of {budget}; give the worker more, or them less"
+    if maximum < budget:
+        return f"the lanes have at most {maximum} slots together, of {budget}; give the worker fewer, or them more"
     return None
 
 
-def divide(
-    held: Mapping[str, int], lanes: Mapping[str, SlotBounds], wants: Mapping[str, Want], *, chance: float = 0.5
+def rebalance_slots(
+    assigned: Mapping[str, int],
+    task_queues: Mapping[str, SlotBounds],
+    demands: Mapping[str, SlotDemand],
+    *,
+    random_offset: float = 0.5,
 ) -> dict[str, int]:
     """Return the slots that each lane should have now; the sum is that of `held`, and the bounds hold.
 
     `chance` is drawn anew between 0 and 1 (not 1 itself) each time; it plays no part for a worker that is alone.
     """
-    division = _Division(dict(held), lanes, wants)
-    division.make_room_for_the_heavy()
-    steps = _steps_of_all(division)
-    given = Counter(giver for giver, _ in steps)
-    ours = {giver: int(count * division.part(giver) + chance) for giver, count in given.items()}
-    for giver, taker in steps:
-        if ours[giver] > 0 and division.may_go(giver, taker):
-            ours[giver] -= 1
-            division.go(giver, taker)
-    return division.held
+    division = _SlotDivision(dict(assigned), task_queues, demands)
+    division.fit_largest_tasks()
+    steps = _plan_fleet_shifts(division)
+    donated = Counter(donor for donor, _ in steps)
+    local_shifts = {
+        donor: int(count * division.get_local_fraction(donor) + random_offset) for donor, count in donated.items()
+    }
+    for donor, recipient in steps:
+        if local_shifts[donor] > 0 and division.can_shift(donor, recipient):
+            local_shifts[donor] -= 1
+            division.shift(donor, recipient)
+    return division.assigned
 
 
-def _steps_of_all(division: _Division) -> list[tuple[str, str]]:
+def _plan_fleet_shifts(division: _SlotDivision) -> list[tuple[str, str]]:
     """Return the shifts, as (giver, taker), if all workers of these lanes were one."""
     fleet = dict(division.fleet)
     steps: list[tuple[str, str]] = []
-    while len(steps) < _MOST_STEPS and (step := _best_step(division, fleet)) is not None:
-        giver, taker = step
-        fleet[giver] -= 1
-        fleet[taker] += 1
+    while len(steps) < _MAX_STEPS and (step := _choose_shift(division, fleet)) is not None:
+        donor, recipient = step
+        fleet[donor] -= 1
+        fleet[recipient] += 1
         steps.append(step)
     return steps
 
 
-def _best_step(division: _Division, fleet: Mapping[str, int]) -> tuple[str, str] | None:
-    def lack(lane: str) -> float:
-        return _ratio(division.want(lane).wanted, fleet[lane])
+def _choose_shift(division: _SlotDivision, fleet: Mapping[str, int]) -> tuple[str, str] | None:
+    def get_pressure(task_queue: str) -> float:
+        return _compute_pressure(division.get_demand(task_queue).wanted, fleet[task_queue])
 
-    def lack_after(lane: str) -> float:
-        return _ratio(division.want(lane).wanted, fleet[lane] - 1)
+    def get_pressure_after(task_queue: str) -> float:
+        return _compute_pressure(division.get_demand(task_queue).wanted, fleet[task_queue] - 1)
 
-    takers = [lane for lane in fleet if lack(lane) > 1 and fleet[lane] < division.most_of_all(lane)]
-    for taker in sorted(takers, key=lambda lane: (lack(lane), lane), reverse=True):
-        givers = [
-            lane for lane in fleet
-            if lane != taker and fleet[lane] > division.least_of_all(lane) and lack_after(lane) * MARGIN <= lack(taker)
-            and lack_after(lane) < math.inf
-        ]  # fmt: skip
-        if givers:
-            return min(givers, key=lambda lane: (lack_after(lane), -fleet[lane], lane)), taker
+    recipients = [
+        task_queue
+        for task_queue in fleet
+        if get_pressure(task_queue) > 1 and fleet[task_queue] < division.get_fleet_maximum(task_queue)
+    ]
+    for recipient in sorted(recipients, key=lambda task_queue: (get_pressure(task_queue), task_queue), reverse=True):
+        donors = [
+            task_queue
+            for task_queue in fleet
+            if task_queue != recipient
+            and fleet[task_queue] > division.get_fleet_minimum(task_queue)
+            and get_pressure_after(task_queue) * SHIFT_MARGIN <= get_pressure(recipient)
+            and get_pressure_after(task_queue) < math.inf
+        ]
+        if donors:
+            return min(
+                donors, key=lambda task_queue: (get_pressure_after(task_queue), -fleet[task_queue], task_queue)
+            ), recipient
     return None
 
 
-class _Division:
+class _SlotDivision:
     """The slots of each lane, on the way from one division to the next."""
 
-    def __init__(self, held: dict[str, int], lanes: Mapping[str, SlotBounds], wants: Mapping[str, Want]) -> None:
-        self.held = held
-        self._lanes, self._wants = lanes, wants
-        self._heavy = {lane for lane in held if self.want(lane).wanted and self.want(lane).heaviest > 1}
-        self.fleet = {lane: max(self.want(lane).slots, slots) for lane, slots in held.items()}
+    def __init__(
+        self, assigned: dict[str, int], task_queues: Mapping[str, SlotBounds], demands: Mapping[str, SlotDemand]
+    ) -> None:
+        self.assigned = assigned
+        self._bounds, self._demands = task_queues, demands
+        self._multi_slot_queues = {
+            task_queue
+            for task_queue in assigned
+            if self.get_demand(task_queue).wanted and self.get_demand(task_queue).max_task_slots > 1
+        }
+        self.fleet = {
+            task_queue: max(self.get_demand(task_queue).slots, slots) for task_queue, slots in assigned.items()
+        }
 
-    def make_room_for_the_heavy(self) -> None:
+    def fit_largest_tasks(self) -> None:
         """Let each lane have the slots of its heaviest task, which must be together on one worker."""
-        for lane in sorted(self._heavy):
-            while self.held[lane] < self._least(lane):
-                givers = [other for other in self.held if self.held[other] > self._least(other)]
-                if not givers:
+        for task_queue in sorted(self._multi_slot_queues):
+            while self.assigned[task_queue] < self._get_minimum(task_queue):
+                donors = [other for other in self.assigned if self.assigned[other] > self._get_minimum(other)]
+                if not donors:
                     break
-                giver = min(givers, key=lambda other: (self.want(other).wanted, -self.held[other], other))
-                self.go(giver, lane)
-                self.fleet[giver] -= 1
-                self.fleet[lane] += 1
+                donor = min(donors, key=lambda other: (self.get_demand(other).wanted, -self.assigned[other], other))
+                self.shift(donor, task_queue)
+                self.fleet[donor] -= 1
+                self.fleet[task_queue] += 1
 
-    def want(self, lane: str) -> Want:
-        return self._wants.get(lane, Want())
+    def get_demand(self, task_queue: str) -> SlotDemand:
+        return self._demands.get(task_queue, SlotDemand())
 
-    def part(self, lane: str) -> float:
+    def get_local_fraction(self, task_queue: str) -> float:
         """Return our part of a lane's slots."""
-        return self.held[lane] / self.fleet[lane] if self.fleet[lane] else 0.0
+        return self.assigned[task_queue] / self.fleet[task_queue] if self.fleet[task_queue] else 0.0
 
-    def least_of_all(self, lane: str) -> int:
+    def get_fleet_minimum(self, task_queue: str) -> int:
         """Return the slots that all workers of a lane keep together, if the others are like us."""
-        return math.ceil(self._least(lane) * self._like_us(lane))
+        return math.ceil(self._get_minimum(task_queue) * self._estimate_worker_count(task_queue))
 
-    def most_of_all(self, lane: str) -> int:
-        return int(self._lanes[lane].most * self._like_us(lane))
+    def get_fleet_maximum(self, task_queue: str) -> int:
+        return int(self._bounds[task_queue].maximum * self._estimate_worker_count(task_queue))
 
-    def may_go(self, giver: str, taker: str) -> bool:
-        return self.held[giver] > self._least(giver) and self.held[taker] < self._lanes[taker].most
+    def can_shift(self, donor: str, recipient: str) -> bool:
+        return (
+            self.assigned[donor] > self._get_minimum(donor)
+            and self.assigned[recipient] < self._bounds[recipient].maximum
+        )
 
-    def go(self, giver: str, taker: str) -> None:
-        self.held[giver] -= 1
-        self.held[taker] += 1
+    def shift(self, donor: str, recipient: str) -> None:
+        self.assigned[donor] -= 1
+        self.assigned[recipient] += 1
 
-    def _least(self, lane: str) -> int:
-        bounds = self._lanes[lane]
-        return max(bounds.least, min(self.want(lane).heaviest, bounds.most)) if lane in self._heavy else bounds.least
+    def _get_minimum(self, task_queue: str) -> int:
+        bounds = self._bounds[task_queue]
+        return (
+            max(bounds.minimum, min(self.get_demand(task_queue).max_task_slots, bounds.maximum))
+            if task_queue in self._multi_slot_queues
+            else bounds.minimum
+        )
 
-    def _like_us(self, lane: str) -> float:
-        return self.fleet[lane] / self.held[lane] if self.held[lane] else max(1.0, self.fleet[lane])
+    def _estimate_worker_count(self, task_queue: str) -> float:
+        return (
+            self.fleet[task_queue] / self.assigned[task_queue]
+            if self.assigned[task_queue]
+            else max(1.0, self.fleet[task_queue])
+        )
 
 
-def _ratio(wanted: int, slots: int) -> float:
+def _compute_pressure(wanted: int, slots: int) -> float:
     return wanted / slots if slots > 0 else math.inf if wanted else 0.0

@@ -20,165 +20,192 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from warrener.scheduling.placement.costs import (
-    Backfill,
-    Candidate,
-    Demanded,
-    Place,
-    missing_ms,
-    shared_ms,
-    slowness_ms,
-    unmet_ms,
+    BackfillWindow,
+    PlacementCandidate,
+    PlacementNode,
+    WorkerPredicate,
+    get_cache_miss_cost_ms,
+    get_preference_cost_ms,
+    get_sharing_cost_ms,
+    get_speed_cost_ms,
 )
-from warrener.scheduling.placement.resources import NOTHING, Amounts
+from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 
 
 @dataclass(slots=True, eq=False)
-class Cohort:
+class NodeCohort:
     """Places that cost a candidate the same, apart from their delays; `least_ms` is the least of these."""
 
     members: list[int]
-    least_ms: int
+    min_delay_ms: int
 
 
-Offer = tuple[int, Cohort]
+CohortCost = tuple[int, NodeCohort]
 """A cost in milliseconds, without the delay of the place, and the places that have it."""
 
 
-class Offers:
+class PlacementCostTable:
     """The costs of candidates at some places, whether these have room or not."""
 
-    def __init__(self, places: Sequence[Place], candidates: Iterable[Candidate] = ()) -> None:
+    def __init__(self, nodes: Sequence[PlacementNode], candidates: Iterable[PlacementCandidate] = ()) -> None:
         """`candidates`: some that will be asked for. The places are then divided into cohorts only once."""
-        self.places = places
-        self._known: dict[Candidate, list[Offer]] = {}
-        self._single: dict[int, Cohort] = {}
-        self._divide(frozenset[str]().union(*(one.names for one in candidates)))
+        self.nodes = nodes
+        self._costs_by_candidate: dict[PlacementCandidate, list[CohortCost]] = {}
+        self._single_node_cohorts: dict[int, NodeCohort] = {}
+        self._build_cohorts(frozenset[str]().union(*(candidate.names for candidate in candidates)))
 
-    def of(self, one: Candidate) -> list[Offer]:
+    def get_costs(self, candidate: PlacementCandidate) -> list[CohortCost]:
         """Return the places that may do a task. One that has some of its inputs is offered by itself as well."""
-        known = self._known.get(one)
-        if known is None:
-            if (new := one.names - self._names) and (new := new & self._present):
-                self._divide(self._names | new)
-            costs, missing = self._costs(one), missing_ms(one, ())
-            known = self._known[one] = [(cost + missing, self._cohorts[k]) for k, cost in costs.items()]
+        cohort_costs = self._costs_by_candidate.get(candidate)
+        if cohort_costs is None:
+            if (new := candidate.names - self._names) and (new := new & self._attribute_names):
+                self._build_cohorts(self._names | new)
+            costs, missing = self._compute_costs(candidate), get_cache_miss_cost_ms(candidate, ())
+            cohort_costs = self._costs_by_candidate[candidate] = [
+                (cost + missing, self._cohorts[k]) for k, cost in costs.items()
+            ]
             saved: dict[int, int] = {}
-            for key, cost in one.inputs:
-                for n in self._holders.get(key, ()):
+            for key, cost in candidate.inputs:
+                for n in self._nodes_by_cache_key.get(key, ()):
                     saved[n] = saved.get(n, 0) + cost
-            for n, less in saved.items():
+            for n, saving in saved.items():
                 if (k := self._cohort_of[n]) in costs:
-                    known.append((costs[k] + missing - less, self._alone(n)))
-        return known
+                    cohort_costs.append((costs[k] + missing - saving, self._get_single_cohort(n)))
+        return cohort_costs
 
-    def ideal_ms(self, one: Candidate) -> int:
+    def get_min_cost_ms(self, candidate: PlacementCandidate) -> int:
         """Return the least cost that a task could have, if a place may do it."""
-        return min([cost + cohort.least_ms for cost, cohort in self.of(one)], default=0)
+        return min([cost + cohort.min_delay_ms for cost, cohort in self.get_costs(candidate)], default=0)
 
-    def _costs(self, one: Candidate) -> dict[int, int]:
+    def _compute_costs(self, candidate: PlacementCandidate) -> dict[int, int]:
         """Return the costs of a task without its inputs, by the numbers of the cohorts that may do it."""
-        able, samples = self._open_to(one), self._samples
-        for requirement in one.requires:
-            able = able & self._matching(requirement)
-        costs = dict.fromkeys(sorted(able), 0)
-        if one.belongs or self._is_timed:
-            in_time = (k for k in costs if one.length_s / samples[k].speed < samples[k].closes_in_s)
-            costs = {k: slowness_ms(one, samples[k]) + shared_ms(one, samples[k]) for k in in_time}
-        for said, weight in one.prefer:
-            true, unmet = self._matching(said), (unmet_ms(weight, holds=False), unmet_ms(weight, holds=True))
-            costs = {k: cost + unmet[k in true] for k, cost in costs.items()}
-        for bias in one.biases:
+        eligible, samples = self._find_eligible(candidate), self._samples
+        for requirement in candidate.requires:
+            eligible = eligible & self._find_matching(requirement)
+        costs = dict.fromkeys(sorted(eligible), 0)
+        if candidate.dedication_keys or self._is_time_sensitive:
+            in_time = (k for k in costs if candidate.expected_duration_s / samples[k].speed < samples[k].drains_in_s)
+            costs = {
+                k: get_speed_cost_ms(candidate, samples[k]) + get_sharing_cost_ms(candidate, samples[k])
+                for k in in_time
+            }
+        for preference, weight in candidate.prefer:
+            matching, unmet = (
+                self._find_matching(preference),
+                (get_preference_cost_ms(weight, matches=False), get_preference_cost_ms(weight, matches=True)),
+            )
+            costs = {k: cost + unmet[k in matching] for k, cost in costs.items()}
+        for bias in candidate.affinity_costs:
             by_value = dict(bias.costs_ms)
-            more = {k: by_value.get(samples[k].attributes.get(bias.by), bias.others_ms) for k in costs}
-            costs = {k: costs[k] + cost for k, cost in more.items() if cost is not None}
+            extra = {k: by_value.get(samples[k].attributes.get(bias.attribute), bias.others_ms) for k in costs}
+            costs = {k: costs[k] + cost for k, cost in extra.items() if cost is not None}
         return costs
 
-    def _open_to(self, one: Candidate) -> frozenset[int]:
-        key = one.site, one.belongs, one.need
-        if key not in self._open:
-            self._open[key] = frozenset(
+    def _find_eligible(self, candidate: PlacementCandidate) -> frozenset[int]:
+        key = candidate.site, candidate.dedication_keys, candidate.need
+        if key not in self._eligible:
+            self._eligible[key] = frozenset(
                 k
-                for k, place in enumerate(self._samples)
-                if one.site in (None, place.site)
-                and (not place.dedicated or place.dedicated & one.belongs)
-                and place.whole.holds(one.need)
+                for k, node in enumerate(self._samples)
+                if candidate.site in (None, node.site)
+                and (not node.dedicated or node.dedicated & candidate.dedication_keys)
+                and node.capacity.count_fitting(candidate.need)
             )
-        return self._open[key]
+        return self._eligible[key]
 
-    def _matching(self, requirement: Demanded) -> frozenset[int]:
-        if requirement not in self._true:
-            holds = requirement.holds
-            self._true[requirement] = frozenset([k for k, one in enumerate(self._samples) if holds(one.attributes)])
-        return self._true[requirement]
+    def _find_matching(self, requirement: WorkerPredicate) -> frozenset[int]:
+        if requirement not in self._matches:
+            matches = requirement.matches
+            self._matches[requirement] = frozenset(
+                [k for k, node in enumerate(self._samples) if matches(node.attributes)]
+            )
+        return self._matches[requirement]
 
-    def _divide(self, names: frozenset[str]) -> None:
+    def _build_cohorts(self, names: frozenset[str]) -> None:
         """Make the cohorts anew, so that they agree in these attributes. A reserved place is one by itself."""
-        self._names, self._cohorts, self._cohort_of = names, list[Cohort](), list[int]()
-        self._true: dict[Demanded, frozenset[int]] = {}
-        self._open: dict[object, frozenset[int]] = {}
+        self._names, self._cohorts, self._cohort_of = names, list[NodeCohort](), list[int]()
+        self._matches: dict[WorkerPredicate, frozenset[int]] = {}
+        self._eligible: dict[object, frozenset[int]] = {}
         numbers: dict[object, int] = {}
-        for n, one in enumerate(self.places):
-            key = one.site, one.dedicated, one.whole, one.speed, one.closes_in_s, *map(one.attributes.get, names)
-            k = numbers.setdefault(key if one.backfill is None else n, len(numbers))
+        for n, node in enumerate(self.nodes):
+            key = (
+                node.site,
+                node.dedicated,
+                node.capacity,
+                node.speed,
+                node.drains_in_s,
+                *map(node.attributes.get, names),
+            )
+            k = numbers.setdefault(key if node.backfill is None else n, len(numbers))
             if k == len(self._cohorts):
-                self._cohorts.append(Cohort([], 0))
+                self._cohorts.append(NodeCohort([], 0))
             self._cohorts[k].members.append(n)
             self._cohort_of.append(k)
         for cohort in self._cohorts:
-            cohort.least_ms = min([self.places[n].delay_ms for n in cohort.members])
-        self._samples = [self.places[cohort.members[0]] for cohort in self._cohorts]
-        self._is_timed = any(one.speed != 1 or one.closes_in_s < math.inf for one in self._samples)
+            cohort.min_delay_ms = min([self.nodes[n].delay_ms for n in cohort.members])
+        self._samples = [self.nodes[cohort.members[0]] for cohort in self._cohorts]
+        self._is_time_sensitive = any(node.speed != 1 or node.drains_in_s < math.inf for node in self._samples)
 
-    def _alone(self, n: int) -> Cohort:
-        if n not in self._single:
-            self._single[n] = Cohort([n], self.places[n].delay_ms)
-        return self._single[n]
-
-    @cached_property
-    def _present(self) -> frozenset[str]:
-        return frozenset[str]().union(*(place.attributes for place in self.places))
+    def _get_single_cohort(self, n: int) -> NodeCohort:
+        if n not in self._single_node_cohorts:
+            self._single_node_cohorts[n] = NodeCohort([n], self.nodes[n].delay_ms)
+        return self._single_node_cohorts[n]
 
     @cached_property
-    def _holders(self) -> dict[str, list[int]]:
+    def _attribute_names(self) -> frozenset[str]:
+        return frozenset[str]().union(*(node.attributes for node in self.nodes))
+
+    @cached_property
+    def _nodes_by_cache_key(self) -> dict[str, list[int]]:
         found: dict[str, list[int]] = {}
-        for n, place in enumerate(self.places):
-            for key in place.cached:
+        for n, node in enumerate(self.nodes):
+            for key in node.cached:
                 found.setdefault(key, []).append(n)
         return found
 
 
-class FreeRoom:
+class FreeCapacity:
     """The free room of some places, which gets less with every task."""
 
-    def __init__(self, offers: Offers) -> None:
-        self.offers, self._places = offers, offers.places
-        self.free = [place.free for place in self._places]
-        self._spare = {n: one.backfill.spare for n, one in enumerate(self._places) if one.backfill is not None}
+    def __init__(self, cost_table: PlacementCostTable) -> None:
+        self.cost_table, self._nodes = cost_table, cost_table.nodes
+        self.free = [node.free for node in self._nodes]
+        self._spare = {
+            n: reserved_node.backfill.spare
+            for n, reserved_node in enumerate(self._nodes)
+            if reserved_node.backfill is not None
+        }
         # Both are heaps of cost, less the free slots, and place. An entry can only be too good, and is then renewed.
-        self._members: dict[tuple[Cohort, Amounts], list[tuple[int, int, int]]] = {}
-        self._cohorts: dict[Candidate, list[tuple[int, float, int, int]]] = {}
+        self._members: dict[tuple[NodeCohort, ResourceVector], list[tuple[int, int, int]]] = {}
+        self._cohorts: dict[PlacementCandidate, list[tuple[int, float, int, int]]] = {}
 
-    def fits(self, one: Candidate, n: int) -> int:
+    def count_fitting(self, candidate: PlacementCandidate, n: int) -> int:
         """Return how many such tasks a place has room for."""
-        times = self.free[n].holds(one.need)
-        return min(times, self._spare[n].holds(one.need)) if n in self._spare and self._outlasts(one, n) else times
+        times = self.free[n].count_fitting(candidate.need)
+        return (
+            min(times, self._spare[n].count_fitting(candidate.need))
+            if n in self._spare and self._exceeds_backfill_window(candidate, n)
+            else times
+        )
 
-    def take(self, one: Candidate, n: int, times: int = 1) -> None:
+    def allocate(self, candidate: PlacementCandidate, n: int, times: int = 1) -> None:
         """Take the room for some such tasks at a place."""
-        self.free[n] = self.free[n].minus(one.need, times)
-        if n in self._spare and self._outlasts(one, n):
-            self._spare[n] = self._spare[n].minus(one.need, times)
+        self.free[n] = self.free[n].minus(candidate.need, times)
+        if n in self._spare and self._exceeds_backfill_window(candidate, n):
+            self._spare[n] = self._spare[n].minus(candidate.need, times)
 
-    def cheapest(self, one: Candidate) -> tuple[int, int] | None:
+    def find_cheapest(self, candidate: PlacementCandidate) -> tuple[int, int] | None:
         """Return the cheapest place with room for a task, and its cost. Of equals it has the most free slots."""
-        offers, heap = self.offers.of(one), self._cohorts.get(one)
+        costs, heap = self.cost_table.get_costs(candidate), self._cohorts.get(candidate)
         if heap is None:
-            heap = self._cohorts[one] = [(cost + its.least_ms, -math.inf, 0, k) for k, (cost, its) in enumerate(offers)]
+            heap = self._cohorts[candidate] = [
+                (cost + group.min_delay_ms, -math.inf, 0, k) for k, (cost, group) in enumerate(costs)
+            ]
             heapify(heap)
         while heap:
             k = heap[0][3]
-            cost, cohort = offers[k]
-            first = self._first(one, cohort)
+            cost, cohort = costs[k]
+            first = self._find_best_node(candidate, cohort)
             if first is None:
                 heappop(heap)
                 continue
@@ -188,43 +215,43 @@ class FreeRoom:
                 return first[2], entry[0]
         return None
 
-    def _first(self, one: Candidate, cohort: Cohort) -> tuple[int, int, int] | None:
+    def _find_best_node(self, candidate: PlacementCandidate, cohort: NodeCohort) -> tuple[int, int, int] | None:
         """Return the entry of the best place of a cohort that has room."""
-        free, places, need = self.free, self._places, one.need
+        free, nodes, need = self.free, self._nodes, candidate.need
         if len(cohort.members) == 1:
             n = cohort.members[0]
-            return (cohort.least_ms, -free[n][0], n) if free[n][0] and self.fits(one, n) else None
+            return (cohort.min_delay_ms, -free[n][0], n) if free[n][0] and self.count_fitting(candidate, n) else None
         heap = self._members.get((cohort, need))
         if heap is None:
-            heap = [(places[n].delay_ms, -free[n][0], n) for n in cohort.members if free[n].holds(need)]
+            heap = [(nodes[n].delay_ms, -free[n][0], n) for n in cohort.members if free[n].count_fitting(need)]
             heapify(heap)
             self._members[cohort, need] = heap
         while heap and -heap[0][1] != free[n := heap[0][2]][0]:
-            if free[n].holds(need):
+            if free[n].count_fitting(need):
                 heapreplace(heap, (heap[0][0], -free[n][0], n))
             else:
                 heappop(heap)
         return heap[0] if heap else None
 
-    def _outlasts(self, one: Candidate, n: int) -> bool:
-        backfill = self._places[n].backfill
-        return backfill is not None and one.bound_s > backfill.within_s
+    def _exceeds_backfill_window(self, candidate: PlacementCandidate, n: int) -> bool:
+        backfill = self._nodes[n].backfill
+        return backfill is not None and candidate.max_duration_s > backfill.within_s
 
 
-def patience_s(regret_ms: int, waited_s: float, longest_s: float) -> float:
+def get_locality_wait_s(extra_cost_ms: int, waited_s: float, max_wait_s: float) -> float:
     """Return how much longer a task waits for a better place than the free one, which costs `regret_ms` more.
 
-    It waits until the waiting has cost as much, and at most `longest_s`: delay scheduling (Zaharia and others, 2010).
+    It waits until the waiting has cost as much, and at most `max_time_s`: delay scheduling (Zaharia and others, 2010).
     """
-    return max(0.0, min(regret_ms / 1000, longest_s) - waited_s)
+    return max(0.0, min(extra_cost_ms / 1000, max_wait_s) - waited_s)
 
 
-SPREAD = 0.25
+DEFAULT_SPREAD = 0.25
 """The assumed spread of run times, until it is measured."""
-_GAIN = 0.9
+_RESERVATION_MOVE_RATIO = 0.9
 """A reservation moves to a worker that has room within this part of the time."""
 
-End = tuple[float, Amounts]
+ExpectedRelease = tuple[float, ResourceVector]
 """In how many seconds an attempt ends at the latest, infinity if that is unknown, and the room that it takes."""
 
 
@@ -232,33 +259,37 @@ class Vacancy(NamedTuple):
     """When a worker has room for a task at the latest, after how many ends, and the room that is left over then."""
 
     in_s: float
-    ends: float
-    spare: Amounts
+    release_count: float
+    spare: ResourceVector
 
     @property
-    def backfill(self) -> Backfill:
+    def backfill(self) -> BackfillWindow:
         """The terms for other tasks; none can end before an unknown moment."""
-        return Backfill(self.in_s if self.in_s < math.inf else 0.0, self.spare)
+        return BackfillWindow(self.in_s if self.in_s < math.inf else 0.0, self.spare)
 
 
-def vacancy(need: Amounts, free: Amounts, ends: Iterable[End]) -> Vacancy:
+def compute_vacancy(need: ResourceVector, free: ResourceVector, releases: Iterable[ExpectedRelease]) -> Vacancy:
     """Return when a worker has room for a task if it gets no other; `ends`: of its attempts, the oldest first."""
-    for number, (seconds, taken) in enumerate([(0.0, NOTHING), *sorted(ends, key=itemgetter(0))]):
+    for number, (seconds, taken) in enumerate([(0.0, NO_RESOURCES), *sorted(releases, key=itemgetter(0))]):
         free = free.plus(taken)
-        if free.holds(need):
+        if free.count_fitting(need):
             return Vacancy(seconds, number, free.minus(need))
-    return Vacancy(math.inf, math.inf, NOTHING)  # attempts of other schedulers are in the way
+    return Vacancy(math.inf, math.inf, NO_RESOURCES)  # attempts of other schedulers are in the way
 
 
-def soonest(vacancies: Mapping[str, Vacancy], reserved: str | None = None) -> str:
+def choose_reserved_worker(vacancies: Mapping[str, Vacancy], reserved: str | None = None) -> str:
     """Return the worker that has room first. One that is reserved already stays, unless another is clearly sooner."""
     first = min(vacancies, key=lambda worker: (*vacancies[worker][:2], worker))
-    if reserved in vacancies and reserved is not None and not vacancies[first].in_s < _GAIN * vacancies[reserved].in_s:
+    if (
+        reserved in vacancies
+        and reserved is not None
+        and not vacancies[first].in_s < _RESERVATION_MOVE_RATIO * vacancies[reserved].in_s
+    ):
         return reserved
     return first
 
 
-def rarely_above_s(expected_s: float, spread: float = SPREAD) -> float:
+def estimate_p95_duration_s(expected_s: float, spread: float = DEFAULT_SPREAD) -> float:
     """Return the run time that roughly 95 % of attempts stay below; `spread`: their mean deviation by their mean.
 
     That is 2.5 mean deviations above the mean, for normal and for exponential run times. A mean may lag by a tenth.
@@ -266,6 +297,6 @@ def rarely_above_s(expected_s: float, spread: float = SPREAD) -> float:
     return expected_s * (1.1 + 2.5 * spread)
 
 
-def left_s(bound_s: float, runs_s: float) -> float:
+def get_max_remaining_s(max_duration_s: float, elapsed_s: float) -> float:
     """Return the longest rest of an attempt; that of an overdue one is unknown."""
-    return bound_s - runs_s if runs_s <= bound_s else math.inf
+    return max_duration_s - elapsed_s if elapsed_s <= max_duration_s else math.inf

@@ -16,30 +16,30 @@ from importlib.util import find_spec
 from itertools import chain
 from typing import Literal, NamedTuple
 
-from warrener.scheduling.placement.capacity import Cohort, FreeRoom, Offers
-from warrener.scheduling.placement.costs import Candidate
-from warrener.scheduling.placement.resources import Amounts
+from warrener.scheduling.placement.capacity import FreeCapacity, NodeCohort, PlacementCostTable
+from warrener.scheduling.placement.costs import PlacementCandidate
+from warrener.scheduling.placement.resources import ResourceVector
 
-Method = Literal["greedy", "flow", "search"]
+PlacementMethod = Literal["greedy", "flow", "search"]
 
-_SEARCHED_TASKS = 8
-_SEARCHED_STEPS = 5_000
+_MAX_SEARCH_TASKS = 8
+_MAX_SEARCH_STEPS = 5_000
 """The bounds of a search: some 20 ms."""
 
 
-class Lot(NamedTuple):
+class TaskGroup(NamedTuple):
     """Equal tasks, and the cost of leaving one of them without a place."""
 
-    candidate: Candidate
+    candidate: PlacementCandidate
     tasks: int
     unplaced_ms: int
 
 
-class Allotment(NamedTuple):
+class GroupAssignment(NamedTuple):
     """Some tasks of a lot at a place, both by their numbers, and the cost of each."""
 
-    lot: int
-    place: int
+    group: int
+    node: int
     tasks: int
     cost_ms: int
 
@@ -47,9 +47,9 @@ class Allotment(NamedTuple):
 class Placement(NamedTuple):
     """The places of tasks, and the total cost, with that of the tasks that have none."""
 
-    allotments: Sequence[Allotment]
+    assignments: Sequence[GroupAssignment]
     cost_ms: int
-    method: Method
+    method: PlacementMethod
 
 
 @cache
@@ -58,105 +58,127 @@ def has_solver() -> bool:
     return find_spec("ortools") is not None
 
 
-def greedy(lots: Sequence[Lot], offers: Offers) -> Placement:
+def place_greedily(groups: Sequence[TaskGroup], cost_table: PlacementCostTable) -> Placement:
     """Place the lots one after another, each at its cheapest places."""
-    return totalled(lots, list(_filled(lots, FreeRoom(offers), enumerate(lot.tasks for lot in lots))), "greedy")
+    return build_placement(
+        groups,
+        list(_fill_greedily(groups, FreeCapacity(cost_table), enumerate(group.tasks for group in groups))),
+        "greedy",
+    )
 
 
-def improved(lots: Sequence[Lot], offers: Offers, known: Placement) -> Placement:
+def improve_placement(groups: Sequence[TaskGroup], cost_table: PlacementCostTable, incumbent: Placement) -> Placement:
     """Return a cheaper placement than a known one, or that one. The same input always gives the same."""
     if not has_solver():
-        return known
-    room = FreeRoom(offers)
-    least_ms = [min((room.cheapest(lot.candidate) or (0, lot.unplaced_ms))[1], lot.unplaced_ms) for lot in lots]
-    ideal_ms = sum(cost * lot.tasks for cost, lot in zip(least_ms, lots, strict=True))
-    if known.cost_ms > ideal_ms:
-        known = min(known, _by_flows(lots, room), key=lambda one: one.cost_ms)
-    is_mixed = len({lot.candidate.need for lot in lots}) > 1
-    if known.cost_ms > ideal_ms and is_mixed and sum(lot.tasks for lot in lots) <= _SEARCHED_TASKS:
-        known = _Search(lots, offers, least_ms, known).best
-    return known
+        return incumbent
+    capacity = FreeCapacity(cost_table)
+    min_costs_ms = [
+        min((capacity.find_cheapest(group.candidate) or (0, group.unplaced_ms))[1], group.unplaced_ms)
+        for group in groups
+    ]
+    ideal_ms = sum(cost * group.tasks for cost, group in zip(min_costs_ms, groups, strict=True))
+    if incumbent.cost_ms > ideal_ms:
+        incumbent = min(incumbent, _place_by_flows(groups, capacity), key=lambda placement: placement.cost_ms)
+    is_mixed = len({group.candidate.need for group in groups}) > 1
+    if incumbent.cost_ms > ideal_ms and is_mixed and sum(group.tasks for group in groups) <= _MAX_SEARCH_TASKS:
+        incumbent = _BranchAndBound(groups, cost_table, min_costs_ms, incumbent).best
+    return incumbent
 
 
-def totalled(lots: Sequence[Lot], allotments: Sequence[Allotment], method: Method) -> Placement:
+def build_placement(
+    groups: Sequence[TaskGroup], assignments: Sequence[GroupAssignment], method: PlacementMethod
+) -> Placement:
     """Return allotments with their total cost."""
-    saved = sum([tasks * (lots[k].unplaced_ms - cost) for k, _, tasks, cost in allotments])
-    return Placement(allotments, sum(lot.tasks * lot.unplaced_ms for lot in lots) - saved, method)
+    saved = sum([tasks * (groups[k].unplaced_ms - cost) for k, _, tasks, cost in assignments])
+    return Placement(assignments, sum(group.tasks * group.unplaced_ms for group in groups) - saved, method)
 
 
-def _filled(lots: Sequence[Lot], room: FreeRoom, wanted: Iterable[tuple[int, int]]) -> Iterator[Allotment]:
+def _fill_greedily(
+    groups: Sequence[TaskGroup], capacity: FreeCapacity, wanted: Iterable[tuple[int, int]]
+) -> Iterator[GroupAssignment]:
     """Place so many tasks of each of some lots greedily."""
     for k, tasks in wanted:
-        one, left = lots[k].candidate, tasks
-        while left and (found := room.cheapest(one)) is not None and found[1] < lots[k].unplaced_ms:
-            some = min(left, room.fits(one, found[0]))
-            room.take(one, found[0], some)
-            left -= some
-            yield Allotment(k, found[0], some, found[1])
+        candidate, remaining = groups[k].candidate, tasks
+        while (
+            remaining and (found := capacity.find_cheapest(candidate)) is not None and found[1] < groups[k].unplaced_ms
+        ):
+            count = min(remaining, capacity.count_fitting(candidate, found[0]))
+            capacity.allocate(candidate, found[0], count)
+            remaining -= count
+            yield GroupAssignment(k, found[0], count, found[1])
 
 
-def _by_flows(lots: Sequence[Lot], room: FreeRoom) -> Placement:
-    found: list[Allotment] = []
-    for weight in sorted({lot.candidate.need.slots for lot in lots}, reverse=True):
-        left = {k: lot.tasks for k, lot in enumerate(lots) if lot.candidate.need.slots == weight}
-        for k, n, tasks, cost in _Network(lots, left, room).solved():
-            one = lots[k].candidate
-            if some := min(tasks, room.fits(one, n)):
-                room.take(one, n, some)
-                left[k] -= some
-                found.append(Allotment(k, n, some, cost))
-        found += _filled(lots, room, left.items())
-    return totalled(lots, found, "flow")
+def _place_by_flows(groups: Sequence[TaskGroup], capacity: FreeCapacity) -> Placement:
+    found: list[GroupAssignment] = []
+    for slots in sorted({group.candidate.need.slots for group in groups}, reverse=True):
+        remaining = {k: group.tasks for k, group in enumerate(groups) if group.candidate.need.slots == slots}
+        for k, n, tasks, cost in _FlowNetwork(groups, remaining, capacity).solve():
+            candidate = groups[k].candidate
+            if count := min(tasks, capacity.count_fitting(candidate, n)):
+                capacity.allocate(candidate, n, count)
+                remaining[k] -= count
+                found.append(GroupAssignment(k, n, count, cost))
+        found += _fill_greedily(groups, capacity, remaining.items())
+    return build_placement(groups, found, "flow")
 
 
-class _Network:
+class _FlowNetwork:
     """The flow of the lots of one weight. Its nodes are the places, the sink, the lots, and the cohorts."""
 
-    def __init__(self, lots: Sequence[Lot], numbers: Collection[int], room: FreeRoom) -> None:
-        self._room, self._sink = room, len(room.free)
-        self._first_hub = self._sink + 1 + len(lots)
-        self._hubs: dict[tuple[Cohort, Amounts], int] = {}
+    def __init__(self, groups: Sequence[TaskGroup], numbers: Collection[int], capacity: FreeCapacity) -> None:
+        self._capacity, self._sink = capacity, len(capacity.free)
+        self._first_hub = self._sink + 1 + len(groups)
+        self._hubs: dict[tuple[NodeCohort, ResourceVector], int] = {}
         self._supplies: dict[int, int] = {}
-        least = Amounts(*map(min, zip(*(lots[k].candidate.need for k in numbers), strict=True)))
+        least = ResourceVector(*map(min, zip(*(groups[k].candidate.need for k in numbers), strict=True)))
         self._arcs = [
-            (n, self._sink, fits, place.delay_ms)
-            for n, (free, place) in enumerate(zip(room.free, room.offers.places, strict=True))
-            if (fits := free.holds(least))
+            (n, self._sink, fits, placement_node.delay_ms)
+            for n, (free, placement_node) in enumerate(zip(capacity.free, capacity.cost_table.nodes, strict=True))
+            if (fits := free.count_fitting(least))
         ]
         for k in numbers:
-            self._add(self._sink + 1 + k, lots[k])
+            self._add(self._sink + 1 + k, groups[k])
 
-    def _add(self, node: int, lot: Lot) -> None:
-        (one, tasks, unplaced_ms), arcs, hubs, room = lot, self._arcs, self._hubs, self._room
+    def _add(self, node: int, group: TaskGroup) -> None:
+        (candidate, tasks, unplaced_ms), arcs, hubs, capacity = group, self._arcs, self._hubs, self._capacity
         self._supplies[node] = tasks
         arcs.append((node, self._sink, tasks, unplaced_ms))
-        for cost, cohort in room.offers.of(one):
+        for cost, cohort in capacity.cost_table.get_costs(candidate):
             if len(cohort.members) > 1:
-                arcs.append((node, hubs.get((cohort, one.need)) or self._hub(cohort, one.need), tasks, cost))
-            elif fits := room.fits(one, cohort.members[0]):
+                arcs.append(
+                    (node, hubs.get((cohort, candidate.need)) or self._add_hub(cohort, candidate.need), tasks, cost)
+                )
+            elif fits := capacity.count_fitting(candidate, cohort.members[0]):
                 arcs.append((node, cohort.members[0], fits, cost))
 
-    def _hub(self, cohort: Cohort, need: Amounts) -> int:
+    def _add_hub(self, cohort: NodeCohort, need: ResourceVector) -> int:
         hub = self._hubs[cohort, need] = self._first_hub + len(self._hubs)
-        self._arcs += [(hub, n, fits, 0) for n in cohort.members if (fits := self._room.free[n].holds(need))]
+        self._arcs += [
+            (hub, n, fits, 0) for n in cohort.members if (fits := self._capacity.free[n].count_fitting(need))
+        ]
         return hub
 
-    def solved(self) -> Iterator[tuple[int, int, int, int]]:
+    def solve(self) -> Iterator[tuple[int, int, int, int]]:
         """Yield lot, place, number of tasks, and cost; nothing if the costs would overflow."""
-        places, behind = self._room.offers.places, dict[int, list[list[int]]]()
-        for (tail, head, _, cost), flow in self._flows():  # the arcs of a hub stand before those that lead to it
+        nodes, hub_flows = self._capacity.cost_table.nodes, dict[int, list[list[int]]]()
+        for (
+            tail,
+            head,
+            _,
+            cost,
+        ), flow in self._compute_flows():  # the arcs of a hub stand before those that lead to it
             if tail >= self._first_hub:
-                behind.setdefault(tail, []).append([head, flow])
+                hub_flows.setdefault(tail, []).append([head, flow])
             elif head != self._sink:
-                ways, left = behind[head] if head > self._sink else [[head, flow]], flow
-                while left:
-                    n, most = ways.pop()
-                    if most > left:
-                        ways.append([n, most - left])
-                    yield tail - self._sink - 1, n, min(most, left), cost + places[n].delay_ms
-                    left -= min(most, left)
+                paths, remaining = hub_flows[head] if head > self._sink else [[head, flow]], flow
+                while remaining:
+                    n, available = paths.pop()
+                    if available > remaining:
+                        paths.append([n, available - remaining])
+                    yield tail - self._sink - 1, n, min(available, remaining), cost + nodes[n].delay_ms
+                    remaining -= min(available, remaining)
 
-    def _flows(self) -> list[tuple[tuple[int, int, int, int], int]]:
+    def _compute_flows(self) -> list[tuple[tuple[int, int, int, int], int]]:
         import numpy as np  # optional, like the solver that brings it
         from ortools.graph.python.min_cost_flow import SimpleMinCostFlow
 
@@ -167,39 +189,51 @@ class _Network:
             solver.set_node_supply(node, tasks)
         if solver.solve() != solver.OPTIMAL:
             return []
-        flows = solver.flows(arcs)
+        flows = solver.streams(arcs)
         used = flows.nonzero()[0]
         return [(self._arcs[arc], flow) for arc, flow in zip(used.tolist(), flows[used].tolist(), strict=True)]
 
 
-class _Search:
+class _BranchAndBound:
     """Branch and bound over a handful of tasks; `least_ms`: the least cost of a task of each lot."""
 
-    def __init__(self, lots: Sequence[Lot], offers: Offers, least_ms: Sequence[int], known: Placement) -> None:
-        self.best, self._lots, self._least_ms = known, lots, least_ms
-        self._room, self._steps = FreeRoom(offers), _SEARCHED_STEPS
-        self._choices = [self._places_of(lot.candidate) for lot in lots]
-        tasks = [k for k, lot in enumerate(lots) for _ in range(lot.tasks)]
-        self._go(tasks, [], sum(least_ms[k] for k in tasks))
+    def __init__(
+        self,
+        groups: Sequence[TaskGroup],
+        cost_table: PlacementCostTable,
+        min_costs_ms: Sequence[int],
+        incumbent: Placement,
+    ) -> None:
+        self.best, self._groups, self._min_costs_ms = incumbent, groups, min_costs_ms
+        self._capacity, self._steps = FreeCapacity(cost_table), _MAX_SEARCH_STEPS
+        self._choices = [self._list_cheapest_nodes(group.candidate) for group in groups]
+        tasks = [k for k, group in enumerate(groups) for _ in range(group.tasks)]
+        self._explore(tasks, [], sum(min_costs_ms[k] for k in tasks))
 
-    def _places_of(self, one: Candidate) -> list[tuple[int, int]]:
+    def _list_cheapest_nodes(self, candidate: PlacementCandidate) -> list[tuple[int, int]]:
         """Return the cheapest places with their costs: so many that the other tasks cannot fill all of them."""
-        offers = self._room.offers
-        costs = {n: cost + offers.places[n].delay_ms for cost, cohort in offers.of(one) for n in cohort.members}
-        return sorted((cost, n) for n, cost in costs.items() if self._room.fits(one, n))[:_SEARCHED_TASKS]
+        cost_table = self._capacity.cost_table
+        costs = {
+            n: cost + cost_table.nodes[n].delay_ms
+            for cost, cohort in cost_table.get_costs(candidate)
+            for n in cohort.members
+        }
+        return sorted((cost, n) for n, cost in costs.items() if self._capacity.count_fitting(candidate, n))[
+            :_MAX_SEARCH_TASKS
+        ]
 
-    def _go(self, tasks: Sequence[int], chosen: list[Allotment], bound_ms: int) -> None:
+    def _explore(self, tasks: Sequence[int], chosen: list[GroupAssignment], bound_ms: int) -> None:
         if bound_ms >= self.best.cost_ms or not self._steps:
             return
         if not tasks:
             self.best = Placement(chosen, bound_ms, "search")
             return
         self._steps -= 1
-        k, others_ms = tasks[0], bound_ms - self._least_ms[tasks[0]]
-        one = self._lots[k].candidate
+        k, others_ms = tasks[0], bound_ms - self._min_costs_ms[tasks[0]]
+        candidate = self._groups[k].candidate
         for cost, n in self._choices[k]:
-            if others_ms + cost < self.best.cost_ms and self._room.fits(one, n):
-                self._room.take(one, n)
-                self._go(tasks[1:], [*chosen, Allotment(k, n, 1, cost)], others_ms + cost)
-                self._room.take(one, n, -1)
-        self._go(tasks[1:], chosen, others_ms + self._lots[k].unplaced_ms)
+            if others_ms + cost < self.best.cost_ms and self._capacity.count_fitting(candidate, n):
+                self._capacity.allocate(candidate, n)
+                self._explore(tasks[1:], [*chosen, GroupAssignment(k, n, 1, cost)], others_ms + cost)
+                self._capacity.allocate(candidate, n, -1)
+        self._explore(tasks[1:], chosen, others_ms + self._groups[k].unplaced_ms)

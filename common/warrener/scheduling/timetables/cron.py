@@ -19,14 +19,14 @@ from typing import Literal, NamedTuple
 from cronsim import CronSim, CronSimError
 from cronsim.cronsim import Field
 
-from warrener.core.timezones import DAY, YEARS
-from warrener.core.validation import printable
+from warrener.core.timezones import DAY, SUPPORTED_YEARS
+from warrener.core.validation import format_name
 
-FIRST_DAY, LAST_DAY = date(YEARS[0], 1, 1), date(YEARS[-1], 12, 31)
-_LENGTH = (LAST_DAY - FIRST_DAY).days + 1
+FIRST_DAY, LAST_DAY = date(SUPPORTED_YEARS[0], 1, 1), date(SUPPORTED_YEARS[-1], 12, 31)
+_DAY_COUNT = (LAST_DAY - FIRST_DAY).days + 1
 
 
-class Direction(IntEnum):
+class SearchDirection(IntEnum):
     """The direction of a search in time."""
 
     LATER = 1
@@ -34,25 +34,25 @@ class Direction(IntEnum):
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Days:
+class DaySet:
     """A set of days. The lowest bit is that of `FIRST_DAY`."""
 
     bits: int = 0
 
     @classmethod
-    def between(cls, first: date, last: date) -> Days:
+    def from_range(cls, first: date, last: date) -> DaySet:
         """Return the days from one to another, both included."""
         return cls((2 << (last - FIRST_DAY).days) - (1 << (first - FIRST_DAY).days))
 
     @classmethod
-    def monthly(cls, months: Container[int], holds: Callable[[date], bool]) -> Days:
+    def from_monthly_rule(cls, months: Container[int], matches: Callable[[date], bool]) -> DaySet:
         """Return the days of some months for which a rule holds; it sees only weekdays and places in the month."""
-        forms: dict[tuple[int, int], str] = {}
+        masks: dict[tuple[int, int], str] = {}
         digits = []
-        for first, form in _months():
-            if form not in forms:
-                forms[form] = "".join("01"[holds(first + n * DAY)] for n in range(form[1]))
-            digits.append(forms[form] if first.month in months else "0" * form[1])
+        for first, month_shape in _list_months():
+            if month_shape not in masks:
+                masks[month_shape] = "".join("01"[matches(first + n * DAY)] for n in range(month_shape[1]))
+            digits.append(masks[month_shape] if first.month in months else "0" * month_shape[1])
         return cls(int("".join(digits)[::-1], 2))
 
     def __bool__(self) -> bool:
@@ -61,45 +61,45 @@ class Days:
     def __contains__(self, day: date) -> bool:
         return day >= FIRST_DAY and bool(self.bits >> (day - FIRST_DAY).days & 1)
 
-    def __or__(self, other: Days) -> Days:
-        return Days(self.bits | other.bits)
+    def __or__(self, other: DaySet) -> DaySet:
+        return DaySet(self.bits | other.bits)
 
-    def __and__(self, other: Days) -> Days:
-        return Days(self.bits & other.bits)
+    def __and__(self, other: DaySet) -> DaySet:
+        return DaySet(self.bits & other.bits)
 
-    def __sub__(self, other: Days) -> Days:
-        return Days(self.bits & ~other.bits) if other else self
+    def __sub__(self, other: DaySet) -> DaySet:
+        return DaySet(self.bits & ~other.bits) if other else self
 
-    def nearest(self, day: date, direction: Direction) -> date | None:
+    def find_nearest(self, day: date, direction: SearchDirection) -> date | None:
         """Return this day if it is in the set, else the next one of the set in a direction."""
-        place = (day - FIRST_DAY).days
-        if self is EVERY_DAY and 0 <= place < _LENGTH:
+        index = (day - FIRST_DAY).days
+        if self is EVERY_DAY and 0 <= index < _DAY_COUNT:
             return day
-        if direction is Direction.EARLIER:
-            earlier = self.bits & ((1 << max(0, min(place + 1, _LENGTH))) - 1)
+        if direction is SearchDirection.EARLIER:
+            earlier = self.bits & ((1 << max(0, min(index + 1, _DAY_COUNT))) - 1)
             return FIRST_DAY + (earlier.bit_length() - 1) * DAY if earlier else None
-        later = self.bits >> (place := max(0, place))
-        return FIRST_DAY + (place + (later & -later).bit_length() - 1) * DAY if later else None
+        later = self.bits >> (index := max(0, index))
+        return FIRST_DAY + (index + (later & -later).bit_length() - 1) * DAY if later else None
 
-    def shifted(self, closed: Days, direction: Direction) -> Days:
+    def shift_closed_days(self, closed: DaySet, direction: SearchDirection) -> DaySet:
         """Return the set with each of its closed days moved to the nearest open one."""
-        if direction is Direction.EARLIER:
-            return _mirrored(_mirrored(self).shifted(_mirrored(closed), Direction.LATER))
-        carried = Days(closed.bits + (self & closed).bits)  # the carry runs through closed days to the first open one
+        if direction is SearchDirection.EARLIER:
+            return _reverse_days(_reverse_days(self).shift_closed_days(_reverse_days(closed), SearchDirection.LATER))
+        carried = DaySet(closed.bits + (self & closed).bits)  # the carry runs through closed days to the first open one
         return ((self | carried) - closed) & EVERY_DAY
 
 
-EVERY_DAY = Days.between(FIRST_DAY, LAST_DAY)
+EVERY_DAY = DaySet.from_range(FIRST_DAY, LAST_DAY)
 
 
-def _mirrored(days: Days) -> Days:
-    return Days(int(f"{days.bits:0{_LENGTH}b}"[::-1], 2))
+def _reverse_days(days: DaySet) -> DaySet:
+    return DaySet(int(f"{days.bits:0{_DAY_COUNT}b}"[::-1], 2))
 
 
 @cache
-def _months() -> list[tuple[date, tuple[int, int]]]:
+def _list_months() -> list[tuple[date, tuple[int, int]]]:
     """Return the first day of each month, with its weekday and the length of the month."""
-    return [(date(year, month, 1), monthrange(year, month)) for year in YEARS for month in range(1, 13)]
+    return [(date(year, month, 1), monthrange(year, month)) for year in SUPPORTED_YEARS for month in range(1, 13)]
 
 
 DayFields = Literal["either", "both"]
@@ -112,7 +112,7 @@ _NICKNAMES = {
 _ANY_TIME = datetime(2000, 1, 1, tzinfo=UTC)
 
 
-class _Column(NamedTuple):
+class _CronColumn(NamedTuple):
     field: Field
     name: str
     values: range
@@ -120,23 +120,23 @@ class _Column(NamedTuple):
 
 
 _MINUTE, _HOUR, _DAY, _MONTH, _WEEKDAY = _COLUMNS = (
-    _Column(Field.MINUTE, "minute", range(60), "m"),
-    _Column(Field.HOUR, "hour", range(24), "h"),
-    _Column(Field.DAY, "day of the month", range(1, 32), "d"),
-    _Column(Field.MONTH, "month", range(1, 13)),
-    _Column(Field.DOW, "day of the week", range(7), "d"),
+    _CronColumn(Field.MINUTE, "minute", range(60), "m"),
+    _CronColumn(Field.HOUR, "hour", range(24), "h"),
+    _CronColumn(Field.DAY, "day of the month", range(1, 32), "d"),
+    _CronColumn(Field.MONTH, "month", range(1, 13)),
+    _CronColumn(Field.DOW, "day of the week", range(7), "d"),
 )
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Cron:
+class CronExpression:
     """A cron line. `minutes` count from midnight and are sorted; `either` and `both` are the readings of its days."""
 
     minutes: Sequence[int]
     is_hourly: bool
     """Whether it allows all hours, and so follows real time."""
-    either: Days
-    both: Days
+    either: DaySet
+    both: DaySet
     warnings: tuple[str, ...]
 
     @property
@@ -146,54 +146,66 @@ class Cron:
 
 
 @lru_cache(maxsize=2048)
-def read_cron(text: str) -> Cron:
+def parse_cron(text: str) -> CronExpression:
     """Read a line of five fields, or a nickname such as `@daily`; raises ValueError, which says what to write."""
     if text.strip().lower() == "@reboot":
         raise ValueError("a schedule has no reboot; start the workflow with `warrener schedules trigger`")
     fields = _NICKNAMES.get(text.strip().lower(), text).upper().split()
     if len(fields) != len(_COLUMNS):
-        says = f"a cron line has five fields (minute, hour, day, month, weekday), and this one has {len(fields)}"
-        raise ValueError(says + "; for seconds, write `every: 30s`" * (len(fields) > len(_COLUMNS)))
-    terms = [(column, term) for column, field in zip(_COLUMNS, fields, strict=True) for term in field.split(",")]
+        message = f"a cron line has five fields (minute, hour, day, month, weekday), and this one has {len(fields)}"
+        raise ValueError(message + "; for seconds, write `every: 30s`" * (len(fields) > len(_COLUMNS)))
+    column_terms = [(column, term) for column, field in zip(_COLUMNS, fields, strict=True) for term in field.split(",")]
     listed = {column for column, field in zip(_COLUMNS, fields, strict=True) if "," in field}
-    for column, term in terms:
-        _check(column, term, is_alone=column not in listed)
+    for column, term in column_terms:
+        _validate_term(column, term, is_only_term=column not in listed)
     times = CronSim(f"{fields[0]} {fields[1]} * * *", _ANY_TIME)
     minutes = array("H", sorted(60 * hour + minute for hour in times.hours for minute in times.minutes))
-    warnings = tuple(filter(None, (_uneven(column, term) for column, term in terms if column not in listed)))
-    return Cron(minutes, len(times.hours) == len(_HOUR.values), *_days(*fields[2:]), warnings)
+    warnings = tuple(
+        filter(None, (_get_uneven_step_warning(column, term) for column, term in column_terms if column not in listed))
+    )
+    return CronExpression(minutes, len(times.hours) == len(_HOUR.values), *_parse_days(*fields[2:]), warnings)
 
 
 @lru_cache(maxsize=256)
-def _days(of_month: str, months: str, of_week: str) -> tuple[Days, Days]:
+def _parse_days(of_month: str, months: str, of_week: str) -> tuple[DaySet, DaySet]:
     """Return the days that match either day field, and those that match both."""
     if (of_month, months, of_week) == ("*", "*", "*"):
         return EVERY_DAY, EVERY_DAY
-    line, named = CronSim(f"0 0 {of_month} * {of_week}", _ANY_TIME), CronSim(f"0 0 * {months} *", _ANY_TIME).months
-    by_date, by_weekday = Days.monthly(named, line.match_dom), Days.monthly(named, line.match_dow)
-    is_free = line.days >= {*_DAY.values} or Days.monthly(_MONTH.values, line.match_dow) == EVERY_DAY
+    parsed, month_numbers = (
+        CronSim(f"0 0 {of_month} * {of_week}", _ANY_TIME),
+        CronSim(f"0 0 * {months} *", _ANY_TIME).months,
+    )
+    by_date, by_weekday = (
+        DaySet.from_monthly_rule(month_numbers, parsed.match_dom),
+        DaySet.from_monthly_rule(month_numbers, parsed.match_dow),
+    )
+    is_unrestricted = (
+        parsed.days >= {*_DAY.values} or DaySet.from_monthly_rule(_MONTH.values, parsed.match_dow) == EVERY_DAY
+    )
     both = by_date & by_weekday
-    return both if is_free else by_date | by_weekday, both
+    return both if is_unrestricted else by_date | by_weekday, both
 
 
-def _check(column: _Column, term: str, *, is_alone: bool) -> None:
+def _validate_term(column: _CronColumn, term: str, *, is_only_term: bool) -> None:
     span, _, step = term.partition("/")
     first, dash, last = span.partition("-")
-    low, high, shown = column.values[0], column.values[-1], printable(term)
+    low, high, printable_term = column.values[0], column.values[-1], format_name(term)
     try:
         if dash and column.field.int(first) > column.field.int(last):
-            raise ValueError(f"the range {shown} is reversed; write {first}-{high},{low}-{last}")
+            raise ValueError(f"the range {printable_term} is reversed; write {first}-{high},{low}-{last}")
         column.field.parse(term)
     except CronSimError:
-        raise ValueError(f"'{shown}' is no {column.name}: write {low} to {high}, *, a range, or a list") from None
+        raise ValueError(
+            f"'{printable_term}' is no {column.name}: write {low} to {high}, *, a range, or a list"
+        ) from None
     if step and span != "*" and not dash:
-        raise ValueError(f"{shown} has a step after a single value; write a range, as {low}-{high}/{step}")
-    if step and int(step) > len(column.field.parse(span)) and (is_alone or column is not _DAY):
+        raise ValueError(f"{printable_term} has a step after a single value; write a range, as {low}-{high}/{step}")
+    if step and int(step) > len(column.field.parse(span)) and (is_only_term or column is not _DAY):
         advice = f"; write `every: {step}{column.unit}`" if column.unit and not dash else ""
-        raise ValueError(f"the step of {shown} is larger than its range{advice}")
+        raise ValueError(f"the step of {printable_term} is larger than its range{advice}")
 
 
-def _uneven(column: _Column, term: str) -> str | None:
+def _get_uneven_step_warning(column: _CronColumn, term: str) -> str | None:
     """Return the warning of a step that does not divide its range."""
     span, _, step = term.partition("/")
     is_whole = span in ("*", f"{column.values[0]}-{column.values[-1]}")

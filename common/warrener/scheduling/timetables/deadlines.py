@@ -8,47 +8,51 @@ from datetime import datetime, time, timedelta
 from graphlib import TopologicalSorter
 from typing import NamedTuple
 
-from warrener.core.timezones import DAY, first_instant, zone_of
-from warrener.core.validation import printable
+from warrener.core.timezones import DAY, get_timezone, resolve_wall_time
+from warrener.core.validation import format_name
 
 _WALL_TIME = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)(?: (\S+))?", re.ASCII)
 
 
-def check_wall_time(text: str) -> str:
+def validate_wall_time(text: str) -> str:
     """Return a time of day, perhaps with a zone; raises ValueError."""
     if (found := _WALL_TIME.fullmatch(text)) is None:
-        raise ValueError(f"'{printable(text)}' is no time of day; write 06:00, or 06:00 Europe/Berlin")
-    zone_of(found[3] or "UTC")
+        raise ValueError(f"'{format_name(text)}' is no time of day; write 06:00, or 06:00 Europe/Berlin")
+    get_timezone(found[3] or "UTC")
     return text
 
 
-def next_wall_time(text: str, after: datetime) -> datetime:
+def get_next_wall_time(text: str, after: datetime) -> datetime:
     """Return when the clocks next show a checked time of day, or jump over it."""
     digits, _, name = text.partition(" ")
-    wall, zone = time.fromisoformat(digits.zfill(5)), zone_of(name or "UTC")
+    wall, zone = time.fromisoformat(digits.zfill(5)), get_timezone(name or "UTC")
     today = after.astimezone(zone).date()
-    return next(one for n in range(3) if (one := first_instant(datetime.combine(today + n * DAY, wall), zone)) > after)
+    return next(
+        instant
+        for n in range(3)
+        if (instant := resolve_wall_time(datetime.combine(today + n * DAY, wall), zone)) > after
+    )
 
 
-class Remaining(NamedTuple):
+class RemainingTask(NamedTuple):
     """An unfinished task: how long it is still expected to take, and the unfinished tasks that it has to wait for."""
 
     name: str
-    takes: timedelta
+    duration: timedelta
     deadline_at: datetime
     needs: Sequence[int] = ()
 
 
-def late_path(tasks: Mapping[int, Remaining], now: datetime) -> list[Remaining]:
+def find_late_path(tasks: Mapping[int, RemainingTask], now: datetime) -> list[RemainingTask]:
     """Return the longest path to the earliest coming deadline that it misses, even if no task waits for a worker."""
     lengths: dict[int, timedelta] = {}
-    before: dict[int, int | None] = {}
+    predecessors: dict[int, int | None] = {}
     for n in TopologicalSorter({n: task.needs for n, task in tasks.items()}).static_order():
-        need = before[n] = max(tasks[n].needs, key=lengths.__getitem__, default=None)
-        lengths[n] = tasks[n].takes + (timedelta() if need is None else lengths[need])
+        need = predecessors[n] = max(tasks[n].needs, key=lengths.__getitem__, default=None)
+        lengths[n] = tasks[n].duration + (timedelta() if need is None else lengths[need])
     late = [n for n, task in tasks.items() if timedelta() < task.deadline_at - now < lengths[n]]
     last, path = min(late, key=lambda n: (tasks[n].deadline_at, -lengths[n]), default=None), []
     while last is not None:
         path.append(tasks[last])
-        last = before[last]
+        last = predecessors[last]
     return path[::-1]

@@ -21,140 +21,140 @@ from functools import lru_cache
 from typing import Literal, NamedTuple, Protocol, TypeVar
 from zoneinfo import ZoneInfo
 
-from warrener.core.field_types import EARLIEST, LATEST
+from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.json_utils import Json
-from warrener.core.timezones import DAY, beginning, first_instant, readings, stamp
-from warrener.scheduling.timetables.cron import Cron, Days, Direction
+from warrener.core.timezones import DAY, format_timestamp, get_start_of_day, get_utc_candidates, resolve_wall_time
+from warrener.scheduling.timetables.cron import CronExpression, DaySet, SearchDirection
 
 T = TypeVar("T", float, datetime)
 
-JUST = timedelta(microseconds=1)
+EPSILON = timedelta(microseconds=1)
 """Searches leave out the moment at which they begin; one that should include it begins this much before."""
 _MINUTE = timedelta(minutes=1)
-_MOST_DAYS, _MOST_LEAPS = 12, 100
+_MAX_SEARCH_DAYS, _MAX_SEARCH_JUMPS = 12, 100
 """A search ends after so many named days without an instant, or leaps over closed days."""
 
 
-class Rhythm(Protocol):
+class Recurrence(Protocol):
     """A series of instants."""
 
-    def seek(self, moment: datetime, direction: Direction) -> datetime | None:
+    def seek(self, moment: datetime, direction: SearchDirection) -> datetime | None:
         """Return the nearest instant before or after a moment; None if there is none."""
         ...
 
 
-class ClockRule(NamedTuple):
-    """A missing wall time counts if its gap is at most `longest_gap`; a repeated one counts once, or `twice`."""
+class DstPolicy(NamedTuple):
+    """A missing wall time counts if its gap is at most `max_gap`; a repeated one counts once, or `twice`."""
 
-    longest_gap: timedelta = timedelta(hours=3)
+    max_gap: timedelta = timedelta(hours=3)
     twice: bool = False
 
 
-_REAL_TIME = ClockRule(timedelta(), twice=True)
+_REAL_TIME = DstPolicy(timedelta(), twice=True)
 
 
 @dataclass(frozen=True, slots=True)
-class ByCron:
+class CronRecurrence:
     """The wall times of a cron line on some days."""
 
-    cron: Cron
-    days: Days
+    cron: CronExpression
+    days: DaySet
     zone: ZoneInfo
-    clock: ClockRule
+    dst_policy: DstPolicy
 
-    def seek(self, moment: datetime, direction: Direction) -> datetime | None:
+    def seek(self, moment: datetime, direction: SearchDirection) -> datetime | None:
         # Around a change of clocks, the instants of two days may be mingled.
         day = moment.astimezone(self.zone).date() - direction * DAY
         found = None
-        for _ in range(_MOST_DAYS):
-            if (named := self.days.nearest(day, direction)) is None:
+        for _ in range(_MAX_SEARCH_DAYS):
+            if (matching_day := self.days.find_nearest(day, direction)) is None:
                 break
-            here = self._on(named, moment, direction)
+            candidate = self._seek_on_day(matching_day, moment, direction)
             if found is not None:
-                return nearest((found, here), direction)
-            if here is not None and _plain_midnight(named, self.zone):
-                return here
-            found, day = here, named + direction * DAY
+                return pick_nearest((found, candidate), direction)
+            if candidate is not None and _get_midnight_without_dst(matching_day, self.zone):
+                return candidate
+            found, day = candidate, matching_day + direction * DAY
         return found
 
-    def _on(self, day: date, moment: datetime, direction: Direction) -> datetime | None:
-        midnight = _plain_midnight(day, self.zone)
+    def _seek_on_day(self, day: date, moment: datetime, direction: SearchDirection) -> datetime | None:
+        midnight = _get_midnight_without_dst(day, self.zone)
         if midnight is None:
-            clock = _REAL_TIME if self.cron.is_hourly else self.clock
-            return _beside(_through_change(self.cron, day, self.zone, clock), moment, direction)
-        minute = _beside(self.cron.minutes, (moment - midnight) / _MINUTE, direction)
+            dst_policy = _REAL_TIME if self.cron.is_hourly else self.dst_policy
+            return _find_adjacent(_list_dst_day_instants(self.cron, day, self.zone, dst_policy), moment, direction)
+        minute = _find_adjacent(self.cron.minutes, (moment - midnight) / _MINUTE, direction)
         return None if minute is None else midnight + minute * _MINUTE
 
 
 @dataclass(frozen=True, slots=True)
-class Every:
+class IntervalRecurrence:
     """Even steps of real time on both sides of an anchor, on some days."""
 
     step: timedelta
     anchor: datetime
-    days: Days
+    days: DaySet
     zone: ZoneInfo
 
-    def seek(self, moment: datetime, direction: Direction) -> datetime | None:
+    def seek(self, moment: datetime, direction: SearchDirection) -> datetime | None:
         step = direction * self.step
-        for _ in range(_MOST_LEAPS):
+        for _ in range(_MAX_SEARCH_JUMPS):
             found = self.anchor + ((moment - self.anchor) // step + 1) * step
             day = found.astimezone(self.zone).date()
-            named = self.days.nearest(day, direction)
-            if named is None or named == day:
-                return None if named is None else found
-            if direction is Direction.LATER:
-                moment = max(found, beginning(named, self.zone) - JUST)
+            matching_day = self.days.find_nearest(day, direction)
+            if matching_day is None or matching_day == day:
+                return None if matching_day is None else found
+            if direction is SearchDirection.LATER:
+                moment = max(found, get_start_of_day(matching_day, self.zone) - EPSILON)
             else:
-                moment = min(found, beginning(named + DAY, self.zone))
+                moment = min(found, get_start_of_day(matching_day + DAY, self.zone))
         return None
 
 
 @dataclass(frozen=True, slots=True)
-class At:
+class FixedTimesRecurrence:
     """Single instants, sorted."""
 
     instants: Sequence[datetime]
 
-    def seek(self, moment: datetime, direction: Direction) -> datetime | None:
-        return _beside(self.instants, moment, direction)
+    def seek(self, moment: datetime, direction: SearchDirection) -> datetime | None:
+        return _find_adjacent(self.instants, moment, direction)
 
 
-def nearest(found: Iterable[datetime | None], direction: Direction) -> datetime | None:
+def pick_nearest(found: Iterable[datetime | None], direction: SearchDirection) -> datetime | None:
     """Return the result of several searches in one direction."""
-    some = [one for one in found if one is not None]
-    return min(some, default=None) if direction is Direction.LATER else max(some, default=None)
+    instants = [instant for instant in found if instant is not None]
+    return min(instants, default=None) if direction is SearchDirection.LATER else max(instants, default=None)
 
 
-def _beside(values: Sequence[T], value: T, direction: Direction) -> T | None:
-    place = bisect_right(values, value) if direction is Direction.LATER else bisect_left(values, value) - 1
-    return values[place] if 0 <= place < len(values) else None
+def _find_adjacent(values: Sequence[T], value: T, direction: SearchDirection) -> T | None:
+    index = bisect_right(values, value) if direction is SearchDirection.LATER else bisect_left(values, value) - 1
+    return values[index] if 0 <= index < len(values) else None
 
 
 @lru_cache(maxsize=4096)
-def _plain_midnight(day: date, zone: ZoneInfo) -> datetime | None:
+def _get_midnight_without_dst(day: date, zone: ZoneInfo) -> datetime | None:
     """Return the beginning of a day; None if the clocks change on it."""
-    ends = [datetime.combine(day, one) for one in (time.min, time.max)]
+    ends = [datetime.combine(day, bound) for bound in (time.min, time.max)]
     offsets = {zone.utcoffset(wall.replace(fold=fold)) for wall in ends for fold in (0, 1)}
-    return beginning(day, zone) if len(offsets) == 1 else None
+    return get_start_of_day(day, zone) if len(offsets) == 1 else None
 
 
 @lru_cache(maxsize=256)
-def _through_change(cron: Cron, day: date, zone: ZoneInfo, clock: ClockRule) -> list[datetime]:
+def _list_dst_day_instants(cron: CronExpression, day: date, zone: ZoneInfo, dst_policy: DstPolicy) -> list[datetime]:
     """Return the instants of a day on which the clocks change."""
     found: set[datetime] = set()
     gap_ends_at = None
     for minute in cron.minutes:
         wall = datetime.combine(day, time(*divmod(minute, 60)))
-        first, second = readings(wall, zone)
+        first, second = get_utc_candidates(wall, zone)
         if first <= second:
-            found.update((first, second) if clock.twice else (first,))
-        elif first - second <= clock.longest_gap and gap_ends_at is None:
-            found.add(gap_ends_at := first_instant(wall, zone))
+            found.update((first, second) if dst_policy.twice else (first,))
+        elif first - second <= dst_policy.max_gap and gap_ends_at is None:
+            found.add(gap_ends_at := resolve_wall_time(wall, zone))
     return sorted(found)
 
 
-class FireReason(StrEnum):
+class OccurrenceReason(StrEnum):
     """Why a fire is skipped; only one that is `caught_up` runs."""
 
     CALENDAR = "calendar"  # its day is excepted
@@ -169,7 +169,7 @@ class FireReason(StrEnum):
     CAUGHT_UP = "caught_up"
 
 
-NEVER_DUE = (FireReason.CALENDAR, FireReason.MISSING)
+NEVER_DUE = (OccurrenceReason.CALENDAR, OccurrenceReason.MISSING)
 """The reasons of skipped fires for which no run was ever expected."""
 
 
@@ -180,44 +180,44 @@ class Timetable:
     `left_out`: the rhythms as they would be without the rule that a reason names.
     """
 
-    rhythms: Sequence[Rhythm]
-    left_out: Mapping[FireReason, Sequence[Rhythm]] = field(default_factory=dict)
-    begins_at: datetime = EARLIEST
-    ends_at: datetime = LATEST
+    recurrences: Sequence[Recurrence]
+    excluded: Mapping[OccurrenceReason, Sequence[Recurrence]] = field(default_factory=dict)
+    begins_at: datetime = MIN_DATETIME
+    ends_at: datetime = MAX_DATETIME
 
-    def within(self, begins_at: datetime = EARLIEST, ends_at: datetime = LATEST) -> Timetable:
+    def with_bounds(self, begins_at: datetime = MIN_DATETIME, ends_at: datetime = MAX_DATETIME) -> Timetable:
         """Return the same rhythms with other bounds."""
         return replace(self, begins_at=begins_at, ends_at=ends_at)
 
-    def seek(self, moment: datetime, direction: Direction = Direction.LATER) -> datetime | None:
+    def seek(self, moment: datetime, direction: SearchDirection = SearchDirection.LATER) -> datetime | None:
         """Return the nearest logical time before or after a moment."""
-        return self._seek(self.rhythms, moment, direction)
+        return self._seek(self.recurrences, moment, direction)
 
-    def times(self, moment: datetime, direction: Direction = Direction.LATER) -> Iterator[datetime]:
+    def iter_times(self, moment: datetime, direction: SearchDirection = SearchDirection.LATER) -> Iterator[datetime]:
         """Yield the logical times before or after a moment, the nearest first."""
         while (found := self.seek(moment, direction)) is not None:
             yield (moment := found)
 
-    def entry_after(self, moment: datetime) -> tuple[datetime | None, FireReason | None]:
+    def get_next_entry(self, moment: datetime) -> tuple[datetime | None, OccurrenceReason | None]:
         """Return the next instant that gets a row in the ledger, and the reason if it is left out."""
-        first, why = self.seek(moment), None
-        for reason, rhythms in self.left_out.items():
-            found = self._seek(rhythms, moment, Direction.LATER)
+        first, skip_reason = self.seek(moment), None
+        for reason, recurrences in self.excluded.items():
+            found = self._seek(recurrences, moment, SearchDirection.LATER)
             if found is not None and (first is None or found < first):
-                first, why = found, reason
-        return first, why
+                first, skip_reason = found, reason
+        return first, skip_reason
 
-    def _seek(self, rhythms: Sequence[Rhythm], moment: datetime, direction: Direction) -> datetime | None:
-        moment = min(max(moment, self.begins_at - JUST), self.ends_at)
-        found = nearest((one.seek(moment, direction) for one in rhythms), direction)
+    def _seek(self, recurrences: Sequence[Recurrence], moment: datetime, direction: SearchDirection) -> datetime | None:
+        moment = min(max(moment, self.begins_at - EPSILON), self.ends_at)
+        found = pick_nearest((recurrence.seek(moment, direction) for recurrence in recurrences), direction)
         return found if found is not None and self.begins_at <= found < self.ends_at else None
 
 
-Misfire = Literal["skip", "latest", "all"]
-Overlap = Literal["queue", "skip", "replace_waiting", "cancel_running", "allow"]
-FireOrder = Literal["oldest_first", "newest_first"]
+MisfirePolicy = Literal["skip", "latest", "all"]
+OverlapPolicy = Literal["queue", "skip", "replace_waiting", "cancel_running", "allow"]
+OccurrenceOrder = Literal["oldest_first", "newest_first"]
 
-MOST_WAITING = 1_000
+MAX_WAITING_OCCURRENCES = 1_000
 """The most fires of one schedule that wait for their turn."""
 
 
@@ -227,11 +227,11 @@ class Schedule:
 
     timetable: Timetable
     zone: ZoneInfo
-    misfire: Misfire
+    misfire: MisfirePolicy
     late: timedelta
     catch_up: timedelta | None
-    overlap: Overlap | int
-    order: FireOrder
+    overlap: OverlapPolicy | int
+    order: OccurrenceOrder
     max_waiting: int | None
     jitter: timedelta
     params: Mapping[str, Json]
@@ -242,25 +242,25 @@ class Schedule:
         """How many runs of the schedule may be active at the same time; None if there is no bound."""
         return None if self.overlap == "allow" else self.overlap if isinstance(self.overlap, int) else 1
 
-    def holds_back(self, waiting: int) -> bool:
+    def is_backlog_full(self, waiting: int) -> bool:
         """Tell whether the next fire is made only later, because so many wait."""
         return self.max_waiting is not None and waiting >= self.max_waiting
 
-    def due_at(self, name: str, logical: datetime) -> datetime:
+    def get_due_time(self, name: str, logical_time: datetime) -> datetime:
         """Return when a fire is due: before the next logical time, and the same whoever asks, and whenever."""
         if not self.jitter:
-            return logical
-        following = self.timetable.seek(logical)
-        most = self.jitter if following is None else min(self.jitter, following - logical)
-        drawn = hashlib.blake2b(f"{name}@{stamp(logical)}".encode(), digest_size=4).digest()
-        return logical + (most // timedelta.resolution * int.from_bytes(drawn) >> 32) * timedelta.resolution
+            return logical_time
+        following = self.timetable.seek(logical_time)
+        max_jitter = self.jitter if following is None else min(self.jitter, following - logical_time)
+        digest = hashlib.blake2b(f"{name}@{format_timestamp(logical_time)}".encode(), digest_size=4).digest()
+        return logical_time + (max_jitter // timedelta.resolution * int.from_bytes(digest) >> 32) * timedelta.resolution
 
-    def lateness(self, name: str, logical: datetime, now: datetime) -> FireReason | None:
+    def classify_lateness(self, name: str, logical_time: datetime, now: datetime) -> OccurrenceReason | None:
         """Judge a fire that is due: None if it is in time, else it is `missed` or `caught_up`."""
-        behind = now - self.due_at(name, logical)
-        if behind <= self.late:
+        delay = now - self.get_due_time(name, logical_time)
+        if delay <= self.late:
             return None
-        if self.misfire == "skip" or (self.catch_up is not None and behind > self.catch_up):
-            return FireReason.MISSED
-        following = self.timetable.seek(logical) if self.misfire == "latest" else None
-        return FireReason.MISSED if following is not None and following <= now else FireReason.CAUGHT_UP
+        if self.misfire == "skip" or (self.catch_up is not None and delay > self.catch_up):
+            return OccurrenceReason.MISSED
+        following = self.timetable.seek(logical_time) if self.misfire == "latest" else None
+        return OccurrenceReason.MISSED if following is not None and following <= now else OccurrenceReason.CAUGHT_UP

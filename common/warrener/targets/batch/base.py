@@ -11,96 +11,96 @@ from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
-from warrener.targets.base import CannotTell, Job
+from warrener.targets.base import Job, JobStatusUnknown
 
 T = TypeVar("T")
 
 
-NOT_STARTED = 127
+NOT_STARTED_EXIT_CODE = 127
 """The code of a command that could not be started."""
 
 
-class Answer(NamedTuple):
+class CommandResult(NamedTuple):
     """The answer to a command; `code` is None if the command did not end in time."""
 
     code: int | None
-    out: str = ""
-    err: str = ""
+    stdout: str = ""
+    stderr: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Question(Generic[T]):
+class BatchCommand(Generic[T]):
     """A command, and how its answer reads."""
 
     argv: Sequence[str]
-    read: Callable[[Answer], T]
-    given: str = ""
+    parse: Callable[[CommandResult], T]
+    stdin: str = ""
     """Its standard input."""
-    within_s: float = 60.0
-    costs: Literal["", "look", "act"] = ""
+    timeout_s: float = 60.0
+    rate_class: Literal["", "look", "act"] = ""
     """Its cost for the system's controller, which has a budget for looks and one for acts."""
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class JobArray:
     """Members that are submitted at once. `folder` has their files; the line of shell `command` runs one.
 
-    `asks` are the lines by which it asks for resources, as `asks_for` of its system writes them.
+    `asks` are the lines by which it asks for resources, as `build_resource_options` of its system writes them.
     """
 
     name: str
-    folder: PurePath
+    directory: PurePath
     size: int
     command: str
-    asks: Sequence[str] = ()
+    resource_options: Sequence[str] = ()
 
 
-class Taken(NamedTuple):
+class SubmitAccepted(NamedTuple):
     """The batch system has the batch, under this number of its own."""
 
     id: str
 
 
-class Wait(NamedTuple):
+class SubmitDeferred(NamedTuple):
     """It takes no batch now; it may later. `why` is a sentence for people."""
 
-    why: str
+    reason: str
 
 
-class TooMany(NamedTuple):
+class SubmitTooLarge(NamedTuple):
     """It takes no batch of this size now; perhaps it takes a smaller one."""
 
-    why: str
+    reason: str
 
 
-class Never(NamedTuple):
+class SubmitRejected(NamedTuple):
     """It will never take this batch."""
 
-    why: str
+    reason: str
 
 
-class Doubt(NamedTuple):
+class SubmitUnconfirmed(NamedTuple):
     """It may have taken the batch, or not."""
 
-    why: str
+    reason: str
 
 
-Submitted = Taken | Wait | TooMany | Never | Doubt
+SubmitResult = SubmitAccepted | SubmitDeferred | SubmitTooLarge | SubmitRejected | SubmitUnconfirmed
 
 
 class BatchMember(NamedTuple):
     """A member of a batch, by the name of the batch and its place there."""
 
     batch: str
-    place: int
+    index_in_batch: int
 
 
-EndedBy = Literal["", "time", "memory", "a person", "the site", "its node"]
-Phase = Literal["waiting", "held", "never", "running", "ended"]
-PENDING: Final[frozenset[Phase]] = frozenset({"waiting", "held", "never"})
+TerminationCause = Literal["", "time", "memory", "a person", "the site", "its node"]
+BatchJobPhase = Literal["waiting", "held", "never", "running", "ended"]
+PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held", "never"})
 
 
-class Row(NamedTuple):
+class BatchJobStatus(NamedTuple):
     """A member, as its batch system describes it. `word` is the system's own word for the state.
 
     One that is `held` waits for a person, and one that is `never` will not start as it is.
@@ -109,51 +109,51 @@ class Row(NamedTuple):
     member: BatchMember
     batch_id: str
     id: str
-    phase: Phase
-    word: str
+    phase: BatchJobPhase
+    native_state: str
     reason: str = ""
     node: str = ""
-    ended_by: EndedBy = ""
+    termination_cause: TerminationCause = ""
     """The cause of its end, or of its failure to begin. The exit codes of a batch system are not to be trusted."""
 
 
-Rows = Sequence[Row] | CannotTell
+JobStatusResult = Sequence[BatchJobStatus] | JobStatusUnknown
 
 
 class BatchSystem(Protocol):
     """The dialect of a batch system. A batch's id must be the number with which its members' ids begin."""
 
-    def asks_for(self, job: Job) -> Sequence[str]:
+    def build_resource_options(self, job: Job) -> Sequence[str]:
         """Write the lines that ask for a job's resources and time. Jobs with the same ones may share a batch."""
         ...
 
-    def submit(self, batch: Batch) -> Question[Submitted]:
+    def build_submit_command(self, batch: JobArray) -> BatchCommand[SubmitResult]:
         """Submit a batch."""
         ...
 
-    def look(self) -> Question[Rows]:
+    def build_status_command(self) -> BatchCommand[JobStatusResult]:
         """Ask for all members that this user has there, waiting, running, or ended a moment ago."""
         ...
 
-    def history(self, batches: Collection[str]) -> Question[Rows]:
+    def build_history_command(self, batches: Collection[str]) -> BatchCommand[JobStatusResult]:
         """Ask for the ended members of some batches; CannotTell where no history is kept."""
         ...
 
-    def cancel(self, batch_id: str, places: Collection[int] | None = None) -> Question[bool]:
+    def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchCommand[bool]:
         """End a batch, or some of its members, by one request; tell whether the system has heard it.
 
         Unknown and ended ones are no failure.
         """
         ...
 
-    def avoid(self, nodes: Collection[str]) -> Sequence[str]:
+    def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
         """Write the lines that keep a job off some nodes."""
         ...
 
-    def wants_fewer(self, answer: Answer) -> bool:
+    def is_rate_limited(self, result: CommandResult) -> bool:
         """Tell whether an answer asks for fewer requests."""
         ...
 
-    def says(self, row: Row) -> str:
+    def describe_pending(self, row: BatchJobStatus) -> str:
         """Return a sentence for people about a member that waits."""
         ...

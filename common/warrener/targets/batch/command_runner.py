@@ -16,57 +16,57 @@ from typing import Final, Protocol, TypeVar
 
 import structlog
 
-from warrener.targets.batch.base import NOT_STARTED, Answer, Question
+from warrener.targets.batch.base import NOT_STARTED_EXIT_CODE, BatchCommand, CommandResult
 
 T = TypeVar("T")
-PASSED_ON = ("PATH", "HOME", "USER", "LOGNAME", "LANG", "SLURM_CONF")
+INHERITED_ENV_VARS = ("PATH", "HOME", "USER", "LOGNAME", "LANG", "SLURM_CONF")
 """The variables of this program that the commands get. Batch systems hand them on to jobs, and keep them in logs."""
-MOST_BYTES = 64 * 1024 * 1024
+MAX_OUTPUT_BYTES = 64 * 1024 * 1024
 
 
-class Reach(Protocol):
+class CommandRunner(Protocol):
     """A way to the place where the commands of a batch system run."""
 
-    async def ask(self, question: Question[T]) -> T:
+    async def run(self, command: BatchCommand[T]) -> T:
         """Ask, and return what the answer says."""
         ...
 
 
-class Here:
+class LocalCommandRunner:
     """The commands run on this host. `env`: variables that they get besides."""
 
     def __init__(self, env: Mapping[str, str] | None = None) -> None:
-        found = {name: os.environ[name] for name in PASSED_ON if name in os.environ}
+        found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
         self._env = {"PATH": os.defpath} | found | dict(env or {})
 
-    async def ask(self, question: Question[T]) -> T:
-        return question.read(await self._run(question))
+    async def run(self, command: BatchCommand[T]) -> T:
+        return command.parse(await self._execute(command))
 
-    async def _run(self, question: Question[T]) -> Answer:
+    async def _execute(self, command: BatchCommand[T]) -> CommandResult:
         pipe = asyncio.subprocess.PIPE
-        given = _file_of(question.given)
+        stdin_fd = _create_memory_file(command.stdin)
         try:
             process = await asyncio.create_subprocess_exec(
-                *question.argv, stdin=given, stdout=pipe, stderr=pipe, env=self._env, start_new_session=True
+                *command.argv, stdin=stdin_fd, stdout=pipe, stderr=pipe, env=self._env, start_new_session=True
             )
         except OSError as error:
-            return Answer(NOT_STARTED, err=f"{question.argv[0]} cannot be started: {error.strerror}")
+            return CommandResult(NOT_STARTED_EXIT_CODE, stderr=f"{command.argv[0]} cannot be started: {error.strerror}")
         finally:
-            os.close(given)
+            os.close(stdin_fd)
         try:
-            async with asyncio.timeout(question.within_s):
+            async with asyncio.timeout(command.timeout_s):
                 out, err = await process.communicate()
         except TimeoutError:
-            return Answer(None)
+            return CommandResult(None)
         finally:
             if process.returncode is None:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)  # the command may be a site's script around the real one
                 await process.wait()
-        return Answer(process.returncode, _text(out), _text(err))
+        return CommandResult(process.returncode, _decode_output(out), _decode_output(err))
 
 
-def _file_of(text: str) -> int:
+def _create_memory_file(text: str) -> int:
     """Return a file in memory with a text, to be read: unlike a pipe, a command may leave it unread."""
     file = os.memfd_create("given", os.MFD_CLOEXEC)
     with os.fdopen(os.dup(file), "wb") as writer:
@@ -75,66 +75,75 @@ def _file_of(text: str) -> int:
     return file
 
 
-def _text(data: bytes) -> str:
-    return data[:MOST_BYTES].decode(errors="replace")
+def _decode_output(data: bytes) -> str:
+    return data[:MAX_OUTPUT_BYTES].decode(errors="replace")
 
 
 log = structlog.get_logger(__name__)
 
 
-HALVED_S: Final = 600.0
+SLOWDOWN_DURATION_S: Final = 600.0
 
 
-class Rate:
+class RateLimiter:
     """Lets at most so many pass within so many seconds."""
 
-    def __init__(self, most: int, within_s: float) -> None:
-        self._most, self._within_s = most, within_s
-        self._passed_s: deque[float] = deque(maxlen=most)
+    def __init__(self, max_calls: int, window_s: float) -> None:
+        self._max_calls, self._window_s = max_calls, window_s
+        self._call_times_s: deque[float] = deque(maxlen=max_calls)
         self._halved_until_s = float("-inf")
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     def halve(self) -> None:
-        self._halved_until_s = asyncio.get_running_loop().time() + HALVED_S
+        self._halved_until_s = asyncio.get_running_loop().time() + SLOWDOWN_DURATION_S
 
-    async def turn(self) -> None:
+    async def acquire(self) -> None:
         """Wait until one more may pass."""
-        async with self._turn:
-            await asyncio.sleep(self._left_s())
-            self._passed_s.append(asyncio.get_running_loop().time())
+        async with self._lock:
+            await asyncio.sleep(self._get_wait_s())
+            self._call_times_s.append(asyncio.get_running_loop().time())
 
-    def _left_s(self) -> float:
+    def _get_wait_s(self) -> float:
         """Return how long the next one has to wait."""
         now_s = asyncio.get_running_loop().time()
-        most = self._most if now_s >= self._halved_until_s else max(1, self._most // 2)
-        return max(0.0, self._passed_s[-most] + self._within_s - now_s) if len(self._passed_s) >= most else 0.0
+        max_calls = self._max_calls if now_s >= self._halved_until_s else max(1, self._max_calls // 2)
+        return (
+            max(0.0, self._call_times_s[-max_calls] + self._window_s - now_s)
+            if len(self._call_times_s) >= max_calls
+            else 0.0
+        )
 
 
-class Sparing:
+class RateLimitedRunner:
     """A way to a batch system that keeps to a budget, and to half of it for ten minutes if the site wants that.
 
-    `wants_fewer` tells it from an answer.
+    `is_rate_limited` tells it from an answer.
     """
 
     def __init__(
-        self, reach: Reach, wants_fewer: Callable[[Answer], bool], *, looks_a_minute: int, acts_a_second: int
+        self,
+        runner: CommandRunner,
+        is_rate_limited: Callable[[CommandResult], bool],
+        *,
+        queries_per_minute: int,
+        updates_per_second: int,
     ) -> None:
-        self._reach, self._wants_fewer = reach, wants_fewer
-        self._rates = {"look": Rate(looks_a_minute, 60.0), "act": Rate(acts_a_second, 1.0)}
+        self._runner, self._is_rate_limited = runner, is_rate_limited
+        self._rates = {"look": RateLimiter(queries_per_minute, 60.0), "act": RateLimiter(updates_per_second, 1.0)}
 
-    async def ask(self, question: Question[T]) -> T:
-        rate = self._rates.get(question.costs)
+    async def run(self, command: BatchCommand[T]) -> T:
+        rate = self._rates.get(command.rate_class)
         if rate is not None:
-            await rate.turn()
+            await rate.acquire()
 
-        def read(answer: Answer) -> T:
-            if self._wants_fewer(answer):
+        def read(result: CommandResult) -> T:
+            if self._is_rate_limited(result):
                 log.warning(
                     "a batch system wants fewer requests: it gets half as many for ten minutes",
-                    command=question.argv[0], said=(answer.err or answer.out).strip()[:300],
+                    command=command.argv[0], said=(result.stderr or result.stdout).strip()[:300],
                 )  # fmt: skip
-                for one in self._rates.values():
-                    one.halve()
-            return question.read(answer)
+                for limiter in self._rates.values():
+                    limiter.halve()
+            return command.parse(result)
 
-        return await self._reach.ask(replace(question, read=read))
+        return await self._runner.run(replace(command, parse=read))

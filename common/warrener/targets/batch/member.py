@@ -17,40 +17,42 @@ import time
 # It runs without warrener, like the runner.
 # ruff: noqa: PTH108, PTH109, PTH110, PTH116, PTH118, PTH119, PTH120, PTH123, S606
 
-PATIENCE_S = 600.0
+SECRETS_TIMEOUT_S = 600.0
 POLL_S = 0.2
-END = b"\0\0"
+SECRETS_TERMINATOR = b"\0\0"
 
 
-def take(owner: str) -> bool:
+def claim_attempt(owner: str) -> bool:
     """Take the attempt whose folder this is, and write down for whom; return whether nobody has had it."""
-    mine = f"owner.{os.urandom(8).hex()}"
-    with open(mine, "x") as file:
+    temp_name = f"owner.{os.urandom(8).hex()}"
+    with open(temp_name, "x") as file:
         file.write(owner)
     try:
-        os.link(mine, "owner")
+        os.link(temp_name, "owner")
     except FileExistsError:
-        return os.stat(mine).st_nlink > 1  # NFS repeats a link whose answer was lost, and says then that it is there
+        return (
+            os.stat(temp_name).st_nlink > 1
+        )  # NFS repeats a link whose answer was lost, and says then that it is there
     finally:
-        os.unlink(mine)
+        os.unlink(temp_name)
     return True
 
 
-def secrets() -> bytes | None:
+def wait_for_secrets() -> bytes | None:
     """Wait for the secrets that were asked for; None if no worker looks after this job. None are needed for a stop."""
-    until = time.monotonic() + PATIENCE_S
+    until = time.monotonic() + SECRETS_TIMEOUT_S
     data = b""
-    while not data.endswith(END) and time.monotonic() < until and not os.path.exists("stop"):
+    while not data.endswith(SECRETS_TERMINATOR) and time.monotonic() < until and not os.path.exists("stop"):
         time.sleep(POLL_S)
         with open("asks", "rb") as file:
             data = file.read()
     os.unlink("asks")
-    if data.endswith(END):
+    if data.endswith(SECRETS_TERMINATOR):
         return data[:-1]
     return b"" if os.path.exists("stop") else None
 
 
-def tell_begin(batch: str) -> None:
+def write_start_event(batch: str) -> None:
     """Let the worker know that there is something to read here; without that, it hears of it from the batch system."""
     site = os.path.dirname(os.path.dirname(batch))
     try:
@@ -60,7 +62,7 @@ def tell_begin(batch: str) -> None:
         pass
 
 
-def given(data: bytes) -> None:
+def set_stdin(data: bytes) -> None:
     """Make bytes the standard input."""
     file = os.memfd_create("given")
     with os.fdopen(os.dup(file), "wb") as writer:
@@ -72,27 +74,27 @@ def given(data: bytes) -> None:
 def main(batch: str, index: str, job: str) -> None:
     """Take the attempt with this index, and run it."""
     with open(os.path.join(batch, "batch.json"), "rb") as file:
-        said = json.load(file)
-    folder, has_secrets = said["members"][int(index)]
-    os.chdir(folder)
-    if not take(f"{os.path.basename(batch)} {index} {job} {os.environ.get('SLURMD_NODENAME', '')}".strip()):
-        sys.exit(f"job {job}: {folder} is another job's")
+        description = json.load(file)
+    directory, has_secrets = description["members"][int(index)]
+    os.chdir(directory)
+    if not claim_attempt(f"{os.path.basename(batch)} {index} {job} {os.environ.get('SLURMD_NODENAME', '')}".strip()):
+        sys.exit(f"job {job}: {directory} is another job's")
     if has_secrets:
         with open("asks", "x"):
             pass
-    tell_begin(batch)
+    write_start_event(batch)
     records = [
         f"{name}={value}".encode(errors="surrogateescape") for name, value in os.environ.items() if name[:6] == "SLURM_"
     ]
     data = b"".join(record + b"\0" for record in records)
     if has_secrets:
-        brought = secrets()
-        if brought is None:
-            sys.exit(f"job {job}: no worker has brought the secrets within {PATIENCE_S:.0f} s")
-        data += brought
-    given(data)
+        secrets = wait_for_secrets()
+        if secrets is None:
+            sys.exit(f"job {job}: no worker has brought the secrets within {SECRETS_TIMEOUT_S:.0f} s")
+        data += secrets
+    set_stdin(data)
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # the runner tells a worker there who it is; the log is for trouble
-    os.execv(sys.executable, [sys.executable, "-I", "-S", said["runner"], folder])
+    os.execv(sys.executable, [sys.executable, "-I", "-S", description["runner"], directory])
 
 
 if __name__ == "__main__":

@@ -20,335 +20,421 @@ from pathlib import Path
 from typing import Final
 
 from warrener.core.ids import AttemptRef
-from warrener.targets.base import NEVER_BEGAN, CannotTell, Ended, Lost, Seen, State
-from warrener.targets.batch.base import BatchMember, BatchSystem, Row
-from warrener.targets.batch.queue import BatchQueue, pending
-from warrener.targets.batch.starter import BatchStarter
-from warrener.targets.batch.status_files import NodeNews, Signs, hand_over, keep_verdict, read_signs, taken_by_nobody
-from warrener.targets.batch.store import BatchFolders
-from warrener.targets.batch.submitter import BatchPatience, Present
+from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
+from warrener.targets.batch.base import BatchJobStatus, BatchMember, BatchSystem
+from warrener.targets.batch.queue import BatchQueueCache, filter_pending
+from warrener.targets.batch.starter import BatchAttemptStarter
+from warrener.targets.batch.status_files import (
+    AttemptStatusFiles,
+    NodeEventWatcher,
+    deliver_secrets,
+    read_status_files,
+    save_verdict,
+    try_block_start,
+)
+from warrener.targets.batch.store import BatchStore
+from warrener.targets.batch.submitter import BatchTimeouts, JobCounts
 
-_KILLED: Final[dict[str, Ended]] = {
-    "time": Ended(-signal.SIGKILL, 0.0, "timeout"), "memory": Ended(-signal.SIGKILL, 0.0, out_of_memory=True),
-}  # fmt: skip
+_KILLED_STATES: Final[dict[str, JobFinished]] = {
+    "time": JobFinished(-signal.SIGKILL, 0.0, "timeout"),
+    "memory": JobFinished(-signal.SIGKILL, 0.0, out_of_memory=True),
+}
 
-_NODE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,100}")
+_NODE_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,100}")
 
 
-def without_report(rows: Sequence[Row], *, has_begun: bool, said: str = "") -> Ended | Lost:
+def infer_final_state(
+    rows: Sequence[BatchJobStatus], *, has_started: bool, log_tail: str = ""
+) -> JobFinished | JobLost:
     """Return the end of an attempt whose members are all gone. `said`: the last lines of their log."""
     if not rows:
-        return Lost(f"its job is gone, and the batch system knows nothing of its end{_told(said)}")
+        return JobLost(f"its job is gone, and the batch system knows nothing of its end{_format_log_suffix(log_tail)}")
     row = rows[-1]
-    if row.ended_by in _KILLED:
-        return _KILLED[row.ended_by]
-    if row.ended_by == "a person" and row.node and not has_begun:  # Slurm itself cancels what a node cannot start
-        return Lost(f"job {row.id} did not begin on node {row.node}", by_its_place=True)
-    if row.ended_by == "a person":
-        return Ended(-signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled there {row.reason}".strip())
+    if row.termination_cause in _KILLED_STATES:
+        return _KILLED_STATES[row.termination_cause]
+    if (
+        row.termination_cause == "a person" and row.node and not has_started
+    ):  # Slurm itself cancels what a node cannot start
+        return JobLost(f"job {row.id} did not begin on node {row.node}", is_target_fault=True)
+    if row.termination_cause == "a person":
+        return JobFinished(-signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled there {row.reason}".strip())
     if row.phase != "ended":
         then = "the batch system does not say by whom" if row.phase == "running" else "put back into the queue"
-        return Lost(f"job {row.id} was interrupted there, and {then} ({row.reason or row.word})", True)
-    how = "was ended by the site" if row.ended_by else "ended without a report"
+        return JobLost(f"job {row.id} was interrupted there, and {then} ({row.reason or row.native_state})", True)
+    how = "was ended by the site" if row.termination_cause else "ended without a report"
     where = f" on node {row.node}" if row.node else ""
-    return Lost(f"job {row.id} {how}{where} ({row.word}){_told(said)}", row.ended_by in ("the site", "its node"))
+    return JobLost(
+        f"job {row.id} {how}{where} ({row.native_state}){_format_log_suffix(log_tail)}",
+        row.termination_cause in ("the site", "its node"),
+    )
 
 
-def lost_by(rows: Sequence[Row], node: str) -> str:
+def find_failed_node(rows: Sequence[BatchJobStatus], node: str) -> str:
     """Return the node that has lost an attempt, or could not begin it; empty if the site took the attempt from there.
 
     `node` is where it has begun, if it has: a job that was put back into the queue has none any more.
     """
-    if rows and rows[-1].ended_by == "the site":
+    if rows and rows[-1].termination_cause == "the site":
         return ""
     found = node or (rows[-1].node if rows else "")
-    return found if _NODE.fullmatch(found) else ""
+    return found if _NODE_NAME_PATTERN.fullmatch(found) else ""
 
 
-def ended_by_others(end: Ended, rows: Sequence[Row]) -> Ended | Lost:
+def attribute_external_stop(end: JobFinished, rows: Sequence[BatchJobStatus]) -> JobFinished | JobLost:
     """Return the end of an attempt that another program than its worker has ended, as far as its runner can tell.
 
     The runner cannot know who that was: the job itself, a person, or the site that needs the node for something else.
     """
-    if not rows or (rows[-1].phase == "ended" and not rows[-1].ended_by):
+    if not rows or (rows[-1].phase == "ended" and not rows[-1].termination_cause):
         return end
-    why = without_report(rows, has_begun=True)
-    if isinstance(why, Lost):
-        return why
-    return replace(end, stopped=why.stopped, error=why.error, out_of_memory=why.out_of_memory)
+    inferred = infer_final_state(rows, has_started=True)
+    if isinstance(inferred, JobLost):
+        return inferred
+    return replace(end, stop_reason=inferred.stop_reason, error=inferred.error, out_of_memory=inferred.out_of_memory)
 
 
-def _told(said: str) -> str:
-    return f": {said}" if said else ""
+def _format_log_suffix(log_tail: str) -> str:
+    return f": {log_tail}" if log_tail else ""
 
 
-_NOT_SUBMITTED: Final = Seen("waiting", "it is not submitted yet")
-_JUDGED_TOGETHER: Final = 50
+_NOT_SUBMITTED: Final = JobActive("waiting", "it is not submitted yet")
+_EVALUATION_BATCH_SIZE: Final = 50
 """The verdicts of so many share one thread, and one check of the keeper."""
 
 
 @dataclass(slots=True, eq=False)
-class Known:
+class TrackedAttempt:
     """An attempt, as the last look has it."""
 
     ref: AttemptRef
-    folder: Path
+    directory: Path
     secrets: Mapping[str, str] | None = None
     is_starting: bool = False
-    told_s: float | None = None
+    stop_requested_s: float | None = None
     """When it was told to end."""
-    signs: Signs | None = None
-    state: State = _NOT_SUBMITTED
-    news: int = 1
+    status_files: AttemptStatusFiles | None = None
+    state: JobStatus = _NOT_SUBMITTED
+    event_count: int = 1
     """How often something was heard of it, and how often before its files were read."""
-    read: int = 0
-    answer: int = -1
+    events_read: int = 0
+    poll_number: int = -1
     """The number of the batch system's answer by which it was judged."""
-    gone_s: float | None = None
+    missing_since_s: float | None = None
     """Since when the batch system has nothing at work of it, while it has told no end."""
-    shown: int = 0
+    heartbeat_mtime: int = 0
     """The last sign of life of its runner, if the batch system does not have its job at work."""
-    told: str = ""
+    reported_phase: str = ""
     """The phase that the worker has heard of last."""
-    never_s: float | None = None
+    unschedulable_since_s: float | None = None
     """Since when the batch system says that it will never start."""
 
     @property
-    def is_over(self) -> bool:
-        return isinstance(self.state, Ended | Lost)
+    def is_finished(self) -> bool:
+        return isinstance(self.state, JobFinished | JobLost)
 
 
-class Looker:
+class BatchJobPoller:
     """Tells the states of attempts, from their files and from what the batch system says."""
 
     def __init__(
-        self, attempts: Path, folders: BatchFolders, system: BatchSystem, queue: BatchQueue, starter: BatchStarter, *,
-        patience: BatchPatience,
-    ) -> None:  # fmt: skip
-        self._attempts, self._folders, self._news = attempts, folders, NodeNews(attempts)
-        self._system, self._queue, self._starter, self._patience = system, queue, starter, patience
-        self._named: dict[str, Known] = {}
+        self,
+        attempts: Path,
+        store: BatchStore,
+        system: BatchSystem,
+        queue: BatchQueueCache,
+        starter: BatchAttemptStarter,
+        *,
+        timeouts: BatchTimeouts,
+    ) -> None:
+        self._attempts, self._store, self._events = attempts, store, NodeEventWatcher(attempts)
+        self._system, self._queue, self._starter, self._timeouts = system, queue, starter, timeouts
+        self._by_name: dict[str, TrackedAttempt] = {}
         """All of them, by the names of their folders."""
-        self._known: dict[AttemptRef, Known] = {}
-        self.present = Present(0, 0)
-        self._unread: set[Known] = set()
-        self._looked_at: tuple[Sequence[Known], int] = ((), -1)
-        self._told_of: Sequence[Known] = ()
-        self._is_any_left = self._is_judged = False
+        self._tracked: dict[AttemptRef, TrackedAttempt] = {}
+        self.job_counts = JobCounts(0, 0)
+        self._unread: set[TrackedAttempt] = set()
+        self._last_polled: tuple[Sequence[TrackedAttempt], int] = ((), -1)
+        self._last_reported: Sequence[TrackedAttempt] = ()
+        self._has_unfinished = self._has_new_states = False
 
-    def known(self, ref: AttemptRef) -> Known:
+    def get_or_track(self, ref: AttemptRef) -> TrackedAttempt:
         """Return what is kept of an attempt."""
-        known = self._known.get(ref)
-        if known is None:
-            known = self._known[ref] = self._named[ref.file_name] = Known(ref, self._attempts / ref.file_name)
-        return known
+        attempt = self._tracked.get(ref)
+        if attempt is None:
+            attempt = self._tracked[ref] = self._by_name[ref.file_name] = TrackedAttempt(
+                ref, self._attempts / ref.file_name
+            )
+        return attempt
 
-    def all(self) -> Sequence[Known]:
-        return list(self._known.values())
+    def list_tracked(self) -> Sequence[TrackedAttempt]:
+        return list(self._tracked.values())
 
-    def forget(self, ref: AttemptRef) -> None:
+    def untrack(self, ref: AttemptRef) -> None:
         """Forget an attempt; this waits for a disk."""
-        known = self._known.pop(ref, None)
-        if known is not None:
-            self._unread.discard(known)
-        self._named.pop(ref.file_name, None)
-        self._news.forget(ref.file_name)
+        attempt = self._tracked.pop(ref, None)
+        if attempt is not None:
+            self._unread.discard(attempt)
+        self._by_name.pop(ref.file_name, None)
+        self._events.remove(ref.file_name)
 
-    def clear_news(self) -> None:
-        self._news.clear()
+    def clear_stale_events(self) -> None:
+        self._events.clear_stale()
 
-    async def look(self, some: Sequence[Known]) -> CannotTell | None:
+    async def poll(self, tracked_attempts: Sequence[TrackedAttempt]) -> JobStatusUnknown | None:
         """Bring the states of some attempts up to date; return why that is not possible, if so."""
-        await self._starter.recall()
+        await self._starter.recover()
         try:
-            fresh = await asyncio.to_thread(self._news.listen)
+            fresh = await asyncio.to_thread(self._events.poll)
         except OSError as error:
-            return CannotTell(f"the folder of the attempts cannot be read: {error}")
+            return JobStatusUnknown(f"the folder of the attempts cannot be read: {error}")
         for name in fresh:
-            if name in self._named:
-                self.hear(self._named[name])
-        answers = self._queue.answers
-        if self._unread or (some, answers) != self._looked_at:  # compared by identity first, so this takes no time
-            await self._judge_changed([one for one in some if self._has_changed(one, answers)], answers)
-            self._looked_at = some, answers
-            self._is_any_left = not all(one.is_over for one in some)
-        if self._is_any_left:
-            self._queue.ask_if_due()
+            if name in self._by_name:
+                self.mark_dirty(self._by_name[name])
+        poll_count = self._queue.poll_count
+        if (
+            self._unread or (tracked_attempts, poll_count) != self._last_polled
+        ):  # compared by identity first, so this takes no time
+            await self._evaluate_changed(
+                [attempt for attempt in tracked_attempts if self._has_changed(attempt, poll_count)], poll_count
+            )
+            self._last_polled = tracked_attempts, poll_count
+            self._has_unfinished = not all(attempt.is_finished for attempt in tracked_attempts)
+        if self._has_unfinished:
+            self._queue.refresh_if_due()
         return None
 
-    def hear(self, one: Known) -> None:
+    def mark_dirty(self, attempt: TrackedAttempt) -> None:
         """Take it that something has happened to an attempt."""
-        one.news += 1
-        self._unread.add(one)
+        attempt.event_count += 1
+        self._unread.add(attempt)
 
-    def tell(self, some: Sequence[Known]) -> bool:
+    def mark_reported(self, tracked_attempts: Sequence[TrackedAttempt]) -> bool:
         """Take the present phases for told; return whether one of them is new, or an end."""
-        if self._told_of is some and not self._is_judged:
+        if self._last_reported is tracked_attempts and not self._has_new_states:
             return False
-        self._told_of, self._is_judged, is_new = some, False, False
-        for one in some:
-            phase = one.state.phase if isinstance(one.state, Seen) else type(one.state).__name__
-            is_new = is_new or one.is_over or phase != one.told
-            one.told = phase
+        self._last_reported, self._has_new_states, is_new = tracked_attempts, False, False
+        for attempt in tracked_attempts:
+            phase = attempt.state.phase if isinstance(attempt.state, JobActive) else type(attempt.state).__name__
+            is_new = is_new or attempt.is_finished or phase != attempt.reported_phase
+            attempt.reported_phase = phase
         return is_new
 
-    def _has_changed(self, one: Known, answers: int) -> bool:
-        return (one.news != one.read or one.answer != answers) and not one.is_over
+    def _has_changed(self, attempt: TrackedAttempt, poll_count: int) -> bool:
+        return (
+            attempt.event_count != attempt.events_read or attempt.poll_number != poll_count
+        ) and not attempt.is_finished
 
-    async def _judge_changed(self, changed: Sequence[Known], answers: int) -> None:
-        await self._read([one for one in changed if one.news != one.read or not self._is_as_it_was(one)])
-        for first in range(0, len(changed), _JUDGED_TOGETHER):
-            for one, state in (await self._judge(changed[first : first + _JUDGED_TOGETHER])).items():
-                one.state, one.answer = state, answers
-                if isinstance(state, CannotTell):
-                    self.hear(one)  # read it again
-                elif one.is_over:
-                    self._unread.discard(one)
+    async def _evaluate_changed(self, changed: Sequence[TrackedAttempt], poll_count: int) -> None:
+        await self._refresh_status_files(
+            [
+                attempt
+                for attempt in changed
+                if attempt.event_count != attempt.events_read or not self._is_consistent(attempt)
+            ]
+        )
+        for first in range(0, len(changed), _EVALUATION_BATCH_SIZE):
+            for attempt, state in (await self._evaluate(changed[first : first + _EVALUATION_BATCH_SIZE])).items():
+                attempt.state, attempt.poll_number = state, poll_count
+                if isinstance(state, JobStatusUnknown):
+                    self.mark_dirty(attempt)  # read it again
+                elif attempt.is_finished:
+                    self._unread.discard(attempt)
         if changed:
-            self._is_judged, self.present = True, self._count()
+            self._has_new_states, self.job_counts = True, self._count_jobs()
 
-    def _count(self) -> Present:
-        there = [one.state for one in self.all() if not one.is_starting and isinstance(one.state, Seen)]
-        return Present(len(there), sum(state.phase == "waiting" for state in there))
+    def _count_jobs(self) -> JobCounts:
+        submitted = [
+            attempt.state
+            for attempt in self.list_tracked()
+            if not attempt.is_starting and isinstance(attempt.state, JobActive)
+        ]
+        return JobCounts(len(submitted), sum(state.phase == "waiting" for state in submitted))
 
-    async def _read(self, some: Sequence[Known]) -> None:
+    async def _refresh_status_files(self, tracked_attempts: Sequence[TrackedAttempt]) -> None:
         """Read the files of some attempts, and bring their members the secrets that they ask for."""
-        if not some:
+        if not tracked_attempts:
             return
-        heard = [one.news for one in some]
-        for one, news, signs in zip(some, heard, await asyncio.to_thread(_read_all, some), strict=True):
-            one.signs, one.read = signs, news
-            if signs.told and one.told_s is None:  # by an earlier life
-                one.told_s = asyncio.get_running_loop().time()
-            if one.news == news:
-                self._unread.discard(one)
-            if signs.asks:
-                self.hear(one)  # until it has them, or has left
-                if one.secrets is not None:
+        event_counts = [attempt.event_count for attempt in tracked_attempts]
+        for attempt, event_count, status_files in zip(
+            tracked_attempts,
+            event_counts,
+            await asyncio.to_thread(_read_all_status_files, tracked_attempts),
+            strict=True,
+        ):
+            attempt.status_files, attempt.events_read = status_files, event_count
+            if status_files.stop_requested and attempt.stop_requested_s is None:  # by an earlier life
+                attempt.stop_requested_s = asyncio.get_running_loop().time()
+            if attempt.event_count == event_count:
+                self._unread.discard(attempt)
+            if status_files.needs_secrets:
+                self.mark_dirty(attempt)  # until it has them, or has left
+                if attempt.secrets is not None:
                     with contextlib.suppress(OSError):  # the disk is full, say; it goes on asking
-                        await asyncio.to_thread(hand_over, one.folder, one.secrets)
+                        await asyncio.to_thread(deliver_secrets, attempt.directory, attempt.secrets)
 
-    def _is_as_it_was(self, one: Known) -> bool:
+    def _is_consistent(self, attempt: TrackedAttempt) -> bool:
         """Tell whether the batch system says of an attempt what its files have said."""
-        if one.signs is None or one.signs.end is not None:
+        if attempt.status_files is None or attempt.status_files.end is not None:
             return False
-        rows = self._rows_of(one.signs, self._starter.members_of(one.ref))
-        if one.signs.has_begun:
+        rows = self._get_job_statuses(attempt.status_files, self._starter.get_members(attempt.ref))
+        if attempt.status_files.has_started:
             return any(row.phase == "running" for row in rows)
-        return bool(rows) and len(pending(rows)) == len(rows)
+        return bool(rows) and len(filter_pending(rows)) == len(rows)
 
-    async def _judge(self, some: Sequence[Known]) -> Mapping[Known, State]:
+    async def _evaluate(self, tracked_attempts: Sequence[TrackedAttempt]) -> Mapping[TrackedAttempt, JobStatus]:
         """Return the states of some attempts, once the new verdicts among them are written down."""
-        states: dict[Known, State] = {}
-        concluded: dict[Known, State] = {}
-        for one in some:
-            signs = one.signs
-            assert signs is not None
-            if (kept := self._kept_end(one, signs)) is not None:
-                states[one] = kept
-            elif signs.end is None:
-                concluded[one] = await self._without_end(one, signs)
+        states: dict[TrackedAttempt, JobStatus] = {}
+        concluded: dict[TrackedAttempt, JobStatus] = {}
+        for attempt in tracked_attempts:
+            status_files = attempt.status_files
+            assert status_files is not None
+            if (recorded := self._get_recorded_end(attempt, status_files)) is not None:
+                states[attempt] = recorded
+            elif status_files.end is None:
+                concluded[attempt] = await self._evaluate_unfinished(attempt, status_files)
             else:
-                concluded[one] = self._ended_by_others(one, signs, signs.end)
-        if stopped := [one for one, state in concluded.items() if state is NEVER_BEGAN]:
-            concluded |= await asyncio.to_thread(lambda: {one: _closed(one, NEVER_BEGAN) for one in stopped})
+                concluded[attempt] = self._evaluate_external_stop(attempt, status_files, status_files.end)
+        if stopped := [attempt for attempt, state in concluded.items() if state is NEVER_STARTED]:
+            concluded |= await asyncio.to_thread(
+                lambda: {attempt: _close_unstarted(attempt, NEVER_STARTED) for attempt in stopped}
+            )
         states |= concluded
-        verdicts = {one: state for one, state in concluded.items() if isinstance(state, Ended | Lost)}
+        verdicts = {attempt: state for attempt, state in concluded.items() if isinstance(state, JobFinished | JobLost)}
         if verdicts and not await self._starter.is_fenced():
-            states.update(await asyncio.to_thread(_keep_all, verdicts))
+            states.update(await asyncio.to_thread(_save_verdicts, verdicts))
         return states
 
-    def _kept_end(self, one: Known, signs: Signs) -> State | None:
+    def _get_recorded_end(self, attempt: TrackedAttempt, status_files: AttemptStatusFiles) -> JobStatus | None:
         """Return the end that the files of an attempt have; None if they do not settle it."""
-        if signs.end is not None and signs.is_over:
-            return signs.end
-        if signs.verdict is not None and self._queue.answers:  # the answer says what is left to cancel or to avoid
-            return self._over(one, signs.verdict, self._rows_of(signs, self._starter.members_of(one.ref)))
+        if status_files.end is not None and status_files.is_final:
+            return status_files.end
+        if (
+            status_files.verdict is not None and self._queue.poll_count
+        ):  # the answer says what is left to cancel or to avoid
+            return self._exclude_failed_node(
+                attempt,
+                status_files.verdict,
+                self._get_job_statuses(status_files, self._starter.get_members(attempt.ref)),
+            )
         return None
 
-    def _ended_by_others(self, one: Known, signs: Signs, end: Ended) -> State:
+    def _evaluate_external_stop(
+        self, attempt: TrackedAttempt, status_files: AttemptStatusFiles, end: JobFinished
+    ) -> JobStatus:
         """Let the batch system say who has ended an attempt, if it does so soon."""
         now_s = asyncio.get_running_loop().time()
-        since_s = one.gone_s = now_s if one.gone_s is None else one.gone_s
-        rows = self._rows_of(signs, ())
-        is_known = self._queue.looked_s > since_s and all(row.phase != "running" for row in rows)
-        if not is_known and now_s - since_s < self._patience.settle:
-            self._queue.ask_soon()
-            self.hear(one)
-            return Seen("running")
-        return self._over(one, ended_by_others(end, rows), rows)
+        since_s = attempt.missing_since_s = now_s if attempt.missing_since_s is None else attempt.missing_since_s
+        rows = self._get_job_statuses(status_files, ())
+        is_known = self._queue.polled_s > since_s and all(row.phase != "running" for row in rows)
+        if not is_known and now_s - since_s < self._timeouts.report_wait_s:
+            self._queue.refresh_soon()
+            self.mark_dirty(attempt)
+            return JobActive("running")
+        return self._exclude_failed_node(attempt, attribute_external_stop(end, rows), rows)
 
-    async def _without_end(self, one: Known, signs: Signs) -> State:
-        members = self._starter.members_of(one.ref) if signs.owner is None else {signs.owner.member}
-        if not members and not signs.has_begun and one.told_s is None:
+    async def _evaluate_unfinished(self, attempt: TrackedAttempt, status_files: AttemptStatusFiles) -> JobStatus:
+        members = self._starter.get_members(attempt.ref) if status_files.owner is None else {status_files.owner.member}
+        if not members and not status_files.has_started and attempt.stop_requested_s is None:
             return _NOT_SUBMITTED
-        rows = self._rows_of(signs, members)
+        rows = self._get_job_statuses(status_files, members)
         # A job that has begun and waits was put back into the queue; nothing runs twice, so it is gone.
-        could_begin = [row for row in pending(rows) if not row.ended_by]
-        if there := [row for row in rows if row.phase == "running"] or (could_begin if not signs.has_begun else []):
-            one.gone_s = None
+        could_begin = [row for row in filter_pending(rows) if not row.termination_cause]
+        if active := [row for row in rows if row.phase == "running"] or (
+            could_begin if not status_files.has_started else []
+        ):
+            attempt.missing_since_s = None
             # Files are newer than the answers of the batch system.
-            return Seen("running") if signs.has_begun else await self._waits(one, there[0])
-        return await self._gone(one, signs, rows, members)
+            return (
+                JobActive("running") if status_files.has_started else await self._evaluate_pending(attempt, active[0])
+            )
+        return await self._evaluate_missing(attempt, status_files, rows, members)
 
-    async def _waits(self, one: Known, row: Row) -> State:
+    async def _evaluate_pending(self, attempt: TrackedAttempt, row: BatchJobStatus) -> JobStatus:
         """Return what an attempt waits for. One that will never start is given up after some time."""
-        why = self._system.says(row)
-        if row.phase != "never" or self._queue.silence:
-            one.never_s = None if row.phase != "never" else one.never_s
-            return Seen("waiting", self._queue.silence or why)
-        one.never_s = self._queue.looked_s if one.never_s is None else one.never_s
-        if self._queue.looked_s - one.never_s < self._patience.never:
-            return Seen("waiting", why)
-        return await asyncio.to_thread(_closed, one, Ended(0, 0.0, "refused", why))
+        reason = self._system.describe_pending(row)
+        if row.phase != "never" or self._queue.error:
+            attempt.unschedulable_since_s = None if row.phase != "never" else attempt.unschedulable_since_s
+            return JobActive("waiting", self._queue.error or reason)
+        attempt.unschedulable_since_s = (
+            self._queue.polled_s if attempt.unschedulable_since_s is None else attempt.unschedulable_since_s
+        )
+        if self._queue.polled_s - attempt.unschedulable_since_s < self._timeouts.unschedulable_s:
+            return JobActive("waiting", reason)
+        return await asyncio.to_thread(_close_unstarted, attempt, JobFinished(0, 0.0, "refused", reason))
 
-    def _rows_of(self, signs: Signs, members: Collection[BatchMember]) -> Sequence[Row]:
+    def _get_job_statuses(
+        self, status_files: AttemptStatusFiles, members: Collection[BatchMember]
+    ) -> Sequence[BatchJobStatus]:
         """Return the job that has an attempt, or all those that could still take it."""
-        if signs.owner is not None:
-            self._queue.add_id(signs.owner.member.batch, signs.owner.batch_id)
-            return [row for row in self._queue.rows(signs.owner.member) if row.id == signs.owner.id]
-        return [row for member in members for row in self._queue.rows(member)]
+        if status_files.owner is not None:
+            self._queue.add_id(status_files.owner.member.batch, status_files.owner.batch_id)
+            return [
+                row
+                for row in self._queue.get_member_statuses(status_files.owner.member)
+                if row.id == status_files.owner.id
+            ]
+        return [row for member in members for row in self._queue.get_member_statuses(member)]
 
-    async def _gone(self, one: Known, signs: Signs, rows: Sequence[Row], members: Collection[BatchMember]) -> State:
+    async def _evaluate_missing(
+        self,
+        attempt: TrackedAttempt,
+        status_files: AttemptStatusFiles,
+        rows: Sequence[BatchJobStatus],
+        members: Collection[BatchMember],
+    ) -> JobStatus:
         """Judge an attempt that the batch system does not have at work, and that has told no end."""
-        present = Seen("running") if signs.has_begun else Seen("waiting", self._queue.silence or "it was submitted")
-        looked_s = self._queue.looked_s
-        if one.is_starting or looked_s == float("-inf"):
+        present = (
+            JobActive("running")
+            if status_files.has_started
+            else JobActive("waiting", self._queue.error or "it was submitted")
+        )
+        polled_s = self._queue.polled_s
+        if attempt.is_starting or polled_s == float("-inf"):
             return present
-        if one.told_s is not None and not signs.has_begun and looked_s > one.told_s:
-            return NEVER_BEGAN  # unless a job takes it before `_judge` has closed it
-        if one.shown != signs.shown:  # the batch system has forgotten it, and it runs on
-            one.shown, one.gone_s = signs.shown, None
-        one.gone_s = looked_s if one.gone_s is None else one.gone_s
-        if looked_s - one.gone_s < self._patience.settle:
-            self._queue.ask_soon()
+        if (
+            attempt.stop_requested_s is not None
+            and not status_files.has_started
+            and polled_s > attempt.stop_requested_s
+        ):
+            return NEVER_STARTED  # unless a job takes it before `_judge` has closed it
+        if attempt.heartbeat_mtime != status_files.heartbeat_mtime:  # the batch system has forgotten it, and it runs on
+            attempt.heartbeat_mtime, attempt.missing_since_s = status_files.heartbeat_mtime, None
+        attempt.missing_since_s = polled_s if attempt.missing_since_s is None else attempt.missing_since_s
+        if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s:
+            self._queue.refresh_soon()
             return present
         names = sorted({member.batch for member in members})
         if not rows and names:
-            rows = [row for row in await self._queue.past(names) if row.member in members]
-        said = await asyncio.to_thread(self._folders.said, names[0]) if names else ""
-        end = self._over(one, without_report(rows, has_begun=signs.has_begun, said=said), rows)
-        return end if signs.has_begun else await asyncio.to_thread(_closed, one, end)
+            rows = [row for row in await self._queue.get_history(names) if row.member in members]
+        log_tail = await asyncio.to_thread(self._store.read_log_tail, names[0]) if names else ""
+        end = self._exclude_failed_node(
+            attempt, infer_final_state(rows, has_started=status_files.has_started, log_tail=log_tail), rows
+        )
+        return end if status_files.has_started else await asyncio.to_thread(_close_unstarted, attempt, end)
 
-    def _over(self, one: Known, end: Ended | Lost, rows: Sequence[Row]) -> Ended | Lost:
+    def _exclude_failed_node(
+        self, attempt: TrackedAttempt, end: JobFinished | JobLost, rows: Sequence[BatchJobStatus]
+    ) -> JobFinished | JobLost:
         """Keep the next attempt off the node that has lost this one."""
-        owner = one.signs.owner if one.signs is not None else None
-        if isinstance(end, Lost) and (node := lost_by(rows, owner.node if owner is not None else "")):
-            self._starter.avoid(node, one.ref.task)
+        owner = attempt.status_files.owner if attempt.status_files is not None else None
+        if isinstance(end, JobLost) and (node := find_failed_node(rows, owner.node if owner is not None else "")):
+            self._starter.exclude_node(node, attempt.ref.task)
         return end
 
 
-def _closed(one: Known, end: Ended | Lost) -> State:
+def _close_unstarted(attempt: TrackedAttempt, end: JobFinished | JobLost) -> JobStatus:
     """Return the end of an attempt that has not begun, once no job can take it any more."""
     try:
-        return end if taken_by_nobody(one.folder) else Seen("running")
+        return end if try_block_start(attempt.directory) else JobActive("running")
     except OSError as error:
-        return CannotTell(f"its end cannot be written down: {error}")
+        return JobStatusUnknown(f"its end cannot be written down: {error}")
 
 
-def _keep_all(verdicts: Mapping[Known, Ended | Lost]) -> Mapping[Known, Ended | Lost]:
-    return {one: keep_verdict(one.folder, verdict) for one, verdict in verdicts.items()}
+def _save_verdicts(
+    verdicts: Mapping[TrackedAttempt, JobFinished | JobLost],
+) -> Mapping[TrackedAttempt, JobFinished | JobLost]:
+    return {attempt: save_verdict(attempt.directory, verdict) for attempt, verdict in verdicts.items()}
 
 
-def _read_all(some: Sequence[Known]) -> Sequence[Signs]:
-    return [read_signs(one.folder) for one in some]
+def _read_all_status_files(tracked_attempts: Sequence[TrackedAttempt]) -> Sequence[AttemptStatusFiles]:
+    return [read_status_files(attempt.directory) for attempt in tracked_attempts]

@@ -18,26 +18,26 @@ from collections.abc import Callable, Collection, Sequence
 from functools import cache
 from typing import Final
 
-from warrener.targets.base import AFTER_S, CannotTell, Job
+from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown
 from warrener.targets.batch.base import (  # fmt: skip
-    NOT_STARTED,
-    Answer,
-    Batch,
+    NOT_STARTED_EXIT_CODE,
+    BatchCommand,
+    BatchJobPhase,
+    BatchJobStatus,
     BatchMember,
-    Doubt,
-    EndedBy,
-    Never,
-    Phase,
-    Question,
-    Row,
-    Rows,
-    Submitted,
-    Taken,
-    TooMany,
-    Wait,
+    CommandResult,
+    JobArray,
+    JobStatusResult,
+    SubmitAccepted,
+    SubmitDeferred,
+    SubmitRejected,
+    SubmitResult,
+    SubmitTooLarge,
+    SubmitUnconfirmed,
+    TerminationCause,
 )
 
-PHASES: Final[dict[str, Phase]] = {
+PHASE_BY_STATE: Final[dict[str, BatchJobPhase]] = {
     **dict.fromkeys(("PENDING", "CONFIGURING", "REQUEUED", "REQUEUE_FED", "POWER_UP_NODE"), "waiting"),
     **dict.fromkeys(("REQUEUE_HOLD", "RESV_DEL_HOLD", "SPECIAL_EXIT"), "held"),
     **dict.fromkeys(
@@ -53,14 +53,14 @@ PHASES: Final[dict[str, Phase]] = {
 }  # fmt: skip
 """The phase of each state. A word that is not here, from a later Slurm, never means an end."""
 
-ENDED_BY: Final[dict[str, EndedBy]] = {
+TERMINATION_CAUSE_BY_STATE: Final[dict[str, TerminationCause]] = {
     "TIMEOUT": "time", "DEADLINE": "time", "OUT_OF_MEMORY": "memory", "CANCELLED": "a person",
     **dict.fromkeys(("PREEMPTED", "REVOKED", "RECONFIG_FAIL"), "the site"),
     **dict.fromkeys(("NODE_FAIL", "BOOT_FAIL", "LAUNCH_FAILED"), "its node"),
 }  # fmt: skip
 """The cause of a job's end, by its state; the other ends are its own."""
 
-_NEVER_STARTS: Final = (
+_UNSCHEDULABLE_REASONS: Final = (
     ("partitiontimelimit maxwalldurationperjob",
      "it asks for more time than it may have there", "lower its `timeout`, or take another partition or QOS"),
     ("partitionnodelimit maxnode*perjob",
@@ -77,27 +77,27 @@ _NEVER_STARTS: Final = (
 """Reasons that no waiting mends, without their beginnings and ends: what is wrong, and what to change."""
 
 
-def never_starts(reason: str) -> tuple[str, str] | None:
+def explain_unschedulable(reason: str) -> tuple[str, str] | None:
     """Return what is wrong with a job that will never start for this reason, and what to change; None if it may."""
-    said = reason.lower()
-    for reasons, wrong, change in _NEVER_STARTS:
-        if any(all(part in said for part in one.split("*")) for one in reasons.split()):
-            return wrong, change
+    lowered = reason.lower()
+    for reasons, problem, change in _UNSCHEDULABLE_REASONS:
+        if any(all(part in lowered for part in pattern.split("*")) for pattern in reasons.split()):
+            return problem, change
     return None
 
 
-HELD: Final = re.compile(r"JobHeldUser|JobHeldAdmin")
+HELD_REASON_PATTERN: Final = re.compile(r"JobHeldUser|JobHeldAdmin")
 """Reasons that a person has to mend."""
 
-GIVEN_UP: Final = re.compile(r".*requeued.?held")
+LAUNCH_FAILED_PATTERN: Final = re.compile(r".*requeued.?held")
 """Reasons of jobs that a node could not start: Slurm keeps them, and does not try again."""
 
-TAKES_FEWER: Final = re.compile(
+SUBMIT_LIMIT_PATTERN: Final = re.compile(
     r"Max\w*Submit\w*|Grp\w*Submit\w*|job submit limit|Invalid job array specification", re.IGNORECASE
 )
 """Refusals of `sbatch` that a smaller array may not meet."""
 
-TAKES_NONE_NOW: Final = re.compile(
+TEMPORARY_FAILURE_PATTERN: Final = re.compile(
     r"unable to accept job|MaxJobCount|Rate limit exceeded"
     r"|Unable to contact slurm controller|submissions disabled|inactive or drain|in standby mode|Resource temporarily"
     r"|authentication error|failed to fetch config|Unable to process configuration",
@@ -105,29 +105,29 @@ TAKES_NONE_NOW: Final = re.compile(
 )
 """Refusals of `sbatch` that end by themselves, or by the hand of an admin: the job is not to blame."""
 
-IN_DOUBT: Final = re.compile(
+CONNECTION_FAILURE_PATTERN: Final = re.compile(
     r"Socket timed out|Connection (?:reset|timed out)|Zero Bytes were transmitted|Unexpected (?:message|missing socket)"
     r"|Transport endpoint|Broken pipe|(?:send|receive|shutdown|Communication connection) failure|Insane message"
 )
 """Complaints of `sbatch` after which the job may run all the same: its connection has broken."""
 
-WANTS_FEWER: Final = re.compile(r"rate.?limit", re.IGNORECASE)
+RATE_LIMIT_PATTERN: Final = re.compile(r"rate.?limit", re.IGNORECASE)
 """Words of a controller that gets too many requests: in an error, or in the notes of a command that has waited."""
 
 
-_PATIENCE_S = 150.0
+_SUBMIT_TIMEOUT_S = 150.0
 """`sbatch` itself tries for 120 s while the controller takes no more jobs."""
-_MARGIN_S = 60.0
+_TIME_LIMIT_MARGIN_S = 60.0
 """The time that Slurm allows beyond the job's own: the runner ends the job in time, and tells how."""
 _MIB = 1024 * 1024
-_ID = re.compile(r"(\d+)(;\S+)?")
-_PLACE = re.compile(r"(\d+)_(\d+)")
-_HEADER = "jobid|state|reason|nodelist|"
+_JOB_ID_PATTERN = re.compile(r"(\d+)(;\S+)?")
+_ARRAY_TASK_PATTERN = re.compile(r"(\d+)_(\d+)")
+_STATUS_HEADER = "jobid|state|reason|nodelist|"
 """A good answer begins with it: some sites' own `squeue` says nothing, and no error, when Slurm does not answer."""
-_LONGEST = 300
+_MAX_ERROR_CHARS = 300
 
 
-class Slurm:
+class SlurmBatchSystem:
     """Jobs by Slurm's commands, as the present user. `options`: further options of `sbatch`, such as a partition.
 
     `uid`: that user's number, if the commands run on another host.
@@ -136,143 +136,164 @@ class Slurm:
     def __init__(self, options: Sequence[str] = (), uid: int | None = None) -> None:
         self._options, self._uid = tuple(options), os.getuid() if uid is None else uid
 
-    def asks_for(self, job: Job) -> Sequence[str]:
-        asked, options = job.resources, dict(job.options)
+    def build_resource_options(self, job: Job) -> Sequence[str]:
+        resources, options = job.resources, dict(job.options)
         gpu = f"gpu:{options.pop('gpu')}" if "gpu" in options else "gpu"
         lines = [f"--{name}={value}" for name, value in sorted(options.items())]
-        if asked.nodes or asked.tasks:  # Slurm would spread tasks over any number of nodes, each with all the memory
-            lines += [f"--nodes={asked.nodes or 1}", f"--ntasks={asked.tasks or asked.nodes}"]
-        if asked.cpus is not None:
-            lines.append(f"--cpus-per-task={math.ceil(asked.cpus)}")
-        if asked.memory_bytes is not None:
-            lines.append(f"--mem={math.ceil(asked.memory_bytes / _MIB)}M")
-        if asked.gpus:
-            lines.append(f"--gres={gpu}:{asked.gpus}")
-        if asked.disk_bytes is not None:
-            lines.append(f"--tmp={math.ceil(asked.disk_bytes / _MIB)}M")
+        if (
+            resources.nodes or resources.tasks
+        ):  # Slurm would spread tasks over any number of nodes, each with all the memory
+            lines += [f"--nodes={resources.nodes or 1}", f"--ntasks={resources.tasks or resources.nodes}"]
+        if resources.cpus is not None:
+            lines.append(f"--cpus-per-task={math.ceil(resources.cpus)}")
+        if resources.memory_bytes is not None:
+            lines.append(f"--mem={math.ceil(resources.memory_bytes / _MIB)}M")
+        if resources.gpus:
+            lines.append(f"--gres={gpu}:{resources.gpus}")
+        if resources.disk_bytes is not None:
+            lines.append(f"--tmp={math.ceil(resources.disk_bytes / _MIB)}M")
         if job.timeout_s is not None:
-            lines.append(f"--time={math.ceil(_longest_s(job, job.timeout_s) / 60)}")
+            lines.append(f"--time={math.ceil(_compute_time_limit_s(job, job.timeout_s) / 60)}")
         return lines
 
-    def submit(self, batch: Batch) -> Question[Submitted]:
+    def build_submit_command(self, batch: JobArray) -> BatchCommand[SubmitResult]:
         # Without --requeue, a node that cannot start the last member of an array makes Slurm cancel all members.
         options = [
             f"--job-name={batch.name}", f"--array=0-{batch.size - 1}", "--output=/dev/null",
-            f"--chdir={batch.folder}", "--requeue", *self._options, *batch.asks,
+            f"--chdir={batch.directory}", "--requeue", *self._options, *batch.resource_options,
         ]  # fmt: skip
         member = '"$SLURM_ARRAY_TASK_ID" "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"'
-        log = shlex.quote(f"{batch.folder}/log")  # Slurm itself would put other text in place of each `%`
+        log = shlex.quote(f"{batch.directory}/log")  # Slurm itself would put other text in place of each `%`
         script = f"#!/bin/sh\nexec {batch.command} {member} >>{log} 2>&1\n"
-        return Question(("sbatch", "--parsable", *options), _submitted, given=script, within_s=_PATIENCE_S, costs="act")
+        return BatchCommand(
+            ("sbatch", "--parsable", *options),
+            _parse_submit_result,
+            stdin=script,
+            timeout_s=_SUBMIT_TIMEOUT_S,
+            rate_class="act",
+        )
 
-    def look(self) -> Question[Rows]:
+    def build_status_command(self) -> BatchCommand[JobStatusResult]:
         # The name of another job can contain anything, even a line break. It is the only free text that is requested,
         # and is cut to one character more than our own names have: too short to hold a forged line.
         argv = ("squeue", "-r", "-t", "all", "-u", str(self._uid), "-o", "%i|%T|%r|%N|%15j")
-        return Question(argv, _looked, costs="look")
+        return BatchCommand(argv, _parse_status_result, rate_class="look")
 
-    def history(self, batches: Collection[str]) -> Question[Rows]:
+    def build_history_command(self, batches: Collection[str]) -> BatchCommand[JobStatusResult]:
         argv = ("sacct", "-P", "-X", "-D", "-S", "now-7days", "--name", ",".join(sorted(batches)),
                 "-o", "JobID,State,Reason,NodeList,JobName")  # fmt: skip
-        return Question(argv, _looked)
+        return BatchCommand(argv, _parse_status_result)
 
-    def cancel(self, batch_id: str, places: Collection[int] | None = None) -> Question[bool]:
-        which = batch_id if places is None else f"{batch_id}_[{_ranges(sorted(places))}]"
-        return Question(("scancel", which), _heard, costs="act")
+    def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchCommand[bool]:
+        which = batch_id if indexes is None else f"{batch_id}_[{_format_ranges(sorted(indexes))}]"
+        return BatchCommand(("scancel", which), _parse_cancel_result, rate_class="act")
 
-    def avoid(self, nodes: Collection[str]) -> Sequence[str]:
+    def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
         return [f"--exclude={','.join(sorted(nodes))}"] if nodes else []
 
-    def wants_fewer(self, answer: Answer) -> bool:
-        return WANTS_FEWER.search(answer.err) is not None
+    def is_rate_limited(self, result: CommandResult) -> bool:
+        return RATE_LIMIT_PATTERN.search(result.stderr) is not None
 
-    def says(self, row: Row) -> str:
+    def describe_pending(self, row: BatchJobStatus) -> str:
         if row.phase == "held":
             return (
-                f"job {row.id} is held there ({row.reason or row.word}); somebody has to release it: scontrol release"
+                f"job {row.id} is held there ({row.reason or row.native_state}); somebody has to release it: "
+                "scontrol release"
             )
         if row.phase == "never":
-            wrong, change = never_starts(row.reason) or ("", "")
-            return f"job {row.id} will never start there: {wrong} ({row.reason}). To mend it, {change}"
-        return f"job {row.id} waits there ({row.reason or row.word})"
+            problem, change = explain_unschedulable(row.reason) or ("", "")
+            return f"job {row.id} will never start there: {problem} ({row.reason}). To mend it, {change}"
+        return f"job {row.id} waits there ({row.reason or row.native_state})"
 
 
-def _ranges(places: Sequence[int]) -> str:
+def _format_ranges(indexes: Sequence[int]) -> str:
     """Write numbers as Slurm does: `0-3,7`."""
     ranges: list[list[int]] = []
-    for place in places:
-        if ranges and place == ranges[-1][1] + 1:
-            ranges[-1][1] = place
+    for index in indexes:
+        if ranges and index == ranges[-1][1] + 1:
+            ranges[-1][1] = index
         else:
-            ranges.append([place, place])
+            ranges.append([index, index])
     return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)
 
 
-def _longest_s(job: Job, timeout_s: float) -> float:
+def _compute_time_limit_s(job: Job, timeout_s: float) -> float:
     """Return how long a job may take with all of its parts, until its runner has told its end."""
-    after_s = 0.0 if job.after is None else job.after.timeout_s or AFTER_S
-    saves_s = 0.0 if job.checkpoint is None else job.checkpoint.grace_s
-    return timeout_s + saves_s + after_s + 2 * job.grace_s + _MARGIN_S
+    after_s = 0.0 if job.after is None else job.after.timeout_s or DEFAULT_AFTER_TIMEOUT_S
+    checkpoint_s = 0.0 if job.checkpoint is None else job.checkpoint.grace_s
+    return timeout_s + checkpoint_s + after_s + 2 * job.grace_s + _TIME_LIMIT_MARGIN_S
 
 
-def _submitted(answer: Answer) -> Submitted:
-    said = _shortened(answer.err or answer.out)
-    if answer.code is None:
-        return Doubt("sbatch did not answer in time")
-    if answer.code == 0:
-        last = answer.out.strip().rpartition("\n")[2]  # a site's own words may come first
-        found = _ID.fullmatch(last.strip())
-        return Taken(found[1]) if found else Doubt(f"sbatch named no job: {said}")
-    if answer.code == NOT_STARTED:
-        return Wait(said)
-    if answer.code < 0 or IN_DOUBT.search(said):
-        return Doubt(f"sbatch may have submitted it or not: {said}")
-    if TAKES_FEWER.search(said):
-        return TooMany(f"Slurm takes no more jobs now: {said}")
+def _parse_submit_result(result: CommandResult) -> SubmitResult:
+    message = _summarize_error(result.stderr or result.stdout)
+    if result.code is None:
+        return SubmitUnconfirmed("sbatch did not answer in time")
+    if result.code == 0:
+        last = result.stdout.strip().rpartition("\n")[2]  # a site's own words may come first
+        found = _JOB_ID_PATTERN.fullmatch(last.strip())
+        return SubmitAccepted(found[1]) if found else SubmitUnconfirmed(f"sbatch named no job: {message}")
+    if result.code == NOT_STARTED_EXIT_CODE:
+        return SubmitDeferred(message)
+    if result.code < 0 or CONNECTION_FAILURE_PATTERN.search(message):
+        return SubmitUnconfirmed(f"sbatch may have submitted it or not: {message}")
+    if SUBMIT_LIMIT_PATTERN.search(message):
+        return SubmitTooLarge(f"Slurm takes no more jobs now: {message}")
     return (
-        Wait(f"Slurm takes no job now: {said}") if TAKES_NONE_NOW.search(said) else Never(f"Slurm refuses it: {said}")
+        SubmitDeferred(f"Slurm takes no job now: {message}")
+        if TEMPORARY_FAILURE_PATTERN.search(message)
+        else SubmitRejected(f"Slurm refuses it: {message}")
     )
 
 
-def _heard(answer: Answer) -> bool:
-    is_silent = answer.code is None or IN_DOUBT.search(answer.err) or TAKES_NONE_NOW.search(answer.err)
-    return answer.code == 0 or not is_silent
+def _parse_cancel_result(result: CommandResult) -> bool:
+    is_unreachable = (
+        result.code is None
+        or CONNECTION_FAILURE_PATTERN.search(result.stderr)
+        or TEMPORARY_FAILURE_PATTERN.search(result.stderr)
+    )
+    return result.code == 0 or not is_unreachable
 
 
-def _looked(answer: Answer) -> Rows:
-    if answer.code != 0:
-        return CannotTell(f"Slurm does not answer: {_shortened(answer.err) or 'in time'}")
-    if _HEADER not in answer.out.lower():
-        return CannotTell(f"this is no answer of Slurm: {_shortened(answer.out + answer.err) or 'nothing'}")
-    shared = cache(str)  # the members of an array say much the same
-    return [row for line in answer.out.splitlines() if (row := _row(line, shared)) is not None]
+def _parse_status_result(result: CommandResult) -> JobStatusResult:
+    if result.code != 0:
+        return JobStatusUnknown(f"Slurm does not answer: {_summarize_error(result.stderr) or 'in time'}")
+    if _STATUS_HEADER not in result.stdout.lower():
+        return JobStatusUnknown(
+            f"this is no answer of Slurm: {_summarize_error(result.stdout + result.stderr) or 'nothing'}"
+        )
+    intern_text = cache(str)  # the members of an array say much the same
+    return [row for line in result.stdout.splitlines() if (row := _parse_status_line(line, intern_text)) is not None]
 
 
-def _row(line: str, shared: Callable[[str], str]) -> Row | None:
+def _parse_status_line(line: str, intern_text: Callable[[str], str]) -> BatchJobStatus | None:
     """Read a line of `squeue` or `sacct`; None for a job that is no member of an array."""
     fields = line.split("|", 4)
-    place = _PLACE.fullmatch(fields[0])
-    if place is None or len(fields) < 5:  # noqa: PLR2004 - as asked for
+    match = _ARRAY_TASK_PATTERN.fullmatch(fields[0])
+    if match is None or len(fields) < 5:  # noqa: PLR2004 - as asked for
         return None
-    _, said, reason, node, name = fields
-    word, _, by = said.partition(" by ")
-    told = f"by user {by}" if by else ("" if reason == "None" else reason)
-    ended_by: EndedBy = "its node" if GIVEN_UP.fullmatch(reason) else ENDED_BY.get(word, "")
-    phase = _phase(word, reason)
-    name, batch_id, word, told = map(shared, (name.rstrip(), place[1], word, told))
-    return Row(BatchMember(name, int(place[2])), batch_id, fields[0], phase, word, told, node, ended_by)
+    _, state_text, reason, node, name = fields
+    state, _, by = state_text.partition(" by ")
+    detail = f"by user {by}" if by else ("" if reason == "None" else reason)
+    termination_cause: TerminationCause = (
+        "its node" if LAUNCH_FAILED_PATTERN.fullmatch(reason) else TERMINATION_CAUSE_BY_STATE.get(state, "")
+    )
+    phase = _get_phase(state, reason)
+    name, batch_id, state, detail = map(intern_text, (name.rstrip(), match[1], state, detail))
+    return BatchJobStatus(
+        BatchMember(name, int(match[2])), batch_id, fields[0], phase, state, detail, node, termination_cause
+    )
 
 
-def _phase(word: str, reason: str) -> Phase:
-    phase = PHASES.get(word, "running")
+def _get_phase(state: str, reason: str) -> BatchJobPhase:
+    phase = PHASE_BY_STATE.get(state, "running")
     if phase != "waiting":
         return phase
-    if HELD.fullmatch(reason):
+    if HELD_REASON_PATTERN.fullmatch(reason):
         return "held"
-    return "never" if never_starts(reason) else "waiting"
+    return "never" if explain_unschedulable(reason) else "waiting"
 
 
-def _shortened(text: str) -> str:
+def _summarize_error(text: str) -> str:
     """Return the first lines of a complaint as one, with no more characters than a sentence bears."""
-    words = " ".join(line.strip().removeprefix("sbatch: error: ") for line in text.strip().splitlines()[:3])
-    return "".join(character for character in words if character.isprintable())[:_LONGEST]
+    summary = " ".join(line.strip().removeprefix("sbatch: error: ") for line in text.strip().splitlines()[:3])
+    return "".join(character for character in summary if character.isprintable())[:_MAX_ERROR_CHARS]

@@ -17,220 +17,238 @@ from typing import NamedTuple
 
 import structlog
 
-from warrener.targets.base import CannotTell
-from warrener.targets.batch.base import BatchSystem, Doubt, Never, Submitted, Taken, TooMany, Wait
-from warrener.targets.batch.command_runner import Reach
-from warrener.targets.batch.store import MOST_MEMBERS, Attempt, BatchFolders, KeptBatch
+from warrener.targets.base import JobStatusUnknown
+from warrener.targets.batch.base import (
+    BatchSystem,
+    SubmitAccepted,
+    SubmitDeferred,
+    SubmitRejected,
+    SubmitResult,
+    SubmitTooLarge,
+    SubmitUnconfirmed,
+)
+from warrener.targets.batch.command_runner import CommandRunner
+from warrener.targets.batch.store import MAX_BATCH_SIZE, AttemptSubmission, BatchStore, StoredBatch
 
 log = structlog.get_logger(__name__)
 
-_GOOD_LOOKS = 2
-_LONGEST_CLOSED_S = 300.0
+_REQUIRED_CLEAN_POLLS = 2
+_MAX_BACKOFF_S = 300.0
 
 
-class BatchPatience(NamedTuple):
+class BatchTimeouts(NamedTuple):
     """How long a target waits, in seconds, and how often it asks.
 
-    `gather`: for attempts that come together, and `gather_most` where many wait already; `look`: between two looks at
+    `gather`: for attempts that come together, and `max_batch_window_s` where many wait already; `look`: between two looks at
     files; `ask`: between two questions to the batch system, and `ask_soon`: the first time after a change; `settle`:
     for the report of a member that is gone; `doubt`: between two looks for a batch in doubt; `again`: until a refused
     submission is tried again; `end`: until a job that was told to end is cancelled, if its runner does not heed that;
     `never`: until a job is given up that will not start as it is.
     """
 
-    gather: float = 0.2
-    look: float = 1.0
-    ask: float = 60.0
-    ask_soon: float = 10.0
-    settle: float = 90.0
-    doubt: float = 30.0
-    again: float = 30.0
-    end: float = 45.0
-    never: float = 600.0
-    gather_most: float = 10.0
-    looks_a_minute: int = 6
-    acts_a_second: int = 2
+    batch_window_s: float = 0.2
+    file_poll_s: float = 1.0
+    queue_poll_s: float = 60.0
+    fast_queue_poll_s: float = 10.0
+    report_wait_s: float = 90.0
+    confirm_poll_s: float = 30.0
+    resubmit_delay_s: float = 30.0
+    stop_grace_s: float = 45.0
+    unschedulable_s: float = 600.0
+    max_batch_window_s: float = 10.0
+    queries_per_minute: int = 6
+    updates_per_second: int = 2
 
 
-AS_USUAL = BatchPatience()
+DEFAULT_BATCH_TIMEOUTS = BatchTimeouts()
 
 
-class Present(NamedTuple):
+class JobCounts(NamedTuple):
     """How many attempts are at the batch system, and how many of them have not begun."""
 
-    all: int
+    total: int
     waiting: int
 
 
 @dataclass(slots=True)
-class _Gathered:
+class _PendingBatch:
     """Attempts that ask for the same, since the first of them came."""
 
     since_s: float
-    attempts: list[tuple[Attempt, asyncio.Future[KeptBatch | Wait | Never]]] = field(default_factory=list)
+    attempts: list[tuple[AttemptSubmission, asyncio.Future[StoredBatch | SubmitDeferred | SubmitRejected]]] = field(
+        default_factory=list
+    )
 
 
-class Submitter:
+class BatchSubmitter:
     """Submits attempts. A batch that an earlier life left in doubt is settled by `confirm`."""
 
     def __init__(
         self,
-        folders: BatchFolders,
+        store: BatchStore,
         system: BatchSystem,
-        reach: Reach,
-        patience: BatchPatience,
-        present: Callable[[], Present],
+        runner: CommandRunner,
+        timeouts: BatchTimeouts,
+        get_job_counts: Callable[[], JobCounts],
     ) -> None:
-        self._folders, self._system, self._reach, self._patience = folders, system, reach, patience
-        self._present = present
-        self._gathered: dict[tuple[str, ...], _Gathered] = {}
+        self._store, self._system, self._runner, self._timeouts = store, system, runner, timeouts
+        self._get_job_counts = get_job_counts
+        self._pending: dict[tuple[str, ...], _PendingBatch] = {}
         self._task: asyncio.Task[None] | None = None
-        self._came = asyncio.Event()
-        self._turn = asyncio.Lock()
-        self._most = MOST_MEMBERS
+        self._batch_full = asyncio.Event()
+        self._lock = asyncio.Lock()
+        self._max_batch_size = MAX_BATCH_SIZE
         """How many members the next batch may have: sites have limits of their own, and the rest of them changes."""
-        self._closed = Wait("")
+        self._deferral = SubmitDeferred("")
         """Why the site takes no more."""
-        self._closed_until_s = float("-inf")
-        self._closed_above = 0
-        self._closed_s = 0.0
+        self._backoff_until_s = float("-inf")
+        self._resume_below = 0
+        self._backoff_s = 0.0
 
-    def closed(self) -> Wait | None:
+    def get_deferral(self) -> SubmitDeferred | None:
         """Return why nothing is submitted now; None if something may be."""
-        return self._closed if self.opens_in_s() > 0 else None
+        return self._deferral if self.get_retry_delay_s() > 0 else None
 
-    def opens_in_s(self) -> float:
+    def get_retry_delay_s(self) -> float:
         """Return after how long the site is asked again to take jobs."""
-        if self._present().all < self._closed_above:
+        if self._get_job_counts().total < self._resume_below:
             return 0.0
-        return max(0.0, self._closed_until_s - asyncio.get_running_loop().time())
+        return max(0.0, self._backoff_until_s - asyncio.get_running_loop().time())
 
-    async def submit(self, attempt: Attempt) -> KeptBatch | Wait | Never:
+    async def submit(self, attempt: AttemptSubmission) -> StoredBatch | SubmitDeferred | SubmitRejected:
         """Submit an attempt with others; return its batch, or why it has none. Raises OSError."""
         loop = asyncio.get_running_loop()
-        future: asyncio.Future[KeptBatch | Wait | Never] = loop.create_future()
-        gathered = self._gathered.setdefault(attempt.asks, _Gathered(loop.time()))
-        gathered.attempts.append((attempt, future))
+        future: asyncio.Future[StoredBatch | SubmitDeferred | SubmitRejected] = loop.create_future()
+        pending = self._pending.setdefault(attempt.resource_options, _PendingBatch(loop.time()))
+        pending.attempts.append((attempt, future))
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._submit_all())
-        elif len(gathered.attempts) >= self._most:
-            self._came.set()
+        elif len(pending.attempts) >= self._max_batch_size:
+            self._batch_full.set()
         return await future
 
-    async def confirm(self, kept: KeptBatch) -> KeptBatch | Wait | Never:
+    async def confirm(self, stored: StoredBatch) -> StoredBatch | SubmitDeferred | SubmitRejected:
         """Find out whether a batch was submitted, and submit it if it was not."""
-        while (taken := await self._begun(kept.batch.name)) is None:
+        while (accepted := await self._find_started(stored.batch.name)) is None:
             try:
-                async with asyncio.timeout(self._patience.doubt):
-                    await self._turn.acquire()
+                async with asyncio.timeout(self._timeouts.confirm_poll_s):
+                    await self._lock.acquire()
             except TimeoutError:  # another doubt has the turn, and a job of this batch may have begun meanwhile
                 continue
             try:
-                answer = await self._submitted(kept, in_doubt=True)
+                result = await self._submit_until_resolved(stored, unconfirmed=True)
             finally:
-                self._turn.release()
-            return Wait(answer.why) if isinstance(answer, TooMany) else answer
-        return await self._noted(kept, taken)
+                self._lock.release()
+            return SubmitDeferred(result.reason) if isinstance(result, SubmitTooLarge) else result
+        return await self._record_accepted(stored, accepted)
 
     async def _submit_all(self) -> None:
         """Submit what is gathered, each kind when it is due or when there is enough of it for a batch."""
-        while self._gathered:
-            asks, gathered = min(self._gathered.items(), key=lambda item: self._due_s(item[1]))
-            left_s = self._due_s(gathered) - asyncio.get_running_loop().time()
-            if left_s <= 0:
-                await self._submit_some(asks, gathered)
+        while self._pending:
+            resource_options, pending = min(self._pending.items(), key=lambda item: self._get_due_time_s(item[1]))
+            remaining_s = self._get_due_time_s(pending) - asyncio.get_running_loop().time()
+            if remaining_s <= 0:
+                await self._submit_pending(resource_options, pending)
                 continue
-            self._came.clear()
+            self._batch_full.clear()
             try:
-                async with asyncio.timeout(left_s):
-                    await self._came.wait()
+                async with asyncio.timeout(remaining_s):
+                    await self._batch_full.wait()
             except TimeoutError:
                 pass
 
-    def _due_s(self, gathered: _Gathered) -> float:
+    def _get_due_time_s(self, pending: _PendingBatch) -> float:
         """Return when a batch of these is to be submitted."""
-        if len(gathered.attempts) >= self._most:
+        if len(pending.attempts) >= self._max_batch_size:
             return float("-inf")
-        share = min(1.0, self._present().waiting / MOST_MEMBERS)
-        return gathered.since_s + max(self._patience.gather, share * self._patience.gather_most)
+        share = min(1.0, self._get_job_counts().waiting / MAX_BATCH_SIZE)
+        return pending.since_s + max(self._timeouts.batch_window_s, share * self._timeouts.max_batch_window_s)
 
-    async def _submit_some(self, asks: tuple[str, ...], gathered: _Gathered) -> None:
-        some = gathered.attempts[: self._most]
-        del gathered.attempts[: self._most]
-        gathered.since_s = asyncio.get_running_loop().time()
-        if not gathered.attempts:
-            del self._gathered[asks]
-        answer: KeptBatch | Wait | TooMany | Never
+    async def _submit_pending(self, resource_options: tuple[str, ...], pending: _PendingBatch) -> None:
+        entries = pending.attempts[: self._max_batch_size]
+        del pending.attempts[: self._max_batch_size]
+        pending.since_s = asyncio.get_running_loop().time()
+        if not pending.attempts:
+            del self._pending[resource_options]
+        result: StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected
         try:
-            answer = self.closed() or await self._submit_batch([attempt for attempt, _ in some])
+            result = self.get_deferral() or await self._submit_batch([attempt for attempt, _ in entries])
         except Exception as error:  # noqa: BLE001 - whoever waits shall hear of it
-            for _, future in some:
+            for _, future in entries:
                 future.set_exception(error)
             return
-        if isinstance(answer, TooMany):
-            self._most = max(1, len(some) // 2)
-            if len(some) > 1:
-                again = self._gathered.setdefault(asks, gathered)
-                again.attempts[:0], again.since_s = some, float("-inf")
+        if isinstance(result, SubmitTooLarge):
+            self._max_batch_size = max(1, len(entries) // 2)
+            if len(entries) > 1:
+                requeued = self._pending.setdefault(resource_options, pending)
+                requeued.attempts[:0], requeued.since_s = entries, float("-inf")
                 return
-            answer = Wait(answer.why)
-        if isinstance(answer, Wait):
-            self._close(answer)
-        elif isinstance(answer, KeptBatch):
-            self._most = min(MOST_MEMBERS, self._most + self._most // 4 + 1)
-            self._closed_s = 0.0
-        for _, future in some:
-            future.set_result(answer)
+            result = SubmitDeferred(result.reason)
+        if isinstance(result, SubmitDeferred):
+            self._start_backoff(result)
+        elif isinstance(result, StoredBatch):
+            self._max_batch_size = min(MAX_BATCH_SIZE, self._max_batch_size + self._max_batch_size // 4 + 1)
+            self._backoff_s = 0.0
+        for _, future in entries:
+            future.set_result(result)
 
-    def _close(self, answer: Wait) -> None:
+    def _start_backoff(self, result: SubmitDeferred) -> None:
         """Submit nothing until a tenth of ours has left, or for a while, which grows with each refusal."""
-        if answer is self._closed:
+        if result is self._deferral:
             return
-        self._closed_s = min(_LONGEST_CLOSED_S, max(self._patience.again, 2 * self._closed_s))
-        self._closed, self._closed_until_s = answer, asyncio.get_running_loop().time() + self._closed_s
-        self._closed_above = self._present().all * 9 // 10
+        self._backoff_s = min(_MAX_BACKOFF_S, max(self._timeouts.resubmit_delay_s, 2 * self._backoff_s))
+        self._deferral, self._backoff_until_s = result, asyncio.get_running_loop().time() + self._backoff_s
+        self._resume_below = self._get_job_counts().total * 9 // 10
 
-    async def _submit_batch(self, attempts: Sequence[Attempt]) -> KeptBatch | Wait | TooMany | Never:
-        async with self._turn:
-            return await self._submitted(await asyncio.to_thread(self._folders.make, attempts), in_doubt=False)
+    async def _submit_batch(
+        self, attempts: Sequence[AttemptSubmission]
+    ) -> StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected:
+        async with self._lock:
+            return await self._submit_until_resolved(
+                await asyncio.to_thread(self._store.create, attempts), unconfirmed=False
+            )
 
-    async def _submitted(self, kept: KeptBatch, *, in_doubt: bool) -> KeptBatch | Wait | TooMany | Never:
+    async def _submit_until_resolved(
+        self, stored: StoredBatch, *, unconfirmed: bool
+    ) -> StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected:
         """Submit until the answer is clear."""
-        name, question = kept.batch.name, self._system.submit(kept.batch)
-        answer: Submitted = Doubt("its worker has ended")
-        if not in_doubt:
-            answer = await self._reach.ask(question)
-        while isinstance(answer, Doubt):
-            log.warning("a batch may have been submitted or not; looking for it", batch=name, reason=answer.why)
-            found = await self._found(name)
-            answer = await self._reach.ask(question) if found is None else found
-        if not isinstance(answer, Taken):
-            await asyncio.to_thread(self._folders.remove, name)
-            return answer
-        return await self._noted(kept, answer)
+        name, command = stored.batch.name, self._system.build_submit_command(stored.batch)
+        result: SubmitResult = SubmitUnconfirmed("its worker has ended")
+        if not unconfirmed:
+            result = await self._runner.run(command)
+        while isinstance(result, SubmitUnconfirmed):
+            log.warning("a batch may have been submitted or not; looking for it", batch=name, reason=result.reason)
+            found = await self._find_submitted(name)
+            result = await self._runner.run(command) if found is None else found
+        if not isinstance(result, SubmitAccepted):
+            await asyncio.to_thread(self._store.remove, name)
+            return result
+        return await self._record_accepted(stored, result)
 
-    async def _noted(self, kept: KeptBatch, taken: Taken) -> KeptBatch:
-        await asyncio.to_thread(self._folders.note_submitted, kept.batch.name, taken.id)
-        return replace(kept, id=taken.id)
+    async def _record_accepted(self, stored: StoredBatch, accepted: SubmitAccepted) -> StoredBatch:
+        await asyncio.to_thread(self._store.record_submitted, stored.batch.name, accepted.id)
+        return replace(stored, id=accepted.id)
 
-    async def _begun(self, name: str) -> Taken | None:
-        number = await asyncio.to_thread(self._folders.begun_as, name)
-        return None if number is None else Taken(number)
+    async def _find_started(self, name: str) -> SubmitAccepted | None:
+        number = await asyncio.to_thread(self._store.find_started_id, name)
+        return None if number is None else SubmitAccepted(number)
 
-    async def _found(self, name: str) -> Taken | None:
+    async def _find_submitted(self, name: str) -> SubmitAccepted | None:
         """Look for a batch, by its jobs and by its name, until two good answers agree that it is not there."""
-        good = 0
-        while good < _GOOD_LOOKS:
-            await asyncio.sleep(self._patience.doubt)
-            if taken := await self._begun(name):
-                return taken
-            present = await self._reach.ask(self._system.look())
-            past = await self._reach.ask(self._system.history([name]))
-            if isinstance(present, CannotTell):
-                good = 0
+        clean_polls = 0
+        while clean_polls < _REQUIRED_CLEAN_POLLS:
+            await asyncio.sleep(self._timeouts.confirm_poll_s)
+            if accepted := await self._find_started(name):
+                return accepted
+            current = await self._runner.run(self._system.build_status_command())
+            history = await self._runner.run(self._system.build_history_command([name]))
+            if isinstance(current, JobStatusUnknown):
+                clean_polls = 0
                 continue
-            known = [*present, *(() if isinstance(past, CannotTell) else past)]
+            known = [*current, *(() if isinstance(history, JobStatusUnknown) else history)]
             if ids := {row.batch_id for row in known if row.member.batch == name}:
-                return Taken(min(ids, key=int))  # another job can only have copied the name from an earlier one
-            good += 1
+                return SubmitAccepted(
+                    min(ids, key=int)
+                )  # another job can only have copied the name from an earlier one
+            clean_polls += 1
         return None

@@ -20,22 +20,22 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Literal
 
-from warrener.core.errors import Fenced, TaskFailed
+from warrener.core.errors import FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import is_full
+from warrener.fs.job_files import is_disk_full
 from warrener.targets import attempt_dir as disk
-from warrener.targets.base import FULL, Ended, Job, Postponed, Recorded, Started, State
-from warrener.targets.batch.base import BatchSystem, Row
-from warrener.targets.batch.command_runner import Reach, Sparing
-from warrener.targets.batch.poller import Known, Looker
-from warrener.targets.batch.queue import BatchQueue, pending
-from warrener.targets.batch.starter import BatchStarter
-from warrener.targets.batch.store import BatchFolders
-from warrener.targets.batch.submitter import AS_USUAL, BatchPatience, Submitter
-from warrener.targets.failover import AGAIN_S, KeeperFolder
-from warrener.targets.output_reader import RecordReader
+from warrener.targets.base import DISK_FULL, Job, JobFinished, JobHandle, JobOutputReader, JobPostponed, JobStatus
+from warrener.targets.batch.base import BatchJobStatus, BatchSystem
+from warrener.targets.batch.command_runner import CommandRunner, RateLimitedRunner
+from warrener.targets.batch.poller import BatchJobPoller, TrackedAttempt
+from warrener.targets.batch.queue import BatchQueueCache, filter_pending
+from warrener.targets.batch.starter import BatchAttemptStarter
+from warrener.targets.batch.store import BatchStore
+from warrener.targets.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSubmitter, BatchTimeouts
+from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
+from warrener.targets.output_reader import LocalOutputReader
 
-HEEDS_S = 5.0
+STOP_POLL_INTERVAL_S = 5.0
 """How often a runner on a node looks whether its job is to end."""
 
 
@@ -50,99 +50,110 @@ class BatchTarget:
         self,
         attempts: Path,
         system: BatchSystem,
-        reach: Reach,
-        patience: BatchPatience = AS_USUAL,
-        heeds_s: float = HEEDS_S,
+        runner: CommandRunner,
+        timeouts: BatchTimeouts = DEFAULT_BATCH_TIMEOUTS,
+        stop_poll_interval_s: float = STOP_POLL_INTERVAL_S,
         *,
-        keeper: KeeperFolder | None = None,
+        lease_dir: FailoverLeaseDirectory | None = None,
     ) -> None:
         """`heeds_s`: how often a runner looks whether its job is to end; less costs the file server more."""
-        self._attempts, self._patience = attempts.absolute(), patience
-        self._folders = BatchFolders(self._attempts.with_name("batches"))
-        reach = Sparing(
-            reach, system.wants_fewer, looks_a_minute=patience.looks_a_minute, acts_a_second=patience.acts_a_second
+        self._attempts, self._timeouts = attempts.absolute(), timeouts
+        self._store = BatchStore(self._attempts.with_name("batches"))
+        runner = RateLimitedRunner(
+            runner,
+            system.is_rate_limited,
+            queries_per_minute=timeouts.queries_per_minute,
+            updates_per_second=timeouts.updates_per_second,
         )
-        submitter = Submitter(self._folders, system, reach, patience, lambda: self._looker.present)
-        self._queue = BatchQueue(system, reach, patience, self._heard)
-        self._starter = BatchStarter(
-            self._attempts, system, submitter, self._folders, queue=self._queue, heeds_s=heeds_s, keeper=keeper
+        submitter = BatchSubmitter(self._store, system, runner, timeouts, lambda: self._poller.job_counts)
+        self._queue = BatchQueueCache(system, runner, timeouts, self._on_queue_refresh)
+        self._starter = BatchAttemptStarter(
+            self._attempts,
+            system,
+            submitter,
+            self._store,
+            queue=self._queue,
+            stop_poll_interval_s=stop_poll_interval_s,
+            lease_dir=lease_dir,
         )
-        self._looker = Looker(self._attempts, self._folders, system, self._queue, self._starter, patience=patience)
-        self._starting: dict[AttemptRef, asyncio.Task[Started | Postponed]] = {}
+        self._poller = BatchJobPoller(
+            self._attempts, self._store, system, self._queue, self._starter, timeouts=timeouts
+        )
+        self._starting: dict[AttemptRef, asyncio.Task[JobHandle | JobPostponed]] = {}
 
-    async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started | Postponed:
+    async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
         starting = self._starting.get(ref)
         if starting is None:
-            starting = self._starting[ref] = asyncio.create_task(self._start(ref, job, note))
+            starting = self._starting[ref] = asyncio.create_task(self._start(ref, job, metadata))
             starting.add_done_callback(lambda _: self._starting.pop(ref, None))
         return await asyncio.shield(starting)
 
-    async def _start(self, ref: AttemptRef, job: Job, note: str) -> Started | Postponed:
-        known, begun = self._looker.known(ref), None
-        known.secrets, known.is_starting = job.secrets, True
+    async def _start(self, ref: AttemptRef, job: Job, note: str) -> JobHandle | JobPostponed:
+        attempt, result = self._poller.get_or_track(ref), None
+        attempt.secrets, attempt.is_starting = job.secrets, True
         try:
-            begun = await self._starter.start(ref, job, note)
-        except Fenced as error:
-            begun = Postponed(str(error), AGAIN_S)
-        except TaskFailed as error:
-            if not is_full(error) or self._starter.members_of(ref):
+            result = await self._starter.start(ref, job, note)
+        except FencedError as error:
+            result = JobPostponed(str(error), FENCED_RETRY_S)
+        except TaskFailedError as error:
+            if not is_disk_full(error) or self._starter.get_members(ref):
                 raise
-            begun = FULL
+            result = DISK_FULL
         finally:
-            known.is_starting = False
-            if isinstance(begun, Started):
-                self._queue.ask_soon()
+            attempt.is_starting = False
+            if isinstance(result, JobHandle):
+                self._queue.refresh_soon()
             else:
-                self._looker.forget(ref)
-        return begun
+                self._poller.untrack(ref)
+        return result
 
-    async def look(self, jobs: Collection[Started], within_s: float) -> Mapping[AttemptRef, State]:
-        loop, some = asyncio.get_running_loop(), [self._looker.known(job.ref) for job in jobs]
-        until_s = loop.time() + within_s
+    async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
+        loop, tracked = asyncio.get_running_loop(), [self._poller.get_or_track(job.ref) for job in jobs]
+        until_s = loop.time() + timeout_s
         while True:
-            trouble = await self._looker.look(some)
-            left_s = until_s - loop.time()
-            if left_s <= 0 or (trouble is None and self._looker.tell(some)):
-                return {one.ref: trouble or one.state for one in some}
-            await asyncio.sleep(min(left_s, self._patience.look))
-            if trouble is not None:
-                return {one.ref: trouble for one in some}
+            error = await self._poller.poll(tracked)
+            remaining_s = until_s - loop.time()
+            if remaining_s <= 0 or (error is None and self._poller.mark_reported(tracked)):
+                return {attempt.ref: error or attempt.state for attempt in tracked}
+            await asyncio.sleep(min(remaining_s, self._timeouts.file_poll_s))
+            if error is not None:
+                return {attempt.ref: error for attempt in tracked}
 
-    def recorded(self, job: Started) -> Recorded:
-        return RecordReader(self.folder_of(job.ref))
+    def open_output(self, job: JobHandle) -> JobOutputReader:
+        return LocalOutputReader(self.get_attempt_dir(job.ref))
 
-    async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
+    async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
         if await self._starter.is_fenced():
             return
-        await asyncio.to_thread(disk.note_stop, self.folder_of(job.ref), reason)
-        known = self._looker.known(job.ref)
-        self._looker.hear(known)
-        if known.told_s is None:
-            known.told_s = asyncio.get_running_loop().time()
-        self._queue.ask_when_quiet()  # one that waits is cancelled with the next answer
+        await asyncio.to_thread(disk.write_stop_reason, self.get_attempt_dir(job.ref), reason)
+        attempt = self._poller.get_or_track(job.ref)
+        self._poller.mark_dirty(attempt)
+        if attempt.stop_requested_s is None:
+            attempt.stop_requested_s = asyncio.get_running_loop().time()
+        self._queue.refresh_debounced()  # one that waits is cancelled with the next answer
 
-    async def found(self) -> Sequence[Started]:
-        found = await asyncio.to_thread(lambda: list(disk.attempts_in(self._attempts)))
-        await asyncio.to_thread(self._looker.clear_news)
+    async def list_jobs(self) -> Sequence[JobHandle]:
+        found = await asyncio.to_thread(lambda: list(disk.iter_attempts(self._attempts)))
+        await asyncio.to_thread(self._poller.clear_stale_events)
         return [replace(job, lease_until_s=None) for job in found]
 
-    async def forget(self, job: Started) -> None:
+    async def clean_up(self, job: JobHandle) -> None:
         if await self._starter.is_fenced():
             return
         await asyncio.to_thread(self._remove, job.ref)
         for batch in await self._starter.forget(job.ref):
             await self._queue.cancel_batch(batch)
-            await asyncio.to_thread(self._folders.remove, batch)
+            await asyncio.to_thread(self._store.remove, batch)
 
-    def folder_of(self, ref: AttemptRef) -> Path:
+    def get_attempt_dir(self, ref: AttemptRef) -> Path:
         """Return the folder with an attempt's files."""
         return self._attempts / ref.file_name
 
     def _remove(self, ref: AttemptRef) -> None:
-        disk.remove(self.folder_of(ref))
-        self._looker.forget(ref)
+        disk.remove_attempt_dir(self.get_attempt_dir(ref))
+        self._poller.untrack(ref)
 
-    async def _heard(self, now_s: float) -> None:
+    async def _on_queue_refresh(self, now_s: float) -> None:
         await self._cancel_stopped(now_s)
         await self._cancel_removed()
         self._queue.prune_ids(self._starter.is_open)
@@ -152,24 +163,33 @@ class BatchTarget:
 
         Somebody else may have removed the folder, so a member that runs is left alone.
         """
-        waiting = [batch for batch in self._queue.waiting() if not self._starter.is_open(batch)]
-        removed = await asyncio.to_thread(self._folders.removed, waiting) if waiting else ()
+        waiting = [batch for batch in self._queue.list_pending_batches() if not self._starter.is_open(batch)]
+        removed = await asyncio.to_thread(self._store.find_removed, waiting) if waiting else ()
         if removed and not await self._starter.is_fenced():
-            await self._queue.cancel([row for batch in removed for row in pending(self._queue.rows_of_batch(batch))])
+            await self._queue.cancel(
+                [row for batch in removed for row in filter_pending(self._queue.get_batch_statuses(batch))]
+            )
 
     async def _cancel_stopped(self, now_s: float) -> None:
         """Cancel the jobs of attempts that are to end: those that wait, and those whose runners do not heed it."""
-        if rows := [row for known in self._looker.all() for row in self._to_cancel(known, now_s)]:
+        if rows := [
+            row for attempt in self._poller.list_tracked() for row in self._find_jobs_to_cancel(attempt, now_s)
+        ]:
             await self._queue.cancel(rows)
-            self._queue.ask_soon()
-            if pending(rows):  # they are gone at once, and no runner tells of it
-                self._queue.ask_when_quiet()
+            self._queue.refresh_soon()
+            if filter_pending(rows):  # they are gone at once, and no runner tells of it
+                self._queue.refresh_debounced()
 
-    def _to_cancel(self, known: Known, now_s: float) -> Sequence[Row]:
-        told_s, is_refused = known.told_s, isinstance(known.state, Ended) and known.state.stopped == "refused"
-        if told_s is None and not is_refused:
+    def _find_jobs_to_cancel(self, attempt: TrackedAttempt, now_s: float) -> Sequence[BatchJobStatus]:
+        stop_requested_s, is_refused = (
+            attempt.stop_requested_s,
+            isinstance(attempt.state, JobFinished) and attempt.state.stop_reason == "refused",
+        )
+        if stop_requested_s is None and not is_refused:
             return ()
-        rows = [row for member in self._starter.members_of(known.ref) for row in self._queue.rows(member)]
-        if told_s is not None and now_s - told_s > self._patience.end:
+        rows = [
+            row for member in self._starter.get_members(attempt.ref) for row in self._queue.get_member_statuses(member)
+        ]
+        if stop_requested_s is not None and now_s - stop_requested_s > self._timeouts.stop_grace_s:
             return [row for row in rows if row.phase != "ended"]
-        return pending(rows)
+        return filter_pending(rows)

@@ -15,9 +15,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
-from warrener.targets.remote.codec import MARK
+from warrener.targets.remote.codec import HANDSHAKE_MARKER
 
-_OURS = (
+_SHIPPED_MODULES = (
     "__init__.py", "errors.py", "ids.py", "target.py", "files/*.py", "values/__init__.py", "values/sizes.py",
     "targets/*.py", "targets/batch/*.py", "targets/batch/systems/*.py", "targets/remote/__init__.py",
     "targets/remote/answering.py", "targets/remote/cached_files.py", "targets/remote/serve.py",
@@ -26,11 +26,11 @@ _OURS = (
     "housekeeping/cleaner.py", "housekeeping/cleaning.py", "housekeeping/leftovers.py", "housekeeping/retention.py",
 )  # fmt: skip
 
-START = f"""
+BOOTSTRAP_SCRIPT = f"""
 import hashlib, importlib, io, json, os, pathlib, sys, tarfile
 asked, answer = sys.stdin.buffer, sys.stdout.buffer
 def say(word):
-    answer.write({MARK!r} + word + b"\\n"); answer.flush()
+    answer.write({HANDSHAKE_MARKER!r} + word + b"\\n"); answer.flush()
 def is_whole(file, digest):
     return file.is_file() and hashlib.sha256(file.read_bytes()).hexdigest() == digest
 said = json.loads(asked.readline().decode())
@@ -67,7 +67,7 @@ It reads all that is sent before it gives up, or the sender would see a broken p
 """
 
 
-class PackedProgram(NamedTuple):
+class HelperArchive(NamedTuple):
     """The program as a tar, with its digest, and those of its modules by their paths."""
 
     tar: bytes
@@ -76,23 +76,23 @@ class PackedProgram(NamedTuple):
 
 
 @cache
-def packed() -> PackedProgram:
+def build_helper_archive() -> HelperArchive:
     """Pack the program."""
     buffer, modules = io.BytesIO(), {}
     with tarfile.open(fileobj=buffer, mode="w") as tar:
-        ours, theirs = _folder_of("warrener"), _folder_of("structlog")
-        files = [(ours, path) for pattern in _OURS for path in sorted(ours.glob(pattern))]
-        files += [(theirs, path) for path in sorted(theirs.glob("*.py"))]
+        warrener_dir, structlog_dir = _find_package_dir("warrener"), _find_package_dir("structlog")
+        files = [(warrener_dir, path) for pattern in _SHIPPED_MODULES for path in sorted(warrener_dir.glob(pattern))]
+        files += [(structlog_dir, path) for path in sorted(structlog_dir.glob("*.py"))]
         for root, path in files:
             data = path.read_bytes()
             entry = tarfile.TarInfo(str(path.relative_to(root.parent)))
             entry.size, entry.mode = len(data), 0o600
             tar.addfile(entry, io.BytesIO(data))
             modules[entry.name] = sha256(data).hexdigest()
-    return PackedProgram(buffer.getvalue(), sha256(buffer.getvalue()).hexdigest()[:32], modules)
+    return HelperArchive(buffer.getvalue(), sha256(buffer.getvalue()).hexdigest()[:32], modules)
 
 
-def _folder_of(package: str) -> Path:
+def _find_package_dir(package: str) -> Path:
     spec = find_spec(package)
     assert spec is not None
     assert spec.origin is not None

@@ -10,48 +10,58 @@ from pathlib import Path
 from typing import Any
 
 from warrener.core.ids import AttemptRef, RunId
-from warrener.targets.base import After, Before, Checkpoint, Job, Piece, Resources, State
+from warrener.targets.base import (
+    AfterCommand,
+    BeforeCommand,
+    CheckpointConfig,
+    Job,
+    JobResources,
+    JobStatus,
+    OutputChunk,
+)
 
-LENGTH = struct.Struct("!I")
-MOST_BYTES = 64 * 1024 * 1024
-MARK = b"\x1ewarrener: "
+FRAME_LENGTH = struct.Struct("!I")
+MAX_FRAME_BYTES = 64 * 1024 * 1024
+HANDSHAKE_MARKER = b"\x1ewarrener: "
 """Everything before it is what the host says to anybody who logs in."""
 
-_PARTS = {"before": Before, "after": After, "checkpoint": Checkpoint, "resources": Resources}
+_PARTS = {"before": BeforeCommand, "after": AfterCommand, "checkpoint": CheckpointConfig, "resources": JobResources}
 
 
-def frame(said: object) -> bytes:
+def encode_frame(payload: object) -> bytes:
     """Write a message behind its length."""
-    data = json.dumps(said).encode()
-    return LENGTH.pack(len(data)) + data
+    data = json.dumps(payload).encode()
+    return FRAME_LENGTH.pack(len(data)) + data
 
 
-def written_job(job: Job) -> dict[str, Any]:
+def encode_job(job: Job) -> dict[str, Any]:
     """Write a job. It has no lease there."""
-    said = {one.name: getattr(job, one.name) for one in fields(Job) if one.name != "lease_until_s"}
+    payload = {field.name: getattr(job, field.name) for field in fields(Job) if field.name != "lease_until_s"}
     return (
-        said | {name: dict(said[name]) for name in ("files", "env", "secrets", "options")} | {"folder": str(job.folder)}
+        payload
+        | {name: dict(payload[name]) for name in ("files", "env", "secrets", "options")}
+        | {"folder": str(job.directory)}
     )
 
 
-def read_job(said: dict[str, Any]) -> Job:
-    """Read a job as `written_job` writes it."""
-    parts = {name: None if said[name] is None else kind(*said[name]) for name, kind in _PARTS.items()}
-    return Job(**{**said, **parts, "folder": Path(said["folder"])})
+def decode_job(payload: dict[str, Any]) -> Job:
+    """Read a job as `encode_job` writes it."""
+    parts = {name: None if payload[name] is None else kind(*payload[name]) for name, kind in _PARTS.items()}
+    return Job(**{**payload, **parts, "folder": Path(payload["folder"])})
 
 
-def written_state(state: State) -> list[Any]:
+def encode_state(state: JobStatus) -> list[Any]:
     """Write the name of a state's class, and its fields."""
-    said = state if isinstance(state, tuple) else {one.name: getattr(state, one.name) for one in fields(state)}
-    return [type(state).__name__, said]
+    payload = state if isinstance(state, tuple) else {field.name: getattr(state, field.name) for field in fields(state)}
+    return [type(state).__name__, payload]
 
 
-def written_pieces(pieces: list[Piece]) -> list[Any]:
+def encode_chunks(chunks: list[OutputChunk]) -> list[Any]:
     """Write pieces of output; their bytes need not be text."""
-    return [(piece.stream, b64encode(piece.data).decode(), piece.missing) for piece in pieces]
+    return [(chunk.stream, b64encode(chunk.data).decode(), chunk.missing_bytes) for chunk in chunks]
 
 
-def read_ref(said: list[Any]) -> AttemptRef:
+def decode_ref(payload: list[Any]) -> AttemptRef:
     """Read the name of an attempt."""
-    run, n, attempt = said
+    run, n, attempt = payload
     return AttemptRef(RunId(run), n, attempt)

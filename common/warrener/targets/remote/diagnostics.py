@@ -11,13 +11,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from warrener.targets.batch.base import Answer, Question
-from warrener.targets.batch.command_runner import Here
-from warrener.targets.failover import KeeperFolder
-from warrener.targets.remote.rpc_server import answer_by
+from warrener.targets.batch.base import BatchCommand, CommandResult
+from warrener.targets.batch.command_runner import LocalCommandRunner
+from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.remote.rpc_server import serve_rpc
 
 
-class HostFacts(NamedTuple):
+class HostDiagnostics(NamedTuple):
     """The account at the host of the jobs, and their folder. `free_files`: None where files are not counted."""
 
     user: str
@@ -30,44 +30,46 @@ class HostFacts(NamedTuple):
     is_private: bool
 
 
-def main(said: dict[str, Any]) -> None:
+def main(options: dict[str, Any]) -> None:
     """Serve on the standard streams. `said` tells the folder."""
-    answer_by(Survey(Path(said["root"])))
+    serve_rpc(HostInspector(Path(options["root"])))
 
 
-class Survey:
+class HostInspector:
     """The questions about a host whose jobs have this folder. All may raise OSError."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
 
-    async def facts(self) -> HostFacts:
-        return _facts(next(folder for folder in (self._root, *self._root.parents) if folder.exists()))
+    async def inspect_host(self) -> HostDiagnostics:
+        return _inspect_directory(
+            next(directory for directory in (self._root, *self._root.parents) if directory.exists())
+        )
 
-    async def run(self, argv: Sequence[str], within_s: float) -> Answer:
+    async def run(self, argv: Sequence[str], within_s: float) -> CommandResult:
         """Run a command as those of the batch system are run."""
-        return await Here().ask(Question(argv, lambda answer: answer, within_s=within_s))
+        return await LocalCommandRunner().run(BatchCommand(argv, lambda result: result, timeout_s=within_s))
 
-    async def keeper(self, worker: str) -> Any:
+    async def read_active_record(self, worker: str) -> Any:
         """Return the last words of a keeper."""
-        return await KeeperFolder(self._root / "keepers" / worker).hear("")
+        return await FailoverLeaseDirectory(self._root / "keepers" / worker).read_active_record("")
 
 
-def _facts(folder: Path) -> HostFacts:
-    disk = os.statvfs(folder)
-    is_private = any(not one.stat().st_mode & 0o011 for one in (folder, *folder.parents))
-    return HostFacts(
+def _inspect_directory(directory: Path) -> HostDiagnostics:
+    disk = os.statvfs(directory)
+    is_private = any(not ancestor.stat().st_mode & 0o011 for ancestor in (directory, *directory.parents))
+    return HostDiagnostics(
         getpass.getuser(), os.getuid(), platform.python_version(), time.time(), disk.f_bavail * disk.f_frsize,
-        disk.f_favail if disk.f_files else None, _has_links(folder), is_private,
+        disk.f_favail if disk.f_files else None, _supports_hard_links(directory), is_private,
     )  # fmt: skip
 
 
-def _has_links(folder: Path) -> bool:
+def _supports_hard_links(directory: Path) -> bool:
     """Tell whether hard links can be made in a folder; raises OSError if nothing can be written there."""
-    with tempfile.TemporaryDirectory(dir=folder) as tried:
-        Path(tried, "one").write_bytes(b"\n")
+    with tempfile.TemporaryDirectory(dir=directory) as temp_dir:
+        Path(temp_dir, "one").write_bytes(b"\n")
         try:
-            Path(tried, "other").hardlink_to(Path(tried, "one"))
+            Path(temp_dir, "other").hardlink_to(Path(temp_dir, "one"))
         except OSError:
             return False
     return True

@@ -10,55 +10,57 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
-from warrener.core.errors import Fenced, TaskFailed
-from warrener.targets.base import NoRoom
+from warrener.core.errors import FencedError, TaskFailedError
+from warrener.targets.base import DiskFullError
 from warrener.targets.remote import codec
 
-_MOST_WAITING_BYTES = 1024 * 1024
+_MAX_BUFFER_BYTES = 1024 * 1024
 
 
-def answer_by(served: object) -> None:
+def serve_rpc(handler: object) -> None:
     """Answer questions by the methods of their names, until the channel is cut."""
-    answers = os.dup(1)
+    response_fd = os.dup(1)
     os.dup2(2, 1)  # the log of this program is no answer
-    asyncio.run(_serve(served, answers))
+    asyncio.run(_serve(handler, response_fd))
 
 
-async def _serve(served: object, answers: int) -> None:
+async def _serve(handler: object, response_fd: int) -> None:
     """Answer all questions at a time. The number of a question, sent again by itself, takes it back."""
     loop = asyncio.get_running_loop()
-    asked = asyncio.StreamReader(limit=_MOST_WAITING_BYTES)
-    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(asked), sys.stdin)
-    transport, protocol = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, os.fdopen(answers, "wb"))
+    reader = asyncio.StreamReader(limit=_MAX_BUFFER_BYTES)
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
+    transport, protocol = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, os.fdopen(response_fd, "wb"))
     writer = asyncio.StreamWriter(transport, protocol, None, loop)
-    working: dict[int, asyncio.Task[None]] = {}
+    tasks: dict[int, asyncio.Task[None]] = {}
     while True:
         try:
-            (length,) = codec.LENGTH.unpack(await asked.readexactly(codec.LENGTH.size))
-            question = json.loads(await asked.readexactly(length))
+            (length,) = codec.FRAME_LENGTH.unpack(await reader.readexactly(codec.FRAME_LENGTH.size))
+            request = json.loads(await reader.readexactly(length))
         except asyncio.IncompleteReadError:
             break
-        number = question["id"]
-        if "do" in question:
-            working[number] = asyncio.create_task(_answer(getattr(served, question["do"]), question, writer))
-            working[number].add_done_callback(partial(working.pop, number))
-        elif number in working:
-            working[number].cancel()
-    for task in working.values():
+        request_id = request["id"]
+        if "do" in request:
+            tasks[request_id] = asyncio.create_task(_handle_request(getattr(handler, request["do"]), request, writer))
+            tasks[request_id].add_done_callback(partial(tasks.pop, request_id))
+        elif request_id in tasks:
+            tasks[request_id].cancel()
+    for task in tasks.values():
         task.cancel()
 
 
-async def _answer(act: Callable[..., Awaitable[Any]], question: dict[str, Any], writer: asyncio.StreamWriter) -> None:
+async def _handle_request(
+    method: Callable[..., Awaitable[Any]], request: dict[str, Any], writer: asyncio.StreamWriter
+) -> None:
     try:
-        answer = {"is": await act(**question["with"])}
-    except TaskFailed as error:
-        answer = {"failed": [error.cause, str(error), error.blames_host]}
-    except Fenced as error:
-        answer = {"fenced": str(error)}
-    except NoRoom as error:
-        answer = {"no_room": str(error)}
+        response = {"is": await method(**request["with"])}
+    except TaskFailedError as error:
+        response = {"failed": [error.cause, str(error), error.blames_host]}
+    except FencedError as error:
+        response = {"fenced": str(error)}
+    except DiskFullError as error:
+        response = {"no_room": str(error)}
     except Exception as error:  # noqa: BLE001 - told over there
         is_plain = isinstance(error, OSError)
-        answer = {"broke": str(error) if is_plain else f"{type(error).__name__}: {error}", "os_error": is_plain}
-    writer.write(codec.frame({"id": question["id"], **answer}))
+        response = {"broke": str(error) if is_plain else f"{type(error).__name__}: {error}", "os_error": is_plain}
+    writer.write(codec.encode_frame({"id": request["id"], **response}))
     await writer.drain()

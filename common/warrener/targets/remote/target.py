@@ -20,235 +20,242 @@ from weakref import WeakValueDictionary
 import structlog
 from pydantic import TypeAdapter
 
-from warrener.core.backoff import Pauses
-from warrener.core.errors import Fenced, TaskFailed, Unavailable
+from warrener.core.backoff import Backoff
+from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
 from warrener.targets.base import (
-    CannotTell,
-    Ended,
+    ActiveWorkerRecord,
     Job,
+    JobActive,
     JobFile,
-    Lost,
-    OutOfReach,
-    Piece,
-    Postponed,
-    Recorded,
-    Seen,
-    Started,
-    State,
-    Words,
+    JobFinished,
+    JobHandle,
+    JobLost,
+    JobOutputReader,
+    JobPostponed,
+    JobStatus,
+    JobStatusUnknown,
+    OutputChunk,
+    TargetUnreachable,
 )
 from warrener.targets.remote import codec
-from warrener.targets.remote.channel import Channel, Connect, Nonsense, understood
+from warrener.targets.remote.channel import ChannelFactory, ProtocolError, RpcChannel, translate_protocol_errors
 
 log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
-_STATES = {kind.__name__: TypeAdapter[State](kind) for kind in (Seen, Ended, Lost, CannotTell)}
-_FILES = TypeAdapter(list[JobFile])
-_PIECE_BYTES = 1024 * 1024
-_PIECES_AT_ONCE = 2
+_STATE_ADAPTERS = {
+    kind.__name__: TypeAdapter[JobStatus](kind) for kind in (JobActive, JobFinished, JobLost, JobStatusUnknown)
+}
+_FILES_ADAPTER = TypeAdapter(list[JobFile])
+_CHUNK_BYTES = 1024 * 1024
+_MAX_CONCURRENT_CHUNKS = 2
 """On a slow line, more of them would hold up all other questions, and their worker would seem to be silent."""
-_ENDS_AT_ONCE = 200
+_MAX_CONCURRENT_STOPS = 200
 """So many jobs are ended at a time, and so many forgotten: each open question takes memory on both hosts."""
-_AGAIN_S = 30.0
-_READ_WITHIN_S = 60.0
+_RETRY_DELAY_S = 30.0
+_READ_TIMEOUT_S = 60.0
 """How long a reader waits for an answer: it holds a thread meanwhile."""
-_MOST_FOUND = 256 * 1024 * 1024
-"""Characters of all notes, each with `_OF_A_JOB` more."""
-_OF_A_JOB = 500
-_LONGEST_LINE = 4_000
+_MAX_LISTING_CHARS = 256 * 1024 * 1024
+"""Characters of all notes, each with `_JOB_OVERHEAD_CHARS` more."""
+_JOB_OVERHEAD_CHARS = 500
+_MAX_PROGRESS_CHARS = 4_000
 
 
 class RemoteTarget:
     """Passes each question on to the target there."""
 
-    def __init__(self, connect: Connect, rng: Random) -> None:
+    def __init__(self, connect: ChannelFactory, rng: Random) -> None:
         self._connect, self._rng = connect, rng
-        self._channel: Channel | None = None
-        self._turn = asyncio.Lock()
+        self._channel: RpcChannel | None = None
+        self._connect_lock = asyncio.Lock()
         self._with_secrets: dict[AttemptRef, dict[str, Any]] = {}
         """The started jobs that have secrets, until they are forgotten: only a worker remembers those."""
-        self._to_end: dict[AttemptRef, str] = {}
+        self._stop_reasons: dict[AttemptRef, str] = {}
         """The jobs that were told to end, with the reason, until they are forgotten."""
         self._token = 0
-        self._pieces = asyncio.Semaphore(_PIECES_AT_ONCE)
-        self._ending, self._forgetting = asyncio.Semaphore(_ENDS_AT_ONCE), asyncio.Semaphore(_ENDS_AT_ONCE)
-        self._flights = WeakValueDictionary[str, asyncio.Lock]()
+        self._chunk_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CHUNKS)
+        self._stop_semaphore, self._cleanup_semaphore = (
+            asyncio.Semaphore(_MAX_CONCURRENT_STOPS),
+            asyncio.Semaphore(_MAX_CONCURRENT_STOPS),
+        )
+        self._upload_locks = WeakValueDictionary[str, asyncio.Lock]()
 
-    async def hear(self, host: str) -> Words:
-        answer = await self._ask("hear", host=host)
-        with understood():
-            token, said, silent_s = answer
-            return Words(int(token), str(said), float(silent_s))
+    async def read_active_record(self, host: str) -> ActiveWorkerRecord:
+        response = await self._call_with_retry("hear", host=host)
+        with translate_protocol_errors():
+            token, payload, silent_s = response
+            return ActiveWorkerRecord(int(token), str(payload), float(silent_s))
 
-    async def take(self, token: int) -> bool:
-        is_taken = bool(await self._ask("take", token=token))
+    async def acquire(self, token: int) -> bool:
+        is_taken = bool(await self._call_with_retry("take", token=token))
         self._token = token if is_taken else 0
         return is_taken
 
-    async def tell(self, said: str) -> Sequence[str]:
-        answer = await self._ask("tell", said=said)
-        with understood():
-            return [str(host) for host in answer]
+    async def write_active_record(self, payload: str) -> Sequence[str]:
+        response = await self._call_with_retry("tell", said=payload)
+        with translate_protocol_errors():
+            return [str(host) for host in response]
 
-    async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started | Postponed:
+    async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
         try:
-            await self._connected()
-        except Unavailable as error:
-            return OutOfReach(str(error), _AGAIN_S)
-        said = {"ref": ref, "job": codec.written_job(job), "note": note}
-        postponed = await self._ask("start", **said)
+            await self._get_channel()
+        except UnavailableError as error:
+            return TargetUnreachable(str(error), _RETRY_DELAY_S)
+        payload = {"ref": ref, "job": codec.encode_job(job), "note": metadata}
+        postponed = await self._call_with_retry("start", **payload)
         if postponed is None and job.secrets:
-            self._with_secrets[ref] = said
-        return Started(ref, note) if postponed is None else Postponed(*postponed)
+            self._with_secrets[ref] = payload
+        return JobHandle(ref, metadata) if postponed is None else JobPostponed(*postponed)
 
-    async def look(self, jobs: Collection[Started], within_s: float) -> Mapping[AttemptRef, State]:
+    async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
         try:
-            channel = await self._connected()
-            said = await channel.ask("look", jobs=[job.ref for job in jobs], within_s=within_s)
-            with understood():
-                found = zip(jobs, said, strict=True)
-                return {job.ref: _STATES[kind].validate_python(one) for job, (kind, one) in found}
-        except (Unavailable, Nonsense) as error:
-            why = str(error)
-            await asyncio.sleep(min(within_s, 1.0))
-            return {job.ref: CannotTell(why) for job in jobs}
+            channel = await self._get_channel()
+            payload = await channel.call("look", jobs=[job.ref for job in jobs], within_s=timeout_s)
+            with translate_protocol_errors():
+                found = zip(jobs, payload, strict=True)
+                return {job.ref: _STATE_ADAPTERS[kind].validate_python(raw_state) for job, (kind, raw_state) in found}
+        except (UnavailableError, ProtocolError) as error:
+            reason = str(error)
+            await asyncio.sleep(min(timeout_s, 1.0))
+            return {job.ref: JobStatusUnknown(reason) for job in jobs}
 
-    def recorded(self, job: Started) -> Recorded:
-        return RemoteReader(self._ask_once, job.ref, asyncio.get_running_loop())
+    def open_output(self, job: JobHandle) -> JobOutputReader:
+        return RemoteOutputReader(self._call_once, job.ref, asyncio.get_running_loop())
 
-    async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
-        self._to_end[job.ref] = reason  # first: it may be forgotten before the answer comes
-        async with self._ending:
-            await self._ask("end", ref=job.ref, reason=reason)
+    async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
+        self._stop_reasons[job.ref] = reason  # first: it may be forgotten before the answer comes
+        async with self._stop_semaphore:
+            await self._call_with_retry("end", ref=job.ref, reason=reason)
 
-    async def found(self) -> Sequence[Started]:
-        found: list[Started] = []
+    async def list_jobs(self) -> Sequence[JobHandle]:
+        found: list[JobHandle] = []
         size = 0
-        while some := await self._ask("found", after=found[-1].ref.file_name if found else ""):
-            with understood():
-                found += [Started(codec.read_ref(ref), str(note)) for ref, note in some]
-                size += sum(_OF_A_JOB + len(note) for _, note in some)
-            if size > _MOST_FOUND:
+        while page := await self._call_with_retry("found", after=found[-1].ref.file_name if found else ""):
+            with translate_protocol_errors():
+                found += [JobHandle(codec.decode_ref(ref), str(note)) for ref, note in page]
+                size += sum(_JOB_OVERHEAD_CHARS + len(note) for _, note in page)
+            if size > _MAX_LISTING_CHARS:
                 raise OSError("the host of the jobs tells of more jobs than a worker can have")
         return found
 
-    async def forget(self, job: Started) -> None:
+    async def clean_up(self, job: JobHandle) -> None:
         self._with_secrets.pop(job.ref, None)
-        self._to_end.pop(job.ref, None)
-        async with self._forgetting:
-            await self._ask("forget", ref=job.ref)
+        self._stop_reasons.pop(job.ref, None)
+        async with self._cleanup_semaphore:
+            await self._call_with_retry("forget", ref=job.ref)
 
-    async def fill(self, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
-        missing = await self._change("fill", folder=str(folder), files=list(files))
-        with understood():
+    async def fill_from_cache(self, directory: PurePath, files: Sequence[JobFile]) -> Collection[str]:
+        missing = await self._call_fenced("fill", folder=str(directory), files=list(files))
+        with translate_protocol_errors():
             return {digest for digest in missing if isinstance(digest, str)}
 
-    async def keep(self, folder: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
-        said = await self._change("keep", folder=str(folder), names=list(names))
-        with understood():
-            return _FILES.validate_python(said)
+    async def cache_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
+        payload = await self._call_fenced("keep", folder=str(directory), names=list(names))
+        with translate_protocol_errors():
+            return _FILES_ADAPTER.validate_python(payload)
 
-    async def put(self, folder: PurePath, file: JobFile, source: int, sent: Callable[[int], None]) -> None:
-        change = partial(self._change, folder=str(folder), sha256=file.sha256)
-        async with self._flights.setdefault(file.sha256, asyncio.Lock()):
+    async def upload(self, directory: PurePath, file: JobFile, source: int, on_progress: Callable[[int], None]) -> None:
+        change = partial(self._call_fenced, folder=str(directory), sha256=file.sha256)
+        async with self._upload_locks.setdefault(file.sha256, asyncio.Lock()):
             for _ in range(2):  # the part that an earlier life has left may be damaged
                 if (arrived := await change("arrived")) is None:
                     return
-                with understood():
-                    places = range(max(0, arrived), max(1, file.size_bytes), _PIECE_BYTES)
-                for at in places:
-                    async with self._pieces:
-                        piece = await asyncio.to_thread(os.pread, source, _PIECE_BYTES, at)
-                        await change("write", at=at, data=b64encode(piece).decode())
-                    sent(at + len(piece))
+                with translate_protocol_errors():
+                    offsets = range(max(0, arrived), max(1, file.size_bytes), _CHUNK_BYTES)
+                for at in offsets:
+                    async with self._chunk_semaphore:
+                        chunk = await asyncio.to_thread(os.pread, source, _CHUNK_BYTES, at)
+                        await change("write", at=at, data=b64encode(chunk).decode())
+                    on_progress(at + len(chunk))
                 if await change("finish"):
                     return
         raise OSError(f"{file.name} has arrived damaged, or has changed meanwhile")
 
-    async def get(self, folder: PurePath, file: JobFile) -> AsyncIterator[bytes]:
+    async def download(self, directory: PurePath, file: JobFile) -> AsyncIterator[bytes]:
         at = 0
         while at < file.size_bytes:
-            async with self._pieces:
-                said = await self._ask("fetch", folder=str(folder), name=file.name, at=at, most=_PIECE_BYTES)
-            if not (piece := b64decode(said)):
+            async with self._chunk_semaphore:
+                payload = await self._call_with_retry(
+                    "fetch", folder=str(directory), name=file.name, at=at, most=_CHUNK_BYTES
+                )
+            if not (chunk := b64decode(payload)):
                 return  # it has become shorter, which is found out
-            at += len(piece)
-            yield piece
+            at += len(chunk)
+            yield chunk
 
     def close(self) -> None:
         """Close the channel; the jobs go on."""
         if self._channel is not None:
             self._channel.close()
 
-    async def _change(self, do: str, **said: Any) -> Any:
+    async def _call_fenced(self, method: str, **payload: Any) -> Any:
         """Ask for a change of files. If another worker keeps the jobs by now, this one hears of it soon, and ends."""
         try:
-            return await self._ask(do, **said)
-        except Fenced:  # that is no failure of the job
+            return await self._call_with_retry(method, **payload)
+        except FencedError:  # that is no failure of the job
             return await asyncio.get_running_loop().create_future()
 
-    async def _ask(self, do: str, **said: Any) -> Any:
+    async def _call_with_retry(self, method: str, **payload: Any) -> Any:
         """Ask until there is an answer."""
-        pauses, told = Pauses(self._rng), set[str]()
+        backoff, logged_errors = Backoff(self._rng), set[str]()
         while True:
             try:
-                return await self._ask_once(do, **said)
-            except Unavailable as error:
-                if str(error) not in told:
-                    log.warning("the host of the jobs cannot be asked; trying on", asked=do, reason=str(error))
-                told.add(str(error))
-                await pauses.rest()
+                return await self._call_once(method, **payload)
+            except UnavailableError as error:
+                if str(error) not in logged_errors:
+                    log.warning("the host of the jobs cannot be asked; trying on", asked=method, reason=str(error))
+                logged_errors.add(str(error))
+                await backoff.wait()
 
-    async def _ask_once(self, do: str, **said: Any) -> Any:
-        return await (await self._connected()).ask(do, **said)
+    async def _call_once(self, method: str, **payload: Any) -> Any:
+        return await (await self._get_channel()).call(method, **payload)
 
-    async def _connected(self) -> Channel:
-        async with self._turn:
-            if self._channel is None or self._channel.is_cut:
+    async def _get_channel(self) -> RpcChannel:
+        async with self._connect_lock:
+            if self._channel is None or self._channel.is_closed:
                 self._channel = await self._connect()
                 if self._token:
-                    await self._channel.ask("act_as", token=self._token)
-                for said in list(self._with_secrets.values()):  # its program is new, and a job may ask for them
-                    with suppress(TaskFailed, OSError):  # that job waits in vain, and says so
-                        await self._channel.ask("start", **said)
-                for ref, reason in list(self._to_end.items()):  # it would wait for one that never began
+                    await self._channel.call("act_as", token=self._token)
+                for payload in list(self._with_secrets.values()):  # its program is new, and a job may ask for them
+                    with suppress(TaskFailedError, OSError):  # that job waits in vain, and says so
+                        await self._channel.call("start", **payload)
+                for ref, reason in list(self._stop_reasons.items()):  # it would wait for one that never began
                     with suppress(OSError):
-                        await self._channel.ask("end", ref=ref, reason=reason)
+                        await self._channel.call("end", ref=ref, reason=reason)
             return self._channel
 
 
-class RemoteReader:
+class RemoteOutputReader:
     """Reads a job's output there; its methods are called in threads, and ask on the loop of the worker."""
 
     def __init__(
-        self, ask: Callable[..., Coroutine[Any, Any, Any]], ref: AttemptRef, loop: asyncio.AbstractEventLoop
+        self, call: Callable[..., Coroutine[Any, Any, Any]], ref: AttemptRef, loop: asyncio.AbstractEventLoop
     ) -> None:
-        self._ask, self._ref, self._loop = ask, ref, loop
-        self._place: list[Any] | None = None
+        self._call, self._ref, self._loop = call, ref, loop
+        self._position: list[Any] | None = None
 
-    def read(self, most: int) -> Sequence[Piece]:
-        pieces, self._place = self._asked("read", place=self._place, most=most)
+    def read(self, max_bytes: int) -> Sequence[OutputChunk]:
+        chunks, self._position = self._call_blocking("read", place=self._position, most=max_bytes)
         return [
-            Piece("stderr" if stream == "stderr" else "stdout", b64decode(data)[:most], int(missing))
-            for stream, data, missing in pieces
+            OutputChunk("stderr" if stream == "stderr" else "stdout", b64decode(data)[:max_bytes], int(missing))
+            for stream, data, missing in chunks
         ]
 
-    def skip(self, all_but: int) -> None:
-        self._place = self._asked("skip", place=self._place, all_but=all_but)
+    def skip_to_tail(self, tail_bytes: int) -> None:
+        self._position = self._call_blocking("skip", place=self._position, all_but=tail_bytes)
 
-    def output(self, most: int) -> bytes | None:
-        said: str | None = self._asked("output", most=most)
-        return None if said is None else said.encode("latin-1")
+    def read_result(self, max_bytes: int) -> bytes | None:
+        payload: str | None = self._call_blocking("output", most=max_bytes)
+        return None if payload is None else payload.encode("latin-1")
 
-    def progress(self) -> str:
-        return str(self._asked("progress"))[:_LONGEST_LINE]
+    def read_progress(self) -> str:
+        return str(self._call_blocking("progress"))[:_MAX_PROGRESS_CHARS]
 
-    def _asked(self, do: str, **said: Any) -> Any:
-        asking = asyncio.run_coroutine_threadsafe(self._ask(do, ref=self._ref, **said), self._loop)
+    def _call_blocking(self, method: str, **payload: Any) -> Any:
+        future = asyncio.run_coroutine_threadsafe(self._call(method, ref=self._ref, **payload), self._loop)
         try:
-            return asking.result(_READ_WITHIN_S)
+            return future.result(_READ_TIMEOUT_S)
         except TimeoutError:
-            asking.cancel()
-            raise Unavailable(f"it has not answered for {_READ_WITHIN_S:g} s") from None
+            future.cancel()
+            raise UnavailableError(f"it has not answered for {_READ_TIMEOUT_S:g} s") from None

@@ -13,136 +13,145 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from warrener.targets.base import JobFile, Postponed, Started
-from warrener.targets.batch.command_runner import Here
+from warrener.targets.base import JobFile, JobHandle, JobPostponed
+from warrener.targets.batch.command_runner import LocalCommandRunner
 from warrener.targets.batch.registry import BATCH_SYSTEMS
-from warrener.targets.batch.submitter import BatchPatience
+from warrener.targets.batch.submitter import BatchTimeouts
 from warrener.targets.batch.target import BatchTarget
-from warrener.targets.failover import KeeperFolder
+from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.local import LocalTarget
-from warrener.targets.output_reader import RecordReader
+from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.remote import codec
-from warrener.targets.remote.file_cache import CACHE_BYTES, CachedFiles, fetch
-from warrener.targets.remote.rpc_server import answer_by
+from warrener.targets.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, read_file_chunk
+from warrener.targets.remote.rpc_server import serve_rpc
 
 _PAGE_CHARACTERS = 4 * 1024 * 1024
 
 
-def main(said: dict[str, Any]) -> None:
+def main(options: dict[str, Any]) -> None:
     """Serve on the standard streams. `said` tells the folder, and the batch system if there is one."""
-    root, patience = Path(said["root"]), BatchPatience(**said["patience"])
-    keeper = KeeperFolder(root / "keepers" / said["worker"], said["orphan_after_s"])
+    root, timeouts = Path(options["root"]), BatchTimeouts(**options["patience"])
+    lease_dir = FailoverLeaseDirectory(root / "keepers" / options["worker"], options["orphan_after_s"])
     target: LocalTarget | BatchTarget
-    if said["batch_system"]:
-        system = BATCH_SYSTEMS[said["batch_system"]](said["options"])
-        target = BatchTarget(root / "attempts", system, Here(said["env"]), patience, said["heeds_s"], keeper=keeper)
+    if options["batch_system"]:
+        system = BATCH_SYSTEMS[options["batch_system"]](options["options"])
+        target = BatchTarget(
+            root / "attempts",
+            system,
+            LocalCommandRunner(options["env"]),
+            timeouts,
+            options["heeds_s"],
+            lease_dir=lease_dir,
+        )
     else:
-        target = LocalTarget(root / "attempts", keeper=keeper)
-    files = CachedFiles(root / "inputs", said["worker"], said.get("cache_bytes", CACHE_BYTES))
-    answer_by(_Served(target, keeper, files))
+        target = LocalTarget(root / "attempts", lease_dir=lease_dir)
+    files = JobFileCache(root / "inputs", options["worker"], options.get("cache_bytes", DEFAULT_CACHE_BYTES))
+    serve_rpc(_TargetHandler(target, lease_dir, files))
 
 
-class _Served:
+class _TargetHandler:
     """The questions that are answered, by their names."""
 
-    def __init__(self, target: LocalTarget | BatchTarget, keeper: KeeperFolder, files: CachedFiles) -> None:
-        self._target, self._keeper, self._files = target, keeper, files
+    def __init__(
+        self, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory, files: JobFileCache
+    ) -> None:
+        self._target, self._lease_dir, self._files = target, lease_dir, files
 
-    async def hear(self, host: str) -> Any:
-        return await self._keeper.hear(host)
+    async def read_active_record(self, host: str) -> Any:
+        return await self._lease_dir.read_active_record(host)
 
-    async def take(self, token: int) -> bool:
-        return await self._keeper.take(token)
+    async def acquire(self, token: int) -> bool:
+        return await self._lease_dir.acquire(token)
 
-    async def act_as(self, token: int) -> None:
+    async def set_lease_token(self, token: int) -> None:
         """Act for the worker that has taken this number by an earlier channel."""
-        self._keeper.token = token
+        self._lease_dir.token = token
 
-    async def tell(self, said: str) -> Any:
-        return await self._keeper.tell(said)
+    async def write_active_record(self, payload: str) -> Any:
+        return await self._lease_dir.write_active_record(payload)
 
     async def start(self, ref: list[Any], job: dict[str, Any], note: str) -> Any:
-        work = codec.read_job(job)
-        work = replace(work, env={**_surroundings(), **work.env})
-        begun = await self._target.start(codec.read_ref(ref), work, note=note)
-        return list(begun) if isinstance(begun, Postponed) else None
+        parsed_job = codec.decode_job(job)
+        parsed_job = replace(parsed_job, env={**_get_base_env(), **parsed_job.env})
+        result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=note)
+        return list(result) if isinstance(result, JobPostponed) else None
 
-    async def look(self, jobs: list[Any], within_s: float) -> Any:
-        asked = [Started(codec.read_ref(ref), "") for ref in jobs]
-        seen = await self._target.look(asked, within_s)
-        return [codec.written_state(seen[job.ref]) for job in asked]
+    async def poll(self, jobs: list[Any], timeout_s: float) -> Any:
+        handles = [JobHandle(codec.decode_ref(ref), "") for ref in jobs]
+        states = await self._target.poll(handles, timeout_s)
+        return [codec.encode_state(states[job.ref]) for job in handles]
 
-    async def end(self, ref: list[Any], reason: Any) -> None:
-        await self._target.end(Started(codec.read_ref(ref), ""), reason)
+    async def kill(self, ref: list[Any], reason: Any) -> None:
+        await self._target.kill(JobHandle(codec.decode_ref(ref), ""), reason)
 
-    async def found(self, after: str) -> Any:
+    async def list_jobs(self, after: str) -> Any:
         """Return some of them, behind the folder of this name: their notes may be long.
 
         A number would not do: other workers remove their folders meanwhile, and a job that is passed over runs twice.
         """
-        some, size = [], 0
-        behind = (job for job in await self._target.found() if job.ref.file_name > after)
-        for job in sorted(behind, key=lambda job: job.ref.file_name):
-            some.append((job.ref, job.note))
-            size += len(job.note)
+        page, size = [], 0
+        remaining = (job for job in await self._target.list_jobs() if job.ref.file_name > after)
+        for job in sorted(remaining, key=lambda job: job.ref.file_name):
+            page.append((job.ref, job.metadata))
+            size += len(job.metadata)
             if size > _PAGE_CHARACTERS:
                 break
-        return some
+        return page
 
-    async def forget(self, ref: list[Any]) -> None:
-        await self._target.forget(Started(codec.read_ref(ref), ""))
-        attempt = self._target.folder_of(codec.read_ref(ref))
-        if not await self._keeper.is_fenced_now():
+    async def clean_up(self, ref: list[Any]) -> None:
+        await self._target.clean_up(JobHandle(codec.decode_ref(ref), ""))
+        attempt = self._target.get_attempt_dir(codec.decode_ref(ref))
+        if not await self._lease_dir.is_fenced_now():
             await asyncio.to_thread(self._files.remove, attempt.parent.with_name("work") / attempt.name)
 
-    async def read(self, ref: list[Any], place: list[Any] | None, most: int) -> Any:
-        reader = self._reader(ref, place)
-        pieces = await asyncio.to_thread(reader.read, most)
-        return codec.written_pieces(list(pieces)), reader.place
+    async def read(self, ref: list[Any], place: list[Any] | None, max_bytes: int) -> Any:
+        reader = self._create_reader(ref, place)
+        pieces = await asyncio.to_thread(reader.read, max_bytes)
+        return codec.encode_chunks(list(pieces)), reader.position
 
-    async def skip(self, ref: list[Any], place: list[Any] | None, all_but: int) -> Any:
-        reader = self._reader(ref, place)
-        await asyncio.to_thread(reader.skip, all_but)
-        return reader.place
+    async def skip_to_tail(self, ref: list[Any], place: list[Any] | None, tail_bytes: int) -> Any:
+        reader = self._create_reader(ref, place)
+        await asyncio.to_thread(reader.skip_to_tail, tail_bytes)
+        return reader.position
 
-    async def output(self, ref: list[Any], most: int) -> Any:
-        found = await asyncio.to_thread(self._reader(ref, None).output, most)
+    async def read_result(self, ref: list[Any], max_bytes: int) -> Any:
+        found = await asyncio.to_thread(self._create_reader(ref, None).read_result, max_bytes)
         return None if found is None else found.decode("latin-1")
 
-    async def progress(self, ref: list[Any]) -> str:
-        return await asyncio.to_thread(self._reader(ref, None).progress)
+    async def read_progress(self, ref: list[Any]) -> str:
+        return await asyncio.to_thread(self._create_reader(ref, None).read_progress)
 
-    async def fill(self, folder: str, files: list[Any]) -> Any:
-        return await self._change(self._files.fill, folder, [JobFile(*file) for file in files])
+    async def fill_from_cache(self, directory: str, files: list[Any]) -> Any:
+        return await self._apply_fenced(self._files.fill_from_cache, directory, [JobFile(*file) for file in files])
 
-    async def keep(self, folder: str, names: list[str]) -> Any:
-        return await self._change(self._files.keep, folder, names)
+    async def cache_outputs(self, directory: str, names: list[str]) -> Any:
+        return await self._apply_fenced(self._files.cache_outputs, directory, names)
 
-    async def arrived(self, folder: str, sha256: str) -> Any:
-        return await self._change(self._files.arrived, folder, sha256)
+    async def get_received_bytes(self, directory: str, sha256: str) -> Any:
+        return await self._apply_fenced(self._files.get_received_bytes, directory, sha256)
 
-    async def write(self, folder: str, sha256: str, at: int, data: str) -> None:
-        await self._change(self._files.write, folder, sha256, at, b64decode(data))
+    async def write(self, directory: str, sha256: str, at: int, data: str) -> None:
+        await self._apply_fenced(self._files.write, directory, sha256, at, b64decode(data))
 
-    async def finish(self, folder: str, sha256: str) -> Any:
-        return await self._change(self._files.finish, folder, sha256)
+    async def finish(self, directory: str, sha256: str) -> Any:
+        return await self._apply_fenced(self._files.finish, directory, sha256)
 
-    async def fetch(self, folder: str, name: str, at: int, most: int) -> str:
-        return b64encode(await asyncio.to_thread(fetch, Path(folder), name, at, most)).decode()
+    async def fetch(self, directory: str, name: str, at: int, max_bytes: int) -> str:
+        return b64encode(await asyncio.to_thread(read_file_chunk, Path(directory), name, at, max_bytes)).decode()
 
-    async def _change(self, change: Callable[..., Any], folder: str, *given: Any) -> Any:
+    async def _apply_fenced(self, change: Callable[..., Any], directory: str, *args: Any) -> Any:
         """Change files, unless another worker keeps the jobs by now."""
-        await asyncio.to_thread(self._keeper.check)
-        return await asyncio.to_thread(change, Path(folder), *given)
+        await asyncio.to_thread(self._lease_dir.raise_if_fenced)
+        return await asyncio.to_thread(change, Path(directory), *args)
 
-    def _reader(self, ref: list[Any], place: list[Any] | None) -> RecordReader:
-        reader = RecordReader(self._target.folder_of(codec.read_ref(ref)))
+    def _create_reader(self, ref: list[Any], place: list[Any] | None) -> LocalOutputReader:
+        reader = LocalOutputReader(self._target.get_attempt_dir(codec.decode_ref(ref)))
         if place is not None:
-            reader.place = place
+            reader.position = place
         return reader
 
 
-def _surroundings() -> dict[str, str]:
+def _get_base_env() -> dict[str, str]:
     """Return the variables of this host that a job sees."""
     found = {name: os.environ[name] for name in ("PATH", "HOME", "LANG", "TMPDIR") if name in os.environ}
     return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found

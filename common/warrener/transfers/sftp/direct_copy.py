@@ -19,23 +19,23 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from warrener.core.errors import Unavailable
-from warrener.ssh.connections import Host, SshHosts
-from warrener.ssh.script_session import NOISE_BYTES, SUM_WITHIN_S, Dialogue, dialogue
-from warrener.transfers.sftp.locations import SftpPlace
+from warrener.core.errors import UnavailableError
+from warrener.ssh.connections import SshConnectionPool, SshHost
+from warrener.ssh.script_session import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, ScriptSession, open_script_session
+from warrener.transfers.sftp.locations import SftpLocation
 
-_USUAL_KEYS: Final = ".ssh/authorized_keys"
-_KEY_S: Final = 120
+_DEFAULT_AUTHORIZED_KEYS: Final = ".ssh/authorized_keys"
+_KEY_TTL_S: Final = 120
 """How long a throw-away key is good for, by the clock of the source."""
-_REST_S: Final = 600.0
+_LOGIN_COOLDOWN_S: Final = 600.0
 """How long two hosts are left alone after a login between them has failed, for many hosts ban those who try."""
-_AT_ONCE: Final = 2
+_MAX_CONCURRENT_COPIES: Final = 2
 """So many files go to a host at a time: each takes one of the ten sessions of sshd."""
-_PIECE_BYTES: Final = 64 * 1024 * 1024
+_CHUNK_BYTES: Final = 64 * 1024 * 1024
 
 # `rewrite` takes a lock, and replaces the file in one step: without our own line and expired ones, and with its
 # argument. That goes first, because the last line may lack its line break. `cmp` notices editors that take no lock.
-_ADMIT: Final = r"""
+_AUTHORIZE_SCRIPT: Final = r"""
     hear keys seconds options key;
     cd && keys=$(realpath -e "$keys") || exit; new=$keys.$mark; unset TZ;
     ours="^restrict,.* warrener-copy-";
@@ -57,7 +57,7 @@ _ADMIT: Final = r"""
     rewrite "restrict,expiry-time=\"$(date -d "@$end" +%Y%m%d%H%M%S)\",$options $key warrener-copy-$end-$mark" || exit;
     say admitted; timeout "$seconds" cat;
 """
-_FETCH: Final = """
+_FETCH_SCRIPT: Final = """
     hear part most user host port known;
     own=$(mktemp -d) && cd "$own" || exit; clean() { rm -rf "$own"; }; trap clean EXIT;
     echo "source $known" >known && ssh-keygen -q -t ed25519 -N "" -C "" -f key </dev/null || exit;
@@ -75,74 +75,80 @@ _FETCH: Final = """
 """
 
 
-class DirectCopies:
+class DirectCopier:
     """Copies between the hosts of WARRENER_STAGE_DIRECT: `host`, or `host/path` with its file of authorized keys."""
 
-    def __init__(self, hosts: SshHosts, allowed: Sequence[str]) -> None:
+    def __init__(self, hosts: SshConnectionPool, allowed: Sequence[str]) -> None:
         self._hosts = hosts
         named = (text.partition("/") for text in allowed)
-        self._keys = {host.lower(): f"/{path}" if path else _USUAL_KEYS for host, _, path in named}
-        self._turns: dict[Host, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(_AT_ONCE))
-        self._failed: dict[tuple[Host, Host], tuple[float, str]] = {}
+        self._keys = {host.lower(): f"/{path}" if path else _DEFAULT_AUTHORIZED_KEYS for host, _, path in named}
+        self._semaphores: dict[SshHost, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(_MAX_CONCURRENT_COPIES)
+        )
+        self._failed: dict[tuple[SshHost, SshHost], tuple[float, str]] = {}
         """Until when no login is tried from one host at another one, and why."""
 
-    def allows(self, source: SftpPlace, to: SftpPlace) -> bool:
-        return source.on != to.on and source.named in self._keys and to.named in self._keys
+    def can_copy(self, source: SftpLocation, to: SftpLocation) -> bool:
+        return source.ssh_host != to.ssh_host and source.host_name in self._keys and to.host_name in self._keys
 
-    async def copy(self, source: SftpPlace, to: SftpPlace, size_bytes: int, sha256: str) -> None:
+    async def copy(self, source: SftpLocation, to: SftpLocation, size_bytes: int, sha256: str) -> None:
         """Let a host fetch a file and check it; raises Unavailable, and then a part of the file may be there."""
-        async with self._turns[to.on]:
-            until_s, reason = self._failed.get((to.on, source.on), (0.0, ""))
+        async with self._semaphores[to.ssh_host]:
+            until_s, reason = self._failed.get((to.ssh_host, source.ssh_host), (0.0, ""))
             if time.monotonic() < until_s:
-                raise Unavailable(reason)
-            async with dialogue(self._hosts, to.on, _FETCH) as fetching:
-                await fetching.tell(to.path, size_bytes + NOISE_BYTES, *await self._way_to(source.on))
+                raise UnavailableError(reason)
+            async with open_script_session(self._hosts, to.ssh_host, _FETCH_SCRIPT) as destination_session:
+                await destination_session.send_values(
+                    to.path, size_bytes + MAX_BANNER_BYTES, *await self._get_login_details(source.ssh_host)
+                )
                 try:
-                    await self._log_in(fetching, source, to.on)
-                except Unavailable as error:
-                    self._failed[to.on, source.on] = time.monotonic() + _REST_S, str(error)
+                    await self._log_in(destination_session, source, to.ssh_host)
+                except UnavailableError as error:
+                    self._failed[to.ssh_host, source.ssh_host] = time.monotonic() + _LOGIN_COOLDOWN_S, str(error)
                     raise
-                arrived = await _fetched(fetching, size_bytes)
+                arrived = await _fetch_chunks(destination_session, size_bytes)
         if arrived != sha256:
-            raise Unavailable(f"the file has arrived with the sha256 {arrived}, but {sha256} was expected")
+            raise UnavailableError(f"the file has arrived with the sha256 {arrived}, but {sha256} was expected")
 
-    async def _way_to(self, host: Host) -> Sequence[object]:
+    async def _get_login_details(self, host: SshHost) -> Sequence[object]:
         """Return the user, name, port and host key of our own connection to a host."""
-        connection = await self._hosts.connection(host)
+        connection = await self._hosts.get_connection(host)
         key = connection.get_server_host_key()
         if key is None:
-            raise Unavailable(f"{host[0]} has shown no host key")
-        known = f"{key.get_algorithm()} {b64encode(key.public_data).decode()}"
-        return *map(connection.get_extra_info, ("username", "host", "port")), known
+            raise UnavailableError(f"{host[0]} has shown no host key")
+        host_key = f"{key.get_algorithm()} {b64encode(key.public_data).decode()}"
+        return *map(connection.get_extra_info, ("username", "host", "port")), host_key
 
-    async def _log_in(self, fetching: Dialogue, source: SftpPlace, to: Host) -> None:
+    async def _log_in(self, destination_session: ScriptSession, source: SftpLocation, to: SshHost) -> None:
         """Admit the key of the destination for as long as its login takes."""
-        key = (await fetching.answer("ssh-ed25519 [A-Za-z0-9+/]{68}"))[0]
-        addresses = (await fetching.answer(".*"))[0].split()
-        reached = (await self._hosts.connection(to)).get_extra_info("peername") or ("",)
-        async with dialogue(self._hosts, source.on, _ADMIT) as admitting:
-            options = _from(addresses, reached[0]) + _command(source.path, admitting.mark)
-            await admitting.tell(self._keys[source.named], _KEY_S, options, key)
-            await admitting.answer("admitted")
-            await fetching.tell(admitting.mark)
-            await fetching.answer("begun", within_s=_KEY_S)
+        key = (await destination_session.expect_reply("ssh-ed25519 [A-Za-z0-9+/]{68}"))[0]
+        addresses = (await destination_session.expect_reply(".*"))[0].split()
+        reached = (await self._hosts.get_connection(to)).get_extra_info("peername") or ("",)
+        async with open_script_session(self._hosts, source.ssh_host, _AUTHORIZE_SCRIPT) as source_session:
+            options = _build_from_option(addresses, reached[0]) + _build_command_option(
+                source.path, source_session.marker
+            )
+            await source_session.send_values(self._keys[source.host_name], _KEY_TTL_S, options, key)
+            await source_session.expect_reply("admitted")
+            await destination_session.send_values(source_session.marker)
+            await destination_session.expect_reply("begun", timeout_s=_KEY_TTL_S)
 
 
-def _from(addresses: Sequence[str], reached: str) -> str:
+def _build_from_option(addresses: Sequence[str], reached: str) -> str:
     """Bind a key to the addresses of a host. If we reach it at another one, they are translated, and so unknown."""
     plain = sorted({address for address in addresses if re.fullmatch("[0-9a-f.:]{2,45}", address)})
     return f'from="{",".join(plain)}",' if reached in plain else ""
 
 
-def _command(path: str, mark: str) -> str:
+def _build_command_option(path: str, marker: str) -> str:
     """Bind a key to printing one file. The mark ends the noise, and base64 keeps the name from the shell."""
-    return f'command="echo; echo {mark}; echo {b64encode(path.encode()).decode()} | base64 -d | xargs -0 cat"'
+    return f'command="echo; echo {marker}; echo {b64encode(path.encode()).decode()} | base64 -d | xargs -0 cat"'
 
 
-async def _fetched(fetching: Dialogue, size_bytes: int) -> str:
+async def _fetch_chunks(destination_session: ScriptSession, size_bytes: int) -> str:
     """Ask for piece after piece, so that a copy ends with its worker; return the checksum at the destination."""
-    for at in range(0, size_bytes, _PIECE_BYTES):
-        await fetching.tell(min(_PIECE_BYTES, size_bytes - at))
-        await fetching.answer("written")
-    await fetching.tell(0)
-    return (await fetching.answer("[0-9a-f]{64}", within_s=SUM_WITHIN_S))[0]
+    for at in range(0, size_bytes, _CHUNK_BYTES):
+        await destination_session.send_values(min(_CHUNK_BYTES, size_bytes - at))
+        await destination_session.expect_reply("written")
+    await destination_session.send_values(0)
+    return (await destination_session.expect_reply("[0-9a-f]{64}", timeout_s=CHECKSUM_TIMEOUT_S))[0]

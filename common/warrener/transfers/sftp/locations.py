@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from urllib.parse import unquote, urlsplit
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.ssh.connections import Host
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.ssh.connections import SshHost
 
-READ_ONLY = "ro:"
+READ_ONLY_PREFIX = "ro:"
 
 
 @dataclass(frozen=True, slots=True)
-class SftpPlace:
+class SftpLocation:
     """A file on a host. `named`: the host as the settings name it, with its port if the URL has one."""
 
     host: str
@@ -22,11 +22,11 @@ class SftpPlace:
     path: str
 
     @property
-    def on(self) -> Host:
+    def ssh_host(self) -> SshHost:
         return self.host, self.port
 
     @property
-    def named(self) -> str:
+    def host_name(self) -> str:
         return self.host if self.port is None else f"{self.host}:{self.port}"
 
 
@@ -35,52 +35,55 @@ class SftpRoot:
     """A folder on a host that staging may use."""
 
     host: str
-    folder: str
+    directory: str
     is_writable: bool
 
     @classmethod
-    def read(cls, text: str) -> SftpRoot:
+    def parse(cls, text: str) -> SftpRoot:
         """Read `host/folder`, or `ro:host/folder` for one that is only read."""
-        host, _, folder = text.removeprefix(READ_ONLY).partition("/")
-        return cls(host.lower(), posixpath.normpath(f"/{folder}"), not text.startswith(READ_ONLY))
+        host, _, directory = text.removeprefix(READ_ONLY_PREFIX).partition("/")
+        return cls(host.lower(), posixpath.normpath(f"/{directory}"), not text.startswith(READ_ONLY_PREFIX))
 
-    def has(self, place: SftpPlace) -> bool:
-        return place.named == self.host and is_below(place.path, self.folder)
+    def contains(self, location: SftpLocation) -> bool:
+        return location.host_name == self.host and is_within(location.path, self.directory)
 
 
-def find(roots: Sequence[SftpRoot], url: str, *, writing: bool) -> tuple[SftpPlace, SftpRoot]:
+def resolve_location(roots: Sequence[SftpRoot], url: str, *, writing: bool) -> tuple[SftpLocation, SftpRoot]:
     """Find the root of a URL; raises TaskFailed(REFUSED) if staging may not go there."""
-    place = _place_of(url)
+    location = _parse_location(url)
     for root in roots:
-        if root.has(place) and (root.is_writable or not writing):
-            return place, root
-    opened = ", ".join(f"{root.host}{root.folder}" for root in roots if root.is_writable or not writing)
-    raise TaskFailed(
-        Cause.REFUSED,
+        if root.contains(location) and (root.is_writable or not writing):
+            return location, root
+    allowed = ", ".join(f"{root.host}{root.directory}" for root in roots if root.is_writable or not writing)
+    raise TaskFailedError(
+        FailureCause.REFUSED,
         f"{url} lies outside the folders that staging may {'write' if writing else 'read'} on SSH hosts"
-        f" ({opened or 'none'}): an operator can add its folder to the worker's WARRENER_STAGE_SFTP",
+        f" ({allowed or 'none'}): an operator can add its folder to the worker's WARRENER_STAGE_SFTP",
     )
 
 
-def is_below(path: str, folder: str) -> bool:
+def is_within(path: str, directory: str) -> bool:
     """Tell whether a path is a folder, or lies in it."""
-    return path == folder or path.startswith(f"{folder.rstrip('/')}/")
+    return path == directory or path.startswith(f"{directory.rstrip('/')}/")
 
 
-def _place_of(url: str) -> SftpPlace:
+def _parse_location(url: str) -> SftpLocation:
     scheme = url.partition(":")[0]
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise TaskFailed(Cause.REFUSED, f"{url[:200]!r} is not a URL; write it as {scheme}://host/path") from error
+        raise TaskFailedError(
+            FailureCause.REFUSED, f"{url[:200]!r} is not a URL; write it as {scheme}://host/path"
+        ) from error
     path = unquote(parts.path)
     if not host or "\0" in path or ".." in path.split("/") or path.endswith("/"):
-        raise TaskFailed(
-            Cause.REFUSED, f"{url[:200]!r} does not name a file; write it as {scheme}://host/path, without '..'"
+        raise TaskFailedError(
+            FailureCause.REFUSED, f"{url[:200]!r} does not name a file; write it as {scheme}://host/path, without '..'"
         )
     if parts.username is not None or parts.query or parts.fragment:
-        raise TaskFailed(
-            Cause.REFUSED, f"{host}: a {scheme}: URL has no user, no ? and no #; write such characters as %3F, %23"
+        raise TaskFailedError(
+            FailureCause.REFUSED,
+            f"{host}: a {scheme}: URL has no user, no ? and no #; write such characters as %3F, %23",
         )
-    return SftpPlace(host, port, posixpath.normpath(path))
+    return SftpLocation(host, port, posixpath.normpath(path))

@@ -19,254 +19,299 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from warrener.core.closeable import Closing
-from warrener.core.errors import Cause, TaskFailed, Unavailable, in_short, plain_words
-from warrener.fs.site import Site
-from warrener.ssh.connections import SshHosts
-from warrener.transfers.base import Along, CutOff, Manifest, Source, Transferred, unseen
-from warrener.transfers.directories import FolderEntry, Kind, folder_of, listed
-from warrener.transfers.local import in_run, opened
-from warrener.transfers.receiver import no_room, receive
-from warrener.transfers.sftp.direct_copy import DirectCopies
-from warrener.transfers.sftp.files import SftpArrival, SftpFile, cuts, far_sums, far_sync, lasts
-from warrener.transfers.sftp.locations import SftpPlace, SftpRoot, find, is_below
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import (
+    FailureCause,
+    TaskFailedError,
+    UnavailableError,
+    describe_error,
+    explain_connection_error,
+)
+from warrener.fs.site import SiteLayout
+from warrener.ssh.connections import SshConnectionPool
+from warrener.transfers.base import (
+    Manifest,
+    SourceFile,
+    TransferInterruptedError,
+    TransferObserver,
+    TransferredFile,
+    pass_through,
+)
+from warrener.transfers.directories import DirectoryEntry, EntryKind, get_base_dir, list_matching_files
+from warrener.transfers.local import confine_to_run_dir, open_local_source
+from warrener.transfers.receiver import build_no_space_error, receive_file
+from warrener.transfers.sftp.direct_copy import DirectCopier
+from warrener.transfers.sftp.files import (
+    ResumableSftpFile,
+    SftpUpload,
+    get_disconnect_errors,
+    get_remote_checksums,
+    is_resumable,
+    sync_remote_disk,
+)
+from warrener.transfers.sftp.locations import SftpLocation, SftpRoot, is_within, resolve_location
 
 if TYPE_CHECKING:
     import asyncssh
 
-_DOTS: Final = 2
+_DOT_ENTRIES: Final = 2
 """Each folder has itself and the one above it among its names."""
-_IN_IT: Final = "_"
+_PLACEHOLDER_NAME: Final = "_"
 """Any name: a folder is found as that of a file in it."""
-_LOOK_WITHIN_S: Final = 600.0
+_LIST_TIMEOUT_S: Final = 600.0
 """How long the list of one folder may take."""
-_KINDS: Final[Mapping[int, Kind]] = {0: "file", stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
+_KINDS: Final[Mapping[int, EntryKind]] = {0: "file", stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
 
 
-class SftpTransfer(Closing):
+class SftpTransfer(AsyncCloseable):
     """Copies from and to SSH hosts, and between them."""
 
     schemes: tuple[str, ...] = ("sftp",)
-    is_far: bool = True
+    is_remote: bool = True
 
-    def __init__(self, site: Site, roots: Sequence[str], hosts: SshHosts, direct: Sequence[str] = ()) -> None:
+    def __init__(
+        self, site: SiteLayout, roots: Sequence[str], hosts: SshConnectionPool, direct: Sequence[str] = ()
+    ) -> None:
         self._runs = site.root / "runs"
-        self._roots = [SftpRoot.read(root) for root in roots]
-        self._hosts, self._direct = hosts, DirectCopies(hosts, direct)
-        self._tops: dict[SftpRoot, str] = {}
+        self._roots = [SftpRoot.parse(root) for root in roots]
+        self._hosts, self._direct = hosts, DirectCopier(hosts, direct)
+        self._real_roots: dict[SftpRoot, str] = {}
         """Where the folders of the settings really are."""
-        self._made: set[tuple[str, str]] = set()
+        self._created_dirs: set[tuple[str, str]] = set()
         """Hidden folders that were made, by host and path."""
 
     async def close(self) -> None:
         await self._hosts.close()
 
-    async def fetch(self, source: str, destination: Path, *, sha256: str | None, along: Along = unseen) -> Transferred:
-        to = in_run(self._runs, destination)
-        async with self.opened(source) as file:
-            return await receive(along(replace(file, sha256=sha256)), to)
+    async def fetch(
+        self, source: str, destination: Path, *, sha256: str | None, observer: TransferObserver = pass_through
+    ) -> TransferredFile:
+        to = confine_to_run_dir(self._runs, destination)
+        async with self.open(source) as file:
+            return await receive_file(observer(replace(file, sha256=sha256)), to)
 
-    async def deliver(self, source: Path, destination: str, *, along: Along = unseen) -> Transferred:
-        async with opened(in_run(self._runs, source), str(source)) as file:
-            return await self.store(along(file), destination)
+    async def deliver(
+        self, source: Path, destination: str, *, observer: TransferObserver = pass_through
+    ) -> TransferredFile:
+        async with open_local_source(confine_to_run_dir(self._runs, source), str(source)) as file:
+            return await self.store(observer(file), destination)
 
     @asynccontextmanager
-    async def opened(self, place: str) -> AsyncIterator[Source]:
-        there, root = find(self._roots, place, writing=False)
-        async with self._session(there, f"cannot stage {place}") as session:
-            path = await self._real_path(session, there.path, root, place)
-            about = await session.stat(path)
-            mode = about.permissions or 0
+    async def open(self, location: str) -> AsyncIterator[SourceFile]:
+        remote, root = resolve_location(self._roots, location, writing=False)
+        async with self._open_session(remote, f"cannot stage {location}") as session:
+            path = await self._resolve_path(session, remote.path, root, location)
+            attributes = await session.stat(path)
+            mode = attributes.permissions or 0
             if stat.S_IFMT(mode) not in (0, stat.S_IFREG):
-                what = f"a directory; write {place}/ to stage all of it" if stat.S_ISDIR(mode) else "not a file"
-                raise TaskFailed(Cause.STAGE, f"cannot stage {place}: it is {what}")
-            file = SftpFile(self._hosts, there.on, path, about)
+                what = f"a directory; write {location}/ to stage all of it" if stat.S_ISDIR(mode) else "not a file"
+                raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: it is {what}")
+            file = ResumableSftpFile(self._hosts, remote.ssh_host, path, attributes)
             try:
-                yield Source(
-                    place,
-                    file.pieces,
-                    about.size,
+                yield SourceFile(
+                    location,
+                    file.iter_chunks,
+                    attributes.size,
                     mode=mode & 0o777 | 0o600,
-                    changed_s=about.mtime,
-                    at=(there.on, path),
+                    mtime_s=attributes.mtime,
+                    remote_location=(remote.ssh_host, path),
                 )
             finally:
-                with suppress(Unavailable):
+                with suppress(UnavailableError):
                     await file.close()
 
-    async def store(self, source: Source, place: str, *, hidden: bool = False) -> Transferred:
-        there, root = find(self._roots, place, writing=True)
-        async with self._session(there, f"cannot stage {source.name} to {place}") as session:
-            folder = posixpath.dirname(there.path)
-            if hidden:
-                return await self._store_hidden(source, there, root, place)
-            await self._make_folder(session, folder, root, place)
-            await _ask_for_room(session, folder, source, place)
-            part = f"{folder}/{_part_name(source, there.path)}"
-            arrived = await SftpArrival(self._hosts, self._direct, there.on, source, part, hidden=False).receive(place)
-            await self._check(there, {part: arrived.sha256}, place)
-            await (await self._hosts.sftp(there.on)).posix_rename(part, there.path)
+    async def store(self, source: SourceFile, location: str, *, staged: bool = False) -> TransferredFile:
+        remote, root = resolve_location(self._roots, location, writing=True)
+        async with self._open_session(remote, f"cannot stage {source.name} to {location}") as session:
+            directory = posixpath.dirname(remote.path)
+            if staged:
+                return await self._store_hidden(source, remote, root, location)
+            await self._make_directory(session, directory, root, location)
+            await _check_free_space(session, directory, source, location)
+            part = f"{directory}/{_build_partial_name(source, remote.path)}"
+            arrived = await SftpUpload(self._hosts, self._direct, remote.ssh_host, source, part, hidden=False).run(
+                location
+            )
+            await self._verify_checksums(remote, {part: arrived.sha256}, location)
+            await (await self._hosts.get_sftp(remote.ssh_host)).posix_rename(part, remote.path)
             return arrived
 
-    async def _store_hidden(self, source: Source, there: SftpPlace, root: SftpRoot, place: str) -> Transferred:
-        made = there.named, posixpath.dirname(there.path)
-        if made not in self._made:
-            await self._make_folder(await self._hosts.sftp(there.on), made[1], root, place)
-            self._made.add(made)
+    async def _store_hidden(
+        self, source: SourceFile, remote: SftpLocation, root: SftpRoot, place: str
+    ) -> TransferredFile:
+        made = remote.host_name, posixpath.dirname(remote.path)
+        if made not in self._created_dirs:
+            await self._make_directory(await self._hosts.get_sftp(remote.ssh_host), made[1], root, place)
+            self._created_dirs.add(made)
         try:
-            arrival = SftpArrival(self._hosts, self._direct, there.on, source, there.path, hidden=True)
-            return await arrival.receive(place)
+            upload = SftpUpload(self._hosts, self._direct, remote.ssh_host, source, remote.path, hidden=True)
+            return await upload.run(place)
         except BaseException:
-            self._made.discard(made)  # it may be gone
+            self._created_dirs.discard(made)  # it may be gone
             raise
 
-    async def manifest(self, place: str) -> Manifest:
-        folder = folder_of(place)
-        there, root = find(self._roots, folder + _IN_IT, writing=False)
-        async with self._session(there, f"cannot stage {place}") as session:
-            top = await self._real_path(session, posixpath.dirname(there.path), root, folder)
-            return Manifest(folder, await listed(partial(_look_in_time, session, top), place))
+    async def build_manifest(self, location: str) -> Manifest:
+        directory = get_base_dir(location)
+        remote, root = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=False)
+        async with self._open_session(remote, f"cannot stage {location}") as session:
+            top = await self._resolve_path(session, posixpath.dirname(remote.path), root, directory)
+            return Manifest(directory, await list_matching_files(partial(_list_with_timeout, session, top), location))
 
-    async def sums(self, folder: str, paths: Sequence[str]) -> Sequence[str | None]:
-        there, _ = find(self._roots, folder + _IN_IT, writing=False)
-        top = posixpath.dirname(there.path)
-        found = await far_sums(self._hosts, there.on, [f"{top}/{path}" for path in paths])
+    async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
+        remote, _ = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=False)
+        top = posixpath.dirname(remote.path)
+        found = await get_remote_checksums(self._hosts, remote.ssh_host, [f"{top}/{path}" for path in paths])
         return [found.get(f"{top}/{path}") for path in paths]
 
-    async def has(self, folder: str) -> bool:
-        there, _ = find(self._roots, folder + _IN_IT, writing=True)
-        async with self._session(there, f"cannot stage to {folder}") as session:
-            return await session.isdir(posixpath.dirname(there.path))
+    async def has_directory(self, directory: str) -> bool:
+        remote, _ = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=True)
+        async with self._open_session(remote, f"cannot stage to {directory}") as session:
+            return await session.isdir(posixpath.dirname(remote.path))
 
-    async def free_bytes(self, folder: str) -> int | None:
-        there, root = find(self._roots, folder + _IN_IT, writing=True)
-        async with self._session(there, f"cannot stage to {folder}") as session:
-            return await _free_bytes(session, await _lowest(session, posixpath.dirname(there.path), root))
+    async def get_free_bytes(self, directory: str) -> int | None:
+        remote, root = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=True)
+        async with self._open_session(remote, f"cannot stage to {directory}") as session:
+            return await _get_free_bytes(
+                session, await _find_existing_ancestor(session, posixpath.dirname(remote.path), root)
+            )
 
-    async def settle(self, hidden: str, folder: str, files: Sequence[Transferred]) -> None:
-        old, root = find(self._roots, hidden + _IN_IT, writing=True)
-        new, _ = find(self._roots, folder + _IN_IT, writing=True)
-        here, there = posixpath.dirname(old.path), posixpath.dirname(new.path)
-        async with self._session(new, f"cannot stage to {folder}") as session:
-            await self._make_folder(session, here, root, hidden)
-            self._made = {made for made in self._made if made[0] != new.named or not is_below(made[1], here)}
-            await self._check(new, {f"{here}/{file.path}": file.sha256 for file in files}, folder)
-            await self._sync(new, here, files)
-            if posixpath.dirname(here) == posixpath.dirname(there) and not await session.exists(there):
-                await session.posix_rename(here, there)
+    async def commit_directory(self, staging_dir: str, directory: str, files: Sequence[TransferredFile]) -> None:
+        old, root = resolve_location(self._roots, staging_dir + _PLACEHOLDER_NAME, writing=True)
+        new, _ = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=True)
+        staging_path, remote = posixpath.dirname(old.path), posixpath.dirname(new.path)
+        async with self._open_session(new, f"cannot stage to {directory}") as session:
+            await self._make_directory(session, staging_path, root, staging_dir)
+            self._created_dirs = {
+                made for made in self._created_dirs if made[0] != new.host_name or not is_within(made[1], staging_path)
+            }
+            await self._verify_checksums(new, {f"{staging_path}/{file.path}": file.sha256 for file in files}, directory)
+            await self._sync(new, staging_path, files)
+            if posixpath.dirname(staging_path) == posixpath.dirname(remote) and not await session.exists(remote):
+                await session.posix_rename(staging_path, remote)
                 return
             for file in files:
-                await self._make_folder(session, posixpath.dirname(f"{there}/{file.path}"), root, folder)
-                await session.posix_rename(f"{here}/{file.path}", f"{there}/{file.path}")
-            await session.rmtree(here, ignore_errors=True)
+                await self._make_directory(session, posixpath.dirname(f"{remote}/{file.path}"), root, directory)
+                await session.posix_rename(f"{staging_path}/{file.path}", f"{remote}/{file.path}")
+            await session.rmtree(staging_path, ignore_errors=True)
 
-    async def _sync(self, there: SftpPlace, folder: str, files: Sequence[Transferred]) -> None:
+    async def _sync(self, remote: SftpLocation, directory: str, files: Sequence[TransferredFile]) -> None:
         """Let the host write the files of a folder to its disk."""
-        if await far_sync(self._hosts, there.on, folder):
+        if await sync_remote_disk(self._hosts, remote.ssh_host, directory):
             return
         for written in files:
-            file = SftpFile(self._hosts, there.on, f"{folder}/{written.path}", goes_on=True)
+            file = ResumableSftpFile(self._hosts, remote.ssh_host, f"{directory}/{written.path}", resume=True)
             await file.sync()
             await file.close()
 
-    async def _check(self, there: SftpPlace, sums: Mapping[str, str], place: str) -> None:
+    async def _verify_checksums(self, remote: SftpLocation, sums: Mapping[str, str], place: str) -> None:
         """Compare files with their checksums, if the host tells them; remove wrong ones, and raise TaskFailed."""
-        found = await far_sums(self._hosts, there.on, list(sums))
-        wrong = [path for path, sum_ in found.items() if sum_ != sums[path]]
-        if wrong:
-            session = await self._hosts.sftp(there.on)
-            for path in wrong:
+        found = await get_remote_checksums(self._hosts, remote.ssh_host, list(sums))
+        mismatched = [path for path, sum_ in found.items() if sum_ != sums[path]]
+        if mismatched:
+            session = await self._hosts.get_sftp(remote.ssh_host)
+            for path in mismatched:
                 await session.remove(path)
-            raise TaskFailed(
-                Cause.STAGE,
-                f"cannot stage to {place}: a file there has the sha256 {found[wrong[0]]},"
-                f" but {sums[wrong[0]]} was expected",
+            raise TaskFailedError(
+                FailureCause.STAGE,
+                f"cannot stage to {place}: a file there has the sha256 {found[mismatched[0]]},"
+                f" but {sums[mismatched[0]]} was expected",
             )
 
-    async def _real_path(self, session: asyncssh.SFTPClient, path: str, root: SftpRoot, url: str) -> str:
+    async def _resolve_path(self, session: asyncssh.SFTPClient, path: str, root: SftpRoot, url: str) -> str:
         """Return where a path leads; raises TaskFailed(REFUSED) if that is outside its root."""
-        if root not in self._tops:
-            self._tops[root] = str(await session.realpath(root.folder))
+        if root not in self._real_roots:
+            self._real_roots[root] = str(await session.realpath(root.directory))
         found = str(await session.realpath(path))
-        if not is_below(found, self._tops[root]):
-            raise TaskFailed(Cause.REFUSED, f"{url} leads to {found}, which lies outside {root.host}{root.folder}")
+        if not is_within(found, self._real_roots[root]):
+            raise TaskFailedError(
+                FailureCause.REFUSED, f"{url} leads to {found}, which lies outside {root.host}{root.directory}"
+            )
         return found
 
-    async def _make_folder(self, session: asyncssh.SFTPClient, folder: str, root: SftpRoot, url: str) -> None:
+    async def _make_directory(self, session: asyncssh.SFTPClient, directory: str, root: SftpRoot, url: str) -> None:
         """Make a folder with those above it, unless a link leads out of the root."""
-        there = await _lowest(session, folder, root)
-        await self._real_path(session, there, root, url)
-        if there != folder:
-            await session.makedirs(folder, exist_ok=True)
+        remote = await _find_existing_ancestor(session, directory, root)
+        await self._resolve_path(session, remote, root, url)
+        if remote != directory:
+            await session.makedirs(directory, exist_ok=True)
 
     @asynccontextmanager
-    async def _session(self, place: SftpPlace, failed: str) -> AsyncIterator[asyncssh.SFTPClient]:
+    async def _open_session(self, place: SftpLocation, error_prefix: str) -> AsyncIterator[asyncssh.SFTPClient]:
         """Lend the session with a host, and tell its errors in a sentence."""
         import asyncssh
 
         try:
-            yield await self._hosts.sftp(place.on)
-        except Unavailable as error:
-            raise CutOff(Cause.STAGE, f"{failed}: {error}") from error
-        except cuts() as error:
-            raise CutOff(Cause.STAGE, f"{failed}: the connection with {place.host} was cut") from error
+            yield await self._hosts.get_sftp(place.ssh_host)
+        except UnavailableError as error:
+            raise TransferInterruptedError(FailureCause.STAGE, f"{error_prefix}: {error}") from error
+        except get_disconnect_errors() as error:
+            raise TransferInterruptedError(
+                FailureCause.STAGE, f"{error_prefix}: the connection with {place.host} was cut"
+            ) from error
         except asyncssh.SFTPNoSuchFile as error:
-            raise TaskFailed(Cause.STAGE, f"{failed}: there is no such file") from error
+            raise TaskFailedError(FailureCause.STAGE, f"{error_prefix}: there is no such file") from error
         except asyncssh.SFTPPermissionDenied as error:
-            raise TaskFailed(Cause.STAGE, f"{failed}: our user may not, on {place.host}") from error
+            raise TaskFailedError(FailureCause.STAGE, f"{error_prefix}: our user may not, on {place.host}") from error
         except TimeoutError as error:
-            raise TaskFailed(Cause.STAGE, f"{failed}: {place.host} is too slow, or does not answer") from error
+            raise TaskFailedError(
+                FailureCause.STAGE, f"{error_prefix}: {place.host} is too slow, or does not answer"
+            ) from error
         except asyncssh.Error as error:
-            raise TaskFailed(Cause.STAGE, f"{failed}: {place.host} says: {plain_words(in_short(error))}") from error
+            raise TaskFailedError(
+                FailureCause.STAGE,
+                f"{error_prefix}: {place.host} says: {explain_connection_error(describe_error(error))}",
+            ) from error
 
 
-def _part_name(source: Source, path: str) -> str:
+def _build_partial_name(source: SourceFile, path: str) -> str:
     """Return the name of a file that is under way; a large one finds what an earlier transfer has left."""
-    known = (source.name, path, source.size_bytes, source.changed_s, source.sha256)
-    told = repr(known) if lasts(source) else secrets.token_hex(8)
-    return f".{hashlib.sha256(told.encode()).hexdigest()[:16]}.part"
+    identity = (source.name, path, source.size_bytes, source.mtime_s, source.sha256)
+    seed = repr(identity) if is_resumable(source) else secrets.token_hex(8)
+    return f".{hashlib.sha256(seed.encode()).hexdigest()[:16]}.part"
 
 
-async def _look_in_time(session: asyncssh.SFTPClient, top: str, path: str, most: int) -> Sequence[FolderEntry]:
-    async with asyncio.timeout(_LOOK_WITHIN_S):
-        return await _look(session, top, path, most)
+async def _list_with_timeout(
+    session: asyncssh.SFTPClient, top: str, path: str, maximum: int
+) -> Sequence[DirectoryEntry]:
+    async with asyncio.timeout(_LIST_TIMEOUT_S):
+        return await _list_directory(session, top, path, maximum)
 
 
-async def _look(session: asyncssh.SFTPClient, top: str, path: str, most: int) -> Sequence[FolderEntry]:
+async def _list_directory(session: asyncssh.SFTPClient, top: str, path: str, maximum: int) -> Sequence[DirectoryEntry]:
     """List a folder; bytes are asked for, because names may be no text."""
-    found: list[FolderEntry] = []
+    found: list[DirectoryEntry] = []
     entries = 0
     async for entry in session.scandir(f"{top}/{path}".encode()):
         entries += 1
         assert isinstance(entry.filename, bytes)
-        name, about = entry.filename.decode(errors="surrogateescape"), entry.attrs
-        kind = _KINDS.get(stat.S_IFMT(about.permissions or 0), "other")
+        name, attributes = entry.filename.decode(errors="surrogateescape"), entry.attrs
+        kind = _KINDS.get(stat.S_IFMT(attributes.permissions or 0), "other")
         if name not in (".", ".."):
-            found.append(FolderEntry(name, kind, about.size or 0, about.mtime or 0))
-        if entries >= most + _DOTS:
+            found.append(DirectoryEntry(name, kind, attributes.size or 0, attributes.mtime or 0))
+        if entries >= maximum + _DOT_ENTRIES:
             break
-    return found[:most]
+    return found[:maximum]
 
 
-async def _lowest(session: asyncssh.SFTPClient, folder: str, root: SftpRoot) -> str:
+async def _find_existing_ancestor(session: asyncssh.SFTPClient, directory: str, root: SftpRoot) -> str:
     """Return the folder, or the first one above it that is there."""
-    while folder != root.folder and not await session.exists(folder):
-        folder = posixpath.dirname(folder)
-    return folder
+    while directory != root.directory and not await session.exists(directory):
+        directory = posixpath.dirname(directory)
+    return directory
 
 
-async def _ask_for_room(session: asyncssh.SFTPClient, folder: str, source: Source, place: str) -> None:
+async def _check_free_space(session: asyncssh.SFTPClient, directory: str, source: SourceFile, place: str) -> None:
     """Raise TaskFailed if a file does not fit."""
-    free_bytes = await _free_bytes(session, folder)
+    free_bytes = await _get_free_bytes(session, directory)
     if free_bytes is not None and (source.size_bytes or 0) > free_bytes:
-        raise no_room(source.name, place, free_bytes, source.size_bytes or 0)
+        raise build_no_space_error(source.name, place, free_bytes, source.size_bytes or 0)
 
 
-async def _free_bytes(session: asyncssh.SFTPClient, folder: str) -> int | None:
+async def _get_free_bytes(session: asyncssh.SFTPClient, directory: str) -> int | None:
     import asyncssh
 
     try:
-        room = await session.statvfs(folder)
+        disk_stats = await session.statvfs(directory)
     except asyncssh.SFTPError:  # not every server can tell
         return None
-    return room.bavail * room.frsize
+    return disk_stats.bavail * disk_stats.frsize

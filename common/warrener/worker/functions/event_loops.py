@@ -24,107 +24,109 @@ from typing import Any, TypeVar
 
 import structlog
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.scheduling.credit import MAX_BUNDLE
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.scheduling.credit import MAX_BATCH_SIZE
 from warrener.worker.executor import Assignment
-from warrener.worker.functions.log_capture import hear_out, printing
+from warrener.worker.functions.log_capture import current_assignment, flush_captured_output
 
 T = TypeVar("T")
 
 
-class Steps:
+class StepTracker:
     """The task whose step an event loop runs now."""
 
-    __slots__ = ("now",)
+    __slots__ = ("current",)
 
     def __init__(self) -> None:
-        self.now: Assignment | None = None
+        self.current: Assignment | None = None
 
 
 @types.coroutine
-def in_own_context(what: Coroutine[Any, Any, T], assignment: Assignment, steps: Steps) -> Generator[Any, Any, T]:
+def run_in_own_context(
+    coroutine: Coroutine[Any, Any, T], assignment: Assignment, step_tracker: StepTracker
+) -> Generator[Any, Any, T]:
     """Run the coroutine of an attempt to its end in a copy of this context; `steps` tells when it is at work."""
     run = copy_context().run
-    run(printing.set, assignment)
+    run(current_assignment.set, assignment)
     try:
-        steps.now = assignment
-        waits_for = run(what.send, None)
+        step_tracker.current = assignment
+        waits_for = run(coroutine.send, None)
         while True:
-            steps.now = None
+            step_tracker.current = None
             try:
                 value = yield waits_for
             except BaseException as error:  # noqa: BLE001 - it is the coroutine's
-                steps.now = assignment
-                waits_for = run(what.throw, error)
+                step_tracker.current = assignment
+                waits_for = run(coroutine.throw, error)
             else:
-                steps.now = assignment
-                waits_for = run(what.send, value)
+                step_tracker.current = assignment
+                waits_for = run(coroutine.send, value)
     except StopIteration as end:
         result: T = end.value
         return result
     finally:
-        steps.now = None
+        step_tracker.current = None
 
 
-LOOK_S = 1.0
+PROBE_INTERVAL_S = 1.0
 """How often each loop is asked whether it still turns."""
 
-BLOCKED = 3
+BLOCKED_AFTER_PROBES = 3
 """After this many looks without an answer a loop is blocked. Looks are counted, because a host that sleeps is no fault
 of a function."""
 
-GIVEN_UP = 30
+ABANDON_AFTER_PROBES = 30
 """After this many looks without an answer, the calls that wait on a blocked loop are lost. The same number of looks
 after a stop, a call that goes on is ended for the worker."""
 
-_A_TURN = MAX_BUNDLE
+_MAX_RESULTS_PER_ITERATION = MAX_BATCH_SIZE
 """How many ends the worker takes in one turn of its loop: the calls of one message can go back in one.
 
 They are reported together, a scheduler takes that report in one round, and an urgent task waits for the round."""
 
-_CLOSE_S = 1.0
+_CLOSE_TIMEOUT_S = 1.0
 
 log = structlog.get_logger("warrener.worker")
 
-Start = Callable[[], Coroutine[Any, Any, Any]]
-Ended = Callable[[Any, BaseException | None], None]
+CoroutineFactory = Callable[[], Coroutine[Any, Any, Any]]
+CompletionCallback = Callable[[Any, BaseException | None], None]
 """Takes the output of a call, or its error."""
 
 
-class CallLoops:
+class EventLoopPool:
     """Runs coroutine functions for the event loop that it is used on.
 
     `blocks` hears of each attempt that blocks its loop.
     """
 
-    def __init__(self, blocks: Callable[[Assignment], None]) -> None:
-        self._blocks = blocks
-        self._loops: list[_Loop] = []
-        self._looking = False
+    def __init__(self, on_blocked: Callable[[Assignment], None]) -> None:
+        self._on_blocked = on_blocked
+        self._loops: list[_LoopThread] = []
+        self._probe_scheduled = False
 
-    def begin(self, assignment: Assignment, start: Start, ended: Ended) -> Call:
+    def submit(self, assignment: Assignment, start: CoroutineFactory, on_complete: CompletionCallback) -> CoroutineCall:
         """Run the coroutine that `start` makes, and call `ended` once."""
-        call = Call(assignment, start, ended)
-        self._turning().give(call)
-        if not self._looking:
-            self._look_later()
+        call = CoroutineCall(assignment, start, on_complete)
+        self._get_responsive_loop().submit(call)
+        if not self._probe_scheduled:
+            self._schedule_probe()
         return call
 
-    async def run(self, assignment: Assignment, start: Start) -> Any:
+    async def run(self, assignment: Assignment, start: CoroutineFactory) -> Any:
         """Run the coroutine that `start` makes, and return what it returns."""
-        over = asyncio.Event()
+        done = asyncio.Event()
         found: list[Any] = []
 
-        def end(*outcome: Any) -> None:
+        def on_done(*outcome: Any) -> None:
             found.extend(outcome)
-            over.set()
+            done.set()
 
-        call = self.begin(assignment, start, end)
+        call = self.submit(assignment, start, on_done)
         try:
-            await over.wait()
+            await done.wait()
         except asyncio.CancelledError:
             call.cancel()
-            await over.wait()
+            await done.wait()
         output, error = found
         if error is not None:
             raise error
@@ -136,193 +138,203 @@ class CallLoops:
             loop.close()
         self._loops.clear()
 
-    def _turning(self) -> _Loop:
+    def _get_responsive_loop(self) -> _LoopThread:
         for loop in self._loops:
             if not loop.is_blocked:
                 return loop
-        loop = _Loop()
+        loop = _LoopThread()
         self._loops.append(loop)
         return loop
 
-    def _look_later(self) -> None:
-        self._looking = True
-        asyncio.get_running_loop().call_later(LOOK_S, self._look)
+    def _schedule_probe(self) -> None:
+        self._probe_scheduled = True
+        asyncio.get_running_loop().call_later(PROBE_INTERVAL_S, self._probe_loops)
 
-    def _look(self) -> None:
-        self._looking = False
+    def _probe_loops(self) -> None:
+        self._probe_scheduled = False
         for loop in list(self._loops):
-            loop.look()
+            loop.probe()
             if loop.is_blocked:
-                self._relieve(loop)
-            for call in [one for one in loop.calls if one.is_stopped]:
-                call.unheeded += 1
-                if call.unheeded >= GIVEN_UP:
-                    call.run_on()
+                self._handle_blocked_loop(loop)
+            for call in [candidate for candidate in loop.calls if candidate.is_stopped]:
+                call.probes_since_stop += 1
+                if call.probes_since_stop >= ABANDON_AFTER_PROBES:
+                    call.abandon()
         if any(loop.calls for loop in self._loops):
-            self._look_later()
+            self._schedule_probe()
 
-    def _relieve(self, loop: _Loop) -> None:
+    def _handle_blocked_loop(self, loop: _LoopThread) -> None:
         """Help the calls that wait for a blocked loop."""
-        blocker = loop.steps.now
-        if blocker is not None and loop.unanswered == BLOCKED:
-            self._blocks(blocker)
-        if loop.unanswered == GIVEN_UP:
+        blocker = loop.step_tracker.current
+        if blocker is not None and loop.missed_probes == BLOCKED_AFTER_PROBES:
+            self._on_blocked(blocker)
+        if loop.missed_probes == ABANDON_AFTER_PROBES:
             log.warning("an event loop stays blocked: the calls that wait on it are given up", calls=len(loop.calls))
-        for call in loop.take_back():
-            self._turning().give(call)
+        for call in loop.take_unstarted():
+            self._get_responsive_loop().submit(call)
         for call in list(loop.calls):
             if call.is_stopped:
-                call.run_on()
-            elif loop.unanswered >= GIVEN_UP and call.assignment is not blocker:
-                call.lose(blocker)
+                call.abandon()
+            elif loop.missed_probes >= ABANDON_AFTER_PROBES and call.assignment is not blocker:
+                call.fail_as_lost(blocker)
 
 
-class Call:
+class CoroutineCall:
     """A call on its way to the loop of users and back.
 
-    `cancel` stops it. If that is impossible, `runs_on` of its assignment tells when it has ended.
+    `cancel` stops it. If that is impossible, `lingering_thread` of its assignment tells when it has ended.
     """
 
-    __slots__ = ("_ended", "assignment", "error", "is_stopped", "loop", "output", "start", "task", "unheeded")
+    __slots__ = (
+        "_on_complete",
+        "assignment",
+        "error",
+        "is_stopped",
+        "loop",
+        "output",
+        "probes_since_stop",
+        "start",
+        "task",
+    )
 
-    def __init__(self, assignment: Assignment, start: Start, ended: Ended) -> None:
+    def __init__(self, assignment: Assignment, start: CoroutineFactory, on_complete: CompletionCallback) -> None:
         self.assignment = assignment
         self.start = start
-        self.loop: _Loop | None = None
+        self.loop: _LoopThread | None = None
         self.task: asyncio.Task[None] | None = None
         """The task that runs it, once it has begun."""
         self.is_stopped = False
-        self.unheeded = 0
+        self.probes_since_stop = 0
         """How many looks have passed since it was stopped."""
         self.output: Any = None
         self.error: BaseException | None = None
-        self._ended: Ended | None = ended
+        self._on_complete: CompletionCallback | None = on_complete
 
     def cancel(self) -> None:
         self.is_stopped = True  # the call may not have begun, and move to another loop
         if self.loop is not None:
             self.loop.interrupt(self)
 
-    def end(self) -> None:
+    def complete(self) -> None:
         """Tell the end of the call, unless the worker has given it up already."""
-        runs_on = self.assignment.runs_on
-        if self._ended is not None:
-            self._tell(self.output, self.error)
+        runs_on = self.assignment.lingering_thread
+        if self._on_complete is not None:
+            self._notify_complete(self.output, self.error)
         elif runs_on is not None and not runs_on.done():
             runs_on.set_result(None)
 
-    def run_on(self) -> None:
+    def abandon(self) -> None:
         """End the call for the worker. It cannot be stopped, because it blocks its loop or swallows cancellations."""
-        if self._ended is not None:
-            self.assignment.runs_on = Future()
-            self._tell(None, asyncio.CancelledError())
+        if self._on_complete is not None:
+            self.assignment.lingering_thread = Future()
+            self._notify_complete(None, asyncio.CancelledError())
 
-    def lose(self, blocker: Assignment | None) -> None:
+    def fail_as_lost(self, blocker: Assignment | None) -> None:
         """End the call for the worker, and have it placed anew; its loop cancels it if it ever turns again."""
-        if self._ended is not None:
+        if self._on_complete is not None:
             self.cancel()
-            who = blocker.order.body["function"] if blocker else "a task that a function left there"
-            why = f"the event loop on which it waited is blocked by {who}"
-            self._tell(None, TaskFailed(Cause.LOST, why))
+            blocker_name = blocker.dispatch.body["function"] if blocker else "a task that a function left there"
+            reason = f"the event loop on which it waited is blocked by {blocker_name}"
+            self._notify_complete(None, TaskFailedError(FailureCause.LOST, reason))
 
-    def _tell(self, output: Any, error: BaseException | None) -> None:
-        ended, self._ended = self._ended, None
+    def _notify_complete(self, output: Any, error: BaseException | None) -> None:
+        on_complete, self._on_complete = self._on_complete, None
         self.output = self.error = None
-        if ended is not None:
-            ended(output, error)
+        if on_complete is not None:
+            on_complete(output, error)
 
 
-class _Loop:
+class _LoopThread:
     """An event loop in its thread. The methods above the line are for the worker's loop, those below for the thread."""
 
     def __init__(self) -> None:
-        self._home = asyncio.get_running_loop()
-        self.calls: set[Call] = set()
+        self._worker_loop = asyncio.get_running_loop()
+        self.calls: set[CoroutineCall] = set()
         """The calls that were given to it and are not over."""
-        self.steps = Steps()
+        self.step_tracker = StepTracker()
         self._has_answered = True
-        self._looks = 0
+        self._probe_count = 0
         """The looks since the last question. The thread never writes it: it may answer in the middle of a look."""
-        self._given: deque[Call] = deque()
-        self._ended: deque[Call] = deque()
-        self._is_woken = self._is_telling = False
+        self._pending: deque[CoroutineCall] = deque()
+        self._completed: deque[CoroutineCall] = deque()
+        self._is_woken = self._is_delivering = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._closing = asyncio.Event()
-        self._loop = type(self._home)()
+        self._loop = type(self._worker_loop)()
         self._thread = threading.Thread(target=self._serve, name="warrener-coroutines", daemon=True)
         self._thread.start()
 
     @property
-    def unanswered(self) -> int:
-        return 0 if self._has_answered else self._looks
+    def missed_probes(self) -> int:
+        return 0 if self._has_answered else self._probe_count
 
     @property
     def is_blocked(self) -> bool:
-        return self.unanswered >= BLOCKED
+        return self.missed_probes >= BLOCKED_AFTER_PROBES
 
-    def give(self, call: Call) -> None:
+    def submit(self, call: CoroutineCall) -> None:
         call.loop = self
         self.calls.add(call)
-        self._given.append(call)
+        self._pending.append(call)
         if not self._is_woken:
             self._is_woken = True
-            self._loop.call_soon_threadsafe(self._begin)
+            self._loop.call_soon_threadsafe(self._start_runner_task)
 
-    def take_back(self) -> list[Call]:
+    def take_unstarted(self) -> list[CoroutineCall]:
         """Return the calls that have not begun, and forget them."""
-        found: list[Call] = []
+        found: list[CoroutineCall] = []
         with suppress(IndexError):
             while True:
-                found.append(self._given.popleft())
+                found.append(self._pending.popleft())
         self.calls.difference_update(found)
         return found
 
-    def interrupt(self, call: Call) -> None:
+    def interrupt(self, call: CoroutineCall) -> None:
         self._loop.call_soon_threadsafe(self._interrupt, call)
 
-    def look(self) -> None:
+    def probe(self) -> None:
         """Ask the loop for a sign of life, and count the missing answers."""
         if self._has_answered:
-            self._has_answered, self._looks = False, 0
-            self._loop.call_soon_threadsafe(self._answer)
-        self._looks += 1
+            self._has_answered, self._probe_count = False, 0
+            self._loop.call_soon_threadsafe(self._acknowledge_probe)
+        self._probe_count += 1
 
     def close(self) -> None:
         self._loop.call_soon_threadsafe(self._closing.set)
         if not self.is_blocked:
-            self._thread.join(_CLOSE_S)
+            self._thread.join(_CLOSE_TIMEOUT_S)
 
-    def _hand_over(self) -> None:
-        number = min(len(self._ended), _A_TURN)
-        hear_out()
+    def _deliver_results(self) -> None:
+        number = min(len(self._completed), _MAX_RESULTS_PER_ITERATION)
+        flush_captured_output()
         for _ in range(number):
-            call = self._ended.popleft()
+            call = self._completed.popleft()
             self.calls.discard(call)
-            call.end()
-        self._is_telling = False
-        if self._ended:
-            self._is_telling = True
-            self._home.call_soon(self._hand_over)
+            call.complete()
+        self._is_delivering = False
+        if self._completed:
+            self._is_delivering = True
+            self._worker_loop.call_soon(self._deliver_results)
 
     # ── in the thread ────────────────────────────────────────────────────────────────────────────────────────────
 
     def _serve(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(self._closed())
+            runner.run(self._wait_closed())
 
-    async def _closed(self) -> None:
+    async def _wait_closed(self) -> None:
         await self._closing.wait()
 
-    def _interrupt(self, call: Call) -> None:
+    def _interrupt(self, call: CoroutineCall) -> None:
         if call.task is not None:
             call.task.cancel()
 
-    def _answer(self) -> None:
+    def _acknowledge_probe(self) -> None:
         self._has_answered = True
 
-    def _begin(self) -> None:
+    def _start_runner_task(self) -> None:
         self._is_woken = False
-        if self._given:
+        if self._pending:
             task = self._loop.create_task(self._run_calls())
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -331,29 +343,29 @@ class _Loop:
         """Run calls one after another; the next turn of the loop begins another task for the rest."""
         task = asyncio.current_task()
         assert task is not None
-        while self._given and not task.cancelling():
+        while self._pending and not task.cancelling():
             try:
-                call = self._given.popleft()
+                call = self._pending.popleft()
             except IndexError:  # taken back
                 return
             if not self._is_woken:
                 self._is_woken = True
-                self._loop.call_soon(self._begin)
+                self._loop.call_soon(self._start_runner_task)
             await self._run(call, task)
 
-    async def _run(self, call: Call, task: asyncio.Task[None]) -> None:
-        began_s = perf_counter()
+    async def _run(self, call: CoroutineCall, task: asyncio.Task[None]) -> None:
+        started_s = perf_counter()
         try:
             if call.is_stopped:
                 raise asyncio.CancelledError  # noqa: TRY301 - as if it had begun
             call.task = task
-            call.output = await in_own_context(call.start(), call.assignment, self.steps)
+            call.output = await run_in_own_context(call.start(), call.assignment, self.step_tracker)
         except BaseException as error:  # noqa: BLE001 - whatever it is, it is the end of the call
             call.error = error
-        call.assignment.took_s = perf_counter() - began_s
+        call.assignment.duration_s = perf_counter() - started_s
         call.task = None
-        self._ended.append(call)
-        if not self._is_telling:
-            self._is_telling = True
+        self._completed.append(call)
+        if not self._is_delivering:
+            self._is_delivering = True
             with suppress(RuntimeError):  # the worker's loop is closed
-                self._home.call_soon_threadsafe(self._hand_over)
+                self._worker_loop.call_soon_threadsafe(self._deliver_results)

@@ -21,50 +21,50 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Literal, Self
 
-from warrener.worker.executor import Assignment, Log
+from warrener.worker.executor import Assignment, LogWriter
 
 Stream = Literal["stdout", "stderr"]
 
-printing: ContextVar[Assignment | None] = ContextVar("printing", default=None)
+current_assignment: ContextVar[Assignment | None] = ContextVar("printing", default=None)
 """The attempt whose function runs in this context."""
 
-FORMAT = "%(levelname)s %(name)s: %(message)s"
+LOG_FORMAT = "%(levelname)s %(name)s: %(message)s"
 
-_MOST_WAITING = 1024 * 1024
+_MAX_BUFFERED_CHARS = 1024 * 1024
 """How many characters may wait: beyond that, the thread that prints waits for the event loop."""
-_PATIENCE_S = 5.0
+_BUFFER_WAIT_TIMEOUT_S = 5.0
 
 
-class _Way:
+class _LogForwarder:
     """The way from any thread in which a function prints to the log of its attempt, which lives on the event loop."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._thread = threading.get_ident()
-        self._waiting: list[tuple[Assignment, Stream, str]] = []
+        self._buffer: list[tuple[Assignment, Stream, str]] = []
         self._size = 0
         self._changed = threading.Condition()
 
-    def take(self, assignment: Assignment, stream: Stream, text: str) -> None:
+    def write(self, assignment: Assignment, stream: Stream, text: str) -> None:
         if threading.get_ident() == self._thread:
             assignment.log(stream, text)
             return
         with self._changed:
-            if self._size > _MOST_WAITING:
-                self._changed.wait(_PATIENCE_S)
-            self._waiting.append((assignment, stream, text))
+            if self._size > _MAX_BUFFERED_CHARS:
+                self._changed.wait(_BUFFER_WAIT_TIMEOUT_S)
+            self._buffer.append((assignment, stream, text))
             self._size += len(text)
-            if len(self._waiting) == 1:
+            if len(self._buffer) == 1:
                 with suppress(RuntimeError):  # the loop is closed: no worker keeps the log any more
-                    self._loop.call_soon_threadsafe(self._hand_over)
+                    self._loop.call_soon_threadsafe(self._drain_buffer)
 
-    def catch_up(self) -> None:
-        if self._waiting and threading.get_ident() == self._thread:
-            self._hand_over()
+    def flush(self) -> None:
+        if self._buffer and threading.get_ident() == self._thread:
+            self._drain_buffer()
 
-    def _hand_over(self) -> None:
+    def _drain_buffer(self) -> None:
         with self._changed:
-            waiting, self._waiting, self._size = self._waiting, [], 0
+            waiting, self._buffer, self._size = self._buffer, [], 0
             self._changed.notify_all()
         for assignment, stream, text in waiting:
             assignment.log(stream, text)
@@ -76,15 +76,15 @@ class _LogStream:
     In all else it is the stream that was there before.
     """
 
-    def __init__(self, way: _Way, name: Stream, real: Any) -> None:
-        self._way, self._name, self._real = way, name, real
+    def __init__(self, forwarder: _LogForwarder, name: Stream, real: Any) -> None:
+        self._forwarder, self._name, self._real = forwarder, name, real
 
     def write(self, text: str) -> int:
-        assignment = printing.get()
+        assignment = current_assignment.get()
         if assignment is None or not isinstance(text, str):
             return int(self._real.write(text))
         if text:
-            self._way.take(assignment, self._name, text)
+            self._forwarder.write(assignment, self._name, text)
         return len(text)
 
     def writelines(self, lines: Any) -> None:
@@ -103,107 +103,110 @@ class _LogStream:
 
     @property
     def buffer(self) -> Any:
-        return self._real.buffer if printing.get() is None else _Bytes(self)
+        return self._real.buffer if current_assignment.get() is None else _BinaryLogStream(self)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
 
 
-class _Bytes(io.RawIOBase):
+class _BinaryLogStream(io.RawIOBase):
     """Takes the bytes that a call writes."""
 
-    def __init__(self, printed: _LogStream) -> None:
+    def __init__(self, stream: _LogStream) -> None:
         super().__init__()
-        self._printed = printed
+        self._stream = stream
 
     def writable(self) -> bool:
         return True
 
     def write(self, data: Any) -> int:
-        self._printed.write(bytes(data).decode(errors="replace"))
+        self._stream.write(bytes(data).decode(errors="replace"))
         return len(data)
 
 
-class _Logged(logging.Handler):
+class _TaskLogHandler(logging.Handler):
     """Writes the log records of a call into its task's log."""
 
-    def __init__(self, way: _Way) -> None:
+    def __init__(self, forwarder: _LogForwarder) -> None:
         super().__init__()
-        self._way = way
-        self.setFormatter(logging.Formatter(FORMAT))
+        self._forwarder = forwarder
+        self.setFormatter(logging.Formatter(LOG_FORMAT))
         # Filters come before the lock, which a call may hold while it waits for the worker's loop.
-        self.addFilter(lambda record: not _is_no_call(record))
+        self.addFilter(lambda record: not _is_outside_call(record))
 
     def emit(self, record: logging.LogRecord) -> None:
-        assignment = printing.get()
+        assignment = current_assignment.get()
         if assignment is not None:
             try:
-                self._way.take(assignment, "stderr", f"{self.format(record)}\n")
+                self._forwarder.write(assignment, "stderr", f"{self.format(record)}\n")
             except Exception:  # noqa: BLE001 - as all handlers do with a record that cannot be written
                 self.handleError(record)
 
 
-def _is_no_call(_record: logging.LogRecord) -> bool:
-    return printing.get() is None
+def _is_outside_call(_record: logging.LogRecord) -> bool:
+    return current_assignment.get() is None
 
 
-class _Capture:
+class _OutputCapture:
     """The stand-ins for the streams, in place while at least one worker of calls runs in this process."""
 
     def __init__(self) -> None:
-        self.way: _Way | None = None
+        self.forwarder: _LogForwarder | None = None
         self._users = 0
         self._real: tuple[Any, Any] = (None, None)
         self._handler: logging.Handler | None = None
-        self._others: list[logging.Handler] = []
+        self._original_handlers: list[logging.Handler] = []
 
-    def begin(self) -> None:
+    def start(self) -> None:
         self._users += 1
         if self._users > 1:
             return
-        way = self.way = _Way()
+        forwarder = self.forwarder = _LogForwarder()
         root = logging.getLogger()
         self._real = sys.stdout, sys.stderr
-        sys.stdout, sys.stderr = _LogStream(way, "stdout", sys.stdout), _LogStream(way, "stderr", sys.stderr)
-        self._others = list(root.handlers)
-        for handler in self._others:
-            handler.addFilter(_is_no_call)
-        self._handler = _Logged(way)
+        sys.stdout, sys.stderr = (
+            _LogStream(forwarder, "stdout", sys.stdout),
+            _LogStream(forwarder, "stderr", sys.stderr),
+        )
+        self._original_handlers = list(root.handlers)
+        for handler in self._original_handlers:
+            handler.addFilter(_is_outside_call)
+        self._handler = _TaskLogHandler(forwarder)
         root.addHandler(self._handler)
 
-    def end(self) -> None:
+    def stop(self) -> None:
         self._users -= 1
         if self._users:
             return
-        self.way = None
+        self.forwarder = None
         sys.stdout, sys.stderr = self._real
-        for handler in self._others:
-            handler.removeFilter(_is_no_call)
+        for handler in self._original_handlers:
+            handler.removeFilter(_is_outside_call)
         if self._handler is not None:
             logging.getLogger().removeHandler(self._handler)
 
 
-_capture = _Capture()
+_capture = _OutputCapture()
 
 
-def hear_out() -> None:
+def flush_captured_output() -> None:
     """Put all that calls have printed so far into their logs; for the worker's loop, before it ends them."""
-    if _capture.way is not None:
-        _capture.way.catch_up()
+    if _capture.forwarder is not None:
+        _capture.forwarder.flush()
 
 
 @contextmanager
-def kept_as_logs() -> Iterator[None]:
+def capture_output() -> Iterator[None]:
     """Keep the output of calls as their tasks' logs while the context lasts."""
-    _capture.begin()
+    _capture.start()
     try:
         yield
     finally:
-        _capture.end()
+        _capture.stop()
 
 
-_PIECE_BYTES = 64 * 1024
-_MOST_AT_ONCE = 64
+_READ_CHUNK_BYTES = 64 * 1024
+_MAX_DRAIN_READS = 64
 """How many pieces are read after a call has ended: a child that it left behind may print for ever."""
 
 
@@ -212,11 +215,11 @@ class LogPipes:
 
     def __init__(self) -> None:
         self._pipes: dict[int, tuple[Stream, codecs.IncrementalDecoder]] = {}
-        self._log: Log | None = None
+        self._log: LogWriter | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
 
     @contextmanager
-    def writing(self) -> Iterator[list[int]]:
+    def open_write_ends(self) -> Iterator[list[int]]:
         """Lend the writing ends, until the process has them."""
         ends: list[int] = []
         streams: tuple[Stream, Stream] = ("stdout", "stderr")
@@ -231,42 +234,42 @@ class LogPipes:
             for end in ends:
                 os.close(end)
 
-    def go_to(self, log: Log) -> None:
+    def redirect_to(self, log: LogWriter) -> None:
         """Write all further text into a log."""
         self._log = log
         if self._loop is None:
             self._loop = asyncio.get_running_loop()
             for pipe in self._pipes:
-                self._loop.add_reader(pipe, self._take, pipe)
+                self._loop.add_reader(pipe, self._read_chunk, pipe)
 
-    def take_rest(self) -> None:
+    def drain(self) -> None:
         """Take the text that a call has printed by its end. The output of children that it left behind is dropped."""
         for pipe in list(self._pipes):
-            for _ in range(_MOST_AT_ONCE):
-                if not self._take(pipe):
+            for _ in range(_MAX_DRAIN_READS):
+                if not self._read_chunk(pipe):
                     break
         self._log = None
 
     def close(self) -> None:
         for pipe in list(self._pipes):
-            self._forget(pipe)
+            self._close_pipe(pipe)
 
-    def _take(self, pipe: int) -> bool:
+    def _read_chunk(self, pipe: int) -> bool:
         """Take a piece; return whether more may be there."""
         if pipe not in self._pipes:
             return False
         stream, decoder = self._pipes[pipe]
         try:
-            data = os.read(pipe, _PIECE_BYTES)
+            data = os.read(pipe, _READ_CHUNK_BYTES)
         except BlockingIOError:
             return False
         if not data:
-            self._forget(pipe)
+            self._close_pipe(pipe)
         elif self._log is not None and (text := decoder.decode(data)):
             self._log(stream, text)
         return bool(data)
 
-    def _forget(self, pipe: int) -> None:
+    def _close_pipe(self, pipe: int) -> None:
         del self._pipes[pipe]
         if self._loop is not None and not self._loop.is_closed():
             self._loop.remove_reader(pipe)

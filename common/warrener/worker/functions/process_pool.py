@@ -23,187 +23,198 @@ from typing import Any
 
 import structlog
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.scheduling.progress import reach
-from warrener.targets.processes import NOBODY, end_leftovers
-from warrener.targets.runner import set_mark
+from warrener.scheduling.progress import update_progress
+from warrener.targets.processes import NO_PROCESS, kill_leftovers
+from warrener.targets.runner import set_process_marker
 from warrener.worker.executor import Assignment
 from warrener.worker.functions.log_capture import LogPipes
-from warrener.worker.functions.subprocess_main import LENGTH
+from warrener.worker.functions.subprocess_main import FRAME_LENGTH
 
-IDLE_S = 60.0
+IDLE_TIMEOUT_S = 60.0
 """How long an idle process is kept."""
 
-_EXIT_S = 2.0
-_MARK = "WARRENER_FUNCTION"
+_EXIT_TIMEOUT_S = 2.0
+_MARKER_ENV_VAR = "WARRENER_FUNCTION"
 """This variable is in the environment of all that such a process starts, detached processes included."""
-_PROGRAM = "import sys; sys.path[:] = {path!r}; from warrener.worker.functions.subprocess_main import main; main({channel}, {alive})"
+_BOOTSTRAP_CODE = (
+    "import sys; sys.path[:] = {path!r}; from warrener.worker.functions.subprocess_main import main; "
+    "main({channel}, {alive})"
+)
 
 log = structlog.get_logger("warrener.worker")
 
 
-class ProcessDied(TaskFailed):
+class ProcessDiedError(TaskFailedError):
     """The process of the function ended, by itself or by the host."""
 
     def __init__(self, code: int | None) -> None:
-        shown = code if code is None or code >= 0 else 128 - code  # as shells count
-        super().__init__(Cause.EXIT, _how(code), exit_code=shown)
+        shell_code = code if code is None or code >= 0 else 128 - code  # as shells count
+        super().__init__(FailureCause.EXIT, _describe_exit(code), exit_code=shell_code)
 
 
-class CannotLoad(TaskFailed):
+class FunctionLoadError(TaskFailedError):
     """This function cannot be loaded in another process."""
 
-    def __init__(self, why: str) -> None:
-        super().__init__(Cause.ERROR, f"the process for this function cannot load it: {why}")
+    def __init__(self, reason: str) -> None:
+        super().__init__(FailureCause.ERROR, f"the process for this function cannot load it: {reason}")
 
 
-class CallProcesses:
+class CallProcessPool:
     """The processes of one worker; never more are at work than there are calls."""
 
     def __init__(self, app: str, modules: Callable[[], Sequence[str]]) -> None:
         """`modules` returns the modules that have the functions of the app."""
         self._app, self._modules = app, modules
-        self._idle: list[_Process] = []
-        self._alive: tuple[int, int] | None = None
+        self._idle: list[_CallProcess] = []
+        self._liveness_pipe: tuple[int, int] | None = None
 
     async def call(self, assignment: Assignment, function: str, args: Json) -> Json:
         """Call a function in a process; raises TaskFailed, also if the process dies."""
-        process = self._rested() or self._begin()
-        again = False
+        process = self._take_idle() or self._spawn()
+        reusable = False
         try:
-            asked = {"function": function, "args": args, "progress": assignment.order.progress}
-            answer = await process.call(assignment, asked)
-            again = not answer["worn"]
+            request = {"function": function, "args": args, "progress": assignment.dispatch.progress}
+            reply = await process.call(assignment, request)
+            reusable = not reply["worn"]
         finally:
-            if again:
-                self._keep(process)
+            if reusable:
+                self._return_to_pool(process)
             else:
-                process.end()
-        if answer["outcome"] == "succeeded":
-            output: Json = answer["output"]
+                process.kill()
+        if reply["outcome"] == "succeeded":
+            output: Json = reply["output"]
             return output
-        raise TaskFailed(
-            Cause(answer["cause"]), answer["message"], exit_code=answer["exit_code"], blames_host=answer["blames_host"]
+        raise TaskFailedError(
+            FailureCause(reply["cause"]),
+            reply["message"],
+            exit_code=reply["exit_code"],
+            blames_host=reply["blames_host"],
         )
 
     def close(self) -> None:
         """End all processes."""
         for process in self._idle:
-            process.end()
+            process.kill()
         self._idle.clear()
-        if self._alive is not None:
-            for end in self._alive:
+        if self._liveness_pipe is not None:
+            for end in self._liveness_pipe:
                 os.close(end)
-            self._alive = None
+            self._liveness_pipe = None
 
-    def _rested(self) -> _Process | None:
+    def _take_idle(self) -> _CallProcess | None:
         """Return an idle process that still lives: a new call is not to blame for an earlier death."""
         while self._idle:
             process = self._idle.pop()
-            if process.lives:
+            if process.is_alive:
                 return process
-            process.end()
+            process.kill()
         return None
 
-    def _begin(self) -> _Process:
-        if self._alive is None:
-            self._alive = os.pipe()
-        return _Process(_imports(self._app, self._modules()), self._alive[0])
+    def _spawn(self) -> _CallProcess:
+        if self._liveness_pipe is None:
+            self._liveness_pipe = os.pipe()
+        return _CallProcess(_build_import_spec(self._app, self._modules()), self._liveness_pipe[0])
 
-    def _keep(self, process: _Process) -> None:
+    def _return_to_pool(self, process: _CallProcess) -> None:
         self._idle.append(process)
-        process.idle = asyncio.get_running_loop().call_later(IDLE_S, self._let_go, process)
+        process.idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, self._expire_idle, process)
 
-    def _let_go(self, process: _Process) -> None:
+    def _expire_idle(self, process: _CallProcess) -> None:
         if process in self._idle:
             self._idle.remove(process)
-            process.end()
+            process.kill()
 
 
-class _Process:
+class _CallProcess:
     def __init__(self, imports: dict[str, Any], alive: int) -> None:
-        ours, theirs = socket.socketpair()
-        mark = secrets.token_hex(16)
-        self._mark = f"{_MARK}={mark}".encode()
-        self._printed = LogPipes()
-        with theirs, self._printed.writing() as (out, err):
-            program = _PROGRAM.format(path=sys.path, channel=theirs.fileno(), alive=alive)
+        parent_socket, child_socket = socket.socketpair()
+        marker = secrets.token_hex(16)
+        self._env_marker = f"{_MARKER_ENV_VAR}={marker}".encode()
+        self._log_pipes = LogPipes()
+        with child_socket, self._log_pipes.open_write_ends() as (out, err):
+            code = _BOOTSTRAP_CODE.format(path=sys.path, channel=child_socket.fileno(), alive=alive)
             try:
                 self._process = subprocess.Popen(  # noqa: S603 - our own program
-                    [sys.executable, "-c", program], stdin=subprocess.DEVNULL, stdout=out, stderr=err,
-                    pass_fds=(theirs.fileno(), alive), start_new_session=True, env=os.environ | {_MARK: mark},
-                )  # fmt: skip
+                    [sys.executable, "-c", code],
+                    stdin=subprocess.DEVNULL,
+                    stdout=out,
+                    stderr=err,
+                    pass_fds=(child_socket.fileno(), alive),
+                    start_new_session=True,
+                    env=os.environ | {_MARKER_ENV_VAR: marker},
+                )
             except OSError as error:
-                ours.close()
-                self._printed.close()
-                raise TaskFailed(
-                    Cause.ERROR, f"no process can be started for it: {error.strerror}", blames_host=True
+                parent_socket.close()
+                self._log_pipes.close()
+                raise TaskFailedError(
+                    FailureCause.ERROR, f"no process can be started for it: {error.strerror}", blames_host=True
                 ) from error
-        self._limit_mark = int(mark[:14], 16)
-        set_mark(self._process.pid, self._limit_mark)  # the process runs no function before it is asked to
-        self._socket: socket.socket | None = ours
+        self._rlimit_marker = int(marker[:14], 16)
+        set_process_marker(self._process.pid, self._rlimit_marker)  # the process runs no function before it is asked to
+        self._socket: socket.socket | None = parent_socket
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._imports = imports
-        self.idle: asyncio.TimerHandle | None = None
+        self.idle_timer: asyncio.TimerHandle | None = None
 
     @property
-    def lives(self) -> bool:
+    def is_alive(self) -> bool:
         return self._process.poll() is None
 
-    async def call(self, assignment: Assignment, what: dict[str, Any]) -> dict[str, Any]:
+    async def call(self, assignment: Assignment, request: dict[str, Any]) -> dict[str, Any]:
         """Have the process do one call; its output goes to the log of the attempt."""
-        if self.idle is not None:
-            self.idle.cancel()
-        self._printed.go_to(assignment.log)
+        if self.idle_timer is not None:
+            self.idle_timer.cancel()
+        self._log_pipes.redirect_to(assignment.log)
         try:
             if self._streams is None:
                 await self._prepare()
-            answer = await self._ask(what)
-            while "outcome" not in answer:  # it says how far it is
-                _note(assignment, answer["progress"])
-                answer = await self._answer()
-            _note(assignment, answer["progress"])
+            reply = await self._send_request(request)
+            while "outcome" not in reply:  # it says how far it is
+                _record_progress(assignment, reply["progress"])
+                reply = await self._read_reply()
+            _record_progress(assignment, reply["progress"])
         except (EOFError, ConnectionError):
-            raise await self._death(assignment) from None
+            raise await self._build_exit_error(assignment) from None
         finally:
-            self._printed.take_rest()
-        return answer
+            self._log_pipes.drain()
+        return reply
 
     async def _prepare(self) -> None:
         self._streams = await asyncio.open_connection(sock=self._socket)
-        answer = await self._ask(self._imports)
-        if "unable" in answer:
-            raise CannotLoad(answer["unable"])
+        reply = await self._send_request(self._imports)
+        if "unable" in reply:
+            raise FunctionLoadError(reply["unable"])
 
-    async def _ask(self, what: dict[str, Any]) -> dict[str, Any]:
+    async def _send_request(self, request: dict[str, Any]) -> dict[str, Any]:
         assert self._streams is not None
         writer = self._streams[1]
-        raw = json.dumps(what).encode()
-        writer.write(LENGTH.pack(len(raw)) + raw)
+        raw = json.dumps(request).encode()
+        writer.write(FRAME_LENGTH.pack(len(raw)) + raw)
         await writer.drain()
-        return await self._answer()
+        return await self._read_reply()
 
-    async def _answer(self) -> dict[str, Any]:
+    async def _read_reply(self) -> dict[str, Any]:
         assert self._streams is not None
         reader = self._streams[0]
-        (size,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
-        answer: dict[str, Any] = json.loads(await reader.readexactly(size))
-        return answer
+        (size,) = FRAME_LENGTH.unpack(await reader.readexactly(FRAME_LENGTH.size))
+        reply: dict[str, Any] = json.loads(await reader.readexactly(size))
+        return reply
 
-    async def _death(self, assignment: Assignment) -> ProcessDied:
+    async def _build_exit_error(self, assignment: Assignment) -> ProcessDiedError:
         """Say how the process ended; it has closed its socket, so its end is near."""
-        ends_s = asyncio.get_running_loop().time() + _EXIT_S
-        while self._process.poll() is None and asyncio.get_running_loop().time() < ends_s:  # noqa: ASYNC110 - a process
+        deadline_s = asyncio.get_running_loop().time() + _EXIT_TIMEOUT_S
+        while self._process.poll() is None and asyncio.get_running_loop().time() < deadline_s:  # noqa: ASYNC110 - a process
             await asyncio.sleep(0.01)
         code = self._process.poll()
         log.warning("a function ended its process", attempt=str(assignment.ref), exit_code=code)
-        return ProcessDied(code)
+        return ProcessDiedError(code)
 
-    def end(self) -> None:
+    def kill(self) -> None:
         """Kill the process with everything that it has started."""
-        if self.idle is not None:
-            self.idle.cancel()
+        if self.idle_timer is not None:
+            self.idle_timer.cancel()
         with suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
         if self._streams is not None:
@@ -211,26 +222,26 @@ class _Process:
         elif self._socket is not None:
             self._socket.close()
         self._socket = None
-        self._printed.close()
+        self._log_pipes.close()
         with suppress(RuntimeError):  # no thread can be started: Python reaps the process later
-            threading.Thread(target=self._bury, name="warrener-reaper", daemon=True).start()
+            threading.Thread(target=self._reap, name="warrener-reaper", daemon=True).start()
 
-    def _bury(self) -> None:
+    def _reap(self) -> None:
         """Wait for the end of the process, and end the processes that have left its group.
 
         The memory of a large one takes seconds to go.
         """
         self._process.wait()
-        end_leftovers(NOBODY, {self._mark}, self._limit_mark)
+        kill_leftovers(NO_PROCESS, {self._env_marker}, self._rlimit_marker)
 
 
-def _note(assignment: Assignment, said: tuple[float | None, str] | None) -> None:
+def _record_progress(assignment: Assignment, progress: tuple[float | None, str] | None) -> None:
     """Note how far a call is."""
-    if said is not None:
-        assignment.progress = reach(assignment.progress, *said, time.monotonic())
+    if progress is not None:
+        assignment.progress = update_progress(assignment.progress, *progress, time.monotonic())
 
 
-def _how(code: int | None) -> str:
+def _describe_exit(code: int | None) -> str:
     if code is None:
         return "its process closed the line to its worker, and was killed"
     if code >= 0:
@@ -240,7 +251,7 @@ def _how(code: int | None) -> str:
     return f"its process crashed ({signal.Signals(-code).name})"
 
 
-def _imports(app: str, modules: Sequence[str]) -> dict[str, Any]:
+def _build_import_spec(app: str, modules: Sequence[str]) -> dict[str, Any]:
     """Return the instructions by which another process imports these modules."""
     is_main = "__main__" in modules
     main = sys.modules["__main__"]

@@ -10,11 +10,11 @@ from typing import Any
 
 workers: dict[str, Any] = {}
 """By app."""
-is_apart = False
+is_subprocess = False
 """Whether this is a process for isolated functions: it only has to know the workers."""
-last_line = ""
+previous_progress_line = ""
 """How far the attempt before this one came; in a process for isolated functions."""
-reached: tuple[float | None, str] | None = None
+current_progress: tuple[float | None, str] | None = None
 """How far the present call of such a process is."""
-tell_progress: Callable[[], None] | None = None
+progress_callback: Callable[[], None] | None = None
 """Tells the worker so."""

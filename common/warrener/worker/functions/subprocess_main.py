@@ -32,12 +32,12 @@ from typing import IO, Any
 
 from warrener.worker.functions import process_state
 
-LENGTH = struct.Struct("!I")
+FRAME_LENGTH = struct.Struct("!I")
 
-MOST_GROWTH_BYTES = 256 * 1024 * 1024
+MAX_MEMORY_GROWTH_BYTES = 256 * 1024 * 1024
 """A process whose memory has grown by more is replaced."""
 
-TELL_EVERY_S = 1.0
+PROGRESS_INTERVAL_S = 1.0
 """How often a call says how far it is."""
 
 _MAIN = "__warrener_main__"
@@ -45,15 +45,15 @@ _MAIN = "__warrener_main__"
 
 def main(channel: int, alive: int) -> None:
     """Serve calls until the worker closes the socket."""
-    _end_with_worker(alive)
-    _offer_to_the_reaper()
-    with socket.socket(fileno=channel) as line, line.makefile("rb") as given:
-        _Calls(line, given).serve()
+    _fork_watchdog(alive)
+    _raise_oom_score()
+    with socket.socket(fileno=channel) as sock, sock.makefile("rb") as reader:
+        _CallServer(sock, reader).serve()
 
 
-def _end_with_worker(alive: int) -> None:
+def _fork_watchdog(alive: int) -> None:
     """Fork a watcher that needs no one to wait for it; it keeps only the pipe open."""
-    served = os.getpid()
+    server_pid = os.getpid()
     first = os.fork()
     if first:
         os.waitpid(first, 0)
@@ -63,94 +63,101 @@ def _end_with_worker(alive: int) -> None:
         os._exit(0)
     os.dup2(alive, 0)
     os.closerange(1, 4096)
-    ends = select.poll()
-    ends.register(0, select.POLLIN)
+    poller = select.poll()
+    poller.register(0, select.POLLIN)
     with suppress(OSError):  # where that is forbidden, the worker's end is waited for
-        ends.register(os.pidfd_open(served), select.POLLIN)
-    ends.poll()
+        poller.register(os.pidfd_open(server_pid), select.POLLIN)
+    poller.poll()
     os.killpg(0, signal.SIGKILL)
 
 
-def _offer_to_the_reaper() -> None:
+def _raise_oom_score() -> None:
     """Have the kernel end this process before its worker when the host's memory is full."""
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("500")
 
 
-class _Calls:
-    def __init__(self, line: socket.socket, given: IO[bytes]) -> None:
-        self._line, self._given = line, given
-        self._owner = os.getpid()
-        self._speaking = threading.Lock()
-        self._told_s = 0.0
+class _CallServer:
+    def __init__(self, sock: socket.socket, reader: IO[bytes]) -> None:
+        self._socket, self._reader = sock, reader
+        self._owner_pid = os.getpid()
+        self._send_lock = threading.Lock()
+        self._progress_sent_s = 0.0
         self._runner = asyncio.Runner()
 
     def serve(self) -> None:
         for stream in (sys.stdout, sys.stderr):  # pipes to the worker, which makes a log of them
             assert isinstance(stream, io.TextIOWrapper)
             stream.reconfigure(encoding="utf-8", errors="backslashreplace", line_buffering=True)
-        from warrener.worker.functions.log_capture import FORMAT
+        from warrener.worker.functions.log_capture import LOG_FORMAT
 
         try:
-            worker = _load(self._read())
-            logging.basicConfig(format=FORMAT, level=logging.INFO)  # unless the user's module has chosen another level
+            worker = _load_worker(self._read())
+            logging.basicConfig(
+                format=LOG_FORMAT, level=logging.INFO
+            )  # unless the user's module has chosen another level
         except BaseException as error:  # noqa: BLE001 - it is the user's module
-            from warrener.worker.results import told
+            from warrener.worker.results import format_exception
 
-            self.tell({"unable": told(error)})
+            self.send({"unable": format_exception(error)})
             return
-        self.tell({"ready": True})
-        process_state.tell_progress = self._tell_progress
-        first_bytes = _memory_bytes()
-        while (asked := self._read()) is not None:
-            ending = self._perform(worker, asked)
-            worn = not _rest() or _memory_bytes() - first_bytes > MOST_GROWTH_BYTES
-            self.tell(ending | {"worn": worn})
+        self.send({"ready": True})
+        process_state.progress_callback = self._send_progress
+        first_bytes = _get_memory_bytes()
+        while (request := self._read()) is not None:
+            reply = self._execute(worker, request)
+            needs_restart = not _reset_process_state() or _get_memory_bytes() - first_bytes > MAX_MEMORY_GROWTH_BYTES
+            self.send(reply | {"worn": needs_restart})
 
-    def _perform(self, worker: Any, asked: dict[str, Any]) -> dict[str, Any]:
+    def _execute(self, worker: Any, request: dict[str, Any]) -> dict[str, Any]:
         from warrener.worker import results as endings
 
-        process_state.last_line, process_state.reached = asked["progress"], None
+        process_state.previous_progress_line, process_state.current_progress = request["progress"], None
         try:
-            function = worker.functions[asked["function"]]
-            args, kwargs = function.bind(asked["args"])
+            function = worker.functions[request["function"]]
+            args, kwargs = function.bind(request["args"])
             output = function.call(*args, **kwargs)
             if inspect.isawaitable(output):
-                output = self._runner.run(_awaited(output))
-            ending = endings.succeeded(output, 0.0)
+                output = self._runner.run(_await_value(output))
+            result = endings.build_success(output, 0.0)
         except BaseException as error:  # noqa: BLE001 - whatever it is, it is the end of the call
-            ending = endings.failed_by(error, 0.0)
+            result = endings.build_failure_from_error(error, 0.0)
         return {
-            "outcome": ending.outcome, "cause": ending.cause, "message": ending.message, "output": ending.output,
-            "exit_code": ending.exit_code, "blames_host": ending.blames_host, "progress": process_state.reached,
-        }  # fmt: skip
+            "outcome": result.outcome,
+            "cause": result.cause,
+            "message": result.message,
+            "output": result.output,
+            "exit_code": result.exit_code,
+            "blames_host": result.blames_host,
+            "progress": process_state.current_progress,
+        }
 
     def _read(self) -> Any:
-        head = self._given.read(LENGTH.size)
-        if len(head) < LENGTH.size:
+        head = self._reader.read(FRAME_LENGTH.size)
+        if len(head) < FRAME_LENGTH.size:
             return None
-        return json.loads(self._given.read(*LENGTH.unpack(head)))
+        return json.loads(self._reader.read(*FRAME_LENGTH.unpack(head)))
 
-    def tell(self, what: dict[str, Any]) -> None:
+    def send(self, message: dict[str, Any]) -> None:
         """Send a frame, but not from a process that a function has forked."""
-        if os.getpid() == self._owner:
-            raw = json.dumps(what).encode()
-            with self._speaking:
-                self._line.sendall(LENGTH.pack(len(raw)) + raw)
+        if os.getpid() == self._owner_pid:
+            raw = json.dumps(message).encode()
+            with self._send_lock:
+                self._socket.sendall(FRAME_LENGTH.pack(len(raw)) + raw)
 
-    def _tell_progress(self) -> None:
+    def _send_progress(self) -> None:
         """Say how far the call is, but not all the time: the answer has the last word."""
         now_s = time.monotonic()
-        if now_s >= self._told_s + TELL_EVERY_S:
-            self._told_s = now_s
-            self.tell({"progress": process_state.reached})
+        if now_s >= self._progress_sent_s + PROGRESS_INTERVAL_S:
+            self._progress_sent_s = now_s
+            self.send({"progress": process_state.current_progress})
 
 
-async def _awaited(output: Any) -> Any:
+async def _await_value(output: Any) -> Any:
     return await output
 
 
-def _rest() -> bool:
+def _reset_process_state() -> bool:
     """Undo the effects of a call on the next one; return whether this process is still as good as new."""
     signal.alarm(0)
     try:
@@ -163,28 +170,30 @@ def _rest() -> bool:
     return True
 
 
-def _load(given: dict[str, Any]) -> Any:
+def _load_worker(import_spec: dict[str, Any]) -> Any:
     """Import the modules of the worker, and find the worker with its functions."""
-    process_state.is_apart = True
-    sys.argv = given["argv"]
-    if given["main_module"]:
-        _run(partial(runpy.run_module, given["main_module"], run_name=_MAIN, alter_sys=True))
-    elif given["main_path"]:
-        _run(partial(runpy.run_path, given["main_path"], run_name=_MAIN))
-    for name in given["modules"]:
-        _run(partial(import_module, name))
-    worker = process_state.workers.get(given["app"])
+    process_state.is_subprocess = True
+    sys.argv = import_spec["argv"]
+    if import_spec["main_module"]:
+        _run_ignoring_exit(partial(runpy.run_module, import_spec["main_module"], run_name=_MAIN, alter_sys=True))
+    elif import_spec["main_path"]:
+        _run_ignoring_exit(partial(runpy.run_path, import_spec["main_path"], run_name=_MAIN))
+    for name in import_spec["modules"]:
+        _run_ignoring_exit(partial(import_module, name))
+    worker = process_state.workers.get(import_spec["app"])
     if worker is None:
-        raise LookupError(f"Worker({given['app']!r}) is not made at the top of {' or '.join(given['modules'])}")
+        raise LookupError(
+            f"Worker({import_spec['app']!r}) is not made at the top of {' or '.join(import_spec['modules'])}"
+        )
     return worker
 
 
-def _run(program: Callable[[], object]) -> None:
+def _run_ignoring_exit(load: Callable[[], object]) -> None:
     with suppress(SystemExit):  # a `worker.run()` at the module's end: only the functions are wanted here
-        program()
+        load()
 
 
-def _memory_bytes() -> int:
+def _get_memory_bytes() -> int:
     try:
         return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except OSError:

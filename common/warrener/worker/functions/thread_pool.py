@@ -2,7 +2,7 @@
 
 `ThreadPoolExecutor` will not do: its threads are joined at the end of the process, so a function that never returns
 would keep a stopped worker alive for ever. A call that was stopped (timeout, cancel) keeps its thread, because Python
-cannot end one; the worker keeps its slot taken as long (`Assignment.runs_on`), so there are never more threads than
+cannot end one; the worker keeps its slot taken as long (`Assignment.lingering_thread`), so there are never more threads than
 slots.
 """
 
@@ -22,15 +22,15 @@ T = TypeVar("T")
 _Job = tuple[Future[Any], Callable[[], Any]]
 
 
-class CallThreads(Executor):
+class CallThreadPool(Executor):
     """At most `most` threads, started when needed, never waited for."""
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, max_threads: int) -> None:
+        self._max_threads = max_threads
         self._jobs: deque[_Job] = deque()
         self._changed = threading.Condition()
-        self._counted = 0
-        self._waiting = 0
+        self._thread_count = 0
+        self._idle_threads = 0
         self._closed = False
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
@@ -40,7 +40,7 @@ class CallThreads(Executor):
                 raise RuntimeError("these threads take no more calls")
             self._jobs.append((future, lambda: fn(*args, **kwargs)))
             try:
-                self._begin_threads()
+                self._start_thread_if_needed()
             except RuntimeError:  # the host has no thread left; the call must not run after it was reported as failed
                 self._jobs.pop()
                 raise
@@ -53,32 +53,32 @@ class CallThreads(Executor):
             self._closed = True
             self._changed.notify_all()
 
-    def _begin_threads(self) -> None:
-        if len(self._jobs) > self._waiting and self._counted < self._most:
-            threading.Thread(target=self._work, name="warrener-call", daemon=True).start()
-            self._counted += 1
+    def _start_thread_if_needed(self) -> None:
+        if len(self._jobs) > self._idle_threads and self._thread_count < self._max_threads:
+            threading.Thread(target=self._run_thread, name="warrener-call", daemon=True).start()
+            self._thread_count += 1
 
-    def _work(self) -> None:
-        while (job := self._next()) is not None:
-            future, what = job
+    def _run_thread(self) -> None:
+        while (job := self._take_next_job()) is not None:
+            future, function = job
             if future.set_running_or_notify_cancel():
-                _run(future, what)
-            del job, future, what  # keep no object of the last call alive while waiting for the next
+                _run(future, function)
+            del job, future, function  # keep no object of the last call alive while waiting for the next
 
-    def _next(self) -> _Job | None:
+    def _take_next_job(self) -> _Job | None:
         with self._changed:
             while not self._jobs:
                 if self._closed:
                     return None
-                self._waiting += 1
+                self._idle_threads += 1
                 self._changed.wait()
-                self._waiting -= 1
+                self._idle_threads -= 1
             return self._jobs.popleft()
 
 
-def _run(future: Future[Any], what: Callable[[], Any]) -> None:
+def _run(future: Future[Any], function: Callable[[], Any]) -> None:
     try:
-        result = what()
+        result = function()
     except (StopIteration, GeneratorExit) as error:  # a future refuses StopIteration; GeneratorExit closes its waiters
         wrapped = RuntimeError(f"the function raised {type(error).__name__}")
         wrapped.__cause__ = error
@@ -89,20 +89,20 @@ def _run(future: Future[Any], what: Callable[[], Any]) -> None:
         future.set_result(result)
 
 
-async def in_thread(executor: Executor, fn: Callable[[], T], runs_on: Callable[[Future[T]], None]) -> T:
-    """Run a function in the executor; when cancelled, tell `runs_on` of the thread, which cannot be stopped."""
+async def run_in_thread(executor: Executor, fn: Callable[[], T], on_lingering: Callable[[Future[T]], None]) -> T:
+    """Run a function in the executor; when cancelled, tell `lingering_thread` of the thread, which cannot be stopped."""
     future = executor.submit(fn)
     try:
         with suppress(TimeoutError):  # asyncio makes a new one of it, without the place where it was raised
             return await asyncio.wrap_future(future)
     except asyncio.CancelledError:
         if not future.cancel() and not future.done():
-            runs_on(future)
+            on_lingering(future)
         raise
     return future.result()
 
 
-class OwnLoop:
+class DedicatedLoopCall:
     """Runs one call of a coroutine function on an event loop of its own, in the thread that calls this object."""
 
     def __init__(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> None:

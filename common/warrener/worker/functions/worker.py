@@ -31,28 +31,28 @@ import structlog
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
-from warrener.core.errors import Cause, InvalidSettings, TaskFailed
-from warrener.core.ids import is_name
+from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
-from warrener.core.kinds import REGISTERED, Kind
-from warrener.worker.executor import Assignment, Stoppable
+from warrener.core.kinds import REGISTRATION_ATTRIBUTE, TaskKind
+from warrener.worker.executor import Assignment, Cancellable
 from warrener.worker.functions import process_state
-from warrener.worker.functions.event_loops import CallLoops, Ended
-from warrener.worker.functions.log_capture import kept_as_logs, printing
-from warrener.worker.functions.process_pool import CallProcesses, CannotLoad, ProcessDied
-from warrener.worker.functions.thread_pool import OwnLoop, in_thread
-from warrener.worker.results import told
+from warrener.worker.functions.event_loops import CompletionCallback, EventLoopPool
+from warrener.worker.functions.log_capture import capture_output, current_assignment
+from warrener.worker.functions.process_pool import CallProcessPool, FunctionLoadError, ProcessDiedError
+from warrener.worker.functions.thread_pool import DedicatedLoopCall, run_in_thread
+from warrener.worker.results import format_exception
 
 if TYPE_CHECKING:
-    from warrener.worker.multi_kind import Several
+    from warrener.worker.multi_kind import MultiKindWorker
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 log = structlog.get_logger("warrener.worker")
 
-_ADVICE = "it should await its long steps, or be a plain `def`"
+_BLOCKING_ADVICE = "it should await its long steps, or be a plain `def`"
 
-_SET_APART = (
+_FORCED_ISOLATION_REMARK = (
     "workers fell silent during earlier attempts, so this one had a process of its own;"
     " isolate=True gives each of its calls one"
 )
@@ -61,14 +61,14 @@ _FUNCTION_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}(?:\.[A-Za-z_][A-Za-z0
 
 
 @dataclass(frozen=True, slots=True)
-class Function:
+class RegisteredFunction:
     """A registered function. A coroutine function runs on an event loop for users' calls, any other in a thread."""
 
     name: str
     call: Callable[..., Any]
     signature: inspect.Signature
-    on_loop: bool
-    by_name: frozenset[str]
+    is_async: bool
+    keyword_parameters: frozenset[str]
     """Parameters that can be given by name."""
     required: frozenset[str]
     """Parameters that must be given."""
@@ -80,7 +80,7 @@ class Function:
 
         Annotations are for people and tools, as everywhere in Python: a value arrives as the workflow has it.
         """
-        if isinstance(args, dict) and self.required <= args.keys() <= self.by_name:
+        if isinstance(args, dict) and self.required <= args.keys() <= self.keyword_parameters:
             return (), args
         try:
             if isinstance(args, Mapping):
@@ -90,12 +90,13 @@ class Function:
                 self.signature.bind(*args)
                 return tuple(args), {}
         except TypeError as error:
-            raise TaskFailed(Cause.REFUSED, self._wrong(args, error)) from error
-        raise TaskFailed(
-            Cause.REFUSED, f"{self.name}: args must be an object of arguments by name, or a list, not {args!r:.80}"
+            raise TaskFailedError(FailureCause.REFUSED, self._format_binding_error(args, error)) from error
+        raise TaskFailedError(
+            FailureCause.REFUSED,
+            f"{self.name}: args must be an object of arguments by name, or a list, not {args!r:.80}",
         )
 
-    def _wrong(self, args: Json, error: TypeError) -> str:
+    def _format_binding_error(self, args: Json, error: TypeError) -> str:
         known = self.signature.parameters
         given = set(args) if isinstance(args, Mapping) else set()
         unknown = sorted(given - set(known))
@@ -114,20 +115,22 @@ class Worker:
     """
 
     def __init__(self, app: str, *, isolate: bool = False) -> None:
-        if not is_name(app):
-            raise InvalidSettings(f"the app name {app!r} must have 1 to 64 of a-z, 0-9 and -, without - at its ends")
+        if not is_valid_name(app):
+            raise InvalidSettingsError(
+                f"the app name {app!r} must have 1 to 64 of a-z, 0-9 and -, without - at its ends"
+            )
         self.app = app
         self.isolate = isolate
-        maker = inspect.currentframe()
-        self.module: str = maker.f_back.f_globals.get("__name__", "") if maker and maker.f_back else ""
+        frame = inspect.currentframe()
+        self.module: str = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
         """The module that made it: another process imports this to have its functions."""
         process_state.workers[app] = self
-        self.functions: dict[str, Function] = {}
+        self.functions: dict[str, RegisteredFunction] = {}
         """By their full name, `app.function`."""
 
-    def modules(self) -> list[str]:
+    def list_modules(self) -> list[str]:
         """Return the modules that another process imports to have the same functions."""
-        return list(dict.fromkeys([self.module, *(one.call.__module__ for one in self.functions.values())]))
+        return list(dict.fromkeys([self.module, *(function.call.__module__ for function in self.functions.values())]))
 
     @overload
     def function(self, call: F) -> F: ...
@@ -145,140 +148,158 @@ class Worker:
         return self._register(call)
 
     def _register(self, call: F, name: str | None = None, isolate: bool | None = None) -> F:  # noqa: FBT001 - by name
-        own = name or str(getattr(call, "__name__", ""))
-        if not _FUNCTION_NAME.fullmatch(own):
-            raise InvalidSettings(f"{own!r} cannot name a function of {self.app}; say @worker.function(name=...)")
-        full = f"{self.app}.{own}"
-        if full in self.functions:
-            raise InvalidSettings(f"{full} is registered twice; give one of them another name")
+        short_name = name or str(getattr(call, "__name__", ""))
+        if not _FUNCTION_NAME.fullmatch(short_name):
+            raise InvalidSettingsError(
+                f"{short_name!r} cannot name a function of {self.app}; say @worker.function(name=...)"
+            )
+        full_name = f"{self.app}.{short_name}"
+        if full_name in self.functions:
+            raise InvalidSettingsError(f"{full_name} is registered twice; give one of them another name")
         if inspect.isasyncgenfunction(call) or inspect.isgeneratorfunction(call):
-            raise InvalidSettings(f"{full} is a generator; a function of a worker returns its output at once")
-        on_loop = inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(getattr(call, "__call__", None))  # noqa: B004 - callable objects with `async def __call__`
-        apart = self.isolate if isolate is None else isolate
-        self.functions[full] = _function(full, call, on_loop=on_loop, isolate=apart)
+            raise InvalidSettingsError(f"{full_name} is a generator; a function of a worker returns its output at once")
+        is_async = inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(getattr(call, "__call__", None))  # noqa: B004 - callable objects with `async def __call__`
+        isolated = self.isolate if isolate is None else isolate
+        self.functions[full_name] = _build_registered_function(full_name, call, is_async=is_async, isolate=isolated)
         with suppress(AttributeError, TypeError):  # one of C takes no attributes
-            setattr(call, REGISTERED, (full, call))
+            setattr(call, REGISTRATION_ATTRIBUTE, (full_name, call))
         return call
 
     def run(self) -> None:
         """Serve until SIGTERM or Ctrl-C, on the broker of `WARRENER_BROKER`; ends the process with its exit code."""
-        if process_state.is_apart:
+        if process_state.is_subprocess:
             sys.exit()
-        from warrener.runtime.service import serve_program
+        from warrener.runtime.service import run_service
 
-        sys.exit(serve_program(self.serve, name=f"worker {self.app}", prepared=self._of_a_fleet))
+        sys.exit(run_service(self.serve, name=f"worker {self.app}", prepare_settings=self._require_external_broker))
 
-    def _of_a_fleet(self, settings: Settings) -> Settings:
+    def _require_external_broker(self, settings: Settings) -> Settings:
         """Refuse a broker within this process: no other program could meet the worker there."""
         if settings.broker.startswith("memory:") and not settings.join:
             module = Path(sys.argv[0]).stem if self.module == "__main__" else self.module
-            raise InvalidSettings(
+            raise InvalidSettingsError(
                 "WARRENER_BROKER is not set, and programs of a fleet meet at a broker: set it to"
                 f" amqp://user:password@host/vhost; on one machine, `warrener up --app {module}` serves these functions"
             )
         return settings
 
-    async def serve(self, settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:
+    async def serve(
+        self, settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None
+    ) -> None:
         """Serve until cancelled, on this broker or that of the settings; as one of `several` it shares their slots."""
-        from warrener.worker.functions.thread_pool import CallThreads
+        from warrener.worker.functions.thread_pool import CallThreadPool
         from warrener.worker.startup import run_worker
 
-        threads = CallThreads(settings.slots)
-        performer = CallPerformer(self, threads)
+        threads = CallThreadPool(settings.slots)
+        executor = CallExecutor(self, threads)
         try:
-            with kept_as_logs():
-                await run_worker(settings, broker, performer, apps=(self.app,), several=several)
+            with capture_output():
+                await run_worker(settings, broker, executor, apps=(self.app,), multi_worker=multi_worker)
         finally:
-            performer.close()
+            executor.close()
             threads.shutdown()
 
 
-def _function(name: str, call: Callable[..., Any], *, on_loop: bool, isolate: bool) -> Function:
+def _build_registered_function(
+    name: str, call: Callable[..., Any], *, is_async: bool, isolate: bool
+) -> RegisteredFunction:
     signature = inspect.signature(call)
     parameters = signature.parameters.values()
-    by_name = [one.name for one in parameters if one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY)]
+    keyword_parameters = [
+        parameter.name
+        for parameter in parameters
+        if parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY)
+    ]
     required = [
-        one.name for one in parameters
-        if one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
-    ]  # fmt: skip
-    return Function(name, call, signature, on_loop, frozenset(by_name), frozenset(required), isolate)
+        parameter.name
+        for parameter in parameters
+        if parameter.default is parameter.empty
+        and parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+    ]
+    return RegisteredFunction(
+        name, call, signature, is_async, frozenset(keyword_parameters), frozenset(required), isolate
+    )
 
 
-class CallPerformer:
+class CallExecutor:
     """Performs calls: functions of one `Worker`. Blocking ones run in the given executor."""
 
-    kind = Kind.CALL
+    kind = TaskKind.CALL
 
-    def __init__(self, worker: Worker, executor: Executor) -> None:
+    def __init__(self, worker: Worker, thread_pool: Executor) -> None:
         self._worker = worker
-        self._executor = executor
+        self._thread_pool = thread_pool
         self._blocking: set[str] = set()
         """Coroutine functions that have blocked the shared loop: each of their calls has a loop of its own."""
-        self._loops = CallLoops(self._note_block)
-        self._processes = CallProcesses(worker.app, worker.modules)
+        self._loops = EventLoopPool(self._on_loop_blocked)
+        self._processes = CallProcessPool(worker.app, worker.list_modules)
 
-    async def perform(self, assignment: Assignment) -> Json:
-        body = assignment.order.body
+    async def execute(self, assignment: Assignment) -> Json:
+        body = assignment.dispatch.body
         function = self._worker.functions.get(body.get("function", ""))
         if function is None:
-            raise TaskFailed(Cause.REFUSED, self._unknown(str(body.get("function", ""))))
+            raise TaskFailedError(FailureCause.REFUSED, self._format_unknown_function(str(body.get("function", ""))))
         args, kwargs = function.bind(body.get("args", {}))
-        if function.isolate or assignment.order.isolated:
-            assignment.remark = "" if function.isolate else _SET_APART
+        if function.isolate or assignment.dispatch.isolated:
+            assignment.failure_note = "" if function.isolate else _FORCED_ISOLATION_REMARK
             try:
-                return await self._apart(assignment, function.name, body.get("args", {}))
-            except CannotLoad:
+                return await self._run_isolated(assignment, function.name, body.get("args", {}))
+            except FunctionLoadError:
                 if function.isolate:
                     raise
-                assignment.remark = ""
+                assignment.failure_note = ""
         call = partial(function.call, *args, **kwargs)
         try:
-            if not function.on_loop:
-                result = await self._in_thread(assignment, call)
+            if not function.is_async:
+                result = await self._run_in_thread(assignment, call)
                 if not inspect.isawaitable(result):
                     return result
-                call = partial(_awaited, result)  # so it is, for example, behind a decorator
+                call = partial(_await_value, result)  # so it is, for example, behind a decorator
             if function.name in self._blocking:
-                return await self._on_own_loop(assignment, function.name, call)
+                return await self._run_on_dedicated_loop(assignment, function.name, call)
             return await self._loops.run(assignment, call)
         except (SystemExit, KeyboardInterrupt) as error:
-            raise TaskFailed(Cause.ERROR, told(error)) from error
+            raise TaskFailedError(FailureCause.ERROR, format_exception(error)) from error
 
-    def begin(self, assignment: Assignment, ended: Ended) -> Stoppable | None:
+    def begin(self, assignment: Assignment, ended: CompletionCallback) -> Cancellable | None:
         """Begin a call of a coroutine function that shares its loop with others."""
-        body = assignment.order.body
+        body = assignment.dispatch.body
         function = self._worker.functions.get(body.get("function", ""))
-        if function is None or not function.on_loop or function.isolate or assignment.order.isolated:
+        if function is None or not function.is_async or function.isolate or assignment.dispatch.isolated:
             return None
         if function.name in self._blocking:
             return None
         try:
             args, kwargs = function.bind(body.get("args", {}))
-        except TaskFailed:
+        except TaskFailedError:
             return None
-        return self._loops.begin(assignment, partial(function.call, *args, **kwargs), ended)
+        return self._loops.submit(assignment, partial(function.call, *args, **kwargs), ended)
 
-    async def _in_thread(self, assignment: Assignment, call: Callable[[], Any]) -> Any:
+    async def _run_in_thread(self, assignment: Assignment, call: Callable[[], Any]) -> Any:
         context = copy_context()
-        context.run(printing.set, assignment)
-        return await in_thread(self._executor, partial(context.run, call), partial(setattr, assignment, "runs_on"))
+        context.run(current_assignment.set, assignment)
+        return await run_in_thread(
+            self._thread_pool, partial(context.run, call), partial(setattr, assignment, "runs_on")
+        )
 
-    async def _on_own_loop(self, assignment: Assignment, name: str, call: Callable[[], Any]) -> Any:
-        assignment.remark = f"{name} has blocked its event loop before, so each call has one of its own; {_ADVICE}"
-        own_loop = OwnLoop(call)
+    async def _run_on_dedicated_loop(self, assignment: Assignment, name: str, call: Callable[[], Any]) -> Any:
+        assignment.failure_note = (
+            f"{name} has blocked its event loop before, so each call has one of its own; {_BLOCKING_ADVICE}"
+        )
+        own_loop = DedicatedLoopCall(call)
         try:
-            return await self._in_thread(assignment, own_loop)
+            return await self._run_in_thread(assignment, own_loop)
         except asyncio.CancelledError:
             own_loop.cancel()
             raise
 
-    async def _apart(self, assignment: Assignment, name: str, args: Json) -> Json:
+    async def _run_isolated(self, assignment: Assignment, name: str, args: Json) -> Json:
         """Call a function in a process of its own. If this process dies as well, the function is to blame."""
         try:
             return await self._processes.call(assignment, name, args)
-        except ProcessDied as error:
-            if assignment.order.isolated:
-                raise TaskFailed(Cause.POISON, str(error), exit_code=error.exit_code) from error
+        except ProcessDiedError as error:
+            if assignment.dispatch.isolated:
+                raise TaskFailedError(FailureCause.POISON, str(error), exit_code=error.exit_code) from error
             raise
 
     def close(self) -> None:
@@ -286,18 +307,18 @@ class CallPerformer:
         self._loops.close()
         self._processes.close()
 
-    def _note_block(self, assignment: Assignment) -> None:
-        name = str(assignment.order.body["function"])
+    def _on_loop_blocked(self, assignment: Assignment) -> None:
+        name = str(assignment.dispatch.body["function"])
         self._blocking.add(name)
-        assignment.remark = f"{name} blocks its event loop; {_ADVICE}"
+        assignment.failure_note = f"{name} blocks its event loop; {_BLOCKING_ADVICE}"
         log.warning("a function blocks its event loop; from now on it gets one of its own", function=name)
 
-    def _unknown(self, name: str) -> str:
+    def _format_unknown_function(self, name: str) -> str:
         near = difflib.get_close_matches(name, self._worker.functions, n=3)
         known = ", ".join(near or sorted(self._worker.functions)[:10]) or "(none)"
         hint = "did you mean" if near else "it has"
         return f"the worker {self._worker.app} has no function {name[:80]!r}; {hint} {known}"
 
 
-async def _awaited(what: Awaitable[Any]) -> Any:
-    return await what
+async def _await_value(awaitable: Awaitable[Any]) -> Any:
+    return await awaitable

@@ -12,29 +12,29 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-SIGNAL = signal.SIGUSR1
+DRAIN_SIGNAL = signal.SIGUSR1
 
-_told: list[Callable[[], None]] = []
+_drain_callbacks: list[Callable[[], None]] = []
 
 
 @contextmanager
-def drained_by_signal(drain: Callable[[], None]) -> Iterator[None]:
+def handle_drain_signal(drain: Callable[[], None]) -> Iterator[None]:
     """Call `drain` of every worker in this process when the signal comes; only in the main thread."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
     loop = asyncio.get_running_loop()
-    if not _told:
-        loop.add_signal_handler(SIGNAL, _tell_all)
-    _told.append(drain)
+    if not _drain_callbacks:
+        loop.add_signal_handler(DRAIN_SIGNAL, _run_drain_callbacks)
+    _drain_callbacks.append(drain)
     try:
         yield
     finally:
-        _told.remove(drain)
-        if not _told:
-            loop.remove_signal_handler(SIGNAL)
+        _drain_callbacks.remove(drain)
+        if not _drain_callbacks:
+            loop.remove_signal_handler(DRAIN_SIGNAL)
 
 
-def _tell_all() -> None:
-    for drain in tuple(_told):
+def _run_drain_callbacks() -> None:
+    for drain in tuple(_drain_callbacks):
         drain()

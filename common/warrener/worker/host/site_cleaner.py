@@ -21,138 +21,158 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import structlog
 
 from warrener.broker.base import Broker, Delivery
-from warrener.core.errors import Forged, InvalidMessage, Unavailable
+from warrener.core.errors import ForgedMessageError, InvalidMessageError, UnavailableError
 from warrener.core.ids import RunId, WorkerName, new_token
-from warrener.fs.safe_io import disk_time_s, owned
-from warrener.fs.site import Site
-from warrener.fs.threads import in_thread
-from warrener.maintenance.site_cleanup import Cleaning, Going, Stopped, keeping_of, what_goes
+from warrener.fs.safe_io import close_on_fork, get_filesystem_time_s
+from warrener.fs.site import SiteLayout
+from warrener.fs.threads import run_in_thread
+from warrener.maintenance.site_cleanup import (
+    CleanupStoppedError,
+    Removal,
+    SiteCleaner,
+    get_default_retention,
+    select_removals,
+)
 from warrener.messages.base import decode
-from warrener.messages.control import AskEnds, Ends, RunEnd
-from warrener.messages.signing import HEADER, OrderVerifier
-from warrener.runtime.messaging import first_answer
+from warrener.messages.control import RunCompletion, RunCompletionRequest, RunCompletionResponse
+from warrener.messages.signing import SIGNATURE_HEADER, DispatchVerifier
+from warrener.runtime.messaging import request_reply
 
 if TYPE_CHECKING:
-    from warrener.maintenance.remote_cleanup import FarCleaning
-    from warrener.targets.remote.channel import Connect
+    from warrener.maintenance.remote_cleanup import RemoteSiteCleaner
+    from warrener.targets.remote.channel import ChannelFactory
 
 T = TypeVar("T")
-_SELDOM_S = 3600.0
-_FAR_S = 86_400.0
+_MAX_INTERVAL_S = 3600.0
+_REMOTE_TIMEOUT_S = 86_400.0
 """How long another host may take for its cleaning; its disk may hang."""
-_OFTEN_S = 60.0
-_ANSWER_S = 10.0
-_LOOK_S = 0.2
-_FILES_AT_ONCE = 200
-_REST_S = 0.005
+_MIN_INTERVAL_S = 60.0
+_REPLY_TIMEOUT_S = 10.0
+_POLL_INTERVAL_S = 0.2
+_FILES_PER_PAUSE = 200
+_PAUSE_S = 0.005
 
 log = structlog.get_logger("warrener.worker")
 
 
-class Housekeeper:
+class PeriodicSiteCleaner:
     """Cleans the site of a worker; one of several workers at a time. `keep` returns WARRENER_KEEP_FOLDERS."""
 
     def __init__(
         self,
-        site: Site,
+        site: SiteLayout,
         worker: WorkerName,
         *,
         broker: Broker,
-        verifier: OrderVerifier,
+        verifier: DispatchVerifier,
         rng: Random,
-        keep: Callable[[], timedelta | None],
+        get_retention: Callable[[], timedelta | None],
     ) -> None:
         self._site, self._worker, self._broker, self._verifier = site, worker, broker, verifier
-        self._rng, self._keep = rng, keep
+        self._rng, self._get_retention = rng, get_retention
 
     @property
-    def _keep_s(self) -> float | None:
-        keep = self._keep()
-        return None if keep is None else keep.total_seconds()
+    def _retention_s(self) -> float | None:
+        retention = self._get_retention()
+        return None if retention is None else retention.total_seconds()
 
     @property
-    def _every_s(self) -> float:
-        return _SELDOM_S if self._keep_s is None else min(_SELDOM_S, max(_OFTEN_S, self._keep_s / 24))
+    def _interval_s(self) -> float:
+        return (
+            _MAX_INTERVAL_S
+            if self._retention_s is None
+            else min(_MAX_INTERVAL_S, max(_MIN_INTERVAL_S, self._retention_s / 24))
+        )
 
-    async def run(self, elsewhere: Connect | None = None) -> None:
+    async def run(self, connect_remote: ChannelFactory | None = None) -> None:
         """Clean for ever: this site, or the one behind a channel. Errors are logged, and it is tried again."""
         while True:
-            await asyncio.sleep(self._every_s * self._rng.uniform(0.5, 1))
+            await asyncio.sleep(self._interval_s * self._rng.uniform(0.5, 1))
             try:
-                await (self.clean() if elsewhere is None else self.clean_elsewhere(elsewhere))
+                await (self.clean() if connect_remote is None else self.clean_remote(connect_remote))
             except Exception as error:  # noqa: BLE001 - another host may answer anything
-                where = str(self._site.root) if elsewhere is None else "the host of the jobs"
+                where = str(self._site.root) if connect_remote is None else "the host of the jobs"
                 log.warning("the site is not cleaned this time", site=where, reason=str(error))
 
-    async def clean(self) -> list[Going]:
+    async def clean(self) -> list[Removal]:
         """Remove unneeded folders, unless another worker does so, or just did. Raises OSError, or Unavailable."""
 
-        def in_turn(pace: _Pace) -> list[Going]:
-            with _turn(self._site.root, self._every_s / 2) as ours:
-                return self._clean(Cleaning(self._site, self._asking(pace), step=pace.step)) if ours else []
+        def clean_with_lock(thread: _CleanupThread) -> list[Removal]:
+            with _try_cleanup_lock(self._site.root, self._interval_s / 2) as acquired:
+                return (
+                    self._clean(SiteCleaner(self._site, self._build_run_lookup(thread), on_file=thread.step))
+                    if acquired
+                    else []
+                )
 
-        return await _Pace().run(in_turn)
+        return await _CleanupThread().run(clean_with_lock)
 
-    async def clean_elsewhere(self, connect: Connect) -> list[Going]:
+    async def clean_remote(self, connect: ChannelFactory) -> list[Removal]:
         """Remove unneeded folders from the host of the jobs. Raises OSError, or Unavailable."""
-        from warrener.maintenance.remote_cleanup import FarCleaning  # other workers start sooner without it
+        from warrener.maintenance.remote_cleanup import RemoteSiteCleaner  # other workers start sooner without it
 
         with closing(await connect()) as channel:
-            cleaning = _Pace().run(lambda pace: self._clean(FarCleaning(channel, self._asking(pace), pace.wait)))
-            return await asyncio.wait_for(cleaning, _FAR_S)
+            cleaning = _CleanupThread().run(
+                lambda thread: self._clean(RemoteSiteCleaner(channel, self._build_run_lookup(thread), thread.wait))
+            )
+            return await asyncio.wait_for(cleaning, _REMOTE_TIMEOUT_S)
 
-    def _clean(self, cleaning: Cleaning | FarCleaning) -> list[Going]:
+    def _clean(self, cleaner: SiteCleaner | RemoteSiteCleaner) -> list[Removal]:
         try:
-            keeping = keeping_of(self._keep_s, cleaning.disk_bytes())
-            if keeping.free_bytes is not None and cleaning.free_bytes() >= keeping.free_bytes:
+            policy = get_default_retention(self._retention_s, cleaner.get_disk_bytes())
+            if policy.free_bytes is not None and cleaner.get_free_bytes() >= policy.free_bytes:
                 return []
-            found = cleaning.look(keeping)
-            if cleaning.is_doubtful:
+            found = cleaner.scan(policy)
+            if cleaner.has_only_unknown_runs:
                 log.warning("the store knows none of the runs at this site, so no folder is removed")
-            done = cleaning.remove(what_goes(found, keeping, cleaning.free_bytes()))
-        except Stopped:
+            done = cleaner.remove(select_removals(found, policy, cleaner.get_free_bytes()))
+        except CleanupStoppedError:
             return []
-        for one in done.gone:
+        for removal in done.removed:
             log.info(
-                "removed a folder that no run needs", what=f"{one.found.what} {one.found.name}", why=one.why,
-                size_bytes=one.found.size_bytes,
-            )  # fmt: skip
-        for trouble in done.trouble:
-            log.warning("a folder at the site cannot be removed", what=trouble)
-        return done.gone
+                "removed a folder that no run needs",
+                what=f"{removal.candidate.kind} {removal.candidate.name}",
+                why=removal.reason,
+                size_bytes=removal.candidate.size_bytes,
+            )
+        for error in done.errors:
+            log.warning("a folder at the site cannot be removed", what=error)
+        return done.removed
 
-    def _asking(self, pace: _Pace) -> Callable[[Collection[RunId]], Mapping[RunId, RunEnd]]:
-        return lambda runs: pace.wait(self._ask(runs))
+    def _build_run_lookup(self, thread: _CleanupThread) -> Callable[[Collection[RunId]], Mapping[RunId, RunCompletion]]:
+        return lambda runs: thread.wait(self._request_run_completions(runs))
 
-    async def _ask(self, runs: Collection[RunId]) -> Mapping[RunId, RunEnd]:
+    async def _request_run_completions(self, runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
         """Ask the schedulers which runs are over; raises Unavailable without an answer."""
-        question = AskEnds(runs=list(runs), token=new_token(self._rng))
-        read = partial(self._believed, question.token)
+        request = RunCompletionRequest(runs=list(runs), token=new_token(self._rng))
+        read = partial(self._parse_verified_reply, request.token)
         try:
-            ends = await first_answer(self._broker, self._worker, "ends", question, read, within_s=_ANSWER_S)
+            completions = await request_reply(
+                self._broker, self._worker, "ends", request, read, timeout_s=_REPLY_TIMEOUT_S
+            )
         except TimeoutError:
-            raise Unavailable("no scheduler says which runs are over, so no folder is removed") from None
-        return {end.run: end for end in ends}
+            raise UnavailableError("no scheduler says which runs are over, so no folder is removed") from None
+        return {completion.run: completion for completion in completions}
 
-    def _believed(self, token: str, answer: Delivery) -> list[RunEnd] | None:
+    def _parse_verified_reply(self, token: str, delivery: Delivery) -> list[RunCompletion] | None:
         """Return an answer if a scheduler gave it to this question; any program may write to the broker."""
         try:
-            self._verifier.check(answer.body, answer.headers.get(HEADER, ""))
-            told = decode(answer.kind, answer.body, Ends)
-        except (Forged, InvalidMessage) as error:
+            self._verifier.verify(delivery.body, delivery.headers.get(SIGNATURE_HEADER, ""))
+            response = decode(delivery.kind, delivery.body, RunCompletionResponse)
+        except (ForgedMessageError, InvalidMessageError) as error:
             log.debug("ignored an answer that is not a scheduler's", reason=str(error))
             return None
-        return told.ends if told.token == token else None
+        return response.ends if response.token == token else None
 
 
-class _Pace:
+class _CleanupThread:
     """The thread of a cleaning: it leaves time to others between files, and raises Stopped when the worker ends."""
 
     def __init__(self) -> None:
         self._loop, self._stop, self._files = asyncio.get_running_loop(), threading.Event(), 0
 
-    async def run(self, work: Callable[[_Pace], T]) -> T:
-        working = asyncio.create_task(in_thread(work, self))
+    async def run(self, work: Callable[[_CleanupThread], T]) -> T:
+        working = asyncio.create_task(run_in_thread(work, self))
         try:
             return await asyncio.shield(working)
         except asyncio.CancelledError:
@@ -160,37 +180,37 @@ class _Pace:
             await asyncio.wait([working])
             raise
 
-    def wait(self, question: Coroutine[Any, Any, T]) -> T:
+    def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Wait in the thread for an answer from the worker's loop."""
-        asking = asyncio.run_coroutine_threadsafe(question, self._loop)
+        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         while True:
             try:
-                return asking.result(_LOOK_S)
+                return future.result(_POLL_INTERVAL_S)
             except concurrent.futures.TimeoutError:
-                if asking.done():
+                if future.done():
                     raise
                 if self._stop.is_set():
-                    asking.cancel()
-                    raise Stopped from None
+                    future.cancel()
+                    raise CleanupStoppedError from None
 
     def step(self) -> None:
         self._files += 1
-        if self._files % _FILES_AT_ONCE == 0 and self._stop.wait(_REST_S):
-            raise Stopped
+        if self._files % _FILES_PER_PAUSE == 0 and self._stop.wait(_PAUSE_S):
+            raise CleanupStoppedError
 
 
 @contextmanager
-def _turn(root: Path, rest_s: float) -> Iterator[bool]:
+def _try_cleanup_lock(root: Path, min_interval_s: float) -> Iterator[bool]:
     """Tell whether it is this worker's turn: no other worker cleans the site, or has done so within this time."""
     opened = os.open(root / "cleaning.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
-    with owned(opened) as lock:
+    with close_on_fork(opened) as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             yield False
             return
         last = os.fstat(lock)
-        if last.st_size and disk_time_s(root) - last.st_mtime < rest_s:
+        if last.st_size and get_filesystem_time_s(root) - last.st_mtime < min_interval_s:
             yield False
             return
         yield True

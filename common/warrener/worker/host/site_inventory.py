@@ -20,100 +20,105 @@ from typing import NamedTuple
 
 import structlog
 
-from warrener.core.kinds import Kind
-from warrener.fs.safe_io import entered, read_regular
-from warrener.fs.site import ID_FILE, Site
-from warrener.messages.heartbeats import MOST_CACHED
-from warrener.scheduling.placement.resources import KEY_LENGTH, MIB
+from warrener.core.kinds import TaskKind
+from warrener.fs.safe_io import open_directory, read_regular_file
+from warrener.fs.site import SITE_ID_FILE, SiteLayout
+from warrener.messages.heartbeats import MAX_CACHED_ENTRIES
+from warrener.scheduling.placement.resources import CACHE_KEY_LENGTH, MIB
 
-_EVERY_S = 5.0
-_LOOKED_AT = 5_000
-_ENVIRONMENT_MS = 30_000
-_BYTES_A_MS = 50_000
+_SCAN_INTERVAL_S = 5.0
+_MAX_SCANNED_ENTRIES = 5_000
+_ENVIRONMENT_BUILD_MS = 30_000
+_TRANSFER_BYTES_PER_MS = 50_000
 """The assumed time of a build, and the assumed rate of a transfer."""
 _HOUR_MS = 3_600_000
-_KEY = re.compile(f"[0-9a-f]{{{KEY_LENGTH},64}}")
+_KEY = re.compile(f"[0-9a-f]{{{CACHE_KEY_LENGTH},64}}")
 
 
-class AtSite(NamedTuple):
+class SiteInventory(NamedTuple):
     """The free mebibytes of a site, and the costs of what it has cached, in milliseconds by key."""
 
     free_mib: int | None
     cached: dict[str, int]
 
 
-async def watch_site(site: Site, kind: Kind, tell: Callable[[AtSite], None]) -> None:
+async def watch_site(site: SiteLayout, kind: TaskKind, on_update: Callable[[SiteInventory], None]) -> None:
     """Tell every few seconds what a site has for a kind of tasks, until cancelled."""
     while True:
         with suppress(OSError):
-            tell(await asyncio.to_thread(at_site, site, kind))
-        await asyncio.sleep(_EVERY_S)
+            on_update(await asyncio.to_thread(scan_site, site, kind))
+        await asyncio.sleep(_SCAN_INTERVAL_S)
 
 
-def at_site(site: Site, kind: Kind) -> AtSite:
+def scan_site(site: SiteLayout, kind: TaskKind) -> SiteInventory:
     """Look at a site; of very much that is cached, the largest and the newest count. Raises OSError."""
     found: list[tuple[int, float, str]] = []
-    if kind is Kind.ENV:
-        found = [(_ENVIRONMENT_MS, about.st_mtime, key) for key, about in _entries(site.recipes)]
-    elif kind is Kind.STAGE:
-        found = [(about.st_size // _BYTES_A_MS, about.st_mtime, key) for key, about in _entries(site.inputs)]
-    cached = {key: min(cost, _HOUR_MS) for cost, _, key in nlargest(MOST_CACHED, found) if cost}
-    return AtSite(disk_mib(site.root)[1], cached)
+    if kind is TaskKind.ENV:
+        found = [(_ENVIRONMENT_BUILD_MS, stat.st_mtime, key) for key, stat in _iter_cache_entries(site.recipes_dir)]
+    elif kind is TaskKind.STAGE:
+        found = [
+            (stat.st_size // _TRANSFER_BYTES_PER_MS, stat.st_mtime, key)
+            for key, stat in _iter_cache_entries(site.input_cache_dir)
+        ]
+    cached = {key: min(cost, _HOUR_MS) for cost, _, key in nlargest(MAX_CACHED_ENTRIES, found) if cost}
+    return SiteInventory(get_disk_usage_mib(site.root)[1], cached)
 
 
-def disk_mib(folder: Path) -> tuple[int, int]:
+def get_disk_usage_mib(directory: Path) -> tuple[int, int]:
     """Return the size of the file system on which a folder is or will be, and its free room. Raises OSError."""
-    usage = shutil.disk_usage(next(one for one in (folder, *folder.absolute().parents) if one.exists()))
+    usage = shutil.disk_usage(
+        next(candidate for candidate in (directory, *directory.absolute().parents) if candidate.exists())
+    )
     return usage.total // MIB, usage.free // MIB
 
 
-def note_environment(site: Site, key: str, path: Path) -> None:
+def register_environment(site: SiteLayout, key: str, path: Path) -> None:
     """Note that a site has the environment of a recipe, until it is removed. This is a hint, and may fail."""
     with suppress(OSError):
-        site.recipes.mkdir(exist_ok=True)
-        with entered(site.recipes) as folder:
-            os.symlink(path, key, dir_fd=folder)
+        site.recipes_dir.mkdir(exist_ok=True)
+        with open_directory(site.recipes_dir) as directory:
+            os.symlink(path, key, dir_fd=directory)
 
 
-def _entries(path: Path) -> Iterator[tuple[str, os.stat_result]]:
+def _iter_cache_entries(path: Path) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the keys in a folder, and remove links to what is gone."""
-    with suppress(OSError), entered(path) as folder, os.scandir(folder) as entries:
-        for entry in islice(entries, _LOOKED_AT):
+    with suppress(OSError), open_directory(path) as directory, os.scandir(directory) as entries:
+        for entry in islice(entries, _MAX_SCANNED_ENTRIES):
             if _KEY.fullmatch(entry.name):
                 try:
-                    yield entry.name[:KEY_LENGTH], entry.stat()
+                    yield entry.name[:CACHE_KEY_LENGTH], entry.stat()
                 except OSError:
                     if entry.is_symlink():
-                        os.unlink(entry.name, dir_fd=folder)
+                        os.unlink(entry.name, dir_fd=directory)
 
 
 log = structlog.get_logger("warrener.worker")
 
 
-def site_folder_id(root: Path) -> str:
+def get_site_dir_id(root: Path) -> str:
     """Return the id in a site's folder; an id is made if there is none.
 
     Empty if that fails. An older folder has a smaller id.
     """
-    path = root / ID_FILE
+    path = root / SITE_ID_FILE
     try:
         if not path.exists():
-            _make(path)
-        found = read_regular(path, 100).decode("ascii").strip()
+            _create_site_dir_id(path)
+        found = read_regular_file(path, 100).decode("ascii").strip()
     except (OSError, ValueError) as error:
         log.warning("the id of the site's folder cannot be read", file=str(path), error=str(error))
         return ""
     return found if found.isalnum() and len(found) <= 32 else ""  # noqa: PLR2004 - what a heartbeat carries
 
 
-def _make(path: Path) -> None:
+def _create_site_dir_id(path: Path) -> None:
     """Write a new id, unless another host is quicker: only one host can make the link, also on NFS."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    draft = path.with_name(f".{ID_FILE}.{secrets.token_hex(4)}")
+    temp_path = path.with_name(f".{SITE_ID_FILE}.{secrets.token_hex(4)}")
     try:
-        draft.write_text(f"{int(time.time() * 1000):012x}{secrets.token_hex(4)}\n", encoding="ascii")
-        os.link(draft, path)
+        temp_path.write_text(f"{int(time.time() * 1000):012x}{secrets.token_hex(4)}\n", encoding="ascii")
+        os.link(temp_path, path)
     except FileExistsError:
         pass
     finally:
-        draft.unlink(missing_ok=True)
+        temp_path.unlink(missing_ok=True)

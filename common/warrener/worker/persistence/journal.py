@@ -21,18 +21,18 @@ from typing import Protocol
 import structlog
 from pydantic import ValidationError
 
-from warrener.fs.safe_io import read_regular
-from warrener.messages.heartbeats import EndedLife
-from warrener.worker.models import Work
+from warrener.fs.safe_io import read_regular_file
+from warrener.messages.heartbeats import EndedInstance
+from warrener.worker.models import ActiveAttempt
 
-NOTES = 1024
+MAX_JOURNAL_ENTRIES = 1024
 """How many attempts are noted at most."""
 
-NOTE_BYTES = 256
-SIZE = NOTES * NOTE_BYTES
+JOURNAL_ENTRY_BYTES = 256
+JOURNAL_SIZE_BYTES = MAX_JOURNAL_ENTRIES * JOURNAL_ENTRY_BYTES
 
 
-class Memory(Protocol):
+class JournalBuffer(Protocol):
     """Bytes that can be read and written in parts."""
 
     def __getitem__(self, part: slice, /) -> bytes | bytearray: ...
@@ -44,100 +44,114 @@ log = structlog.get_logger("warrener.worker")
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
+class InterruptedAttempt:
     """An attempt that an earlier life had in hand when it died. `what`: the task's name, cut to the room of a note."""
 
-    life: EndedLife
-    what: str
+    instance: EndedInstance
+    task_name: str
 
 
-class InHand:
+class AttemptJournal:
     """The notes of one worker. `open` comes first."""
 
     def __init__(self) -> None:
-        self._memory: Memory = bytearray()
-        self._left: dict[int, Left] = {}
-        self._free: list[int] = []
-        self._taken: dict[int, int] = {}
+        self._buffer: JournalBuffer = bytearray()
+        self._interrupted: dict[int, InterruptedAttempt] = {}
+        self._free_offsets: list[int] = []
+        self._offsets: dict[int, int] = {}
 
-    def open(self, memory: Memory) -> None:
+    def open(self, buffer: JournalBuffer) -> None:
         """Take over memory of `SIZE` bytes, with the notes of earlier lives."""
-        self._memory = memory
-        self._left = dict(_read(memory))
-        self._free = [place for place in range(0, SIZE, NOTE_BYTES) if place not in self._left]
+        self._buffer = buffer
+        self._interrupted = dict(_read_entries(buffer))
+        self._free_offsets = [
+            offset for offset in range(0, JOURNAL_SIZE_BYTES, JOURNAL_ENTRY_BYTES) if offset not in self._interrupted
+        ]
 
     @property
-    def left(self) -> list[Left]:
+    def interrupted(self) -> list[InterruptedAttempt]:
         """The attempts that earlier lives had in hand when they died."""
-        return list(self._left.values())
+        return list(self._interrupted.values())
 
-    def forget_left(self) -> None:
+    def clear_interrupted(self) -> None:
         """Cross out the notes of earlier lives."""
-        for place in self._left:
-            self._cross_out(place)
-        self._left.clear()
+        for offset in self._interrupted:
+            self._clear_entry(offset)
+        self._interrupted.clear()
 
-    def take(self, work: Work) -> None:
+    def add(self, attempt: ActiveAttempt) -> None:
         """Note an attempt that is about to start."""
-        if not self._free:
+        if not self._free_offsets:
             return
-        place = self._taken[id(work)] = self._free.pop()
-        order, assignment = work.assignment.order, work.assignment
-        note = f"{assignment.boot} {order.run} {order.n} {order.attempt} {assignment.token} {order.task_name}".encode()
-        self._memory[place : place + NOTE_BYTES] = note[:NOTE_BYTES].ljust(NOTE_BYTES, b"\0")
+        offset = self._offsets[id(attempt)] = self._free_offsets.pop()
+        dispatch, assignment = attempt.assignment.dispatch, attempt.assignment
+        entry = (
+            f"{assignment.instance_id} {dispatch.run} {dispatch.n} {dispatch.attempt} {assignment.token} "
+            f"{dispatch.task_name}"
+        ).encode()
+        self._buffer[offset : offset + JOURNAL_ENTRY_BYTES] = entry[:JOURNAL_ENTRY_BYTES].ljust(
+            JOURNAL_ENTRY_BYTES, b"\0"
+        )
 
-    def drop(self, work: Work) -> None:
+    def remove(self, attempt: ActiveAttempt) -> None:
         """Cross out an attempt that is over, however it ended."""
-        place = self._taken.pop(id(work), None)
-        if place is not None:
-            self._cross_out(place)
+        offset = self._offsets.pop(id(attempt), None)
+        if offset is not None:
+            self._clear_entry(offset)
 
-    def _cross_out(self, place: int) -> None:
-        self._memory[place : place + 1] = b"\0"
-        self._free.append(place)
+    def _clear_entry(self, offset: int) -> None:
+        self._buffer[offset : offset + 1] = b"\0"
+        self._free_offsets.append(offset)
 
 
-def left_in(folder: Path) -> list[Left]:
+def read_interrupted_attempts(directory: Path) -> list[InterruptedAttempt]:
     """Return the attempts in hand when the process of the worker with this spool folder died; none if unreadable."""
     try:
-        return [left for _, left in _read(bytearray(read_regular(notes_file(folder), SIZE).ljust(SIZE, b"\0")))]
+        return [
+            interrupted
+            for _, interrupted in _read_entries(
+                bytearray(
+                    read_regular_file(get_journal_path(directory), JOURNAL_SIZE_BYTES).ljust(JOURNAL_SIZE_BYTES, b"\0")
+                )
+            )
+        ]
     except OSError:
         return []
 
 
-def _read(memory: Memory) -> Iterator[tuple[int, Left]]:
-    for place in range(0, SIZE, NOTE_BYTES):
-        if memory[place : place + 1] != b"\0":
-            left = _parse(bytes(memory[place : place + NOTE_BYTES]))
-            if left is not None:
-                yield place, left
+def _read_entries(buffer: JournalBuffer) -> Iterator[tuple[int, InterruptedAttempt]]:
+    for offset in range(0, JOURNAL_SIZE_BYTES, JOURNAL_ENTRY_BYTES):
+        if buffer[offset : offset + 1] != b"\0":
+            interrupted = _parse_entry(bytes(buffer[offset : offset + JOURNAL_ENTRY_BYTES]))
+            if interrupted is not None:
+                yield offset, interrupted
 
 
-def _parse(note: bytes) -> Left | None:
+def _parse_entry(entry: bytes) -> InterruptedAttempt | None:
     """Read a note; None if it was cut off in the middle, or spoilt by the disk."""
-    text = note.partition(b"\0")[0].decode("utf-8", "ignore")
-    words = text.split(" ", 5)
+    text = entry.partition(b"\0")[0].decode("utf-8", "ignore")
+    fields = text.split(" ", 5)
     try:
-        boot, run, n, attempt, token, what = words
-        life = EndedLife.model_validate(
-            {"boot": boot, "run": run, "n": int(n), "attempt": int(attempt), "token": token}
+        instance_id, run, n, attempt, token, task_name = fields
+        instance = EndedInstance.model_validate(
+            {"boot": instance_id, "run": run, "n": int(n), "attempt": int(attempt), "token": token}
         )
     except (ValueError, ValidationError):
         return None
-    return Left(life, what)
+    return InterruptedAttempt(instance, task_name)
 
 
-def notes_file(folder: Path) -> Path:
+def get_journal_path(directory: Path) -> Path:
     """Return where a worker with this spool folder keeps its notes."""
-    return folder / "in-hand"
+    return directory / "in-hand"
 
 
-_write = ctypes.PyDLL(None).pwrite
+_pwrite = ctypes.PyDLL(None).pwrite
 """Keeps Python's lock. `os.pwrite` lends it to other threads, and to get it back costs more than the write."""
-_write.argtypes = ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_int64
+_pwrite.argtypes = ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_int64
 
 
-class Notes:
+class JournalFile:
     """The notes in a file, used like a `bytearray`.
 
     The kernel has each one at once, also when the process dies.
@@ -154,17 +168,17 @@ class Notes:
         return os.pread(self._descriptor, size, part.start).ljust(size, b"\0")
 
     def __setitem__(self, part: slice, data: bytes) -> None:
-        _write(self._descriptor, data, len(data), part.start)  # a full disk: the note is missing, and the work goes on
+        _pwrite(self._descriptor, data, len(data), part.start)  # a full disk: the note is missing, and the work goes on
 
 
-def open_notes(folder: Path) -> Memory:
+def open_journal(directory: Path) -> JournalBuffer:
     """Open the notes in a worker's spool folder; if the disk cannot keep them, they end with the process."""
     try:
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        path = notes_file(folder)
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        path = get_journal_path(directory)
         if path.exists() and not path.is_file():
             path.rename(path.with_name(f"{path.name}.{os.urandom(4).hex()}"))  # a job has put it there
-        return Notes(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
+        return JournalFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
     except OSError as error:
-        log.warning("the attempts in hand cannot be noted", folder=str(folder), error=str(error))
-        return bytearray(SIZE)
+        log.warning("the attempts in hand cannot be noted", folder=str(directory), error=str(error))
+        return bytearray(JOURNAL_SIZE_BYTES)

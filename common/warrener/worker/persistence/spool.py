@@ -20,29 +20,29 @@ from typing import Protocol
 import structlog
 from pydantic import ValidationError
 
-from warrener.core.ids import AttemptRef, BootId
-from warrener.fs.safe_io import entered, read_regular, replace_regular
-from warrener.messages.base import BootText, Part, WorkerText
-from warrener.messages.dispatches import Limit
-from warrener.messages.heartbeats import EndedLife
-from warrener.messages.reports import LogChunk, Report
-from warrener.worker.persistence.journal import SIZE, Memory, open_notes
+from warrener.core.ids import AttemptRef, InstanceId
+from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.messages.base import InstanceIdText, MessageModel, WorkerNameText
+from warrener.messages.dispatches import SlotLimit
+from warrener.messages.heartbeats import EndedInstance
+from warrener.messages.reports import AttemptReport, LogChunk
+from warrener.worker.persistence.journal import JOURNAL_SIZE_BYTES, JournalBuffer, open_journal
 
-_MOST_BYTES = 16 * 1024 * 1024
+_MAX_FILE_BYTES = 16 * 1024 * 1024
 """The largest file: a report, and the last text that its attempt printed."""
 
-_AT_ONCE = 4
+_WRITER_THREADS = 4
 """How many threads write: the file system puts syncs that wait together into one write of its journal."""
 
 log = structlog.get_logger("warrener.worker")
 
 
-class Spooled(Part):
+class SpoolEntry(MessageModel):
     """A report, with its worker and life. `printed` must travel before it."""
 
-    worker: WorkerText
-    boot: BootText
-    report: Report
+    worker: WorkerNameText
+    boot: InstanceIdText
+    report: AttemptReport
     printed: Sequence[LogChunk] = ()
 
     @property
@@ -50,51 +50,51 @@ class Spooled(Part):
         return self.report.ref
 
 
-class Spool(Protocol):
+class ReportSpool(Protocol):
     """Keeps reports. A report survives any crash once `put` has returned. Failures raise OSError."""
 
-    async def load(self) -> Sequence[Spooled]:
+    async def load(self) -> Sequence[SpoolEntry]:
         """Return all kept reports."""
         ...
 
-    async def put(self, entries: Sequence[Spooled]) -> None:
+    async def put(self, entries: Sequence[SpoolEntry]) -> None:
         """Keep these reports; an entry of the same attempt is replaced."""
         ...
 
-    async def drop(self, refs: Sequence[AttemptRef]) -> None:
+    async def delete(self, refs: Sequence[AttemptRef]) -> None:
         """Forget these reports, as far as they are there."""
         ...
 
 
-class Keepsakes(Protocol):
+class WorkerStateStore(Protocol):
     """Keeps the facts that the next life of a worker must know. Failures raise OSError."""
 
-    async def lives(self) -> Sequence[EndedLife]:
+    async def list_instances(self) -> Sequence[EndedInstance]:
         """Return the kept proofs of lives (see `warrener.worker.persistence.instances`)."""
         ...
 
-    async def keep_life(self, life: EndedLife) -> None:
+    async def save_instance(self, instance: EndedInstance) -> None:
         """Keep the proof of a life; a crash of the host may lose it."""
         ...
 
-    async def forget_lives(self, boots: Sequence[BootId]) -> None:
+    async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         """Forget the proofs of these lives."""
         ...
 
-    async def notes(self) -> Memory:
-        """Return the memory for notes of attempts in hand (see `in_hand.py`); it outlives the process."""
+    async def open_journal(self) -> JournalBuffer:
+        """Return the memory for notes of attempts in hand (see `journal.py`); it outlives the process."""
         ...
 
-    async def limit(self) -> Limit | None:
+    async def load_limit(self) -> SlotLimit | None:
         """Return the kept limit (see `warrener.worker.host.slot_limiter`); None without one."""
         ...
 
-    async def keep_limit(self, limit: Limit) -> None:
+    async def save_limit(self, limit: SlotLimit) -> None:
         """Keep a limit instead of the one before; a crash of the host may lose it."""
         ...
 
 
-class Kept(Spool, Keepsakes, Protocol):
+class WorkerStorage(ReportSpool, WorkerStateStore, Protocol):
     """All files of a worker: its folder at the site."""
 
 
@@ -102,133 +102,133 @@ class MemorySpool:
     """A spool for tests and the simulation. It lives as long as its object, through the crashes of workers."""
 
     def __init__(self) -> None:
-        self.entries: dict[AttemptRef, Spooled] = {}
-        self.proofs: dict[BootId, EndedLife] = {}
-        self.kept_limit: Limit | None = None
-        self.noted = bytearray(SIZE)
+        self.entries: dict[AttemptRef, SpoolEntry] = {}
+        self.instances: dict[InstanceId, EndedInstance] = {}
+        self.saved_limit: SlotLimit | None = None
+        self.journal = bytearray(JOURNAL_SIZE_BYTES)
 
-    async def load(self) -> Sequence[Spooled]:
+    async def load(self) -> Sequence[SpoolEntry]:
         return list(self.entries.values())
 
-    async def put(self, entries: Sequence[Spooled]) -> None:
+    async def put(self, entries: Sequence[SpoolEntry]) -> None:
         self.entries.update((entry.ref, entry) for entry in entries)
 
-    async def drop(self, refs: Sequence[AttemptRef]) -> None:
+    async def delete(self, refs: Sequence[AttemptRef]) -> None:
         for ref in refs:
             self.entries.pop(ref, None)
 
-    async def lives(self) -> Sequence[EndedLife]:
-        return list(self.proofs.values())
+    async def list_instances(self) -> Sequence[EndedInstance]:
+        return list(self.instances.values())
 
-    async def keep_life(self, life: EndedLife) -> None:
-        self.proofs[life.boot] = life
+    async def save_instance(self, instance: EndedInstance) -> None:
+        self.instances[instance.boot] = instance
 
-    async def forget_lives(self, boots: Sequence[BootId]) -> None:
-        for boot in boots:
-            self.proofs.pop(boot, None)
+    async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
+        for instance_id in instance_ids:
+            self.instances.pop(instance_id, None)
 
-    async def notes(self) -> Memory:
-        return self.noted
+    async def open_journal(self) -> JournalBuffer:
+        return self.journal
 
-    async def limit(self) -> Limit | None:
-        return self.kept_limit
+    async def load_limit(self) -> SlotLimit | None:
+        return self.saved_limit
 
-    async def keep_limit(self, limit: Limit) -> None:
-        self.kept_limit = limit
+    async def save_limit(self, limit: SlotLimit) -> None:
+        self.saved_limit = limit
 
 
-class FolderSpool:
+class DirectorySpool:
     """A spool in a folder. Threads wait for the disk; entries that are given together share the syncs of the folder."""
 
-    def __init__(self, folder: Path, executor: Executor | None = None) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, executor: Executor | None = None) -> None:
+        self._directory = directory
         self._executor = executor
 
-    async def load(self) -> Sequence[Spooled]:
+    async def load(self) -> Sequence[SpoolEntry]:
         return await asyncio.get_running_loop().run_in_executor(self._executor, self._load)
 
-    async def put(self, entries: Sequence[Spooled]) -> None:
-        parts = [entries[first::_AT_ONCE] for first in range(min(_AT_ONCE, len(entries)))]
+    async def put(self, entries: Sequence[SpoolEntry]) -> None:
+        parts = [entries[first::_WRITER_THREADS] for first in range(min(_WRITER_THREADS, len(entries)))]
         loop = asyncio.get_running_loop()
         writing = [loop.run_in_executor(self._executor, self._put, part) for part in parts]
         for done in await asyncio.gather(*writing, return_exceptions=True):
             if isinstance(done, BaseException):
                 raise done
 
-    async def drop(self, refs: Sequence[AttemptRef]) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._executor, self._drop, refs)
+    async def delete(self, refs: Sequence[AttemptRef]) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._executor, self._delete, refs)
 
-    async def lives(self) -> Sequence[EndedLife]:
-        return await asyncio.get_running_loop().run_in_executor(self._executor, self._lives)
+    async def list_instances(self) -> Sequence[EndedInstance]:
+        return await asyncio.get_running_loop().run_in_executor(self._executor, self._list_instances)
 
-    async def keep_life(self, life: EndedLife) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._executor, self._keep_life, life)
+    async def save_instance(self, instance: EndedInstance) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._executor, self._save_instance, instance)
 
-    async def forget_lives(self, boots: Sequence[BootId]) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._executor, self._forget_lives, boots)
+    async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._executor, self._delete_instances, instance_ids)
 
-    async def notes(self) -> Memory:
-        return await asyncio.get_running_loop().run_in_executor(self._executor, open_notes, self._folder)
+    async def open_journal(self) -> JournalBuffer:
+        return await asyncio.get_running_loop().run_in_executor(self._executor, open_journal, self._directory)
 
-    async def limit(self) -> Limit | None:
-        return await asyncio.get_running_loop().run_in_executor(self._executor, self._limit)
+    async def load_limit(self) -> SlotLimit | None:
+        return await asyncio.get_running_loop().run_in_executor(self._executor, self._load_limit)
 
-    async def keep_limit(self, limit: Limit) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._executor, self._keep_limit, limit)
+    async def save_limit(self, limit: SlotLimit) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._executor, self._save_limit, limit)
 
-    def _limit(self) -> Limit | None:
-        path = self._folder / "limit" / "limit.json"
+    def _load_limit(self) -> SlotLimit | None:
+        path = self._directory / "limit" / "limit.json"
         try:
-            return Limit.model_validate_json(read_regular(path, _MOST_BYTES))
+            return SlotLimit.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES))
         except FileNotFoundError:
             return None
         except (OSError, ValidationError):  # a scheduler repeats the limit soon
-            _clear_away(path)
+            _try_unlink(path)
             return None
 
-    def _keep_limit(self, limit: Limit) -> None:
-        path = self._folder / "limit" / "limit.json"
+    def _save_limit(self, limit: SlotLimit) -> None:
+        path = self._directory / "limit" / "limit.json"
         if limit.slots is None:
             path.unlink(missing_ok=True)
             return
-        _replace(path, limit)
+        _write_model(path, limit)
 
-    def _lives(self) -> list[EndedLife]:
+    def _list_instances(self) -> list[EndedInstance]:
         found = []
-        for path in sorted((self._folder / "lives").glob("*.json")):
+        for path in sorted((self._directory / "lives").glob("*.json")):
             try:
-                found.append(EndedLife.model_validate_json(read_regular(path, _MOST_BYTES)))
+                found.append(EndedInstance.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES)))
             except (OSError, ValidationError):  # unreadable: the leases end the attempts of that life
-                _clear_away(path)
+                _try_unlink(path)
         return found
 
-    def _keep_life(self, life: EndedLife) -> None:
-        _replace(self._folder / "lives" / f"{life.boot}.json", life)
+    def _save_instance(self, instance: EndedInstance) -> None:
+        _write_model(self._directory / "lives" / f"{instance.boot}.json", instance)
 
-    def _forget_lives(self, boots: Sequence[BootId]) -> None:
-        for boot in boots:
-            (self._folder / "lives" / f"{boot}.json").unlink(missing_ok=True)
+    def _delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
+        for instance_id in instance_ids:
+            (self._directory / "lives" / f"{instance_id}.json").unlink(missing_ok=True)
 
-    def _load(self) -> list[Spooled]:
-        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        for draft in (*self._folder.glob(".*.draft"), *self._folder.glob(".*.warrener-new")):
-            _clear_away(draft)  # a crash before its rename: the report was never promised
-        loaded = (self._read(path) for path in sorted(self._folder.glob("*.json")))
+    def _load(self) -> list[SpoolEntry]:
+        self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        for temp_path in (*self._directory.glob(".*.draft"), *self._directory.glob(".*.warrener-new")):
+            _try_unlink(temp_path)  # a crash before its rename: the report was never promised
+        loaded = (self._read(path) for path in sorted(self._directory.glob("*.json")))
         return [entry for entry in loaded if entry is not None]
 
-    def _read(self, path: Path) -> Spooled | None:
+    def _read(self, path: Path) -> SpoolEntry | None:
         try:
-            entry = Spooled.model_validate_json(read_regular(path, _MOST_BYTES))
+            entry = SpoolEntry.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES))
         except (OSError, ValidationError) as error:
-            self._move_aside(path, error)
+            self._quarantine_file(path, error)
             return None
-        if path.name != _name(entry.ref):
-            self._move_aside(path, ValueError(f"it holds the report of {entry.ref}"))
+        if path.name != _get_file_name(entry.ref):
+            self._quarantine_file(path, ValueError(f"it holds the report of {entry.ref}"))
             return None
         return entry
 
-    def _move_aside(self, path: Path, error: Exception) -> None:
-        bad = self._folder / "bad"
+    def _quarantine_file(self, path: Path, error: Exception) -> None:
+        bad = self._directory / "bad"
         log.error("a spooled report cannot be read; it was moved aside", file=str(path), to=str(bad), error=str(error))
         try:
             bad.mkdir(exist_ok=True, mode=0o700)
@@ -236,31 +236,31 @@ class FolderSpool:
         except OSError as failure:
             log.error("the unreadable report stays where it is", file=str(path), error=str(failure))
 
-    def _put(self, entries: Iterable[Spooled]) -> None:
-        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        with entered(self._folder) as folder:
+    def _put(self, entries: Iterable[SpoolEntry]) -> None:
+        self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        with open_directory(self._directory) as directory:
             for entry in entries:
                 data = entry.model_dump_json(exclude_defaults=True).encode()
-                replace_regular(folder, _name(entry.ref), data, sync=True)
-            os.fsync(folder)
+                write_atomically(directory, _get_file_name(entry.ref), data, sync=True)
+            os.fsync(directory)
 
-    def _drop(self, refs: Iterable[AttemptRef]) -> None:
+    def _delete(self, refs: Iterable[AttemptRef]) -> None:
         # Not synced: a report that comes back after a power cut is sent again, and answered again.
         for ref in refs:
-            (self._folder / _name(ref)).unlink(missing_ok=True)
+            (self._directory / _get_file_name(ref)).unlink(missing_ok=True)
 
 
-def _replace(path: Path, part: Part) -> None:
+def _write_model(path: Path, model: MessageModel) -> None:
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    with entered(path.parent) as folder:
-        replace_regular(folder, path.name, part.model_dump_json().encode())
+    with open_directory(path.parent) as directory:
+        write_atomically(directory, path.name, model.model_dump_json().encode())
 
 
-def _clear_away(path: Path) -> None:
+def _try_unlink(path: Path) -> None:
     """Remove a useless file; a folder or the like may stay."""
     with suppress(OSError):
         path.unlink()
 
 
-def _name(ref: AttemptRef) -> str:
+def _get_file_name(ref: AttemptRef) -> str:
     return f"{ref.file_name}.json"

@@ -11,212 +11,267 @@ from dataclasses import dataclass
 from typing import Literal
 
 from warrener.core.clock import Clock
-from warrener.core.kinds import Kind
-from warrener.messages.dispatches import Answers, Extension
-from warrener.messages.heartbeats import MOST_ENDED, Attributes, EndedLife, Heartbeat, Held, LostLane
-from warrener.messages.topology import CONTROL
-from warrener.worker.host.site_inventory import AtSite
-from warrener.worker.host.slot_limiter import Restraint
-from warrener.worker.instance import Life
-from warrener.worker.models import FIRST_NUMBERS, as_held, as_sent
-from warrener.worker.persistence.instances import TOLD_BEATS, Lives
-from warrener.worker.protocol.leases import Leases
-from warrener.worker.slots import Slots
+from warrener.core.kinds import TaskKind
+from warrener.messages.dispatches import LeaseExtension, SchedulerReply
+from warrener.messages.heartbeats import (
+    MAX_ENDED_INSTANCES,
+    EndedInstance,
+    Heartbeat,
+    HeldAttempt,
+    HostAttributes,
+    LostQueue,
+)
+from warrener.messages.topology import CONTROL_EXCHANGE
+from warrener.worker.host.site_inventory import SiteInventory
+from warrener.worker.host.slot_limiter import SlotLimiter
+from warrener.worker.instance import WorkerInstance
+from warrener.worker.models import MAX_INITIAL_SEQUENCE, to_held_attempt, to_progress_report
+from warrener.worker.persistence.instances import ENDED_INSTANCE_ANNOUNCEMENTS, InstanceHistory
+from warrener.worker.protocol.leases import LeaseTracker
+from warrener.worker.slots import SlotPool
 
-_TOLD_S = 40.0
+_LOST_QUEUE_REPORT_WINDOW_S = 40.0
 
 
-class LostLanes:
+class LostQueueTracker:
     """The last time at which each lane was found without its queue."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lost_s: dict[str, float] = {}
 
-    def add(self, lane: str) -> None:
+    def add(self, task_queue: str) -> None:
         """Note that the queue of a lane is gone."""
-        self._lost_s[lane] = self._clock.boot_s()
+        self._lost_s[task_queue] = self._clock.uptime_s()
 
-    def told(self) -> list[LostLane]:
+    def list_recent(self) -> list[LostQueue]:
         """Return the lost lanes for the next heartbeat."""
-        now_s = self._clock.boot_s()
-        self._lost_s = {lane: at_s for lane, at_s in self._lost_s.items() if now_s - at_s <= _TOLD_S}
-        return [LostLane(lane=lane, ago_s=now_s - at_s) for lane, at_s in self._lost_s.items()]
+        now_s = self._clock.uptime_s()
+        self._lost_s = {
+            task_queue: at_s for task_queue, at_s in self._lost_s.items() if now_s - at_s <= _LOST_QUEUE_REPORT_WINDOW_S
+        }
+        return [LostQueue(lane=task_queue, ago_s=now_s - at_s) for task_queue, at_s in self._lost_s.items()]
 
 
-LONGEST_S = 10.0
+MAX_INTERVAL_S = 10.0
 """The longest time between heartbeats, however long leases are: a silent worker gets less work."""
 
-HELD_PER_HEARTBEAT = 3000
+MAX_ATTEMPTS_PER_HEARTBEAT = 3000
 """Attempts of an earlier life take up to 132 bytes each, and nobody reads more than `Heartbeat.MOST_BYTES`."""
-_WITH_PROGRESS = 8
+_PROGRESS_SIZE_FACTOR = 8
 """How many times the room of another attempt one takes that says how far it is."""
-_KNOWN_HEARTBEATS = 1000
+_MAX_TRACKED_HEARTBEATS = 1000
 _RETRY_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class HeartbeatSources:
     """The facts of heartbeats besides the running attempts.
 
     `spooled`: the attempts whose reports have no receipt yet.
     """
 
-    slots: Slots
-    restraint: Restraint
-    spooled: Callable[[], Iterable[Held]]
+    slots: SlotPool
+    slot_limiter: SlotLimiter
+    spooled: Callable[[], Iterable[HeldAttempt]]
     load: Callable[[], float]
-    attributes: Attributes
+    attributes: HostAttributes
 
 
-class Heartbeats:
+class HeartbeatSender:
     """The heartbeats of one life. `lease_s` is the lease of the settings."""
 
-    def __init__(self, life: Life, leases: Leases, lives: Lives, told: Facts, lease_s: float) -> None:
-        self._life, self._leases, self._lives, self._told, self._lease_s = life, leases, lives, told, lease_s
-        self.digest = told.attributes.digest
-        self.member = life.who.member
+    def __init__(
+        self,
+        instance: WorkerInstance,
+        leases: LeaseTracker,
+        history: InstanceHistory,
+        sources: HeartbeatSources,
+        lease_s: float,
+    ) -> None:
+        self._instance, self._leases, self._history, self._sources, self._lease_s = (
+            instance,
+            leases,
+            history,
+            sources,
+            lease_s,
+        )
+        self.digest = sources.attributes.digest
+        self.member = instance.identity.member
         """The gossip member beside this worker, once it is known; it may change."""
-        self.site_folder = ""
+        self.site_dir_id = ""
         """The id of the site's folder, once it is known."""
-        self.beside: Callable[[], Sequence[str]] = tuple
+        self.get_standby_hosts: Callable[[], Sequence[str]] = tuple
         """Returns the hosts of workers with the same name that stand by."""
         self.state: Literal["up", "draining", "leaving"] = "up"
-        self.knows_all = False
+        self.recovery_complete = False
         """Whether every attempt of earlier lives was found. If so, all attempts that are not listed have stopped."""
-        self._describing = True
-        self._at_site = AtSite(None, {})
-        self._lost_lanes = LostLanes(life.clock)
-        self._seq = life.rng.randrange(FIRST_NUMBERS)  # random, so that no stranger can guess it
-        self._named = 0
+        self._include_attributes = True
+        self._site_inventory = SiteInventory(None, {})
+        self._lost_queues = LostQueueTracker(instance.clock)
+        self._seq = instance.rng.randrange(MAX_INITIAL_SEQUENCE)  # random, so that no stranger can guess it
+        self._announcement_count = 0
         """How many heartbeats have named the earlier lives."""
         self._sent_s: dict[int, float] = {}
         self._last_s = float("-inf")
         self._due_now = False
 
-    def has_beside(self, member: str | None) -> None:
+    def set_member(self, member: str | None) -> None:
         """Note which gossip member is beside this worker."""
         self.member = member
 
-    def has_at_site(self, found: AtSite) -> None:
+    def set_site_inventory(self, inventory: SiteInventory) -> None:
         """Note what the site has; schedulers hear at once of what it has cached."""
-        before, self._at_site = self._at_site, found
-        if before.cached != found.cached or (before.free_mib is None) != (found.free_mib is None):
-            self.answer_roll_call()
+        before, self._site_inventory = self._site_inventory, inventory
+        if before.cached != inventory.cached or (before.free_mib is None) != (inventory.free_mib is None):
+            self.trigger()
 
-    def heed(self, extension: Extension) -> None:
+    def handle_extension(self, extension: LeaseExtension) -> None:
         """Take the answer to a heartbeat."""
         sent_s = self._sent_s.get(extension.seq)
         if sent_s is not None:
             self._leases.extend(extension, sent_s)
 
-    def believes(self, answers: Answers) -> bool:
+    def is_authentic(self, reply: SchedulerReply) -> bool:
         """Tell whether a scheduler sent an answer: only schedulers hear our heartbeats, and repeat a number."""
-        return answers.heard in self._sent_s or any(extension.seq in self._sent_s for extension in answers.extensions)
+        return reply.heard in self._sent_s or any(extension.seq in self._sent_s for extension in reply.extensions)
 
-    def tell_lost(self, lane: str) -> None:
+    def report_lost_queue(self, task_queue: str) -> None:
         """Tell the schedulers at once that the queue of a lane is gone."""
-        self._lost_lanes.add(lane)
-        self.answer_roll_call()
+        self._lost_queues.add(task_queue)
+        self.trigger()
 
-    def answer_roll_call(self) -> None:
+    def trigger(self) -> None:
         self._due_now = True
         self._leases.shortened.set()
 
-    def describe(self) -> None:
+    def trigger_with_attributes(self) -> None:
         """Send a heartbeat with the attributes now."""
-        self._describing = True
-        self.answer_roll_call()
+        self._include_attributes = True
+        self.trigger()
 
-    async def beat(self) -> None:
+    async def run(self) -> None:
         """Send heartbeats for ever: at once, then every third of the shortest lease, and when a scheduler asks."""
         while True:
             self._due_now = False
             arrived = await self.send_heartbeat()
-            pause_s = self._interval_s()
-            await self._wait_to_beat(pause_s if arrived else min(pause_s, _RETRY_S))
+            pause_s = self._get_interval_s()
+            await self._wait_until_due(pause_s if arrived else min(pause_s, _RETRY_S))
 
     async def send_heartbeat(self) -> bool:
-        self._last_s = self._life.clock.boot_s()
-        attempts = self._attempts()
-        parcels = list(_parcels(attempts))
-        ended = self._lives.ended(leaving=self.state == "leaving") if self.knows_all else []
+        self._last_s = self._instance.clock.uptime_s()
+        attempts = self._list_held_attempts()
+        batches = list(_split_into_batches(attempts))
+        ended = self._history.list_ended(leaving=self.state == "leaving") if self.recovery_complete else []
         # A scheduler takes all attempts of an ended life for lost that the same heartbeat does not list.
-        going_on = parcels.pop() if ended and len(parcels) == 1 else self._of_lives(ended, attempts)
-        if len(going_on) > HELD_PER_HEARTBEAT:
+        still_running = batches.pop() if ended and len(batches) == 1 else self._filter_by_instances(ended, attempts)
+        if len(still_running) > MAX_ATTEMPTS_PER_HEARTBEAT:
             ended = []
         arrived = True
-        for first in range(0, len(ended), MOST_ENDED):
-            arrived = await self._send(going_on, ended[first : first + MOST_ENDED], of=len(attempts)) and arrived
-        for some in parcels:
-            arrived = await self._send(some, [], of=len(attempts)) and arrived
-        self._named += bool(ended)
-        if ended and self._named >= TOLD_BEATS:
-            await self._lives.forget_earlier()
+        for first in range(0, len(ended), MAX_ENDED_INSTANCES):
+            arrived = (
+                await self._send(still_running, ended[first : first + MAX_ENDED_INSTANCES], total=len(attempts))
+                and arrived
+            )
+        for batch in batches:
+            arrived = await self._send(batch, [], total=len(attempts)) and arrived
+        self._announcement_count += bool(ended)
+        if ended and self._announcement_count >= ENDED_INSTANCE_ANNOUNCEMENTS:
+            await self._history.delete_previous()
         return arrived
 
-    def _of_lives(self, lives: Sequence[EndedLife], attempts: Sequence[Held]) -> list[Held]:
+    def _filter_by_instances(
+        self, instances: Sequence[EndedInstance], attempts: Sequence[HeldAttempt]
+    ) -> list[HeldAttempt]:
         """Return the attempts that were granted to these lives, without their progress."""
-        boots, own = {life.boot for life in lives}, self._life.who.boot
-        return [held.model_copy(update={"progress": None}) for held in attempts if (held.boot or own) in boots]
+        instance_ids, current_id = {instance.boot for instance in instances}, self._instance.identity.instance_id
+        return [
+            held.model_copy(update={"progress": None}) for held in attempts if (held.boot or current_id) in instance_ids
+        ]
 
-    async def _send(self, attempts: list[Held], ended: list[EndedLife], *, of: int) -> bool:
+    async def _send(self, attempts: list[HeldAttempt], ended: list[EndedInstance], *, total: int) -> bool:
         self._seq += 1
-        self._sent_s[self._seq] = self._life.clock.boot_s()
-        while len(self._sent_s) > _KNOWN_HEARTBEATS:
+        self._sent_s[self._seq] = self._instance.clock.uptime_s()
+        while len(self._sent_s) > _MAX_TRACKED_HEARTBEATS:
             del self._sent_s[next(iter(self._sent_s))]
-        who, told, describing = self._life.who, self._told, self._describing
+        identity, sources, include_attributes = self._instance.identity, self._sources, self._include_attributes
         body = Heartbeat(
-            worker=who.name, boot=who.boot, seq=self._seq, task_kind=who.kind, apps=list(who.apps),
-            site=who.site.name, host=who.host, member=self.member, slots=told.slots.offered,
-            free=max(0, told.slots.open), load=max(0.0, told.load()), withheld=told.restraint.by_load,
-            limit=told.restraint.limit,
-            state=self.state, attempts=attempts, unlisted=of - len(attempts), ended=ended,
-            digest=self.digest, attributes=told.attributes if describing else None,
-            lost=self._lost_lanes.told(), isolates=who.kind is Kind.CALL, outlives=who.outlives,
-            unproved=who.outlives and self._lives.unproved, beside=list(self.beside()),
-            folder=self.site_folder, dedicated=list(who.dedicated), cached=self._at_site.cached,
-            disk_free_mib=self._at_site.free_mib,
-        )  # fmt: skip
+            worker=identity.name,
+            boot=identity.instance_id,
+            seq=self._seq,
+            task_kind=identity.kind,
+            apps=list(identity.apps),
+            site=identity.site.name,
+            host=identity.host,
+            member=self.member,
+            slots=sources.slots.offered,
+            free=max(0, sources.slots.available),
+            load=max(0.0, sources.load()),
+            withheld=sources.slot_limiter.withheld_by_load,
+            limit=sources.slot_limiter.limit,
+            state=self.state,
+            attempts=attempts,
+            unlisted=total - len(attempts),
+            ended=ended,
+            digest=self.digest,
+            attributes=sources.attributes if include_attributes else None,
+            lost=self._lost_queues.list_recent(),
+            isolates=identity.kind is TaskKind.CALL,
+            outlives=identity.detached_jobs,
+            unproved=identity.detached_jobs and self._history.needs_token,
+            beside=list(self.get_standby_hosts()),
+            folder=self.site_dir_id,
+            dedicated=list(identity.dedicated),
+            cached=self._site_inventory.cached,
+            disk_free_mib=self._site_inventory.free_mib,
+        )
         try:
-            async with asyncio.timeout(self._interval_s()):
-                arrived = await self._life.post.send(CONTROL, "heartbeat", body, durable=False, mandatory=False)
+            async with asyncio.timeout(self._get_interval_s()):
+                arrived = await self._instance.publisher.send(
+                    CONTROL_EXCHANGE, "heartbeat", body, durable=False, mandatory=False
+                )
         except TimeoutError:
             return False
-        if arrived and describing:
-            self._describing = False
+        if arrived and include_attributes:
+            self._include_attributes = False
         return arrived
 
-    def _attempts(self) -> list[Held]:
+    def _list_held_attempts(self) -> list[HeldAttempt]:
         """List the held attempts: running ones, and finished ones without a receipt, which must not be placed anew."""
-        listed = {held.ref: held for held in self._told.spooled()}
-        for work in self._leases.held.values():
-            ref = work.ref
-            held = as_held(ref, work.assignment.token, work.assignment.boot, self._life.who)
-            if work.assignment.progress is not None:
-                held = held.model_copy(update={"progress": as_sent(work.assignment.progress)})
+        listed = {held.ref: held for held in self._sources.spooled()}
+        for attempt in self._leases.held.values():
+            ref = attempt.ref
+            held = to_held_attempt(
+                ref, attempt.assignment.token, attempt.assignment.instance_id, self._instance.identity
+            )
+            if attempt.assignment.progress is not None:
+                held = held.model_copy(update={"progress": to_progress_report(attempt.assignment.progress)})
             listed[ref] = held
         return list(listed.values())
 
-    async def _wait_to_beat(self, pause_s: float) -> None:
-        ends_s = self._last_s + pause_s
+    async def _wait_until_due(self, pause_s: float) -> None:
+        deadline_s = self._last_s + pause_s
         while not self._due_now:
-            left_s = min(ends_s, self._last_s + self._interval_s()) - self._life.clock.boot_s()
-            if left_s <= 0:
+            remaining_s = min(deadline_s, self._last_s + self._get_interval_s()) - self._instance.clock.uptime_s()
+            if remaining_s <= 0:
                 return
             self._leases.shortened.clear()
             try:
-                async with asyncio.timeout(max(left_s, 0.001)):
+                async with asyncio.timeout(max(remaining_s, 0.001)):
                     await self._leases.shortened.wait()
             except TimeoutError:
                 pass
 
-    def _interval_s(self) -> float:
-        return max(0.1, min(self._leases.shortest_s() / 3, self._lease_s / 3, LONGEST_S))
+    def _get_interval_s(self) -> float:
+        return max(0.1, min(self._leases.get_shortest_lease_s() / 3, self._lease_s / 3, MAX_INTERVAL_S))
 
 
-def _parcels(attempts: list[Held]) -> Iterator[list[Held]]:
+def _split_into_batches(attempts: list[HeldAttempt]) -> Iterator[list[HeldAttempt]]:
     """Divide attempts among heartbeats, at least one: those that say how far they are take more room."""
-    most = HELD_PER_HEARTBEAT // _WITH_PROGRESS if any(held.progress for held in attempts) else HELD_PER_HEARTBEAT
-    for start in range(0, max(len(attempts), 1), most):
-        yield attempts[start : start + most]
+    batch_size = (
+        MAX_ATTEMPTS_PER_HEARTBEAT // _PROGRESS_SIZE_FACTOR
+        if any(held.progress for held in attempts)
+        else MAX_ATTEMPTS_PER_HEARTBEAT
+    )
+    for start in range(0, max(len(attempts), 1), batch_size):
+        yield attempts[start : start + batch_size]

@@ -13,123 +13,123 @@ from collections.abc import Callable
 import structlog
 
 from warrener.core.ids import AttemptRef
-from warrener.messages.dispatches import Extension
-from warrener.worker.executor import Outliving, Performer
-from warrener.worker.instance import Life
-from warrener.worker.models import Work
-from warrener.worker.persistence.instances import Lives
+from warrener.messages.dispatches import LeaseExtension
+from warrener.worker.executor import RecoverableExecutor, TaskExecutor
+from warrener.worker.instance import WorkerInstance
+from warrener.worker.models import ActiveAttempt
+from warrener.worker.persistence.instances import InstanceHistory
 
 log = structlog.get_logger("warrener.worker")
 
 
-def margin_s(lease_s: float) -> float:
+def get_lease_margin_s(lease_s: float) -> float:
     """Return how long before the end of its lease the work is stopped: 5 s, less for short leases."""
     return min(5.0, max(0.5, lease_s / 6))
 
 
-class Leases:
+class LeaseTracker:
     """The attempts that this worker holds, and until when."""
 
-    def __init__(self, life: Life, performer: Performer, lives: Lives) -> None:
-        self._life, self._lives = life, lives
-        self._outliving = performer if isinstance(performer, Outliving) else None
+    def __init__(self, instance: WorkerInstance, executor: TaskExecutor, history: InstanceHistory) -> None:
+        self._instance, self._history = instance, history
+        self._recoverable_executor = executor if isinstance(executor, RecoverableExecutor) else None
         self._changed = asyncio.Event()
-        self.held: dict[AttemptRef, Work] = {}
+        self.held: dict[AttemptRef, ActiveAttempt] = {}
         self.shortened = asyncio.Event()
         """Set when an attempt is held whose lease may need earlier heartbeats."""
         self._shortest_s = math.inf
-        self._looks_at_s = math.inf
+        self._next_check_s = math.inf
         """When `fence` looks next. Each look goes through all attempts, so a new one must not cause one in vain."""
 
-    def hold(self, work: Work) -> None:
+    def hold(self, attempt: ActiveAttempt) -> None:
         """Keep an attempt's lease from now on."""
-        self.held[work.ref] = work
-        if self._lives.unproved and work.assignment.boot == self._life.who.boot:
-            self._life.spawn(self._lives.prove(work.ref, work.assignment.token))
-        if work.order.lease_s < self._shortest_s:
+        self.held[attempt.ref] = attempt
+        if self._history.needs_token and attempt.assignment.instance_id == self._instance.identity.instance_id:
+            self._instance.spawn(self._history.save_token(attempt.ref, attempt.assignment.token))
+        if attempt.dispatch.lease_s < self._shortest_s:
             self.shortened.set()
-        self._look_in_time(work)
+        self._wake_if_due_sooner(attempt)
 
-    def _look_in_time(self, work: Work) -> None:
-        if (fence_s := self._fence_s(work)) is not None and fence_s < self._looks_at_s:
+    def _wake_if_due_sooner(self, attempt: ActiveAttempt) -> None:
+        if (fence_s := self._get_fence_time_s(attempt)) is not None and fence_s < self._next_check_s:
             self._changed.set()
 
-    def shortest_s(self) -> float:
+    def get_shortest_lease_s(self) -> float:
         """Return the length of the shortest lease, or infinity; `shortened` is set when a shorter one comes."""
-        self._shortest_s = min((work.order.lease_s for work in self.held.values()), default=math.inf)
+        self._shortest_s = min((attempt.dispatch.lease_s for attempt in self.held.values()), default=math.inf)
         return self._shortest_s
 
-    async def provable(self) -> None:
+    async def wait_for_instance_token(self) -> None:
         """Wait until a later life could prove the end of this one, where no lease would tell it.
 
         Else an attempt that is granted a moment before this worker dies would be held for ever.
         """
-        if self._life.who.outlives:
-            await self._lives.proved.wait()
+        if self._instance.identity.detached_jobs:
+            await self._history.token_saved.wait()
 
-    def release(self, work: Work) -> None:
-        if self.held.get(work.ref) is work:
-            del self.held[work.ref]
+    def release(self, attempt: ActiveAttempt) -> None:
+        if self.held.get(attempt.ref) is attempt:
+            del self.held[attempt.ref]
 
-    def in_time(self, lease_until_s: float, lease_s: float) -> bool:
+    def has_time_left(self, lease_until_s: float, lease_s: float) -> bool:
         """Tell whether work under this lease may (still) run."""
-        return self._life.clock.boot_s() < lease_until_s - margin_s(lease_s)
+        return self._instance.clock.uptime_s() < lease_until_s - get_lease_margin_s(lease_s)
 
-    def extend(self, extension: Extension, sent_s: float) -> None:
+    def extend(self, extension: LeaseExtension, sent_s: float) -> None:
         """Extend leases by their length, counted from the sending of the answered heartbeat."""
         for part in extension.attempts:
-            work = self.held.get(part.ref)
-            if work is not None:
-                self._extend(work, sent_s + work.order.lease_s)
+            attempt = self.held.get(part.ref)
+            if attempt is not None:
+                self._extend(attempt, sent_s + attempt.dispatch.lease_s)
 
-    def _extend(self, work: Work, until_s: float) -> None:
-        known_s = work.assignment.lease_until_s
+    def _extend(self, attempt: ActiveAttempt, until_s: float) -> None:
+        known_s = attempt.assignment.lease_until_s
         if known_s is None or until_s > known_s:
-            work.assignment.lease_until_s = until_s
-            self._look_in_time(work)  # a job of an earlier life may have had none
-            if self._outliving is not None:
-                self._life.spawn(self._tell_extended(self._outliving, work))
+            attempt.assignment.lease_until_s = until_s
+            self._wake_if_due_sooner(attempt)  # a job of an earlier life may have had none
+            if self._recoverable_executor is not None:
+                self._instance.spawn(self._notify_extended(self._recoverable_executor, attempt))
 
-    async def _tell_extended(self, performer: Outliving, work: Work) -> None:
+    async def _notify_extended(self, executor: RecoverableExecutor, attempt: ActiveAttempt) -> None:
         try:
-            await performer.extended(work.assignment)
+            await executor.extend_lease(attempt.assignment)
         except Exception as error:
-            log.exception("the performer did not take an extension", attempt=str(work.ref), error=str(error))
+            log.exception("the performer did not take an extension", attempt=str(attempt.ref), error=str(error))
 
-    async def fence(self, lose: Callable[[Work], None]) -> None:
+    async def enforce_expiry(self, on_expired: Callable[[ActiveAttempt], None]) -> None:
         """Call `lose` on each attempt that comes too near to the end of its lease; for ever.
 
         Attempts that no copy follows (`on_lost` hold or fail) run on.
         """
         while True:
             self._changed.clear()
-            left_s = self._lose_the_late(lose)
+            remaining_s = self._expire_leases(on_expired)
             # The loop's clock stands still while the host sleeps, the lease does not: look again every second.
-            pause_s = None if left_s is None else max(0.01, min(left_s, 1.0))
-            self._looks_at_s = math.inf if pause_s is None else self._life.clock.boot_s() + pause_s
+            pause_s = None if remaining_s is None else max(0.01, min(remaining_s, 1.0))
+            self._next_check_s = math.inf if pause_s is None else self._instance.clock.uptime_s() + pause_s
             try:
                 async with asyncio.timeout(pause_s):
                     await self._changed.wait()
             except TimeoutError:
                 pass
 
-    def _lose_the_late(self, lose: Callable[[Work], None]) -> float | None:
-        now_s = self._life.clock.boot_s()
+    def _expire_leases(self, on_expired: Callable[[ActiveAttempt], None]) -> float | None:
+        now_s = self._instance.clock.uptime_s()
         nearest_s: float | None = None
-        for work in list(self.held.values()):
-            fence_s = self._fence_s(work)
+        for attempt in list(self.held.values()):
+            fence_s = self._get_fence_time_s(attempt)
             if fence_s is None:
                 continue
             if fence_s <= now_s:
-                log.warning("stopped an attempt: no scheduler extended its lease", attempt=str(work.ref))
-                del self.held[work.ref]
-                lose(work)
+                log.warning("stopped an attempt: no scheduler extended its lease", attempt=str(attempt.ref))
+                del self.held[attempt.ref]
+                on_expired(attempt)
             else:
                 nearest_s = fence_s - now_s if nearest_s is None else min(nearest_s, fence_s - now_s)
         return nearest_s
 
-    def _fence_s(self, work: Work) -> float | None:
-        until_s = work.assignment.lease_until_s
-        if until_s is None or work.order.on_lost != "retry":
+    def _get_fence_time_s(self, attempt: ActiveAttempt) -> float | None:
+        until_s = attempt.assignment.lease_until_s
+        if until_s is None or attempt.dispatch.on_lost != "retry":
             return None
-        return max(until_s - margin_s(work.order.lease_s), work.fence_from_s)
+        return max(until_s - get_lease_margin_s(attempt.dispatch.lease_s), attempt.fence_from_s)

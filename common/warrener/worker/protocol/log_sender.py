@@ -17,208 +17,212 @@ from functools import partial
 from operator import itemgetter
 from typing import Literal
 
-from warrener.core.backoff import Pauses
-from warrener.core.ids import shard_of
-from warrener.messages.reports import LogChunk, Logs
-from warrener.messages.topology import REPORTS
-from warrener.worker.instance import Life
-from warrener.worker.models import Work
-from warrener.worker.results import clean
+from warrener.core.backoff import Backoff
+from warrener.core.ids import get_run_shard
+from warrener.messages.reports import LogBatch, LogChunk
+from warrener.messages.topology import REPORTS_EXCHANGE
+from warrener.worker.instance import WorkerInstance
+from warrener.worker.models import ActiveAttempt
+from warrener.worker.results import sanitize_text
 
 Stream = Literal["stdout", "stderr"]
 
-MAX_PRINTED = 1024 * 1024
+MAX_LOG_CHARS = 1024 * 1024
 """Characters kept of one attempt, both streams together: the first half and the newest half."""
 
-MAX_WAITING = 16 * 1024 * 1024
+MAX_BUFFERED_CHARS = 16 * 1024 * 1024
 """Characters of all attempts that may wait here. Beyond this, each attempt keeps only a little of its newest text."""
 
-_LITTLE = 32 * 1024
-_EVERY_S = 0.5
-_CHUNK = 16 * 1024
-_CHUNKS_A_ROUND = 64
-_MOST_TURNS = 5_000
+_REDUCED_TAIL_CHARS = 32 * 1024
+_FLUSH_INTERVAL_S = 0.5
+_CHUNK_CHARS = 16 * 1024
+_MAX_CHUNKS_PER_FLUSH = 64
+_MAX_STREAM_SWITCHES = 5_000
 """How often the streams may take turns in one cut; beyond it they follow one another."""
-_MOST_A_MESSAGE = 128 * 1024
+_MAX_CHARS_PER_MESSAGE = 128 * 1024
 """Characters: as JSON, each may take six bytes."""
-_CHUNKS_A_MESSAGE = 500
+_MAX_CHUNKS_PER_MESSAGE = 500
 
 
 @dataclass(slots=True, eq=False)
-class _UnsentLog:
+class _LogBuffer:
     """The log of one attempt, as far as the broker does not have it yet."""
 
-    work: Work
-    fresh: list[tuple[Stream, str]] = field(default_factory=list)
+    attempt: ActiveAttempt
+    head: list[tuple[Stream, str]] = field(default_factory=list)
     """Pieces of the first half, in order; not cut yet."""
     chunks: list[LogChunk] = field(default_factory=list)
     """Cut chunks that may be under way, but are not confirmed."""
-    newest: deque[tuple[Stream, str]] = field(default_factory=deque)
-    newest_size: int = 0
+    tail: deque[tuple[Stream, str]] = field(default_factory=deque)
+    tail_size: int = 0
     missing: dict[Stream, int] = field(default_factory=lambda: {"stdout": 0, "stderr": 0})
     """Bytes that were left out before `newest`."""
-    room: int = MAX_PRINTED // 2
+    head_capacity: int = MAX_LOG_CHARS // 2
     """Characters that the first half still takes."""
-    ends: dict[Stream, int] = field(default_factory=lambda: {"stdout": 0, "stderr": 0})
-    end: int = 0
+    stream_offsets: dict[Stream, int] = field(default_factory=lambda: {"stdout": 0, "stderr": 0})
+    offset: int = 0
 
-    def shorten(self, most: int) -> int:
+    def truncate_tail(self, max_chars: int) -> int:
         """Leave out the oldest of the newest half, down to so many characters; return how many went."""
-        before = self.newest_size
-        while self.newest_size > most:
-            stream, text = self.newest.popleft()
-            gone = text[: self.newest_size - most]
-            self.newest_size -= len(gone)
-            self.missing[stream] += len(gone.encode("utf-8", "replace"))
-            if len(gone) < len(text):
-                self.newest.appendleft((stream, text[len(gone) :]))
-        return before - self.newest_size
+        before = self.tail_size
+        while self.tail_size > max_chars:
+            stream, text = self.tail.popleft()
+            dropped = text[: self.tail_size - max_chars]
+            self.tail_size -= len(dropped)
+            self.missing[stream] += len(dropped.encode("utf-8", "replace"))
+            if len(dropped) < len(text):
+                self.tail.appendleft((stream, text[len(dropped) :]))
+        return before - self.tail_size
 
-    def cut(self) -> None:
+    def split_into_chunks(self) -> None:
         """Cut the fresh text into chunks, each of one stream."""
-        fresh, self.fresh = self.fresh, []
-        if len(fresh) > _MOST_TURNS:  # each turn is a row in the store, however short
+        fresh, self.head = self.head, []
+        if len(fresh) > _MAX_STREAM_SWITCHES:  # each turn is a row in the store, however short
             fresh.sort(key=itemgetter(0), reverse=True)
-        for stream, text in _joined(fresh):
-            for start in range(0, len(text), _CHUNK):
-                self._add(stream, clean(text[start : start + _CHUNK]))
+        for stream, text in _merge_adjacent(fresh):
+            for start in range(0, len(text), _CHUNK_CHARS):
+                self._add(stream, sanitize_text(text[start : start + _CHUNK_CHARS]))
 
     def close(self) -> None:
         """Let the newest half follow, with a line for each stream that lacks something before it."""
         for stream, missing in self.missing.items():
             if missing:
-                self.fresh.append((stream, f"\n[{missing:,} bytes are missing here]\n"))
-        self.fresh += self.newest
-        self.newest.clear()
-        self.cut()
+                self.head.append((stream, f"\n[{missing:,} bytes are missing here]\n"))
+        self.head += self.tail
+        self.tail.clear()
+        self.split_into_chunks()
 
     def _add(self, stream: Stream, text: str) -> None:
-        ref = self.work.ref
+        ref = self.attempt.ref
         self.chunks.append(
             LogChunk(
-                run=ref.run, n=ref.n, attempt=ref.attempt, token=self.work.assignment.token, stream=stream,
-                offset=self.ends[stream], at=self.end, text=text,
+                run=ref.run, n=ref.n, attempt=ref.attempt, token=self.attempt.assignment.token, stream=stream,
+                offset=self.stream_offsets[stream], at=self.offset, text=text,
             )
         )  # fmt: skip
-        self.ends[stream] += len(text)
-        self.end += len(text)
+        self.stream_offsets[stream] += len(text)
+        self.offset += len(text)
 
 
-class Printer:
+class LogSender:
     """Collects the logs of attempts, and sends them. The log of an unclaimed call stays here until the call ends."""
 
-    def __init__(self, life: Life) -> None:
-        self._life = life
-        self._printed: dict[int, _UnsentLog] = {}
-        self._waiting = 0
-        self._some = asyncio.Event()
+    def __init__(self, instance: WorkerInstance) -> None:
+        self._instance = instance
+        self._buffers: dict[int, _LogBuffer] = {}
+        self._buffered_chars = 0
+        self._has_data = asyncio.Event()
 
-    def connect(self, work: Work) -> None:
+    def attach(self, attempt: ActiveAttempt) -> None:
         """Give an attempt its `log`."""
-        work.assignment.log = partial(self._take, work)
+        attempt.assignment.log = partial(self._append, attempt)
 
-    def finish(self, work: Work) -> Sequence[LogChunk]:
+    def finish(self, attempt: ActiveAttempt) -> Sequence[LogChunk]:
         """Return the chunks that `deliver` must send before the end of an attempt is reported; mostly none."""
-        printed = self._printed.pop(id(work), None)
-        if printed is None:
+        buffer = self._buffers.pop(id(attempt), None)
+        if buffer is None:
             return ()
-        printed.close()
-        return printed.chunks
+        buffer.close()
+        return buffer.chunks
 
-    def drop(self, work: Work) -> None:
+    def drop(self, attempt: ActiveAttempt) -> None:
         """Forget the log of an attempt that belongs to another worker."""
-        self._count_out(self.finish(work))
+        self._release_chunks(self.finish(attempt))
 
     async def deliver(self, shard: int, chunks: Sequence[LogChunk]) -> bool:
         """Send chunks to the owner of a shard; return whether the broker has them all. Repeating it does no harm."""
-        for some in _messages(chunks):
-            body = Logs(worker=self._life.who.name, boot=self._life.who.boot, chunks=some)
-            if not await self._life.post.send(REPORTS, str(shard), body):
+        for batch in _split_into_messages(chunks):
+            body = LogBatch(worker=self._instance.identity.name, boot=self._instance.identity.instance_id, chunks=batch)
+            if not await self._instance.publisher.send(REPORTS_EXCHANGE, str(shard), body):
                 return False
-        self._count_out(chunks)
+        self._release_chunks(chunks)
         return True
 
-    async def send(self) -> None:
+    async def run(self) -> None:
         """Send new chunks, for ever."""
-        pauses = Pauses(self._life.rng, longest_s=10)
+        backoff = Backoff(self._instance.rng, max_s=10)
         while True:
-            await self._some.wait()
-            self._some.clear()
+            await self._has_data.wait()
+            self._has_data.clear()
             if await self.flush():
-                await asyncio.sleep(_EVERY_S)
+                await asyncio.sleep(_FLUSH_INTERVAL_S)
             else:
-                self._some.set()
-                await pauses.rest()
+                self._has_data.set()
+                await backoff.wait()
 
     async def flush(self) -> bool:
         """Send the waiting chunks, within the bounds of one round; return whether the broker took them."""
-        left = _CHUNKS_A_ROUND
-        for printed in list(self._printed.values()):
-            if not printed.work.claimed:
-                self._some.set()  # the call may get a claim without printing more
+        left = _MAX_CHUNKS_PER_FLUSH
+        for buffer in list(self._buffers.values()):
+            if not buffer.attempt.claimed:
+                self._has_data.set()  # the call may get a claim without printing more
                 continue
-            printed.cut()
-            some = printed.chunks[:left]
-            if some and not await self.deliver(shard_of(printed.work.ref.run), some):
+            buffer.split_into_chunks()
+            batch = buffer.chunks[:left]
+            if batch and not await self.deliver(get_run_shard(buffer.attempt.ref.run), batch):
                 return False
-            left -= len(some)
-            if id(printed.work) in self._printed:
-                del printed.chunks[: len(some)]
+            left -= len(batch)
+            if id(buffer.attempt) in self._buffers:
+                del buffer.chunks[: len(batch)]
             else:  # `finish` has handed them out meanwhile: they go once more, and are counted out once more
-                self._waiting += size_of(some)
-            if printed.chunks or printed.fresh:
-                self._some.set()
+                self._buffered_chars += count_chars(batch)
+            if buffer.chunks or buffer.head:
+                self._has_data.set()
         return True
 
-    def _take(self, work: Work, stream: Stream, text: str, missing: int = 0) -> None:
+    def _append(self, attempt: ActiveAttempt, stream: Stream, text: str, missing: int = 0) -> None:
         """Take text; `missing`: how many bytes of the stream before it are known to be lost."""
-        printed = self._printed.get(id(work))
-        if printed is None:
-            printed = self._printed[id(work)] = _UnsentLog(work)
+        buffer = self._buffers.get(id(attempt))
+        if buffer is None:
+            buffer = self._buffers[id(attempt)] = _LogBuffer(attempt)
         if missing:
-            self._waiting -= printed.shorten(0)
-            printed.missing[stream] += missing
-        if missing or self._waiting > MAX_WAITING:
-            printed.room = 0
-        first, rest = text[: printed.room], text[printed.room :]
-        self._waiting += len(text)
+            self._buffered_chars -= buffer.truncate_tail(0)
+            buffer.missing[stream] += missing
+        if missing or self._buffered_chars > MAX_BUFFERED_CHARS:
+            buffer.head_capacity = 0
+        first, rest = text[: buffer.head_capacity], text[buffer.head_capacity :]
+        self._buffered_chars += len(text)
         if first:
-            printed.room -= len(first)
-            printed.fresh.append((stream, first))
-            self._some.set()
+            buffer.head_capacity -= len(first)
+            buffer.head.append((stream, first))
+            self._has_data.set()
         if rest:
-            printed.newest.append((stream, rest))
-            printed.newest_size += len(rest)
-            self._waiting -= printed.shorten(MAX_PRINTED // 2 if self._waiting < MAX_WAITING else _LITTLE)
+            buffer.tail.append((stream, rest))
+            buffer.tail_size += len(rest)
+            self._buffered_chars -= buffer.truncate_tail(
+                MAX_LOG_CHARS // 2 if self._buffered_chars < MAX_BUFFERED_CHARS else _REDUCED_TAIL_CHARS
+            )
 
-    def _count_out(self, chunks: Sequence[LogChunk]) -> None:
-        self._waiting = max(0, self._waiting - size_of(chunks))  # chunks of an earlier life were never counted in
+    def _release_chunks(self, chunks: Sequence[LogChunk]) -> None:
+        self._buffered_chars = max(
+            0, self._buffered_chars - count_chars(chunks)
+        )  # chunks of an earlier life were never counted in
 
 
-def size_of(chunks: Sequence[LogChunk]) -> int:
+def count_chars(chunks: Sequence[LogChunk]) -> int:
     """Return how many characters chunks have together."""
     return sum(len(chunk.text) for chunk in chunks)
 
 
-def _joined(texts: Sequence[tuple[Stream, str]]) -> Iterator[tuple[Stream, str]]:
+def _merge_adjacent(texts: Sequence[tuple[Stream, str]]) -> Iterator[tuple[Stream, str]]:
     """Join neighbours of one stream."""
-    together: list[str] = []
-    for place, (stream, text) in enumerate(texts):
-        together.append(text)
-        if place + 1 == len(texts) or texts[place + 1][0] != stream:
-            yield stream, "".join(together)
-            together = []
+    parts: list[str] = []
+    for index, (stream, text) in enumerate(texts):
+        parts.append(text)
+        if index + 1 == len(texts) or texts[index + 1][0] != stream:
+            yield stream, "".join(parts)
+            parts = []
 
 
-def _messages(chunks: Sequence[LogChunk]) -> Iterator[list[LogChunk]]:
+def _split_into_messages(chunks: Sequence[LogChunk]) -> Iterator[list[LogChunk]]:
     """Parcel chunks into messages that the broker takes."""
-    some: list[LogChunk] = []
+    batch: list[LogChunk] = []
     size = 0
     for chunk in chunks:
-        if some and (size + len(chunk.text) > _MOST_A_MESSAGE or len(some) == _CHUNKS_A_MESSAGE):
-            yield some
-            some, size = [], 0
-        some.append(chunk)
+        if batch and (size + len(chunk.text) > _MAX_CHARS_PER_MESSAGE or len(batch) == _MAX_CHUNKS_PER_MESSAGE):
+            yield batch
+            batch, size = [], 0
+        batch.append(chunk)
         size += len(chunk.text)
-    if some:
-        yield some
+    if batch:
+        yield batch

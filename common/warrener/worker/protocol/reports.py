@@ -14,47 +14,49 @@ from dataclasses import dataclass
 
 import structlog
 
-from warrener.core.backoff import backoff_s
-from warrener.core.ids import AttemptRef, BootId, shard_of
-from warrener.messages.heartbeats import Held
-from warrener.messages.reports import LogChunk, Report, Reports
-from warrener.messages.topology import REPORTS
+from warrener.core.backoff import compute_backoff_s
+from warrener.core.ids import AttemptRef, InstanceId, get_run_shard
+from warrener.messages.heartbeats import HeldAttempt
+from warrener.messages.reports import AttemptReport, LogChunk, ReportBatch
+from warrener.messages.topology import REPORTS_EXCHANGE
 from warrener.runtime.crash_points import crash_point
-from warrener.worker.executor import Outliving, Performer
-from warrener.worker.instance import Life
-from warrener.worker.models import Bundle, Work, as_held, finish
-from warrener.worker.persistence.spool import Spool, Spooled
-from warrener.worker.protocol.log_sender import Printer, size_of
+from warrener.worker.executor import RecoverableExecutor, TaskExecutor
+from warrener.worker.instance import WorkerInstance
+from warrener.worker.models import ActiveAttempt, DispatchDelivery, ack_finished_deliveries, to_held_attempt
+from warrener.worker.persistence.spool import ReportSpool, SpoolEntry
+from warrener.worker.protocol.log_sender import LogSender, count_chars
 
-MAX_REPORTS = 200
+MAX_REPORTS_PER_BATCH = 200
 MAX_BATCH_BYTES = 512 * 1024
-MAX_UNDER_WAY = 2
+MAX_BATCHES_IN_FLIGHT = 2
 MAX_WAITING_BYTES = 16 * 1024 * 1024
 """While this much of reports, and of their calls' logs, waits for confirms, no more orders are taken. Orders that were
 taken are carried out."""
 
 
-class DirectReports:
+class DirectReportSender:
     """Sends the ends of direct calls; `settled` hears of each call whose report is confirmed."""
 
-    def __init__(self, life: Life, printer: Printer, settled: Callable[[Work], None]) -> None:
-        self._life, self._printer, self._settled = life, printer, settled
-        self._waiting: dict[int, list[Work]] = {}
+    def __init__(
+        self, instance: WorkerInstance, log_sender: LogSender, on_confirmed: Callable[[ActiveAttempt], None]
+    ) -> None:
+        self._instance, self._log_sender, self._on_confirmed = instance, log_sender, on_confirmed
+        self._waiting: dict[int, list[ActiveAttempt]] = {}
         self._senders = 0
         self._starting = False
         self._bytes = 0
-        self.room = asyncio.Event()
+        self.has_capacity = asyncio.Event()
         """Set while the waiting reports leave room for more orders."""
-        self.room.set()
+        self.has_capacity.set()
         self._idle = asyncio.Event()
         self._idle.set()
 
-    def add(self, work: Work) -> None:
+    def add(self, attempt: ActiveAttempt) -> None:
         """Take a call that has ended; its report goes to the home of its bundle."""
-        home = work.bundles[0].home if work.bundles else shard_of(work.order.run)
-        self._waiting.setdefault(home, []).append(work)
-        assert work.ending is not None
-        self._count(work.ending.bytes + size_of(work.printed))
+        report_shard = attempt.batches[0].report_shard if attempt.batches else get_run_shard(attempt.dispatch.run)
+        self._waiting.setdefault(report_shard, []).append(attempt)
+        assert attempt.result is not None
+        self._add_pending_bytes(attempt.result.size_bytes + count_chars(attempt.log_chunks))
         self._idle.clear()
         self._start_sender()
 
@@ -62,149 +64,160 @@ class DirectReports:
         """Wait until every report is confirmed."""
         await self._idle.wait()
 
-    def _count(self, size: int) -> None:
+    def _add_pending_bytes(self, size: int) -> None:
         self._bytes += size
         if self._bytes < MAX_WAITING_BYTES:
-            self.room.set()
+            self.has_capacity.set()
         else:
-            self.room.clear()
+            self.has_capacity.clear()
 
     def _start_sender(self) -> None:
         """Have the waiting reports sent in the next turn of the loop, with all others of this one."""
-        if self._waiting and not self._starting and self._senders < MAX_UNDER_WAY:
+        if self._waiting and not self._starting and self._senders < MAX_BATCHES_IN_FLIGHT:
             self._starting = True
             self._senders += 1
-            self._life.spawn(self._send_waiting())
+            self._instance.spawn(self._send_waiting())
 
     async def _send_waiting(self) -> None:
         self._starting = False
         try:
             while self._waiting:
-                home = next(iter(self._waiting))
-                batch = self._next_batch(home)
+                report_shard = next(iter(self._waiting))
+                batch = self._take_next_batch(report_shard)
                 self._start_sender()
-                await self._send(home, batch)
+                await self._send(report_shard, batch)
         finally:
             self._senders -= 1
             if not self._waiting and not self._senders:
                 self._idle.set()
 
-    def _next_batch(self, home: int) -> list[Work]:
-        waiting = self._waiting.pop(home)
+    def _take_next_batch(self, report_shard: int) -> list[ActiveAttempt]:
+        waiting = self._waiting.pop(report_shard)
         size, count = 0, 0
-        for work in waiting[:MAX_REPORTS]:
-            assert work.ending is not None
-            size += work.ending.bytes
+        for attempt in waiting[:MAX_REPORTS_PER_BATCH]:
+            assert attempt.result is not None
+            size += attempt.result.size_bytes
             if count and size > MAX_BATCH_BYTES:
                 break
             count += 1
         if len(waiting) > count:
-            self._waiting[home] = waiting[count:]  # behind the other shards
+            self._waiting[report_shard] = waiting[count:]  # behind the other shards
         return waiting[:count]
 
-    async def _send(self, home: int, batch: list[Work]) -> None:
-        body = Reports(worker=self._life.who.name, boot=self._life.who.boot, reports=[_report(work) for work in batch])
+    async def _send(self, report_shard: int, batch: list[ActiveAttempt]) -> None:
+        body = ReportBatch(
+            worker=self._instance.identity.name,
+            boot=self._instance.identity.instance_id,
+            reports=[_build_report(attempt) for attempt in batch],
+        )
         tries = 0
-        while not (await self._send_printed(home, batch) and await self._life.post.send(REPORTS, str(home), body)):
+        while not (
+            await self._send_logs(report_shard, batch)
+            and await self._instance.publisher.send(REPORTS_EXCHANGE, str(report_shard), body)
+        ):
             tries += 1
-            await asyncio.sleep(backoff_s(tries, self._life.rng, first_s=0.5, longest_s=10))
+            await asyncio.sleep(compute_backoff_s(tries, self._instance.rng, initial_s=0.5, max_s=10))
         crash_point("worker.direct-reported")
-        bundles: list[Bundle] = []
-        for work in batch:
-            bundles += work.bundles
-            assert work.ending is not None
-            self._count(-work.ending.bytes)
-            self._settled(work)
-        await finish(bundles)
+        deliveries: list[DispatchDelivery] = []
+        for attempt in batch:
+            deliveries += attempt.batches
+            assert attempt.result is not None
+            self._add_pending_bytes(-attempt.result.size_bytes)
+            self._on_confirmed(attempt)
+        await ack_finished_deliveries(deliveries)
 
-    async def _send_printed(self, home: int, batch: list[Work]) -> bool:
-        chunks = [chunk for work in batch for chunk in work.printed]
-        if chunks and not await self._printer.deliver(home, chunks):
+    async def _send_logs(self, report_shard: int, batch: list[ActiveAttempt]) -> bool:
+        chunks = [chunk for attempt in batch for chunk in attempt.log_chunks]
+        if chunks and not await self._log_sender.deliver(report_shard, chunks):
             return False
-        self._count(-size_of(chunks))
-        for work in batch:
-            work.printed = ()
+        self._add_pending_bytes(-count_chars(chunks))
+        for attempt in batch:
+            attempt.log_chunks = ()
         return True
 
 
-def _report(work: Work) -> Report:
-    assert work.ending is not None
-    return work.ending.report(work.ref, work.assignment.token)
+def _build_report(attempt: ActiveAttempt) -> AttemptReport:
+    assert attempt.result is not None
+    return attempt.result.to_report(attempt.ref, attempt.assignment.token)
 
 
-_FIRST_S = 2.0
-_LONGEST_S = 60.0
-_FORGOTTEN_AT_ONCE = 16
+_INITIAL_BACKOFF_S = 2.0
+_MAX_BACKOFF_S = 60.0
+_MAX_CONCURRENT_CLEANUPS = 16
 """How many attempts lose their files at a time: each waits for a disk, and sometimes for another host."""
 
 log = structlog.get_logger("warrener.worker")
 
 
 @dataclass(slots=True, eq=False)
-class _Entry:
-    spooled: Spooled
-    bytes: int
+class _PendingReport:
+    spooled: SpoolEntry
+    size_bytes: int
     tries: int = 0
     due_s: float = 0.0
     """The next time to send, on the loop's clock."""
-    printed: Sequence[LogChunk] = ()
+    log_chunks: Sequence[LogChunk] = ()
     """The pieces of its log that must travel before the report."""
 
 
-class SpooledReports:
+class SpooledReportSender:
     """Keeps and sends the reports of claimed attempts. A receipt ends this, whatever life it is meant for."""
 
-    def __init__(self, life: Life, spool: Spool, performer: Performer, printer: Printer) -> None:
-        self._life, self._spool, self._performer, self._printer = life, spool, performer, printer
-        self._entries: dict[AttemptRef, _Entry] = {}
-        self._unwritten: list[_Entry] = []
-        self._received: list[AttemptRef] = []
-        self._forgotten: set[AttemptRef] = set()
+    def __init__(
+        self, instance: WorkerInstance, spool: ReportSpool, executor: TaskExecutor, log_sender: LogSender
+    ) -> None:
+        self._instance, self._spool, self._executor, self._log_sender = instance, spool, executor, log_sender
+        self._entries: dict[AttemptRef, _PendingReport] = {}
+        self._unwritten: list[_PendingReport] = []
+        self._acknowledged: list[AttemptRef] = []
+        self._cleaning_up: set[AttemptRef] = set()
         """The attempts whose files are on their way out."""
-        self._forgetting = asyncio.Semaphore(_FORGOTTEN_AT_ONCE)
-        self._to_keep = asyncio.Event()
-        self._to_send = asyncio.Event()
-        self._calm = asyncio.Event()
+        self._cleanup_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CLEANUPS)
+        self._write_needed = asyncio.Event()
+        self._send_needed = asyncio.Event()
+        self._progress_made = asyncio.Event()
 
     def __contains__(self, ref: AttemptRef) -> bool:
         return ref in self._entries
 
-    def held(self) -> Iterator[Held]:
+    def iter_held_attempts(self) -> Iterator[HeldAttempt]:
         """Yield the ended attempts without a receipt."""
         for ref, entry in self._entries.items():
-            yield as_held(ref, entry.spooled.report.token, entry.spooled.boot, self._life.who)
+            yield to_held_attempt(ref, entry.spooled.report.token, entry.spooled.boot, self._instance.identity)
 
     async def load(self) -> None:
         """Take over the reports of an earlier life of this worker; they are sent again at once."""
         for spooled in await self._spool.load():
             size = len(spooled.report.model_dump_json(exclude_defaults=True))
-            self._entries[spooled.ref] = _Entry(spooled, size, printed=spooled.printed)
+            self._entries[spooled.ref] = _PendingReport(spooled, size, log_chunks=spooled.printed)
         if self._entries:
             log.info("sending spooled reports again", count=len(self._entries))
-        self._to_send.set()
+        self._send_needed.set()
 
-    def add(self, report: Report, boot: BootId, size_bytes: int, printed: Sequence[LogChunk]) -> None:
+    def add(
+        self, report: AttemptReport, instance_id: InstanceId, size_bytes: int, log_chunks: Sequence[LogChunk]
+    ) -> None:
         """Take the report of an attempt that was granted to this life, and the chunks that must travel before it."""
-        spooled = Spooled(worker=self._life.who.name, boot=boot, report=report, printed=printed)
-        entry = _Entry(spooled, size_bytes, printed=printed)
+        spooled = SpoolEntry(worker=self._instance.identity.name, boot=instance_id, report=report, printed=log_chunks)
+        entry = _PendingReport(spooled, size_bytes, log_chunks=log_chunks)
         self._entries[report.ref] = entry
         self._unwritten.append(entry)
-        self._calm.clear()
-        self._to_keep.set()
+        self._progress_made.clear()
+        self._write_needed.set()
 
-    def heed(self, ref: AttemptRef) -> None:
+    def handle_receipt(self, ref: AttemptRef) -> None:
         """Take a receipt: the report is committed, or will never be applied. Either way it is done."""
         if self._entries.pop(ref, None) is not None:
             crash_point("worker.receipt")
-            self._received.append(ref)
-            self._to_keep.set()
+            self._acknowledged.append(ref)
+            self._write_needed.set()
 
-    def again(self) -> None:
+    def resend_all(self) -> None:
         """Send everything now: a scheduler has just started, and perhaps none listened before."""
         now_s = asyncio.get_running_loop().time()
         for entry in self._entries.values():
             entry.due_s = min(entry.due_s, now_s)
-        self._to_send.set()
+        self._send_needed.set()
 
     async def drain(self) -> None:
         """Wait until every report is in the spool and was handed to the broker once, or has its receipt.
@@ -213,26 +226,26 @@ class SpooledReports:
         """
         while (
             self._unwritten
-            or self._received
-            or self._forgotten
+            or self._acknowledged
+            or self._cleaning_up
             or any(entry.tries == 0 for entry in self._entries.values())
         ):
-            self._calm.clear()
-            await self._calm.wait()
+            self._progress_made.clear()
+            await self._progress_made.wait()
 
     # ── keeping ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def keep(self) -> None:
+    async def run_writer(self) -> None:
         """Write new reports and drop those with a receipt, for ever; entries that wait together share the syncs."""
-        async with asyncio.TaskGroup() as forgetting:
+        async with asyncio.TaskGroup() as cleanups:
             while True:
-                self._calm.set()
-                await self._to_keep.wait()
-                self._to_keep.clear()
+                self._progress_made.set()
+                await self._write_needed.wait()
+                self._write_needed.clear()
                 await self._write_new()
-                for ref in await self._drop_received():
-                    self._forgotten.add(ref)
-                    forgetting.create_task(self._forget(ref))
+                for ref in await self._delete_acknowledged():
+                    self._cleaning_up.add(ref)
+                    cleanups.create_task(self._clean_up(ref))
 
     async def _write_new(self) -> None:
         fresh = list(self._unwritten)
@@ -247,96 +260,98 @@ class SpooledReports:
         del self._unwritten[: len(fresh)]
         for entry in fresh:
             entry.due_s = asyncio.get_running_loop().time()
-        self._to_send.set()
+        self._send_needed.set()
 
-    async def _drop_received(self) -> Sequence[AttemptRef]:
-        done, self._received = self._received, []
+    async def _delete_acknowledged(self) -> Sequence[AttemptRef]:
+        done, self._acknowledged = self._acknowledged, []
         if not done:
             return done
         try:
-            await self._spool.drop(done)
+            await self._spool.delete(done)
         except OSError as error:
             log.error("cannot remove from the spool; these reports will be sent again", error=str(error))
         crash_point("worker.unspooled")
         return done
 
-    async def _forget(self, ref: AttemptRef) -> None:
+    async def _clean_up(self, ref: AttemptRef) -> None:
         """Remove the files of an attempt. It may have left millions, and no other report waits for that."""
-        async with self._forgetting:
-            await forget(self._performer, ref)
-        self._forgotten.discard(ref)
-        self._calm.set()
+        async with self._cleanup_semaphore:
+            await clean_up_attempt(self._executor, ref)
+        self._cleaning_up.discard(ref)
+        self._progress_made.set()
 
     # ── sending ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def send(self) -> None:
+    async def run_sender(self) -> None:
         """Send the due reports, for ever."""
         while True:
-            self._to_send.clear()
+            self._send_needed.clear()
             now_s = asyncio.get_running_loop().time()
-            written = self._written()
+            written = self._list_written()
             due = [entry for entry in written if entry.due_s <= now_s]
-            for batch in _batches(due):
+            for batch in _split_into_batches(due):
                 await self._send_batch(batch)
-            self._calm.set()
+            self._progress_made.set()
             if not due:
                 await self._wait(min((entry.due_s for entry in written), default=None))
 
-    def _written(self) -> list[_Entry]:
+    def _list_written(self) -> list[_PendingReport]:
         unwritten = set(map(id, self._unwritten))
         return [entry for entry in self._entries.values() if id(entry) not in unwritten]
 
     async def _wait(self, until_s: float | None) -> None:
         try:
             async with asyncio.timeout_at(until_s):
-                await self._to_send.wait()
+                await self._send_needed.wait()
         except TimeoutError:
             pass
 
-    async def _send_batch(self, batch: Sequence[_Entry]) -> None:
+    async def _send_batch(self, batch: Sequence[_PendingReport]) -> None:
         reports = [entry.spooled.report for entry in batch]
         first = batch[0].spooled
-        shard = shard_of(first.report.run)
-        arrived = await self._send_printed(shard, batch) and await self._life.post.send(
-            REPORTS, str(shard), Reports(worker=first.worker, boot=first.boot, reports=reports)
+        shard = get_run_shard(first.report.run)
+        arrived = await self._send_logs(shard, batch) and await self._instance.publisher.send(
+            REPORTS_EXCHANGE, str(shard), ReportBatch(worker=first.worker, boot=first.boot, reports=reports)
         )
         now_s = asyncio.get_running_loop().time()
         for entry in batch:
             entry.tries += 1
-            entry.due_s = now_s + backoff_s(entry.tries, self._life.rng, first_s=_FIRST_S, longest_s=_LONGEST_S)
+            entry.due_s = now_s + compute_backoff_s(
+                entry.tries, self._instance.rng, initial_s=_INITIAL_BACKOFF_S, max_s=_MAX_BACKOFF_S
+            )
         if arrived:
             crash_point("worker.reported")
 
-    async def _send_printed(self, shard: int, batch: Sequence[_Entry]) -> bool:
-        chunks = [chunk for entry in batch for chunk in entry.printed]
-        if chunks and not await self._printer.deliver(shard, chunks):
+    async def _send_logs(self, shard: int, batch: Sequence[_PendingReport]) -> bool:
+        chunks = [chunk for entry in batch for chunk in entry.log_chunks]
+        if chunks and not await self._log_sender.deliver(shard, chunks):
             return False
         for entry in batch:
-            entry.printed = ()
+            entry.log_chunks = ()
         return True
 
 
-async def forget(performer: Performer, ref: AttemptRef) -> None:
+async def clean_up_attempt(executor: TaskExecutor, ref: AttemptRef) -> None:
     """Have a performer drop the files of an attempt, if it keeps any."""
-    if isinstance(performer, Outliving):
+    if isinstance(executor, RecoverableExecutor):
         try:
-            await performer.forget(ref)
+            await executor.clean_up(ref)
         except Exception as error:
             log.exception("the performer could not forget an attempt", attempt=str(ref), error=str(error))
 
 
-def _batches(due: Sequence[_Entry]) -> Iterator[list[_Entry]]:
+def _split_into_batches(due: Sequence[_PendingReport]) -> Iterator[list[_PendingReport]]:
     """Divide reports by shard and by the life in which they were written."""
-    groups: dict[tuple[int, BootId], list[_Entry]] = {}
+    groups: dict[tuple[int, InstanceId], list[_PendingReport]] = {}
     for entry in due:
-        groups.setdefault((shard_of(entry.spooled.report.run), entry.spooled.boot), []).append(entry)
+        groups.setdefault((get_run_shard(entry.spooled.report.run), entry.spooled.boot), []).append(entry)
     for group in groups.values():
-        batch: list[_Entry] = []
+        batch: list[_PendingReport] = []
         size = 0
         for entry in group:
-            if batch and (size + entry.bytes > MAX_BATCH_BYTES or len(batch) == MAX_REPORTS):
+            if batch and (size + entry.size_bytes > MAX_BATCH_BYTES or len(batch) == MAX_REPORTS_PER_BATCH):
                 yield batch
                 batch, size = [], 0
             batch.append(entry)
-            size += entry.bytes
+            size += entry.size_bytes
         yield batch

@@ -14,153 +14,160 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import chain, count
 
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.posix import POSIX_SHEBANG
-from warrener.core.validation import Problem, printable, sentences
-from warrener.fs.confined import Line
+from warrener.core.validation import Problem, format_name, format_problems
+from warrener.fs.confined import SourceLocation
 
 
-class Answer(StrEnum):
+class ImportStatus(StrEnum):
     """Whether a line was carried over, from the best answer to the worst."""
 
-    YES = "yes"
-    LEFT_OUT = "left out"  # nothing in the run's work depends on it
-    PARTLY = "partly"
-    NO = "no"
+    SUPPORTED = "yes"
+    IGNORED = "left out"  # nothing in the run's work depends on it
+    PARTIAL = "partly"
+    UNSUPPORTED = "no"
 
 
-_ORDER = {answer: n for n, answer in enumerate(Answer)}
-_MOST_REASONS = 3
-MAX_LINES = 2_000_000
+_STATUS_SEVERITY = {answer: n for n, answer in enumerate(ImportStatus)}
+_MAX_REASONS = 3
+MAX_IMPORT_LINES = 2_000_000
 """How many statements an import reads, in all files together."""
 _MAX_PROBLEMS = 5_000
 """After so many problems an import ends; only the first ones are shown anyway."""
 
 
 @dataclass(slots=True)
-class LineVerdict:
+class LineResult:
     """The answer for one line, with its reasons."""
 
-    line: Line
+    line: SourceLocation
     text: str
-    answer: Answer = Answer.YES
+    status: ImportStatus = ImportStatus.SUPPORTED
     reasons: list[str] = field(default_factory=list)
 
     @property
-    def says(self) -> str:
+    def excerpt(self) -> str:
         """The beginning of the line, for people."""
-        return printable(" ".join(self.text[:200].split()))
+        return format_name(" ".join(self.text[:200].split()))
 
     def __str__(self) -> str:
-        why = f": {'; '.join(self.reasons)}" if self.reasons else ""
-        return f"{self.line}: {self.answer}: {self.says}{why}"
+        reason = f": {'; '.join(self.reasons)}" if self.reasons else ""
+        return f"{self.line}: {self.status}: {self.excerpt}{reason}"
 
 
-class Verdicts:
+class ImportReport:
     """Collects the verdicts and the problems of one import. A line of which nobody complains is carried over."""
 
     def __init__(self) -> None:
-        self._lines: dict[Line, LineVerdict] = {}
+        self._lines: dict[SourceLocation, LineResult] = {}
         self._problems: list[Problem] = []
 
-    def __iter__(self) -> Iterator[LineVerdict]:
+    def __iter__(self) -> Iterator[LineResult]:
         """Go through the verdicts by line, and file by file in the order in which these were read."""
         files = {line.file: n for n, line in enumerate(reversed(self._lines))}
-        return iter(sorted(self._lines.values(), key=lambda one: (-files[one.line.file], one.line.number)))
+        return iter(sorted(self._lines.values(), key=lambda result: (-files[result.line.file], result.line.number)))
 
-    def take(self, line: Line, text: str) -> None:
+    def add_line(self, line: SourceLocation, text: str) -> None:
         """Note a line; it is carried over unless `judge` says otherwise.
 
         Raises InvalidWorkflow if there are too many.
         """
         if line not in self._lines:
-            if len(self._lines) >= MAX_LINES:
-                raise InvalidWorkflow([f"{line}: an import has at most {MAX_LINES:,} lines in all its files"])
-            self._lines[line] = LineVerdict(line, text)
+            if len(self._lines) >= MAX_IMPORT_LINES:
+                raise InvalidWorkflowError(
+                    [f"{line}: an import has at most {MAX_IMPORT_LINES:,} lines in all its files"]
+                )
+            self._lines[line] = LineResult(line, text)
 
-    def judge(self, line: Line, answer: Answer, reason: str) -> None:
+    def set_status(self, line: SourceLocation, status: ImportStatus, reason: str) -> None:
         """Say what is lost of a line. The worst answer stands; a line that serves many tasks says each reason once."""
-        verdict = self._lines.setdefault(line, LineVerdict(line, ""))
-        if _ORDER[answer] > _ORDER[verdict.answer]:
-            verdict.answer = answer
-        if reason not in verdict.reasons and len(verdict.reasons) < _MOST_REASONS:
-            verdict.reasons.append(reason)
+        result = self._lines.setdefault(line, LineResult(line, ""))
+        if _STATUS_SEVERITY[status] > _STATUS_SEVERITY[result.status]:
+            result.status = status
+        if reason not in result.reasons and len(result.reasons) < _MAX_REASONS:
+            result.reasons.append(reason)
 
-    def wrong(self, line: Line, says: str, word: str = "", known: Iterable[object] = ()) -> None:
+    def add_problem(
+        self, line: SourceLocation, message: str, unknown_name: str = "", known_names: Iterable[object] = ()
+    ) -> None:
         """Note a problem. `word` may be a misspelling of one of the `known` words."""
-        self._problems.append(Problem((str(line),), says, word, known))
+        self._problems.append(Problem((str(line),), message, unknown_name, known_names))
         if len(self._problems) >= _MAX_PROBLEMS:
-            self.check()
+            self.raise_for_problems()
 
     @property
-    def found_problems(self) -> bool:
+    def has_problems(self) -> bool:
         """Tell whether something is wrong."""
         return bool(self._problems)
 
-    def check(self) -> None:
+    def raise_for_problems(self) -> None:
         """Raise InvalidWorkflow with all problems, if there are any."""
         if self._problems:
-            raise InvalidWorkflow(sentences(self._problems, lambda path: str(path[0])))
+            raise InvalidWorkflowError(format_problems(self._problems, lambda path: str(path[0])))
 
 
 @dataclass(frozen=True, slots=True)
-class Imported:
+class ImportResult:
     """A translated workflow of another system, with what became of its lines."""
 
     definition: dict[str, Json]
-    verdicts: Verdicts
+    report: ImportReport
     counts: dict[str, int]
     """How much there is of what, for people."""
     bundle: tuple[dict[str, Json], ...] = ()
     """All definitions, if the file is a set of them; `definition` is the first."""
 
 
-_LONGEST_NAME = 120
+_MAX_NAME_LENGTH = 120
 
 
-def workflow_name(name: str, otherwise: str) -> str:
+def sanitize_workflow_name(name: str, fallback: str) -> str:
     """Return a valid name of a workflow that is as near as possible; `otherwise` if nothing of it is left."""
-    return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")[:64].strip("-") or otherwise
+    return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")[:64].strip("-") or fallback
 
 
-def free_name(wanted: str, taken: Container[str], sign: str = "-") -> str:
+def make_unique_name(preferred: str, taken: Container[str], separator: str = "-") -> str:
     """Return a name that is not taken: the wanted one, or one with a number after the sign."""
-    numbered = (f"{wanted[:56].strip('-')}{sign}{number}" for number in count(2))
-    return next(name for name in chain([wanted], numbered) if name not in taken)
+    numbered = (f"{preferred[:56].strip('-')}{separator}{number}" for number in count(2))
+    return next(name for name in chain([preferred], numbered) if name not in taken)
 
 
-def task_names(ids: Iterable[str]) -> dict[str, str]:
+def build_task_names(ids: Iterable[str]) -> dict[str, str]:
     """Turn the ids into different names of tasks; a valid id stays as it is."""
-    wanted = {one: re.sub(r"[^A-Za-z0-9_-]+", "-", one)[:_LONGEST_NAME].strip("-_") or "task" for one in ids}
-    taken = {name for one, name in wanted.items() if one == name}
+    preferred = {
+        source_id: re.sub(r"[^A-Za-z0-9_-]+", "-", source_id)[:_MAX_NAME_LENGTH].strip("-_") or "task"
+        for source_id in ids
+    }
+    taken = {name for source_id, name in preferred.items() if source_id == name}
     last: dict[str, int] = {}
     names: dict[str, str] = {}
-    for one, name in wanted.items():
-        free, number = name, last.get(name, 1)
-        while one != name and free in taken:
+    for source_id, name in preferred.items():
+        candidate, number = name, last.get(name, 1)
+        while source_id != name and candidate in taken:
             number += 1
-            free = f"{name}-{number}"
+            candidate = f"{name}-{number}"
         last[name] = number
-        taken.add(free)
-        names[one] = free
+        taken.add(candidate)
+        names[source_id] = candidate
     return names
 
 
-NOTHING: dict[str, Json] = {"argv": ["true"]}
+NOOP_JOB: dict[str, Json] = {"argv": ["true"]}
 """The job of a task without work."""
 
 
-def stand_in(says: str) -> dict[str, Json]:
+def build_failing_job(message: str) -> dict[str, Json]:
     """Return a job that fails, and says why: it stands for one that could not be carried over."""
-    return {"shell": f"{POSIX_SHEBANG}echo {shell_word(says)} >&2\nexit 1\n"}
+    return {"shell": f"{POSIX_SHEBANG}echo {quote_shell_argument(message)} >&2\nexit 1\n"}
 
 
-def shell_word(text: str) -> str:
+def quote_shell_argument(text: str) -> str:
     """Write a text as one word of a shell's script."""
-    return braces_apart(shlex.quote(text))
+    return escape_template_braces(shlex.quote(text))
 
 
-def braces_apart(script: str) -> str:
+def escape_template_braces(script: str) -> str:
     """Keep quoted braces apart that would begin a template, or a statement of one."""
     return re.sub(r"\{(?=[{%])", "{''", script)

@@ -15,88 +15,98 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.validation import ENOUGH, Path, Problem, findings, join, meant, printable, sentences, show
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.validation import (
+    MAX_PROBLEMS,
+    JsonPath,
+    Problem,
+    convert_validation_error,
+    describe_value,
+    format_name,
+    format_path,
+    format_problems,
+    suggest_name,
+)
 from warrener.workflow.builder import Workflow
-from warrener.workflow.importers.base import task_names, workflow_name
-from warrener.workflow.planning.graph import find_circle, shown_circle
+from warrener.workflow.importers.base import build_task_names, sanitize_workflow_name
+from warrener.workflow.planning.graph import find_cycle, format_cycle
 
-VERSION = "1.5"
+SCHEMA_VERSION = "1.5"
 
-_FUNCTION = "replay.wait"
+_REPLAY_FUNCTION = "replay.wait"
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class RecordedTask:
     """A task as it ran: its run time and its needs."""
 
     id: str
-    seconds: float
+    duration_s: float
     needs: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Execution:
+class RecordedExecution:
     """A workflow as it ran; its tasks are in the order of the document, and their needs have no circles."""
 
     name: str
-    tasks: tuple[Ran, ...]
+    tasks: tuple[RecordedTask, ...]
 
 
 # ── the document ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class _RecordedPart(BaseModel):
+class _WfFormatModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
 
-class _Specified(_RecordedPart):
+class _TaskSpecification(_WfFormatModel):
     id: str
     parents: tuple[str, ...] = ()
     children: tuple[str, ...] = ()
 
 
-class _Specification(_RecordedPart):
-    tasks: tuple[_Specified, ...] = Field(min_length=1)
+class _Specification(_WfFormatModel):
+    tasks: tuple[_TaskSpecification, ...] = Field(min_length=1)
 
 
-class _Timed(_RecordedPart):
+class _TaskExecution(_WfFormatModel):
     id: str
     seconds: float | None = Field(default=None, alias="runtimeInSeconds", ge=0, allow_inf_nan=False, strict=True)
 
 
-class _RecordedTimes(_RecordedPart):
-    tasks: tuple[_Timed, ...] = ()
+class _Execution(_WfFormatModel):
+    tasks: tuple[_TaskExecution, ...] = ()
 
 
-class _RecordedWorkflow(_RecordedPart):
+class _Workflow(_WfFormatModel):
     specification: _Specification
-    execution: _RecordedTimes = _RecordedTimes()
+    execution: _Execution = _Execution()
 
 
-class _Document(_RecordedPart):
+class _Document(_WfFormatModel):
     name: str = ""
-    workflow: _RecordedWorkflow
+    workflow: _Workflow
 
 
-def read_execution(text: str, source: str) -> Execution:
+def parse_execution(text: str, source: str) -> RecordedExecution:
     """Read a document; raises InvalidWorkflow with all its problems, each beginning with the `source`."""
 
-    def place(path: Path) -> str:
-        return f"{source}: {join(path)}" if path else source
+    def locate(path: JsonPath) -> str:
+        return f"{source}: {format_path(path)}" if path else source
 
     problems: list[Problem] = []
-    document = _document(text, problems)
-    tasks = _tasks(document.workflow, problems) if document else ()
+    document = _parse_document(text, problems)
+    tasks = _build_tasks(document.workflow, problems) if document else ()
     if document is None or problems:
-        raise InvalidWorkflow(sentences(problems, place))
-    execution = Execution(document.name, tasks)
-    if circle := _circle(execution):
-        raise InvalidWorkflow([f"{source}: tasks need one another in a circle: {circle}"])
+        raise InvalidWorkflowError(format_problems(problems, locate))
+    execution = RecordedExecution(document.name, tasks)
+    if cycle := _describe_cycle(execution):
+        raise InvalidWorkflowError([f"{source}: tasks need one another in a circle: {cycle}"])
     return execution
 
 
-def _document(text: str, problems: list[Problem]) -> _Document | None:
+def _parse_document(text: str, problems: list[Problem]) -> _Document | None:
     try:
         value: Any = json.loads(text)
     except json.JSONDecodeError as error:
@@ -106,21 +116,21 @@ def _document(text: str, problems: list[Problem]) -> _Document | None:
         problems.append(Problem((), "is no JSON that can be read: a number is too long, or it is nested too deep"))
         return None
     if not isinstance(value, dict):
-        problems.append(Problem((), f"is no WfFormat: expected a mapping, got {show(value)}"))
+        problems.append(Problem((), f"is no WfFormat: expected a mapping, got {describe_value(value)}"))
     elif "schemaVersion" not in value:
         problems.append(Problem((), "is no WfFormat: it says no schemaVersion"))
-    elif value["schemaVersion"] != VERSION:
-        says = f"is WfFormat {printable(value['schemaVersion'])}, and only {VERSION} is read here"
-        problems.append(Problem((), f"{says}; the tools of wfcommons.org bring older ones up to date"))
+    elif value["schemaVersion"] != SCHEMA_VERSION:
+        message = f"is WfFormat {format_name(value['schemaVersion'])}, and only {SCHEMA_VERSION} is read here"
+        problems.append(Problem((), f"{message}; the tools of wfcommons.org bring older ones up to date"))
     else:
         try:
             return _Document.model_validate(value)
         except ValidationError as error:
-            problems.extend(problem for problem, _ in findings(error, _Document, ()))
+            problems.extend(problem for problem, _ in convert_validation_error(error, _Document, ()))
     return None
 
 
-def _tasks(workflow: _RecordedWorkflow, problems: list[Problem]) -> tuple[Ran, ...]:
+def _build_tasks(workflow: _Workflow, problems: list[Problem]) -> tuple[RecordedTask, ...]:
     """Join the specification and the execution of each task. Either of two tasks may name the need between them."""
     specified = workflow.specification.tasks
     seconds = {task.id: task.seconds for task in workflow.execution.tasks if task.seconds is not None}
@@ -129,60 +139,66 @@ def _tasks(workflow: _RecordedWorkflow, problems: list[Problem]) -> tuple[Ran, .
         for child in task.children:
             if child in needs:
                 needs[child][task.id] = None
-    problems.extend(_faults(specified, seconds, needs))
-    return tuple(Ran(task.id, seconds.get(task.id, 0.0), tuple(needs[task.id])) for task in specified)
+    problems.extend(_validate_tasks(specified, seconds, needs))
+    return tuple(RecordedTask(task.id, seconds.get(task.id, 0.0), tuple(needs[task.id])) for task in specified)
 
 
-def _faults(
-    tasks: Collection[_Specified], seconds: Mapping[str, float], known: Mapping[str, object]
+def _validate_tasks(
+    tasks: Collection[_TaskSpecification], seconds: Mapping[str, float], known: Mapping[str, object]
 ) -> Iterator[Problem]:
-    at: Path = ("workflow", "specification", "tasks")
+    base_path: JsonPath = ("workflow", "specification", "tasks")
     for name, count in Counter(task.id for task in tasks).items():
         if count > 1:
-            yield Problem(at, f"{count} tasks have the id '{printable(name)}'; an id names one task")
+            yield Problem(base_path, f"{count} tasks have the id '{format_name(name)}'; an id names one task")
     if tasks and not seconds:
         yield Problem((), "says nowhere how long a task ran (workflow.execution): only an execution can be replayed")
         return
     for count, task in enumerate(tasks):
-        if count > ENOUGH:
+        if count > MAX_PROBLEMS:
             return
         if task.id not in seconds:
-            says = f"of the task '{printable(task.id)}' no runtimeInSeconds is told"
-            yield Problem(("workflow", "execution", "tasks"), says)
+            message = f"of the task '{format_name(task.id)}' no runtimeInSeconds is told"
+            yield Problem(("workflow", "execution", "tasks"), message)
         for field, named in (("parents", task.parents), ("children", task.children)):
             for other in named:
                 if other not in known:
-                    yield Problem((*at, task.id, field), f"there is no task '{printable(other)}'{meant(other, known)}")
+                    yield Problem(
+                        (*base_path, task.id, field),
+                        f"there is no task '{format_name(other)}'{suggest_name(other, known)}",
+                    )
 
 
-def _circle(execution: Execution) -> str:
+def _describe_cycle(execution: RecordedExecution) -> str:
     numbers = {task.id: n for n, task in enumerate(execution.tasks)}
-    circle = find_circle([[numbers[need] for need in task.needs] for task in execution.tasks])
-    return shown_circle([printable(execution.tasks[n].id) for n in circle])
+    cycle = find_cycle([[numbers[need] for need in task.needs] for task in execution.tasks])
+    return format_cycle([format_name(execution.tasks[n].id) for n in cycle])
 
 
 # ── the workflow ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def replay(execution: Execution, *, time_scale: float = 1.0, real: bool = False, name: str | None = None) -> Workflow:
+def build_replay_workflow(
+    execution: RecordedExecution, *, time_scale: float = 1.0, real: bool = False, name: str | None = None
+) -> Workflow:
     """Build the workflow that replays an execution, its run times multiplied by `time_scale`.
 
     Its tasks are calls of `replay.wait`, or, if `real`, jobs that sleep. Names are those of the execution, as far as
     they are valid here.
     """
-    names = task_names(task.id for task in execution.tasks)
+    names = build_task_names(task.id for task in execution.tasks)
     scaled = "" if time_scale == 1 else f", its run times times {time_scale:g}"
     workflow = Workflow(
-        name or workflow_name(execution.name, "replay"), description=f"A replay of {printable(execution.name)}{scaled}"
+        name or sanitize_workflow_name(execution.name, "replay"),
+        description=f"A replay of {format_name(execution.name)}{scaled}",
     )
     for task in execution.tasks:
-        seconds = round(task.seconds * time_scale, 6)
-        section = {"job": {"argv": ["sleep", f"{seconds:f}"]}} if real else _wait(seconds)
+        seconds = round(task.duration_s * time_scale, 6)
+        spec = {"job": {"argv": ["sleep", f"{seconds:f}"]}} if real else _build_wait_call(seconds)
         needs = [names[need] for need in task.needs]
         description = None if names[task.id] == task.id else task.id
-        workflow.task(names[task.id], needs=needs, expect=seconds, description=description, **section)
+        workflow.task(names[task.id], needs=needs, expect=seconds, description=description, **spec)
     return workflow
 
 
-def _wait(seconds: float) -> dict[str, Any]:
-    return {"call": {"function": _FUNCTION, "args": {"seconds": seconds}}}
+def _build_wait_call(seconds: float) -> dict[str, Any]:
+    return {"call": {"function": _REPLAY_FUNCTION, "args": {"seconds": seconds}}}

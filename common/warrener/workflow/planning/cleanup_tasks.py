@@ -11,70 +11,76 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.core.validation import Path, Problem
-from warrener.scheduling.graph import all_behind
-from warrener.scheduling.joins import BEGAN, OVER
-from warrener.workflow.planning.graph import Edges
-from warrener.workflow.spec.task import WrittenTask
+from warrener.core.kinds import TaskKind
+from warrener.core.validation import JsonPath, Problem
+from warrener.scheduling.graph import find_downstream
+from warrener.scheduling.joins import ON_FINISHED, ON_STARTED
+from warrener.workflow.planning.graph import TaskEdges
+from warrener.workflow.spec.task import TaskSpec
 
-_MOST_WAITING = 200_000
+_MAX_CLEANUP_EDGES = 200_000
 """The most edges that follow from all of this: a short definition could have billions of them."""
 _MAX_SEARCH_STEPS = 2_000_000
 """The maximum number of edges that are followed to find the order of cleanups."""
 
 
-def with_aftermath(
-    tasks: Sequence[WrittenTask], edges: Sequence[Edges], problems: list[Problem]
-) -> tuple[Sequence[WrittenTask], Sequence[Edges]]:
+def add_cleanup_edges(
+    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[Problem]
+) -> tuple[Sequence[TaskSpec], Sequence[TaskEdges]]:
     """Return the tasks and their edges, including the edges of cleanup tasks."""
-    if not any(task.of for task in tasks):
+    if not any(task.cleanup_of for task in tasks):
         return tasks, edges
     numbers = {task.name: n for n, task in enumerate(tasks)}
-    cleanups = {n: numbers[task.of] for n, task in enumerate(tasks) if task.of is not None and task.of in numbers}
-    told = len(problems)
-    problems.extend(_unknown(tasks, numbers))
-    problems.extend(_wrong(tasks, edges, cleanups))
-    if len(problems) > told:
+    cleanups = {
+        n: numbers[task.cleanup_of]
+        for n, task in enumerate(tasks)
+        if task.cleanup_of is not None and task.cleanup_of in numbers
+    }
+    problem_count = len(problems)
+    problems.extend(_find_unknown_targets(tasks, numbers))
+    problems.extend(_validate_cleanups(tasks, edges, cleanups))
+    if len(problems) > problem_count:
         return tasks, edges
-    followers = _followers(edges, set(cleanups))
-    earlier = _earlier_cleanups(edges, followers, cleanups)
+    successors = _build_successors(edges, set(cleanups))
+    earlier = _find_preceding_cleanups(edges, successors, cleanups)
     if earlier is None:
-        says = "there are too many paths between tasks with a cleanup to put their cleanups in order"
-        problems.append(Problem(("tasks",), f"{says}: let one cleanup do the work of several"))
+        message = "there are too many paths between tasks with a cleanup to put their cleanups in order"
+        problems.append(Problem(("tasks",), f"{message}: let one cleanup do the work of several"))
         return tasks, edges
-    number = sum(len(followers[of]) + len(earlier[of]) for of in cleanups.values())
-    if number > _MOST_WAITING:
-        says = f"the cleanup tasks have {number:,} dependencies in total, and the maximum is {_MOST_WAITING:,}"
-        problems.append(Problem(("tasks",), f"{says}: let one of them do the work of several"))
+    edge_count = sum(len(successors[subject]) + len(earlier[subject]) for subject in cleanups.values())
+    if edge_count > _MAX_CLEANUP_EDGES:
+        message = (
+            f"the cleanup tasks have {edge_count:,} dependencies in total, and the maximum is {_MAX_CLEANUP_EDGES:,}"
+        )
+        problems.append(Problem(("tasks",), f"{message}: let one of them do the work of several"))
         return tasks, edges
     all_edges, all_tasks = list(edges), list(tasks)
-    for n, of in cleanups.items():
-        all_edges[n] = {**dict.fromkeys((*followers[of], *earlier[of]), OVER), of: BEGAN}
-    _mark_cleaned(all_tasks, {need for n in cleanups for need in all_edges[n]})
+    for n, subject in cleanups.items():
+        all_edges[n] = {**dict.fromkeys((*successors[subject], *earlier[subject]), ON_FINISHED), subject: ON_STARTED}
+    _mark_has_cleanup(all_tasks, {need for n in cleanups for need in all_edges[n]})
     return all_tasks, all_edges
 
 
-def _earlier_cleanups(
-    edges: Sequence[Edges], followers: Mapping[int, Sequence[int]], cleanups: Mapping[int, int]
+def _find_preceding_cleanups(
+    edges: Sequence[TaskEdges], successors: Mapping[int, Sequence[int]], cleanups: Mapping[int, int]
 ) -> Mapping[int, list[int]] | None:
     """Return, for each task with a cleanup, the cleanups of the nearest downstream tasks; None if too costly."""
     cleanups_of: dict[int, list[int]] = defaultdict(list)
-    for n, of in cleanups.items():
-        cleanups_of[of].append(n)
-    relevant = all_behind(cleanups_of, edges.__getitem__)  # no other task leads to a task with a cleanup
+    for n, subject in cleanups.items():
+        cleanups_of[subject].append(n)
+    relevant = find_downstream(cleanups_of, edges.__getitem__)  # no other task leads to a task with a cleanup
     earlier: dict[int, list[int]] = {}
     steps = 0
-    for of in cleanups_of:
-        earlier[of], seen, stack = [], {of}, [of]
+    for subject in cleanups_of:
+        earlier[subject], seen, stack = [], {subject}, [subject]
         while stack:
-            reached = followers[stack.pop()]
+            reached = successors[stack.pop()]
             steps += len(reached)
             for n in reached:
                 if n in relevant and n not in seen:
                     seen.add(n)
                     if n in cleanups_of:
-                        earlier[of] += cleanups_of[n]
+                        earlier[subject] += cleanups_of[n]
                         steps += len(cleanups_of[n])
                     else:
                         stack.append(n)
@@ -83,67 +89,71 @@ def _earlier_cleanups(
     return earlier
 
 
-def cached_with_cleanup(tasks: Sequence[WrittenTask], cached_workflows: Container[str]) -> Iterator[Problem]:
+def find_cache_conflicts(tasks: Sequence[TaskSpec], cached_workflows: Container[str]) -> Iterator[Problem]:
     """Yield a problem for each cleanup that a cache hit would make wrong.
 
     Args:
         tasks: The tasks of a workflow.
         cached_workflows: The names of the sub-workflows that have a task with `cache`, at any depth.
     """
-    cleanup_of = {task.of: task.name for task in tasks if task.of is not None}
+    cleanup_of = {task.cleanup_of: task.name for task in tasks if task.cleanup_of is not None}
     for task in tasks if cleanup_of else ():
-        if task.of is not None:
-            why = "a cache hit would leave the resource in place"
+        if task.cleanup_of is not None:
+            reason = "a cache hit would leave the resource in place"
         elif task.name in cleanup_of:
-            why = f"a cache hit would stand for something that '{cleanup_of[task.name]}' has already cleaned up"
+            reason = f"a cache hit would stand for something that '{cleanup_of[task.name]}' has already cleaned up"
         else:
             continue
         if "cache" in task.data:
-            yield Problem((*task.place, "cache"), f"{why}; remove cache from this task")
-        elif task.kind is Kind.WORKFLOW and task.section["name"] in cached_workflows:
+            yield Problem((*task.task_path, "cache"), f"{reason}; remove cache from this task")
+        elif task.kind is TaskKind.WORKFLOW and task.section["name"] in cached_workflows:
             advice = "move the cached task out of that workflow, or remove its cache"
-            yield Problem((*task.place, "workflow"), f"its workflow has a task with cache, and {why}; {advice}")
+            yield Problem((*task.task_path, "workflow"), f"its workflow has a task with cache, and {reason}; {advice}")
 
 
-def _unknown(tasks: Sequence[WrittenTask], numbers: Mapping[str, int]) -> Iterator[Problem]:
+def _find_unknown_targets(tasks: Sequence[TaskSpec], numbers: Mapping[str, int]) -> Iterator[Problem]:
     for task in tasks:
-        if task.of is not None and task.of not in numbers:
-            yield Problem(_place(task), f"there is no task '{task.of[:80]}'", task.of, numbers)
+        if task.cleanup_of is not None and task.cleanup_of not in numbers:
+            yield Problem(
+                _get_cleanup_path(task), f"there is no task '{task.cleanup_of[:80]}'", task.cleanup_of, numbers
+            )
 
 
-def _wrong(tasks: Sequence[WrittenTask], edges: Sequence[Edges], cleanups: Mapping[int, int]) -> Iterator[Problem]:
+def _validate_cleanups(
+    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], cleanups: Mapping[int, int]
+) -> Iterator[Problem]:
     """Yield the problems of cleanup tasks, and of tasks that need them."""
     for n, target in cleanups.items():
-        task, of = tasks[n], tasks[target]
-        if target in cleanups or of.policy.closes:
-            yield Problem(_place(task), f"'{of.name}' belongs to the end of the run itself")
+        task, subject = tasks[n], tasks[target]
+        if target in cleanups or subject.policy.closes:
+            yield Problem(_get_cleanup_path(task), f"'{subject.name}' belongs to the end of the run itself")
         if edges[n].keys() - {target} or task.needs:
-            yield Problem(task.place, f"it begins by itself after '{of.name}', and can need no other task")
-    for n, own in enumerate(edges):
-        for need in own.keys() & cleanups.keys():
-            yield Problem(tasks[n].place, f"it needs '{tasks[need].name}', which belongs to the end of the run")
+            yield Problem(task.task_path, f"it begins by itself after '{subject.name}', and can need no other task")
+    for n, task_edges in enumerate(edges):
+        for need in task_edges.keys() & cleanups.keys():
+            yield Problem(tasks[n].task_path, f"it needs '{tasks[need].name}', which belongs to the end of the run")
 
 
-def _place(task: WrittenTask) -> Path:
-    return *task.place, "cleanup", "of"
+def _get_cleanup_path(task: TaskSpec) -> JsonPath:
+    return *task.task_path, "cleanup", "of"
 
 
-def _followers(edges: Sequence[Edges], without: set[int]) -> Mapping[int, list[int]]:
+def _build_successors(edges: Sequence[TaskEdges], excluded: set[int]) -> Mapping[int, list[int]]:
     """Return the tasks that need each task, by their numbers."""
-    followers: dict[int, list[int]] = {n: [] for n in range(len(edges))}
-    for n, own in enumerate(edges):
-        for need in own if n not in without else ():
-            followers[need].append(n)
-    return followers
+    successors: dict[int, list[int]] = {n: [] for n in range(len(edges))}
+    for n, task_edges in enumerate(edges):
+        for need in task_edges if n not in excluded else ():
+            successors[need].append(n)
+    return successors
 
 
-def _mark_cleaned(tasks: list[WrittenTask], cleaned: set[int]) -> None:
+def _mark_has_cleanup(tasks: list[TaskSpec], cleaned: set[int]) -> None:
     """Mark the tasks that a clean-up waits for: it has to hear of their end also if they are cancelled.
 
     Tasks that shared their section still do.
     """
-    sections: dict[int, dict[str, Json]] = {}
+    specs: dict[int, dict[str, Json]] = {}
     for n in cleaned:
         task = tasks[n]
-        section = sections.setdefault(id(task.section), dict(task.section))
-        tasks[n] = replace(task, section=section, policy=task.policy.model_copy(update={"cleaned": True}))
+        spec = specs.setdefault(id(task.section), dict(task.section))
+        tasks[n] = replace(task, section=spec, policy=task.policy.model_copy(update={"cleaned": True}))

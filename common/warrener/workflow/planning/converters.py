@@ -10,126 +10,145 @@ import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.validation import ENOUGH, Path, Problem, not_json, printable
-from warrener.external.registry import CONVERTERS, blaming, converters, find_adapter
-from warrener.workflow.spec.data import checked
-from warrener.workflow.spec.external import FRAMEWORK, FrameworkFields
+from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, find_non_json, format_name
+from warrener.external.registry import CONVERTER_GROUP, find_adapter, iter_converters, wrap_plugin_errors
+from warrener.workflow.spec.data import validate_to_dict
+from warrener.workflow.spec.external import EXTERNAL_FIELD, ExternalJobSpec
 
-_OUTPUT = re.compile(r"""(?<![\w.])tasks(?:\.(\w+)|\[\s*['"]([\w-]+)['"]\s*\])(?:\.output\b|\[['"]output['"]\])""")
+_OUTPUT_REFERENCE_PATTERN = re.compile(
+    r"""(?<![\w.])tasks(?:\.(\w+)|\[\s*['"]([\w-]+)['"]\s*\])(?:\.output\b|\[['"]output['"]\])"""
+)
 
 
-class _Formats(NamedTuple):
-    framework: str
+class _TaskFormats(NamedTuple):
+    system: str
     reads: tuple[str, ...]
     writes: tuple[str, ...]
 
 
-def with_converters(definition: Mapping[str, Json], problems: list[Problem], path: Path = ()) -> dict[str, Json]:
+def insert_converters(definition: Mapping[str, Json], problems: list[Problem], path: JsonPath = ()) -> dict[str, Json]:
     """Return a definition with the converters that it needs. Its other faults are left to those that read it next."""
     found, inner = dict(definition), definition.get("workflows")
     if isinstance(found.get("tasks"), dict):
-        found["tasks"] = _Conversions(found["tasks"], (*path, "tasks"), problems).tasks()
+        found["tasks"] = _ConverterInserter(found["tasks"], (*path, "tasks"), problems).build_tasks()
     if isinstance(inner, dict) and not path:
         found["workflows"] = {
-            name: with_converters(body, problems, ("workflows", name)) if isinstance(body, dict) else body
+            name: insert_converters(body, problems, ("workflows", name)) if isinstance(body, dict) else body
             for name, body in inner.items()
         }
     return found
 
 
-class _Conversions:
-    def __init__(self, written: Mapping[str, Json], path: Path, problems: list[Problem]) -> None:
-        self._written, self._path, self._problems = written, path, problems
-        self._formats: dict[str, _Formats] = {}
-        self._found: dict[str, Json] = {}
+class _ConverterInserter:
+    def __init__(self, raw_tasks: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> None:
+        self._raw_tasks, self._path, self._problems = raw_tasks, path, problems
+        self._formats: dict[str, _TaskFormats] = {}
+        self._result: dict[str, Json] = {}
 
-    def tasks(self) -> dict[str, Json]:
-        for step in (self._note_formats, self._fit):
-            for name, task in self._written.items():
+    def build_tasks(self) -> dict[str, Json]:
+        for step in (self._record_formats, self._rewrite_task):
+            for name, task in self._raw_tasks.items():
                 try:
                     step(name, task)
-                except TaskFailed as error:
-                    self._problems.append(Problem((*self._path, name, FRAMEWORK), str(error)))
-                if len(self._problems) > ENOUGH:
+                except TaskFailedError as error:
+                    self._problems.append(Problem((*self._path, name, EXTERNAL_FIELD), str(error)))
+                if len(self._problems) > MAX_PROBLEMS:
                     break
-        return self._found
+        return self._result
 
-    def _note_formats(self, name: str, task: Json) -> None:
-        if isinstance(task, dict) and FRAMEWORK in task and (said := checked(FrameworkFields, task[FRAMEWORK], (), [])):
-            adapter = find_adapter(said["name"])
-            formats = (tuple(said.get(side, getattr(adapter, side, ()))) for side in ("reads", "writes"))
-            self._formats[name] = _Formats(said["name"], *formats)
+    def _record_formats(self, name: str, task: Json) -> None:
+        if (
+            isinstance(task, dict)
+            and EXTERNAL_FIELD in task
+            and (external_spec := validate_to_dict(ExternalJobSpec, task[EXTERNAL_FIELD], (), []))
+        ):
+            adapter = find_adapter(external_spec["name"])
+            formats = (tuple(external_spec.get(side, getattr(adapter, side, ()))) for side in ("reads", "writes"))
+            self._formats[name] = _TaskFormats(external_spec["name"], *formats)
 
-    def _fit(self, name: str, task: Json) -> None:
+    def _rewrite_task(self, name: str, task: Json) -> None:
         """Keep a task, behind its converters; they stand in for the writers in its needs and its templates."""
 
-        def output(found: re.Match[str]) -> str:
-            source = self._source(writer := found[1] or found[2], name)
-            return found[0] if source == writer else _output_of(source)
+        def replace_output(found: re.Match[str]) -> str:
+            source = self._resolve_source(writer := found[1] or found[2], name)
+            return found[0] if source == writer else _format_output_reference(source)
 
         if name in self._formats:
-            task = {**task, FRAMEWORK: _replaced(task[FRAMEWORK], output)}
+            task = {**task, EXTERNAL_FIELD: _replace_output_references(task[EXTERNAL_FIELD], replace_output)}
             if isinstance(task.get("needs"), list):
-                task["needs"] = [self._need(one, name) for one in task["needs"]]
-        self._found[name] = task
+                task["needs"] = [self._rewrite_dependency(need, name) for need in task["needs"]]
+        self._result[name] = task
 
-    def _need(self, need: Json, reader: str) -> Json:
+    def _rewrite_dependency(self, need: Json, reader: str) -> Json:
         if isinstance(need, dict) and isinstance(need.get("task"), str) and need.get("on") in (None, "succeeded"):
-            return {**need, "task": self._source(need["task"], reader)}
-        return self._source(need, reader) if isinstance(need, str) else need
+            return {**need, "task": self._resolve_source(need["task"], reader)}
+        return self._resolve_source(need, reader) if isinstance(need, str) else need
 
-    def _source(self, writer: str, reader: str) -> str:
+    def _resolve_source(self, writer: str, reader: str) -> str:
         """Return the task from which a reader gets the results of a writer; raises TaskFailed if there is none."""
         first, second = self._formats.get(writer), self._formats[reader]
         if first is None or not (first.writes and second.reads) or {*first.writes} & {*second.reads}:
             return writer
-        fitting = (
-            (label, one) for label, one in converters() if one.reads in first.writes and one.writes in second.reads
+        candidates = (
+            (label, candidate)
+            for label, candidate in iter_converters()
+            if candidate.reads in first.writes and candidate.writes in second.reads
         )
-        label, converter = next(fitting, ("", None))
+        label, converter = next(candidates, ("", None))
         if converter is None:
-            raise TaskFailed(
-                Cause.REFUSED,
-                f"{printable(writer)} ({first.framework}) writes {' and '.join(first.writes)}, but {printable(reader)}"
-                f" ({second.framework}) reads {' or '.join(second.reads)}; install a converter ({CONVERTERS}), put a"
+            raise TaskFailedError(
+                FailureCause.REFUSED,
+                f"{format_name(writer)} ({first.system}) writes {' and '.join(first.writes)}, but {format_name(reader)}"
+                f" ({second.system}) reads {' or '.join(second.reads)}; install a converter ({CONVERTER_GROUP}), put a"
                 " task between them, or write reads: [] if no data passes",
             )
         name = f"{writer}-as-{converter.writes}"
-        if name in self._found and name not in self._written:
+        if name in self._result and name not in self._raw_tasks:
             return name
-        with blaming(f"the converter {label}"):
-            task = {**converter.task(_output_of(writer)), "needs": [_following(writer, self._written[writer])]}
-            if FRAMEWORK in task:
-                task[FRAMEWORK] = {**task[FRAMEWORK], "reads": [converter.reads], "writes": [converter.writes]}
-            for problem in not_json(task):
-                raise ValueError(problem.says)
-        if name in self._written:
-            raise TaskFailed(Cause.REFUSED, f"its converter needs the name of the task {printable(name)}; rename that")
-        self._found[name] = task
+        with wrap_plugin_errors(f"the converter {label}"):
+            task = {
+                **converter.task(_format_output_reference(writer)),
+                "needs": [_build_dependency(writer, self._raw_tasks[writer])],
+            }
+            if EXTERNAL_FIELD in task:
+                task[EXTERNAL_FIELD] = {
+                    **task[EXTERNAL_FIELD],
+                    "reads": [converter.reads],
+                    "writes": [converter.writes],
+                }
+            for problem in find_non_json(task):
+                raise ValueError(problem.message)
+        if name in self._raw_tasks:
+            raise TaskFailedError(
+                FailureCause.REFUSED, f"its converter needs the name of the task {format_name(name)}; rename that"
+            )
+        self._result[name] = task
         return name
 
 
-def _following(writer: str, task: Mapping[str, Json]) -> Json:
+def _build_dependency(writer: str, task: Mapping[str, Json]) -> Json:
     """Return the need of a converter: the items of a map are converted one by one."""
     needs = task["needs"] if isinstance(task.get("needs"), list) else ()
-    is_map = task.get("for_each") is not None or any(isinstance(one, dict) and one.get("each") for one in needs)
+    is_map = task.get("for_each") is not None or any(isinstance(need, dict) and need.get("each") for need in needs)
     return {"task": writer, "each": True} if is_map else writer
 
 
-def _output_of(task: str) -> str:
+def _format_output_reference(task: str) -> str:
     return f"tasks['{task}'].output"
 
 
-def _replaced(value: Json, output: Callable[[re.Match[str]], str]) -> Json:
+def _replace_output_references(value: Json, replace_output: Callable[[re.Match[str]], str]) -> Json:
     """Replace the outputs of tasks within the templates of a value."""
     if isinstance(value, dict):
-        return {name: _replaced(one, output) for name, one in value.items()}
+        return {name: _replace_output_references(item, replace_output) for name, item in value.items()}
     if isinstance(value, list):
-        return [_replaced(one, output) for one in value]
+        return [_replace_output_references(item, replace_output) for item in value]
     if not isinstance(value, str):
         return value
     before, *templates = value.split("{{")
-    parts = (one.rpartition("}}") for one in templates)
-    return "{{".join([before, *(_OUTPUT.sub(output, within) + end + rest for within, end, rest in parts)])
+    parts = (item.rpartition("}}") for item in templates)
+    return "{{".join(
+        [before, *(_OUTPUT_REFERENCE_PATTERN.sub(replace_output, within) + end + rest for within, end, rest in parts)]
+    )

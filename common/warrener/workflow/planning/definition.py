@@ -15,100 +15,115 @@ from datetime import UTC
 from functools import partial
 from typing import Any, Self, TypeVar
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.json_utils import Json, compact, in_letters
-from warrener.core.kinds import WITHOUT_WORKERS, Kind
-from warrener.core.lru_cache import Recent
-from warrener.core.task_queues import limits_in
-from warrener.core.validation import Path, Problem, dotted, in_order, not_json, printable, sentences, show
-from warrener.scheduling.limits import Use, uses_of
-from warrener.workflow.planning.cleanup_tasks import cached_with_cleanup, with_aftermath
-from warrener.workflow.planning.file_conflicts import races
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.json_utils import Json, dump_json, dump_json_unicode
+from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.lru_cache import LruCache
+from warrener.core.task_queues import parse_queue_limits
+from warrener.core.validation import (
+    JsonPath,
+    Problem,
+    describe_value,
+    find_non_json,
+    format_location,
+    format_name,
+    format_problems,
+    sort_problems,
+)
+from warrener.scheduling.limits import LimitUse, parse_limit_uses
+from warrener.workflow.planning.cleanup_tasks import add_cleanup_edges, find_cache_conflicts
+from warrener.workflow.planning.file_conflicts import find_file_conflicts
 from warrener.workflow.planning.graph import (
-    AskedNames,
-    Edges,
-    asked_by,
-    circle_among,
-    edges_of,
-    template_texts,
-    ways_of,
+    TaskEdges,
+    TaskReferences,
+    build_edges,
+    collect_references,
+    compute_reachability,
+    find_cycle_problems,
+    list_spec_templates,
+    validate_finally_tasks,
     with_neutral_adder,
-    wrong_closing,
 )
 from warrener.workflow.planning.plan import (
-    ForEach,
+    ParsedForEach,
     ParsedTask,
-    Plan,
-    RunFacts,
+    RunContext,
+    RunPlan,
     TaskPlan,
-    concurrency_key,
     plan_tasks,
+    render_concurrency_key,
     resolve_limit,
-    section_text,
-    try_fixed,
-    try_fixed_courses,
-    with_limits,
+    resolve_limits,
+    serialize_spec,
+    validate_constant_conditions,
+    validate_constant_templates,
 )
-from warrener.workflow.planning.sub_workflows import called_by, composed, in_turn, with_code, wrong_params
-from warrener.workflow.planning.unresolved_spec import section_body
+from warrener.workflow.planning.sub_workflows import (
+    build_sub_definition,
+    list_called_workflows,
+    propagate_code,
+    sort_sub_workflows,
+    validate_call_params,
+)
+from warrener.workflow.planning.unresolved_spec import validate_spec
 from warrener.workflow.spec import workflow as fields
-from warrener.workflow.spec.data import packed_data
-from warrener.workflow.spec.params import Param, fill_params
-from warrener.workflow.spec.policy import Policy
-from warrener.workflow.spec.schedule import misfit_params, read_schedule, unfit_params
-from warrener.workflow.spec.secrets import secrets_set_by_data, separate_secrets
-from warrener.workflow.spec.task import WrittenTask, family_of, inner_definition
-from warrener.workflow.spec.template_checks import constant_date_formats, unrendered_templates
-from warrener.workflow.spec.triggers import own_loops, read_trigger
-from warrener.workflow.templates.compiler import OPEN, RUN_FIELDS, References
-from warrener.workflow.templates.filters import Effort, TemplateProblem, check_cpu_limit
+from warrener.workflow.spec.data import split_map_data
+from warrener.workflow.spec.params import ParamSpec, resolve_params
+from warrener.workflow.spec.policy import TaskPolicy
+from warrener.workflow.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
+from warrener.workflow.spec.secrets import extract_secrets, validate_secret_params
+from warrener.workflow.spec.task import TaskSpec, apply_inheritance, get_limit_family
+from warrener.workflow.spec.template_checks import find_constant_date_formats, find_unrendered_templates
+from warrener.workflow.spec.triggers import find_self_loops, parse_trigger
+from warrener.workflow.templates.compiler import RUN_FIELDS, TEMPLATE_OPEN, TemplateReferences
+from warrener.workflow.templates.filters import EvaluationBudget, TemplateError, check_cpu_limit
 
 T = TypeVar("T")
 
 
-_CACHED_TEXT = 512 * 1024
+_MAX_CACHED_LENGTH = 512 * 1024
 """Definitions with at most so many characters of JSON are kept parsed; submissions repeat their workflow.
 
 Those with workflows within them have no more: a scheduler reads them again for each task that begins such a workflow.
 """
-MOST_WITHIN = 1_000_000
+MAX_TOTAL_TASKS = 1_000_000
 """The most tasks of a run and of all runs within it, as far as its definition tells their number."""
-_KEPT_TEXT = 4 * 1024 * 1024
+_CACHE_CAPACITY_CHARS = 4 * 1024 * 1024
 """Of all of them together, in characters; parsed, they take ten to twenty times as much."""
 
 
 @contextmanager
-def _as_invalid_workflow() -> Iterator[None]:
+def _wrap_template_errors() -> Iterator[None]:
     """Report an exceeded CPU limit, which can interrupt any part of the parser, as a problem of the workflow."""
     try:
         yield
-    except TemplateProblem as problem:
-        raise InvalidWorkflow([f"workflow: {problem}"]) from problem
+    except TemplateError as problem:
+        raise InvalidWorkflowError([f"workflow: {problem}"]) from problem
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Definition:
+class WorkflowDefinition:
     """A workflow that passed its checks. Read-only; the same object may come back for the same definition."""
 
     name: str
     version: str
     digest: str
     definition: dict[str, Json]
-    params: Mapping[str, Param]
-    closing: int | None
+    params: Mapping[str, ParamSpec]
+    finally_count: int | None
     """How many tasks begin once all others have ended; None: none."""
     on_failure: str | None
     groups: Mapping[str, int]
     """How many tasks of each group may go on at once in a run; "" is for all of them."""
-    children: Mapping[str, Definition]
+    children: Mapping[str, WorkflowDefinition]
     """The workflows that its tasks run, by name."""
-    whole: int
+    total_task_count: int
     """How many tasks it has with those of the workflows that it runs, as far as it tells."""
-    limits: frozenset[Use]
+    limits: frozenset[LimitUse]
     """The limits of its tasks, with those of the workflows that it runs; for a name with templates, its family."""
     classes: frozenset[str]
     """The same for classes."""
-    concurrency: fields.Concurrency | None
+    concurrency: fields.ConcurrencySpec | None
     uses_cache: bool
     """Whether one of its tasks has `cache`, including the tasks of the workflows that it runs."""
     unbounded_groups: frozenset[str]
@@ -117,56 +132,64 @@ class Definition:
 
     @classmethod
     def parse(
-        cls, definition: Mapping[str, Json], *, place: Callable[[Path], str] = dotted, converts: bool = True
-    ) -> Definition:
+        cls,
+        definition: Mapping[str, Json],
+        *,
+        locate: Callable[[JsonPath], str] = format_location,
+        add_converters: bool = True,
+    ) -> WorkflowDefinition:
         """Check a definition of at most `fields.MAX_BYTES`; raises InvalidWorkflow with all its problems.
 
         `place` writes the place of a problem; by default `tasks.plot.job.argv[2]`. `converts`: whether the
         converters of this host are put in; never for a definition that has grown from a stored one.
         """
         if not isinstance(definition, Mapping):
-            raise InvalidWorkflow([f"a workflow is a mapping with workflow: and tasks:, not {show(definition)}"])
-        problems = list(not_json(dict(definition)))
+            raise InvalidWorkflowError(
+                [f"a workflow is a mapping with workflow: and tasks:, not {describe_value(definition)}"]
+            )
+        problems = list(find_non_json(dict(definition)))
         if problems:
-            raise InvalidWorkflow(sentences(problems, place))
-        text = in_letters(dict(definition))
-        if converts and '"framework"' in text and not fields.too_large(text):
-            from warrener.workflow.planning.converters import with_converters
+            raise InvalidWorkflowError(format_problems(problems, locate))
+        text = dump_json_unicode(dict(definition))
+        if add_converters and '"framework"' in text and not fields.get_size_error(text):
+            from warrener.workflow.planning.converters import insert_converters
 
-            text = in_letters(definition := with_converters(json.loads(text), problems))
+            text = dump_json_unicode(definition := insert_converters(json.loads(text), problems))
             if problems:
-                raise InvalidWorkflow(sentences(problems, place))
-        if says := fields.too_large(text):
-            raise InvalidWorkflow([f"{place(())}: {says}"])
-        if definition.get("workflows") and (length := len(compact(dict(definition)))) > _CACHED_TEXT:
-            says = f"a workflow with others within it has {_CACHED_TEXT:,} characters at most, this one {length:,}"
-            raise InvalidWorkflow([f"{place(('workflows',))}: {says}"])
-        if place is dotted and len(text) <= _CACHED_TEXT:
-            return _parse_again(text)
-        return cls._parse(json.loads(text), place, Effort())
+                raise InvalidWorkflowError(format_problems(problems, locate))
+        if message := fields.get_size_error(text):
+            raise InvalidWorkflowError([f"{locate(())}: {message}"])
+        if definition.get("workflows") and (length := len(dump_json(dict(definition)))) > _MAX_CACHED_LENGTH:
+            message = (
+                f"a workflow with others within it has {_MAX_CACHED_LENGTH:,} characters at most, this one {length:,}"
+            )
+            raise InvalidWorkflowError([f"{locate(('workflows',))}: {message}"])
+        if locate is format_location and len(text) <= _MAX_CACHED_LENGTH:
+            return _parse_cached(text)
+        return cls._parse(json.loads(text), locate, EvaluationBudget())
 
     @classmethod
-    def read(cls, text: str) -> Definition:
+    def parse_json(cls, text: str) -> WorkflowDefinition:
         """Check a definition that is JSON text; raises InvalidWorkflow with all its problems."""
-        return _read_again(text) if len(text) <= _CACHED_TEXT else cls.parse(json.loads(text))
+        return _parse_json_cached(text) if len(text) <= _MAX_CACHED_LENGTH else cls.parse(json.loads(text))
 
     @classmethod
-    def accepted(cls, text: str) -> Definition:
+    def load_stored(cls, text: str) -> WorkflowDefinition:
         """Read a stored definition, without repeating the expensive checks that it passed when it was submitted."""
         return (
-            _read_accepted(text)
-            if len(text) <= _CACHED_TEXT
-            else cls._parse(json.loads(text), dotted, Effort(), accepted=True)
+            _load_stored_cached(text)
+            if len(text) <= _MAX_CACHED_LENGTH
+            else cls._parse(json.loads(text), format_location, EvaluationBudget(), accepted=True)
         )
 
     @classmethod
-    @_as_invalid_workflow()
+    @_wrap_template_errors()
     def _parse(
         cls,
         definition: dict[str, Any],
-        place: Callable[[Path], str],
-        work: Effort,
-        known: Mapping[str, Definition] | None = None,
+        locate: Callable[[JsonPath], str],
+        eval_budget: EvaluationBudget,
+        parsed_children: Mapping[str, WorkflowDefinition] | None = None,
         *,
         accepted: bool = False,
     ) -> Self:
@@ -175,62 +198,86 @@ class Definition:
         `work` is one budget for the constant templates of the definition and of all its sub-workflows.
         """
         problems: list[Problem] = []
-        inner, told = definition.get("workflows") or {}, list[str]()
-        children: Mapping[str, Definition]
-        if known is None:
-            children, told = _children(
-                with_code(inner, definition.get("code"), problems), problems, place, work, accepted=accepted
+        inner, child_errors = definition.get("workflows") or {}, list[str]()
+        children: Mapping[str, WorkflowDefinition]
+        if parsed_children is None:
+            children, child_errors = _parse_sub_workflows(
+                propagate_code(inner, definition.get("code"), problems),
+                problems,
+                locate,
+                eval_budget,
+                accepted=accepted,
             )
         else:
-            children = {name: known[name] for name in inner if name in known}
-        workflow = fields.read(definition, problems)
+            children = {name: parsed_children[name] for name in inner if name in parsed_children}
+        workflow = fields.parse_workflow_spec(definition, problems)
         tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
         if not accepted:
-            problems.extend(constant_date_formats(definition))
-            problems.extend(() if problems or workflow is None else unrendered_templates(definition))
-            try_fixed(tasks, work, problems)
-            _check_starts(definition, None if told else workflow, problems, is_inner=known is not None)
-        problems.extend(_inner_concurrency(children))
-        whole = _whole(tasks, children)
-        if known is None and whole > MOST_WITHIN and not accepted:
-            says = f"with the workflows that it runs, it has {whole:,} tasks; {MOST_WITHIN:,} are taken at most"
-            problems.append(Problem(("workflows",), says))
-        if problems or told or workflow is None:
-            raise InvalidWorkflow([*sentences(in_order(problems, definition), place), *told])
-        closing = sum(task.plan.policy.closes for task in tasks) or None
+            problems.extend(find_constant_date_formats(definition))
+            problems.extend(() if problems or workflow is None else find_unrendered_templates(definition))
+            validate_constant_templates(tasks, eval_budget, problems)
+            _validate_schedule_and_trigger(
+                definition, None if child_errors else workflow, problems, is_inner=parsed_children is not None
+            )
+        problems.extend(_validate_child_concurrency(children))
+        total_tasks = _count_total_tasks(tasks, children)
+        if parsed_children is None and total_tasks > MAX_TOTAL_TASKS and not accepted:
+            message = (
+                f"with the workflows that it runs, it has {total_tasks:,} tasks; {MAX_TOTAL_TASKS:,} are taken at most"
+            )
+            problems.append(Problem(("workflows",), message))
+        if problems or child_errors or workflow is None:
+            raise InvalidWorkflowError([*format_problems(sort_problems(problems, definition), locate), *child_errors])
+        finally_count = sum(task.plan.policy.closes for task in tasks) or None
         return cls(
-            workflow.name, workflow.version, _digest(definition, children), definition, workflow.params, closing,
-            workflow.on_failure, workflow.groups, children, whole, _limits(tasks, children),
-            _classes(tasks, children), workflow.concurrency, _uses_cache(workflow.tasks, children),
-            _unbounded_groups(tasks, children), tasks,
-        )  # fmt: skip
+            workflow.name,
+            workflow.version,
+            _compute_digest(definition, children),
+            definition,
+            workflow.params,
+            finally_count,
+            workflow.on_failure,
+            workflow.groups,
+            children,
+            total_tasks,
+            _collect_limits(tasks, children),
+            _collect_classes(tasks, children),
+            workflow.concurrency,
+            _uses_cache(workflow.tasks, children),
+            _collect_unbounded_groups(tasks, children),
+            tasks,
+        )
 
     @property
     def task_names(self) -> tuple[str, ...]:
         return tuple(task.plan.name for task in self._tasks)
 
     @property
-    def written(self) -> Sequence[TaskPlan]:
+    def task_templates(self) -> Sequence[TaskPlan]:
         """The tasks as they are without the parameters of a run."""
         return [task.plan for task in self._tasks]
 
-    def plan(self, params: Mapping[str, Json], *, run: RunFacts, work: Effort | None = None) -> Plan:
+    def plan(
+        self, params: Mapping[str, Json], *, run: RunContext, eval_budget: EvaluationBudget | None = None
+    ) -> RunPlan:
         """Plan a run; raises InvalidWorkflow with all problems of its parameters and their use.
 
         `work` has the cost afterwards.
         """
-        filled = fill_params(self.params, params)
-        known: dict[str, dict[str, Json]] = {"params": filled, "run": self._run_fields(run)}
-        work = work or Effort()
+        filled = resolve_params(self.params, params)
+        context: dict[str, dict[str, Json]] = {"params": filled, "run": self._get_run_fields(run)}
+        eval_budget = eval_budget or EvaluationBudget()
         try:
-            tasks, size = plan_tasks(self._tasks, known, run.priority, work)
-        except TemplateProblem as problem:  # the CPU limit can interrupt any template
-            raise InvalidWorkflow([f"workflow: {problem}"]) from problem
+            tasks, size = plan_tasks(self._tasks, context, run.priority, eval_budget)
+        except TemplateError as problem:  # the CPU limit can interrupt any template
+            raise InvalidWorkflowError([f"workflow: {problem}"]) from problem
         if any(use.name.endswith("*") for use in self.limits):
-            tasks = with_limits(tasks, known, work)
-        return Plan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
+            tasks = resolve_limits(tasks, context, eval_budget)
+        return RunPlan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
 
-    def inner(self, task: str, workflow: str, params: Mapping[str, Json], run: RunFacts, work: Effort) -> Definition:
+    def build_sub_workflow(
+        self, task: str, workflow: str, params: Mapping[str, Json], run: RunContext, eval_budget: EvaluationBudget
+    ) -> WorkflowDefinition:
         """Return the definition for the inner run of a task, including what that run inherits.
 
         Args:
@@ -244,107 +291,120 @@ class Definition:
             InvalidWorkflow: There is no such sub-workflow, or it is not valid with the inherited settings.
         """
         if workflow not in self.children:
-            raise InvalidWorkflow([f"its run was changed, and has no workflow {workflow} any more"])
+            raise InvalidWorkflowError([f"its run was changed, and has no workflow {workflow} any more"])
 
-        def resolve(use: Use) -> Use:
-            if OPEN not in use.name:
+        def resolve(use: LimitUse) -> LimitUse:
+            if TEMPLATE_OPEN not in use.name:
                 return use
-            known = {"params": fill_params(self.params, params), "run": self._run_fields(run)}
-            return resolve_limit(use, known, work, ("tasks", task, "limits"))
+            context = {"params": resolve_params(self.params, params), "run": self._get_run_fields(run)}
+            return resolve_limit(use, context, eval_budget, ("tasks", task, "limits"))
 
-        written = self.definition["tasks"].get(task, {})
-        inner = inner_definition(self.definition, written, self.children[workflow].definition, resolve)
-        return Definition.accepted(compact(inner))
+        raw_task = self.definition["tasks"].get(task, {})
+        inner = apply_inheritance(self.definition, raw_task, self.children[workflow].definition, resolve)
+        return WorkflowDefinition.load_stored(dump_json(inner))
 
-    def key_of(self, params: Mapping[str, Json], run: RunFacts, work: Effort) -> str:
+    def get_concurrency_key(self, params: Mapping[str, Json], run: RunContext, eval_budget: EvaluationBudget) -> str:
         """Return the key of `concurrency` for a run, which has no id yet; raises InvalidWorkflow."""
         assert self.concurrency is not None
-        facts = {name: value for name, value in self._run_fields(run).items() if name != "id"}
-        return concurrency_key(self.concurrency.key, {"params": fill_params(self.params, params), "run": facts}, work)
+        run_fields = {name: value for name, value in self._get_run_fields(run).items() if name != "id"}
+        return render_concurrency_key(
+            self.concurrency.key, {"params": resolve_params(self.params, params), "run": run_fields}, eval_budget
+        )
 
-    def problems_of_every_run(self) -> list[Problem]:
+    def find_static_problems(self) -> list[Problem]:
         """Return the problems that `plan` would find in conditions and lists, whatever the parameters of the run."""
-        work = Effort()
-        problems = try_fixed_courses(self._tasks, work)
+        eval_budget = EvaluationBudget()
+        problems = validate_constant_conditions(self._tasks, eval_budget)
         for name, child in self.children.items():
-            within = try_fixed_courses(child._tasks, work)  # noqa: SLF001
-            problems += [replace(problem, path=("workflows", name, *problem.path)) for problem in within]
+            child_problems = validate_constant_conditions(child._tasks, eval_budget)  # noqa: SLF001
+            problems += [replace(problem, path=("workflows", name, *problem.path)) for problem in child_problems]
         return problems
 
-    def _run_fields(self, run: RunFacts) -> dict[str, Json]:
-        moment = run.logical_time.astimezone(UTC).isoformat() if run.logical_time else None
-        return dict(zip(RUN_FIELDS, (run.id, moment, run.owner, self.name), strict=True))
+    def _get_run_fields(self, run: RunContext) -> dict[str, Json]:
+        timestamp = run.logical_time.astimezone(UTC).isoformat() if run.logical_time else None
+        return dict(zip(RUN_FIELDS, (run.id, timestamp, run.owner, self.name), strict=True))
 
 
-_parse_again = Recent(lambda text: Definition._parse(json.loads(text), dotted, Effort()), characters=_KEPT_TEXT)  # noqa: SLF001
-_read_again = Recent(lambda text: Definition.parse(json.loads(text)), characters=_KEPT_TEXT)
+_parse_cached = LruCache(
+    lambda text: WorkflowDefinition._parse(json.loads(text), format_location, EvaluationBudget()),
+    capacity_chars=_CACHE_CAPACITY_CHARS,
+)  # noqa: SLF001
+_parse_json_cached = LruCache(
+    lambda text: WorkflowDefinition.parse(json.loads(text)), capacity_chars=_CACHE_CAPACITY_CHARS
+)
 
-_read_accepted = Recent(
-    lambda text: Definition._parse(json.loads(text), dotted, Effort(), accepted=True),  # noqa: SLF001
-    characters=_KEPT_TEXT,
+_load_stored_cached = LruCache(
+    lambda text: WorkflowDefinition._parse(json.loads(text), format_location, EvaluationBudget(), accepted=True),  # noqa: SLF001
+    capacity_chars=_CACHE_CAPACITY_CHARS,
 )
 
 
-def _check_starts(
-    definition: Mapping[str, Json], workflow: fields.WrittenWorkflow | None, problems: list[Problem], *, is_inner: bool
+def _validate_schedule_and_trigger(
+    definition: Mapping[str, Json], workflow: fields.WorkflowSpec | None, problems: list[Problem], *, is_inner: bool
 ) -> None:
     """Check the schedule and the trigger of a workflow."""
     if is_inner:
         outer = (name for name in ("schedule", "on", "datasets") if name in definition)
         problems.extend(Problem((name,), "only the outermost workflow has one") for name in outer)
         return
-    if (schedule := read_schedule(definition, problems)) is not None and workflow is not None:
-        problems.extend(unfit_params(schedule, workflow.params))
-    if (trigger := read_trigger(definition, problems)) and workflow is not None:
-        problems.extend(misfit_params(trigger["params"], workflow.params, ("on", "params")))
+    if (schedule := parse_schedule(definition, problems)) is not None and workflow is not None:
+        problems.extend(validate_schedule_params(schedule, workflow.params))
+    if (trigger := parse_trigger(definition, problems)) and workflow is not None:
+        problems.extend(validate_templated_params(trigger["params"], workflow.params, ("on", "params")))
     if workflow is not None and not problems:
-        problems.extend(own_loops(definition, trigger))
+        problems.extend(find_self_loops(definition, trigger))
 
 
-def _limits(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[Use]:
-    own = {use for lane in {task.plan.lane for task in tasks} for use in uses_of(limits_in(lane))}
-    own.update(use._replace(name=family_of(use.name)) for task in tasks for use in task.plan.open_limits)
+def _collect_limits(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> frozenset[LimitUse]:
+    own = {
+        use
+        for task_queue in {task.plan.task_queue for task in tasks}
+        for use in parse_limit_uses(parse_queue_limits(task_queue))
+    }
+    own.update(use._replace(name=get_limit_family(use.name)) for task in tasks for use in task.plan.templated_limits)
     return frozenset(own).union(*(child.limits for child in children.values()))
 
 
-def _uses_cache(tasks: Sequence[WrittenTask], children: Mapping[str, Definition]) -> bool:
+def _uses_cache(tasks: Sequence[TaskSpec], children: Mapping[str, WorkflowDefinition]) -> bool:
     return any(
-        children[task.section["name"]].uses_cache if task.kind is Kind.WORKFLOW else "cache" in task.data
+        children[task.section["name"]].uses_cache if task.kind is TaskKind.WORKFLOW else "cache" in task.data
         for task in tasks
     )
 
 
-def _unbounded_groups(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[str]:
+def _collect_unbounded_groups(
+    tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]
+) -> frozenset[str]:
     own = frozenset(filter(None, (task.plan.policy.group for task in tasks)))
     return own.union(*(child.unbounded_groups for child in children.values()))
 
 
-def _classes(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[str]:
+def _collect_classes(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> frozenset[str]:
     own = frozenset(task.plan.policy.task_class for task in tasks) - {""}
     return own.union(*(child.classes for child in children.values()))
 
 
-def _inner_concurrency(children: Mapping[str, Definition]) -> Iterator[Problem]:
+def _validate_child_concurrency(children: Mapping[str, WorkflowDefinition]) -> Iterator[Problem]:
     """Yield a problem for each sub-workflow with `concurrency`: it could wait for its own parent."""
     for name, child in children.items():
         if child.concurrency is not None:
             yield Problem(("workflows", name, "concurrency"), "only the outermost workflow has it; use limits here")
 
 
-def _digest(definition: dict[str, Any], children: Mapping[str, Definition]) -> str:
+def _compute_digest(definition: dict[str, Any], children: Mapping[str, WorkflowDefinition]) -> str:
     """Return the name of a definition: a hash of its content and the order of its tasks, whatever its layout.
 
     The workflows within it are named by their own digests.
     """
     inner = {"workflows": {name: child.digest for name, child in children.items()}} if children else {}
-    named: list[Any] = [{**definition, **inner}, list(definition["tasks"])]
-    if cases := _ordered_cases(definition["tasks"]):
-        named.append(cases)
-    canonical = json.dumps(named, sort_keys=True, ensure_ascii=False, separators=(",", ":"))
+    content: list[Any] = [{**definition, **inner}, list(definition["tasks"])]
+    if cases := _get_case_order(definition["tasks"]):
+        content.append(cases)
+    canonical = json.dumps(content, sort_keys=True, ensure_ascii=False, separators=(",", ":"))
     return hashlib.sha256(canonical.encode()).hexdigest()
 
 
-def _ordered_cases(tasks: Mapping[str, Any]) -> dict[str, list[str]]:
+def _get_case_order(tasks: Mapping[str, Any]) -> dict[str, list[str]]:
     """Return the cases of each switch that takes the first true one."""
     switches = {name: task["switch"] for name, task in tasks.items() if "switch" in task}
     return {name: list(switch["cases"]) for name, switch in switches.items() if "on" not in switch}
@@ -353,155 +413,198 @@ def _ordered_cases(tasks: Mapping[str, Any]) -> dict[str, list[str]]:
 # ── parsing: the part that all runs share ───────────────────────────────────────────────────────────────────────
 
 
-def _children(
-    bodies: Json, problems: list[Problem], place: Callable[[Path], str], work: Effort, *, accepted: bool
-) -> tuple[dict[str, Definition], list[str]]:
+def _parse_sub_workflows(
+    bodies: Json,
+    problems: list[Problem],
+    locate: Callable[[JsonPath], str],
+    eval_budget: EvaluationBudget,
+    *,
+    accepted: bool,
+) -> tuple[dict[str, WorkflowDefinition], list[str]]:
     """Parse the workflows within a definition; return them, and the sentences of their problems."""
     if not isinstance(bodies, dict):
         return {}, []  # told with the other fields of the top
-    found: dict[str, Definition] = {}
-    told: list[str] = []
-    calls = {name: called_by(body) for name, body in bodies.items() if isinstance(body, dict)}
-    for name in in_turn(bodies, calls, problems):
-        inner = partial(lambda name, path: place(("workflows", name, *path)), name)
+    found: dict[str, WorkflowDefinition] = {}
+    child_errors: list[str] = []
+    calls = {name: list_called_workflows(body) for name, body in bodies.items() if isinstance(body, dict)}
+    for name in sort_sub_workflows(bodies, calls, problems):
+        locate_inner = partial(lambda name, path: locate(("workflows", name, *path)), name)
         try:  # they share their parts: a hundred copies would take a gigabyte
-            found[name] = Definition._parse(composed(name, bodies, calls), inner, work, found, accepted=accepted)  # noqa: SLF001
-        except InvalidWorkflow as error:
-            told.extend(problem for problem in error.problems if problem not in told)
-    return found, told
+            found[name] = WorkflowDefinition._parse(
+                build_sub_definition(name, bodies, calls), locate_inner, eval_budget, found, accepted=accepted
+            )  # noqa: SLF001
+        except InvalidWorkflowError as error:
+            child_errors.extend(problem for problem in error.problems if problem not in child_errors)
+    return found, child_errors
 
 
-def _whole(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> int:
+def _count_total_tasks(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> int:
     """Return how many tasks there are with those within; a list that is found later counts as one item."""
-    whole = len(tasks)
+    total = len(tasks)
     for task in tasks:
-        if task.plan.kind is Kind.WORKFLOW:
-            over = None if task.each is None else task.each.fields.get("over")
+        if task.plan.kind is TaskKind.WORKFLOW:
+            over = None if task.for_each is None else task.for_each.fields.get("over")
             items = len(over) if isinstance(over, (list, tuple)) else 1
-            whole += items * children[str(task.plan.section["name"])].whole
-    return whole
+            total += items * children[str(task.plan.section["name"])].total_task_count
+    return total
 
 
-def _wrong_child(
-    task: WrittenTask, children: Mapping[str, Definition], inner: Container[str], groups: Mapping[str, int]
+def _validate_sub_workflow_task(
+    task: TaskSpec, children: Mapping[str, WorkflowDefinition], inner: Container[str], groups: Mapping[str, int]
 ) -> Iterator[Problem]:
     """Yield the problems of a task that runs a workflow; `inner` also names those that did not pass their checks."""
     name = task.section["name"]
     if name in inner and name not in children:
-        yield Problem((*task.place, "workflow"), f"its workflow {printable(name)} has a problem, named beside this one")
+        yield Problem(
+            (*task.task_path, "workflow"), f"its workflow {format_name(name)} has a problem, named beside this one"
+        )
     elif name not in children:
-        says = f"there is no workflow {show(name).removeprefix('the text ')} in workflows:"
-        yield Problem((*task.place, "workflow"), says, str(name), children)
+        message = f"there is no workflow {describe_value(name).removeprefix('the text ')} in workflows:"
+        yield Problem((*task.task_path, "workflow"), message, str(name), children)
     else:
-        yield from wrong_params(task.section["params"], children[name].params, (*task.place, "params"))
+        yield from validate_call_params(task.section["params"], children[name].params, (*task.task_path, "params"))
         for group in sorted(children[name].unbounded_groups & groups.keys())[:1]:
-            says = f"a task of {printable(name)} names the group '{printable(group)}', whose max holds in this run only"
+            message = (
+                f"a task of {format_name(name)} names the group '{format_name(group)}', "
+                "whose max holds in this run only"
+            )
             advice = "give that workflow its own entry in groups:, or share a limit between the two"
-            yield Problem((*task.place, "workflow"), f"{says}; {advice}")
+            yield Problem((*task.task_path, "workflow"), f"{message}; {advice}")
 
 
 def _parse_tasks(
-    workflow: fields.WrittenWorkflow, problems: list[Problem], children: Mapping[str, Definition], inner: Container[str]
+    workflow: fields.WorkflowSpec,
+    problems: list[Problem],
+    children: Mapping[str, WorkflowDefinition],
+    inner: Container[str],
 ) -> tuple[ParsedTask, ...]:
     numbers = {task.name: n for n, task in enumerate(workflow.tasks)}
-    asks = _by_section(workflow.tasks, lambda n: asked_by(workflow.tasks[n], workflow, numbers, problems), problems)
+    all_refs = _map_by_spec(
+        workflow.tasks, lambda n: collect_references(workflow.tasks[n], workflow, numbers, problems), problems
+    )
     edges = [
-        edges_of(task, asked.task | asked.items, workflow, numbers, problems)
-        for task, asked in zip(workflow.tasks, asks, strict=True)
+        build_edges(task, task_refs.task | task_refs.items, workflow, numbers, problems)
+        for task, task_refs in zip(workflow.tasks, all_refs, strict=True)
     ]
-    problems.extend(circle_among(workflow.tasks, edges))
+    problems.extend(find_cycle_problems(workflow.tasks, edges))
     for task in workflow.tasks:
-        if task.kind is Kind.JOB:
-            problems.extend(separate_secrets(task.section, workflow.params, task.path))
-        elif task.kind is Kind.WORKFLOW:
-            problems.extend(_wrong_child(task, children, inner, workflow.groups))
+        if task.kind is TaskKind.JOB:
+            problems.extend(extract_secrets(task.section, workflow.params, task.spec_path))
+        elif task.kind is TaskKind.WORKFLOW:
+            problems.extend(_validate_sub_workflow_task(task, children, inner, workflow.groups))
             if (child := children.get(task.section["name"])) is not None:
                 task.section["digest"] = child.digest
-                given, path = task.section["params"], (*task.place, "params")
-                problems.extend(secrets_set_by_data(given, child.params, path, workflow.params))
+                given, path = task.section["params"], (*task.task_path, "params")
+                problems.extend(validate_secret_params(given, child.params, path, workflow.params))
     if not problems:
-        ways = ways_of(workflow.tasks, edges, problems)
-        problems.extend(cached_with_cleanup(workflow.tasks, {name for name, one in children.items() if one.uses_cache}))
-        problems.extend(wrong_closing(workflow.tasks, workflow.closing, edges))
+        reachability = compute_reachability(workflow.tasks, edges, problems)
+        problems.extend(
+            find_cache_conflicts(
+                workflow.tasks, {name for name, sub_workflow in children.items() if sub_workflow.uses_cache}
+            )
+        )
+        problems.extend(validate_finally_tasks(workflow.tasks, workflow.finally_tasks, edges))
         if not problems:
-            problems.extend(races(workflow.tasks, edges, ways, workflow.groups))
+            problems.extend(find_file_conflicts(workflow.tasks, edges, reachability, workflow.groups))
     if problems:
         return ()
     edges = [with_neutral_adder(task, own, numbers) for task, own in zip(workflow.tasks, edges, strict=True)]
-    tasks, all_edges = with_aftermath(workflow.tasks, edges, problems)
-    parsed = _by_section(tasks, lambda n: _parsed(n, tasks[n], asks[n], numbers, problems), problems)
-    return tuple(_named(like, n, tasks[n].name, all_edges[n]) for n, like in enumerate(parsed))
+    tasks, all_edges = add_cleanup_edges(workflow.tasks, edges, problems)
+    parsed = _map_by_spec(tasks, lambda n: _parse_task(n, tasks[n], all_refs[n], numbers, problems), problems)
+    return tuple(_bind_task(shared, n, tasks[n].name, all_edges[n]) for n, shared in enumerate(parsed))
 
 
-def _by_section(tasks: Sequence[WrittenTask], make: Callable[[int], T], problems: list[Problem]) -> list[T]:
+def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems: list[Problem]) -> list[T]:
     """Make a value for each task by its number; only once for tasks that share a section without problems."""
-    made: dict[int, T] = {}
+    cache: dict[int, T] = {}
     found: list[T] = []
     for n, task in enumerate(tasks):
         check_cpu_limit()
-        section, before = id(task.section), len(problems)
-        one = made[section] if section in made else make(n)
-        if len(problems) == before:
-            made[section] = one
-        found.append(one)
+        spec_id, problem_count = id(task.section), len(problems)
+        value = cache[spec_id] if spec_id in cache else build(n)
+        if len(problems) == problem_count:
+            cache[spec_id] = value
+        found.append(value)
     return found
 
 
-def _named(like: ParsedTask, n: int, name: str, edges: Edges) -> ParsedTask:
+def _bind_task(shared: ParsedTask, n: int, name: str, edges: TaskEdges) -> ParsedTask:
     """Return a task with its name and needs; it may share its section with others."""
     conditions = {need: condition for need, condition in edges.items() if condition is not None}
-    plan = replace(like.plan, n=n, name=name, needs=tuple(edges), conditions=conditions)
-    return ParsedTask(plan, like.asks, like.body, like.when, like.numbers, like.each, like.repeat, like.data)
+    plan = replace(shared.plan, n=n, name=name, needs=tuple(edges), conditions=conditions)
+    return ParsedTask(
+        plan,
+        shared.references,
+        shared.is_constant,
+        shared.when,
+        shared.task_numbers,
+        shared.for_each,
+        shared.repeat,
+        shared.data,
+    )
 
 
-def _parsed(
-    n: int, task: WrittenTask, asked: AskedNames, numbers: Mapping[str, int], problems: list[Problem]
+def _parse_task(
+    n: int, task: TaskSpec, task_refs: TaskReferences, numbers: Mapping[str, int], problems: list[Problem]
 ) -> ParsedTask:
-    section, asks, each = task.section, asked.task, task.for_each
-    plain = task.when is None and each is None and task.repeat is None and not task.data
-    data = packed_data(task.data, None if each is None else each.name, [task.behind.task] if task.behind else [])
-    constant = plain and asks == References() and task.kind not in WITHOUT_WORKERS
+    spec, references, for_each = task.section, task_refs.task, task.for_each
+    plain = task.when is None and for_each is None and task.repeat is None and not task.data
+    data = split_map_data(
+        task.data, None if for_each is None else for_each.name, [task.chain.upstream] if task.chain else []
+    )
+    constant = plain and references == TemplateReferences() and task.kind not in WORKERLESS_KINDS
     if constant:
-        section = section_body(task.kind, section, task.path, problems)
+        spec = validate_spec(task.kind, spec, task.spec_path, problems)
     plan = TaskPlan(
         n,
         task.name,
         task.kind,
-        task.lane,
+        task.task_queue,
         (),
-        section,
-        asks.later or asks.attempt or task.kind in WITHOUT_WORKERS or _differs(task.policy),
+        spec,
+        references.is_deferred
+        or references.attempt
+        or task.kind in WORKERLESS_KINDS
+        or _varies_by_attempt(task.policy),
         task.priority,
-        task.weight,
+        task.slots,
         task.policy,
-        section_text(section, task.path, problems),
+        serialize_spec(spec, task.spec_path, problems),
         task.policy.model_dump_json(exclude_defaults=True),
-        said=task.said,
-        open_limits=task.open_limits,
+        explicit_fields=task.explicit_fields,
+        templated_limits=task.templated_limits,
     )
-    named = {name: numbers[name] for name in sorted(asks.tasks | asked.items.tasks)}
-    if task.behind is not None:
-        followed = task.behind.task
-        named.pop(followed, None)  # each item has an end of its own
-        places = {
-            "as": task.behind.item, "task": followed, "of": numbers[followed], "first": numbers[task.behind.first],
+    task_numbers = {name: numbers[name] for name in sorted(references.tasks | task_refs.items.tasks)}
+    if task.chain is not None:
+        followed = task.chain.upstream
+        task_numbers.pop(followed, None)  # each item has an end of its own
+        chain_fields = {
+            "as": task.chain.item_name, "task": followed, "of": numbers[followed], "first": numbers[task.chain.root],
         }  # fmt: skip
         return ParsedTask(
-            plan, asks, body=False, when=task.when, numbers=named, each=ForEach(places, References()), data=data
+            plan,
+            references,
+            is_constant=False,
+            when=task.when,
+            task_numbers=task_numbers,
+            for_each=ParsedForEach(chain_fields, TemplateReferences()),
+            data=data,
         )
     found = None
-    if each is not None:
-        written = each.model_dump(by_alias=True, exclude_defaults=True)
-        templated = {"templated": True} if each.lists_with_templates else {}
-        found = ForEach({"as": each.name, **written, **templated}, asked.items)
-    repeat = None if task.repeat is None else task.repeat.packed()
-    return ParsedTask(plan, asks, constant and not _has_templates(task), task.when, named, found, repeat, data)
+    if for_each is not None:
+        declared = for_each.model_dump(by_alias=True, exclude_defaults=True)
+        templated = {"templated": True} if for_each.templated_lists else {}
+        found = ParsedForEach({"as": for_each.name, **declared, **templated}, task_refs.items)
+    repeat = None if task.repeat is None else task.repeat.to_dict()
+    return ParsedTask(
+        plan, references, constant and not _has_templates(task), task.when, task_numbers, found, repeat, data
+    )
 
 
-def _differs(policy: Policy) -> bool:
+def _varies_by_attempt(policy: TaskPolicy) -> bool:
     """Tell whether what a task is told may differ from attempt to attempt."""
     return bool(policy.retry.change) or policy.repeats or policy.dispatched
 
 
-def _has_templates(task: WrittenTask) -> bool:
-    return any("{{" in text for _, text in template_texts(task.kind, task.section, ()))
+def _has_templates(task: TaskSpec) -> bool:
+    return any("{{" in text for _, text in list_spec_templates(task.kind, task.section, ()))

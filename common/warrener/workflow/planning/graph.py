@@ -13,337 +13,380 @@ from graphlib import TopologicalSorter
 from typing import Any, NamedTuple
 
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.core.validation import ENOUGH, Path, Problem, printable
-from warrener.scheduling.joins import CASE, EACH, OVER, SUCCEEDED, Join
+from warrener.core.kinds import TaskKind
+from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, format_name
+from warrener.scheduling.joins import ON_CASE, ON_EACH, ON_FINISHED, ON_SUCCEEDED, JoinMode
 from warrener.workflow.spec import workflow as fields
-from warrener.workflow.spec.control_flow import FIRST
-from warrener.workflow.spec.data import texts_of
+from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
+from warrener.workflow.spec.data import iter_data_templates
 from warrener.workflow.spec.kinds import LITERAL_FIELDS
-from warrener.workflow.spec.params import Param, param_problems
-from warrener.workflow.spec.secrets import misplaced_secrets
-from warrener.workflow.spec.task import WrittenTask
+from warrener.workflow.spec.params import ParamSpec, validate_param_value
+from warrener.workflow.spec.secrets import find_misplaced_secrets
+from warrener.workflow.spec.task import TaskSpec
 from warrener.workflow.templates.compiler import (
-    References,
     Template,
+    TemplateReferences,
     compile_expression,
     compile_template,
-    refused_block,
-    texts,
+    get_statement_error,
+    iter_strings,
 )
-from warrener.workflow.templates.evaluator import unknown_name
-from warrener.workflow.templates.filters import TemplateProblem
+from warrener.workflow.templates.evaluator import format_unknown_name
+from warrener.workflow.templates.filters import TemplateError
 
-Edges = Mapping[int, str | None]
+TaskEdges = Mapping[int, str | None]
 """The tasks that a task needs, by their numbers, each with the condition of its edge."""
 
 _Outcomes = frozenset[str]
-Ways = Mapping[int, _Outcomes]
+Reachability = Mapping[int, _Outcomes]
 """The ways of a run on which a task can run: the possible outcomes of tasks, by their numbers. Absent: any outcome."""
 
-_MOST_WORK = 2_000_000
+_MAX_REACHABILITY_COST = 2_000_000
 """Beyond so many outcomes times edges a workflow is not examined: a join that never runs does no harm."""
 
 
-def unknown_case(needed: WrittenTask, condition: str, place: Path) -> Iterator[Problem]:
+def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) -> Iterator[Problem]:
     """Yield the problems of an edge that waits for a case which its switch does not have."""
     on, _, cases = condition.partition(":")
-    if on != CASE or not needed.section:
+    if on != ON_CASE or not upstream.section:
         return
-    if needed.kind is not Kind.SWITCH:
+    if upstream.kind is not TaskKind.SWITCH:
         yield Problem(
-            place, f"'{needed.name}' has no cases, because it is no switch; write on: succeeded, failed or done"
+            path, f"'{upstream.name}' has no cases, because it is no switch; write on: succeeded, failed or done"
         )
         return
-    names = _cases_of(needed)
+    names = _list_cases(upstream)
     for case in cases.split(","):
         if case not in names:
-            yield Problem(place, f"the switch '{needed.name}' has no case '{case[:80]}'", case, names)
+            yield Problem(path, f"the switch '{upstream.name}' has no case '{case[:80]}'", case, names)
 
 
-def _cases_of(switch: WrittenTask) -> list[str]:
+def _list_cases(switch: TaskSpec) -> list[str]:
     default = switch.section.get("default")
     return list(dict.fromkeys([*switch.section["cases"].values(), *([default] if default else [])]))
 
 
-def ways_of(tasks: Sequence[WrittenTask], edges: Sequence[Edges], problems: list[Problem]) -> Sequence[Ways] | None:
+def compute_reachability(
+    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[Problem]
+) -> Sequence[Reachability] | None:
     """Return the ways on which each task can run; None if there are too many.
 
     A task whose needs exclude one another, so that it would always be skipped, adds a problem. `edges` has no circles.
     """
-    forks = {need for own in edges for need, condition in own.items() if condition is not None}
-    ways: list[Ways] = [{} for _ in tasks]
+    forks = {need for task_edges in edges for need, condition in task_edges.items() if condition is not None}
+    reachability: list[Reachability] = [{} for _ in tasks]
     if not forks:
-        return ways
-    if len(forks) * sum(map(len, edges)) > _MOST_WORK:
+        return reachability
+    if len(forks) * sum(map(len, edges)) > _MAX_REACHABILITY_COST:
         return None
     for n in TopologicalSorter(dict(enumerate(edges))).static_order():
-        each = {need: _way(tasks[need], need, condition, ways[need], forks) for need, condition in edges[n].items()}
-        if not each:
+        by_upstream = {
+            need: _get_edge_reachability(tasks[need], need, condition, reachability[need], forks)
+            for need, condition in edges[n].items()
+        }
+        if not by_upstream:
             continue
-        how = tasks[n].policy.join
-        if how is Join.ALL_DONE:
+        join = tasks[n].policy.join
+        if join is JoinMode.ALL_DONE:
             continue
-        ways[n] = reduce(_both if how is Join.ALL_SUCCEEDED else _either, each.values())
-        for fork, outcomes in ways[n].items():
+        reachability[n] = reduce(
+            _intersect_reachability if join is JoinMode.ALL_SUCCEEDED else _union_reachability, by_upstream.values()
+        )
+        for fork, outcomes in reachability[n].items():
             if not outcomes:
-                named = " and ".join(f"'{tasks[need].name}'" for need, way in each.items() if fork in way)
-                says = (
+                named = " and ".join(
+                    f"'{tasks[need].name}'"
+                    for need, edge_reachability in by_upstream.items()
+                    if fork in edge_reachability
+                )
+                message = (
                     f"it would always be skipped: of {named} one at most goes on, as '{tasks[fork].name}' decides; to"
                     " go on after whichever it was, write join: none_failed"
                 )
-                problems.append(Problem(tasks[n].place, says))
-                ways[n] = {}
+                problems.append(Problem(tasks[n].task_path, message))
+                reachability[n] = {}
                 break
-    return ways
+    return reachability
 
 
-def exclude_one_another(one: Ways, other: Ways) -> bool:
+def are_mutually_exclusive(first: Reachability, second: Reachability) -> bool:
     """Tell whether of two tasks only one can run."""
-    return any(one[n].isdisjoint(other[n]) for n in one.keys() & other.keys())
+    return any(first[n].isdisjoint(second[n]) for n in first.keys() & second.keys())
 
 
-def _way(needed: WrittenTask, n: int, condition: str | None, its_ways: Ways, forks: set[int]) -> Ways:
+def _get_edge_reachability(
+    upstream: TaskSpec, n: int, condition: str | None, upstream_reachability: Reachability, forks: set[int]
+) -> Reachability:
     """Return the ways on which an edge is kept."""
-    own = {n: _outcomes(needed, condition)} if n in forks else {}
-    return own if condition == "skipped" else {**its_ways, **own}
+    outcomes = {n: _get_outcomes(upstream, condition)} if n in forks else {}
+    return outcomes if condition == "skipped" else {**upstream_reachability, **outcomes}
 
 
-def _outcomes(needed: WrittenTask, condition: str | None) -> _Outcomes:
-    on, _, cases = (SUCCEEDED if condition in (None, EACH) else condition).partition(":")
-    if on == CASE:
-        return frozenset(f"{CASE}:{case}" for case in cases.split(","))
-    succeeded = [f"{CASE}:{case}" for case in _cases_of(needed)] if needed.kind is Kind.SWITCH else [SUCCEEDED]
-    return frozenset({SUCCEEDED: succeeded, "done": [*succeeded, "failed"]}.get(on, [on]))
+def _get_outcomes(upstream: TaskSpec, condition: str | None) -> _Outcomes:
+    on, _, cases = (ON_SUCCEEDED if condition in (None, ON_EACH) else condition).partition(":")
+    if on == ON_CASE:
+        return frozenset(f"{ON_CASE}:{case}" for case in cases.split(","))
+    succeeded = (
+        [f"{ON_CASE}:{case}" for case in _list_cases(upstream)] if upstream.kind is TaskKind.SWITCH else [ON_SUCCEEDED]
+    )
+    return frozenset({ON_SUCCEEDED: succeeded, "done": [*succeeded, "failed"]}.get(on, [on]))
 
 
-def _both(one: Ways, other: Ways) -> Ways:
-    return {**one, **other, **{n: one[n] & other[n] for n in one.keys() & other.keys()}}
+def _intersect_reachability(first: Reachability, second: Reachability) -> Reachability:
+    return {**first, **second, **{n: first[n] & second[n] for n in first.keys() & second.keys()}}
 
 
-def _either(one: Ways, other: Ways) -> Ways:
-    return {n: one[n] | other[n] for n in one.keys() & other.keys()}
+def _union_reachability(first: Reachability, second: Reachability) -> Reachability:
+    return {n: first[n] | second[n] for n in first.keys() & second.keys()}
 
 
-def wrong_closing(tasks: Sequence[WrittenTask], closing: Collection[str], edges: Sequence[Edges]) -> Iterator[Problem]:
+def validate_finally_tasks(
+    tasks: Sequence[TaskSpec], finally_tasks: Collection[str], edges: Sequence[TaskEdges]
+) -> Iterator[Problem]:
     """Yield the problems of the tasks for the end of a run: they need each other only, and no other task needs them."""
-    if closing and len(closing) == len(tasks):
+    if finally_tasks and len(finally_tasks) == len(tasks):
         yield Problem(("finally",), "every task is for the end of the run; at least one has to come before")
-    for task, own in zip(tasks, edges, strict=True) if closing else ():
-        ends = task.name in closing
-        for need in own:
-            other = tasks[need].name
-            if ends and other not in closing:
-                says = f"it is in finally, and begins once all others have ended: it cannot need '{other}' besides"
-                yield Problem(task.place, f"{says}; read tasks.NAME.state in its when")
-            elif not ends and other in closing:
+    for task, task_edges in zip(tasks, edges, strict=True) if finally_tasks else ():
+        is_finally = task.name in finally_tasks
+        for need in task_edges:
+            upstream_name = tasks[need].name
+            if is_finally and upstream_name not in finally_tasks:
+                message = (
+                    f"it is in finally, and begins once all others have ended: it cannot need '{upstream_name}' besides"
+                )
+                yield Problem(task.task_path, f"{message}; read tasks.NAME.state in its when")
+            elif not is_finally and upstream_name in finally_tasks:
                 yield Problem(
-                    task.place, f"it needs '{other}', which begins after all others: put it into finally, too"
+                    task.task_path,
+                    f"it needs '{upstream_name}', which begins after all others: put it into finally, too",
                 )
 
 
-_NAMED = 20
+_MAX_CYCLE_NAMES = 20
 """How many tasks of a circle a sentence names."""
 
 
-def find_circle(needs: Sequence[Collection[int]]) -> list[int]:
+def find_cycle(needs: Sequence[Collection[int]]) -> list[int]:
     """Return the tasks of a circle, the first one again at the end; nothing if there is none.
 
     `needs` holds, for each task, the numbers of the tasks that it needs. A depth-first walk without recursion.
     """
-    done = [False] * len(needs)
+    visited = [False] * len(needs)
     for start in range(len(needs)):
-        way: list[int] = []
-        on_way: set[int] = set()
-        steps = [(start, True)]
-        while steps:
-            n, entering = steps.pop()
+        path: list[int] = []
+        on_path: set[int] = set()
+        stack = [(start, True)]
+        while stack:
+            n, entering = stack.pop()
             if not entering:
-                on_way.discard(way.pop())
-                done[n] = True
-            elif n in on_way:
-                return [*way[way.index(n) :], n]
-            elif not done[n]:
-                way.append(n)
-                on_way.add(n)
-                steps.append((n, False))
-                steps.extend((need, True) for need in needs[n])
+                on_path.discard(path.pop())
+                visited[n] = True
+            elif n in on_path:
+                return [*path[path.index(n) :], n]
+            elif not visited[n]:
+                path.append(n)
+                on_path.add(n)
+                stack.append((n, False))
+                stack.extend((need, True) for need in needs[n])
     return []
 
 
-def shown_circle(names: Sequence[str]) -> str:
+def format_cycle(names: Sequence[str]) -> str:
     """Write a circle for people; a long one by both ends."""
-    half = _NAMED // 2
-    return " → ".join(names if len(names) <= _NAMED else [*names[:half], "…", *names[-half:]])
+    half = _MAX_CYCLE_NAMES // 2
+    return " → ".join(names if len(names) <= _MAX_CYCLE_NAMES else [*names[:half], "…", *names[-half:]])
 
 
-def template_texts(kind: Kind, section: Mapping[str, Json], path: Path) -> list[tuple[Path, str]]:
+def list_spec_templates(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath) -> list[tuple[JsonPath, str]]:
     """Return the texts of a section that may be templates, with their places."""
     literal = LITERAL_FIELDS[kind]
-    return [found for name, value in section.items() if name not in literal for found in texts(value, (*path, name))]
+    return [
+        found for name, value in spec.items() if name not in literal for found in iter_strings(value, (*path, name))
+    ]
 
 
-class AskedNames(NamedTuple):
+class TaskReferences(NamedTuple):
     """The names that a task asks for, and those that the items of its `for_each` ask for."""
 
-    task: References
-    items: References = References()
+    task: TemplateReferences
+    items: TemplateReferences = TemplateReferences()
 
 
-def asked_by(
-    task: WrittenTask, workflow: fields.WrittenWorkflow, numbers: Mapping[str, int], problems: list[Problem]
-) -> AskedNames:
+def collect_references(
+    task: TaskSpec, workflow: fields.WorkflowSpec, numbers: Mapping[str, int], problems: list[Problem]
+) -> TaskReferences:
     """Return the names in the templates and expressions of a task; wrong ones become problems."""
-    each = task.for_each
-    own = (*FIRST,) if task.repeat is not None else () if each is None else (each.name,)
-    found = References()
-    for some, more in _texts_of(task):
-        found |= _names_in(some, workflow, numbers, problems, *own, *more)
-    problems.extend(_wrong_changes(task, found, workflow.params))
+    for_each = task.for_each
+    variables = (*FIRST_ITERATION_CONTEXT,) if task.repeat is not None else () if for_each is None else (for_each.name,)
+    found = TemplateReferences()
+    for templates, extra_names in _iter_task_templates(task):
+        found |= _collect_template_references(templates, workflow, numbers, problems, *variables, *extra_names)
+    problems.extend(_validate_retry_changes(task, found, workflow.params))
     if "cache" in task.data and (found.attempt or task.policy.retry.change):
-        says = "its text differs from attempt to attempt, and its key cannot; leave out attempt and retry.change"
-        problems.append(Problem((*task.place, "cache"), says))
-    if each is None:
-        return AskedNames(found)
-    place = (*task.place, "for_each")
-    sources = [((*place, "over"), each.over), *(((*place, "matrix", name), one) for name, one in each.matrix.items())]
-    items: list[_Text] = [(path, text, compile_expression) for path, text in sources if isinstance(text, str)]
-    items += [((*place, field), file, compile_template) for field, file in each.files.items()]
-    listed = texts(each.lists_with_templates, place)
+        message = "its text differs from attempt to attempt, and its key cannot; leave out attempt and retry.change"
+        problems.append(Problem((*task.task_path, "cache"), message))
+    if for_each is None:
+        return TaskReferences(found)
+    for_each_path = (*task.task_path, "for_each")
+    sources = [
+        ((*for_each_path, "over"), for_each.over),
+        *(((*for_each_path, "matrix", name), values) for name, values in for_each.matrix.items()),
+    ]
+    items: list[_TemplateSource] = [(path, text, compile_expression) for path, text in sources if isinstance(text, str)]
+    items += [((*for_each_path, field), file, compile_template) for field, file in for_each.files.items()]
+    listed = iter_strings(for_each.templated_lists, for_each_path)
     items += [(path, text, compile_template) for path, text in listed if "{{" in text]
-    return AskedNames(found, _names_in(items, workflow, numbers, problems))
+    return TaskReferences(found, _collect_template_references(items, workflow, numbers, problems))
 
 
-_Text = tuple[Path, str, Callable[[str], Template]]
+_TemplateSource = tuple[JsonPath, str, Callable[[str], Template]]
 
 
-def _texts_of(task: WrittenTask) -> Iterator[tuple[Sequence[_Text], Sequence[str]]]:
+def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSource], Sequence[str]]]:
     """Yield the templates and expressions of a task, with the names that only these know."""
-    templates = template_texts(task.kind, task.section, task.path)
-    late = [name for field, name in (("awaits", "awaited"), ("defer", "defer_token")) if field in task.data]
-    yield [(path, text, compile_template) for path, text in templates if "{" in text], late
-    for path, text in _expressions(task):
-        yield [(path, text, compile_expression)], () if path[2] == "when" else late
+    templates = list_spec_templates(task.kind, task.section, task.spec_path)
+    runtime_names = [name for field, name in (("awaits", "awaited"), ("defer", "defer_token")) if field in task.data]
+    yield [(path, text, compile_template) for path, text in templates if "{" in text], runtime_names
+    for path, text in _iter_expressions(task):
+        yield [(path, text, compile_expression)], () if path[2] == "when" else runtime_names
     if task.repeat is not None and task.repeat.until is not None:
-        yield [((*task.place, "repeat", "until"), task.repeat.until, compile_expression)], ["output"]
+        yield [((*task.task_path, "repeat", "until"), task.repeat.until, compile_expression)], ["output"]
     if task.for_each is not None and task.for_each.key is not None:
-        yield [((*task.place, "for_each", "key"), task.for_each.key, compile_expression)], ()
-    for one in texts_of(task.data):
-        yield [((*task.place, *one.path), one.text, one.compiled)], one.names
+        yield [((*task.task_path, "for_each", "key"), task.for_each.key, compile_expression)], ()
+    for template in iter_data_templates(task.data):
+        yield [((*task.task_path, *template.path), template.text, template.compile_text)], template.names
 
 
-def _names_in(
-    texts: Sequence[_Text], workflow: fields.WrittenWorkflow, numbers: Mapping[str, int], problems: list[Problem],
-    *more: str,
-) -> References:  # fmt: skip
+def _collect_template_references(
+    texts: Sequence[_TemplateSource],
+    workflow: fields.WorkflowSpec,
+    numbers: Mapping[str, int],
+    problems: list[Problem],
+    *extra_names: str,
+) -> TemplateReferences:
     """Return the names that templates and expressions ask for; `more`: names that exist besides the usual ones."""
-    found = References()
-    for path, text, compiled in texts:
-        if len(problems) > ENOUGH:
+    found = TemplateReferences()
+    for path, text, compile_text in texts:
+        if len(problems) > MAX_PROBLEMS:
             break
-        if refusal := refused_block(text):
-            problems.append(Problem(path, refusal))
-        elif "{{" in text or compiled is compile_expression:
+        if error_text := get_statement_error(text):
+            problems.append(Problem(path, error_text))
+        elif "{{" in text or compile_text is compile_expression:
             try:
-                asks = compiled(text).asks
-            except TemplateProblem as problem:
+                references = compile_text(text).references
+            except TemplateError as problem:
                 problems.append(Problem(path, str(problem)))
                 continue
-            problems.extend(_unknown_names(asks, path, workflow.params, numbers))
-            problems.extend(Problem(path, unknown_name(name, more)) for name in sorted(asks.names - {*more}))
-            problems.extend(misplaced_secrets(asks.params, path, text, workflow.params))
-            found |= asks
+            problems.extend(_find_unknown_names(references, path, workflow.params, numbers))
+            problems.extend(
+                Problem(path, format_unknown_name(name, extra_names))
+                for name in sorted(references.names - {*extra_names})
+            )
+            problems.extend(find_misplaced_secrets(references.params, path, text, workflow.params))
+            found |= references
     return found
 
 
-def _expressions(task: WrittenTask) -> Iterator[tuple[Path, str]]:
+def _iter_expressions(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
     """Yield the bare expressions of a task, with their places."""
     if task.when is not None:
-        yield (*task.place, "when"), task.when
-    if task.kind is Kind.SWITCH and task.section:
+        yield (*task.task_path, "when"), task.when
+    if task.kind is TaskKind.SWITCH and task.section:
         on = task.section.get("on")
         if on is None:
-            yield from (((*task.path, "cases", text), text) for text in task.section["cases"])
+            yield from (((*task.spec_path, "cases", text), text) for text in task.section["cases"])
         else:
-            yield (*task.path, "on"), on
+            yield (*task.spec_path, "on"), on
 
 
-def _wrong_changes(task: WrittenTask, asks: References, params: Mapping[str, Param]) -> Iterator[Problem]:
+def _validate_retry_changes(
+    task: TaskSpec, references: TemplateReferences, params: Mapping[str, ParamSpec]
+) -> Iterator[Problem]:
     """Yield the problems of the parameters that change from try to try."""
     for cause, values in task.policy.retry.change.items():
         for name, value in values.items():
-            path = (*task.place, "retry", "change", cause, name)
+            path = (*task.task_path, "retry", "change", cause, name)
             if name not in params:
                 yield Problem(path, "the workflow has no such parameter", name, params)
-            elif asks.params.isdisjoint({name, "*"}):
+            elif references.params.isdisjoint({name, "*"}):
                 yield Problem(path, f"no template of the task uses params.{name}: the next try would be like the last")
             else:
-                yield from param_problems(params[name], value, path)
+                yield from validate_param_value(params[name], value, path)
 
 
-def _unknown_names(
-    asks: References, path: Path, params: Mapping[str, Any], numbers: Mapping[str, int]
+def _find_unknown_names(
+    references: TemplateReferences, path: JsonPath, params: Mapping[str, Any], numbers: Mapping[str, int]
 ) -> list[Problem]:
-    strange = [
+    unknown_params = [
         Problem(path, f"params.{name}: the workflow has no such parameter", name, params)
-        for name in sorted(asks.params)
+        for name in sorted(references.params)
         if name not in params and name != "*"
     ]
-    return strange + [
+    return unknown_params + [
         Problem(path, f"tasks.{name}: the workflow has no such task", name, numbers)
-        for name in sorted(asks.tasks)
+        for name in sorted(references.tasks)
         if name not in numbers
     ]
 
 
-def edges_of(
-    task: WrittenTask, asks: References, workflow: fields.WrittenWorkflow, numbers: Mapping[str, int],
+def build_edges(
+    task: TaskSpec, references: TemplateReferences, workflow: fields.WorkflowSpec, numbers: Mapping[str, int],
     problems: list[Problem],
-) -> Edges:  # fmt: skip
+) -> TaskEdges:  # fmt: skip
     """Return the tasks that a task needs, by their numbers in order, each with the condition of its edge.
 
     A task of `finally` reads the tasks before it without an edge: they have ended, in whatever way.
     """
-    awaited, states = asks.tasks, asks.states
-    if task.for_each is not None and (maker := task.for_each.made_by) is not None:
-        awaited = awaited | {maker}
-        if maker not in numbers:
-            says = f"there is no task '{printable(maker)}'"
-            problems.append(Problem((*task.place, "for_each", "made_by"), says, maker, numbers))
+    referenced, states = references.tasks, references.states
+    if task.for_each is not None and (producer := task.for_each.made_by) is not None:
+        referenced = referenced | {producer}
+        if producer not in numbers:
+            message = f"there is no task '{format_name(producer)}'"
+            problems.append(Problem((*task.task_path, "for_each", "made_by"), message, producer, numbers))
     if task.policy.closes:
-        awaited, states = awaited.intersection(workflow.closing), states.intersection(workflow.closing)
-    elif asks.so_far:
-        says = f"run.{min(asks.so_far)}: only a task of finally knows how its run went; name this one in finally"
-        problems.append(Problem(task.place, says))
-    found: dict[int, str | None] = {numbers[name]: None for name in awaited if name in numbers}
+        referenced, states = (
+            referenced.intersection(workflow.finally_tasks),
+            states.intersection(workflow.finally_tasks),
+        )
+    elif references.run_status:
+        message = (
+            f"run.{min(references.run_status)}: only a task of finally knows how its run went; name this one in finally"
+        )
+        problems.append(Problem(task.task_path, message))
+    found: dict[int, str | None] = {numbers[name]: None for name in referenced if name in numbers}
     for i, (name, condition) in enumerate(task.needs):
-        place = (*task.place, "needs", i)
+        need_path = (*task.task_path, "needs", i)
         if name in numbers:
             found[numbers[name]] = condition
             if condition is not None:
-                problems.extend(unknown_case(workflow.tasks[numbers[name]], condition, place))
-        elif len(problems) <= ENOUGH:
-            problems.append(Problem(place, f"there is no task '{name}'", name, numbers))
-    for name in sorted(states - {task.of, *(need.task for need in task.needs)}):
-        says = (
+                problems.extend(validate_switch_cases(workflow.tasks[numbers[name]], condition, need_path))
+        elif len(problems) <= MAX_PROBLEMS:
+            problems.append(Problem(need_path, f"there is no task '{name}'", name, numbers))
+    for name in sorted(states - {task.cleanup_of, *(need.task for need in task.needs)}):
+        message = (
             f"tasks.{name}.state: add '{name}' to needs, and say which of its ends are meant: {{task: {name}, on: …}}"
         )
-        problems.append(Problem(task.place, says))
+        problems.append(Problem(task.task_path, message))
     return dict(sorted(found.items())) if len(found) > 1 else found
 
 
-def with_neutral_adder(task: WrittenTask, edges: Edges, numbers: Mapping[str, int]) -> Edges:
+def with_neutral_adder(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, int]) -> TaskEdges:
     """Return the edges of a task, so that the task which added it does not satisfy a join over its other needs."""
     adder = numbers.get(task.added_by or "")
-    if adder is None or adder not in edges or len(edges) == 1 or task.policy.join not in (Join.ANY, Join.NONE_FAILED):
+    if (
+        adder is None
+        or adder not in edges
+        or len(edges) == 1
+        or task.policy.join not in (JoinMode.ANY, JoinMode.NONE_FAILED)
+    ):
         return edges
-    return {**edges, adder: OVER}
+    return {**edges, adder: ON_FINISHED}
 
 
-def circle_among(tasks: Sequence[WrittenTask], needs: Sequence[Collection[int]]) -> list[Problem]:
+def find_cycle_problems(tasks: Sequence[TaskSpec], needs: Sequence[Collection[int]]) -> list[Problem]:
     """Return the problem of tasks that need one another in a circle; none without one."""
-    circle = find_circle(needs)
-    if not circle:
+    cycle = find_cycle(needs)
+    if not cycle:
         return []
-    names = shown_circle([tasks[n].name for n in circle])
-    return [Problem(tasks[circle[0]].place, f"needs itself in a circle: {names}; remove one of these needs")]
+    names = format_cycle([tasks[n].name for n in cycle])
+    return [Problem(tasks[cycle[0]].task_path, f"needs itself in a circle: {names}; remove one of these needs")]

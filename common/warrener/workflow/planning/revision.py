@@ -10,126 +10,134 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, TypeGuard
 
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.validation import meant, show
+from warrener.core.validation import describe_value, suggest_name
 from warrener.workflow.planning.plan import TaskPlan
-from warrener.workflow.planning.sub_workflows import called_by
-from warrener.workflow.spec.secrets import references_in
-from warrener.workflow.spec.workflow import MAX_ADDING
+from warrener.workflow.planning.sub_workflows import list_called_workflows
+from warrener.workflow.spec.secrets import find_secret_references
+from warrener.workflow.spec.workflow import MAX_GENERATOR_TASKS
 
-_ADDED = frozenset({"workflow", "description", "tasks", "workflows"})
-_MOST_NEEDS = 1_000_000
+_ADDABLE_FIELDS = frozenset({"workflow", "description", "tasks", "workflows"})
+_MAX_TOTAL_NEEDS = 1_000_000
 """The most needs of a run whose tasks wait for added ones: a short output could lead to billions of them."""
 
 
-def with_more(definition: Mapping[str, Any], more: Mapping[str, Json]) -> dict[str, Json]:
+def add_tasks(definition: Mapping[str, Any], additions: Mapping[str, Json]) -> dict[str, Json]:
     """Return a definition with the tasks and workflows of another one; raises InvalidWorkflow for names it has."""
     problems = [
         f"{name}: only tasks and workflows can be added to a run; change it for the rest"
-        for name in more
-        if name not in _ADDED
+        for name in additions
+        if name not in _ADDABLE_FIELDS
     ]
     revised = dict(definition)
     for part in ("tasks", "workflows"):
-        added = more.get(part) or {}
+        added = additions.get(part) or {}
         if not isinstance(added, dict):
-            raise InvalidWorkflow([f"{part}: expected a mapping of names, got {show(added)}"])
-        there = definition.get(part) or {}
-        problems += [f"{part}.{name}: {_taken_by(there[name])}" for name in added if name in there]
+            raise InvalidWorkflowError([f"{part}: expected a mapping of names, got {describe_value(added)}"])
+        existing = definition.get(part) or {}
+        problems += [f"{part}.{name}: {_format_name_conflict(existing[name])}" for name in added if name in existing]
         if added:
-            revised[part] = {**there, **added}
-    if not more.get("tasks"):
+            revised[part] = {**existing, **added}
+    if not additions.get("tasks"):
         problems.append("tasks: there is nothing to add")
     if problems:
-        raise InvalidWorkflow(problems)
+        raise InvalidWorkflowError(problems)
     return revised
 
 
-def _taken_by(other: Json) -> str:
-    if (parent := _parent_of(other)) is None:
+def _format_name_conflict(other: Json) -> str:
+    if (parent := _get_parent(other)) is None:
         return "the run has one of this name; choose another"
     return f"'{parent[:128]}' has added one of this name; choose another, which may begin with that of the adding task"
 
 
-def with_fields(definition: Mapping[str, Any], task: str, fields: Mapping[str, Json]) -> dict[str, Json]:
+def update_task_fields(definition: Mapping[str, Any], task: str, fields: Mapping[str, Json]) -> dict[str, Json]:
     """Return a definition whose task has other fields; null takes one away. Raises InvalidWorkflow."""
     tasks = definition["tasks"]
     if task not in tasks:
-        raise InvalidWorkflow([f"tasks.{task[:80]}: the run has no such task{meant(task, tasks)}"])
+        raise InvalidWorkflowError([f"tasks.{task[:80]}: the run has no such task{suggest_name(task, tasks)}"])
     changed = {name: value for name, value in {**tasks[task], **fields}.items() if value is not None}
     return {**definition, "tasks": {**tasks, task: changed}}
 
 
-def with_added(definition: Mapping[str, Any], parent: str, more: Json) -> dict[str, Json]:
+def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: Json) -> dict[str, Json]:
     """Return a definition with the tasks that one of its tasks adds; those that it added before are taken away.
 
     Each of them needs that task. Tasks that need it `with_added` need them, too. Raises InvalidWorkflow.
     """
-    if not isinstance(more, dict) or not isinstance(more.get("tasks"), dict):
-        raise InvalidWorkflow([f"expected {{tasks: …}}, got {show(more)}"])
-    if (named := references_in(more)) and (new := named - references_in(definition)):
-        says = f"added tasks can only use secrets that the workflow itself names, and it does not name {min(new)}"
-        raise InvalidWorkflow([f"tasks: {says}; declare a parameter of type secret, and use that in the added task"])
-    added = {name: _behind(task, parent) for name, task in more["tasks"].items()}
-    before = _replaced(definition, parent, added)
-    kept = {name: task for name, task in definition["tasks"].items() if name not in before}
-    if sum(len(_needs_of(task)) + len(added) for task in kept.values() if _waits(task, parent)) > _MOST_NEEDS:
-        says = f"those that need '{parent}' with_added would have more than {_MOST_NEEDS:,} needs together"
-        raise InvalidWorkflow([f"tasks: {says}; let one task wait for the added ones, and the others for it"])
-    revised = {**definition, "tasks": {name: _waiting_for(task, parent, before, added) for name, task in kept.items()}}
+    if not isinstance(additions, dict) or not isinstance(additions.get("tasks"), dict):
+        raise InvalidWorkflowError([f"expected {{tasks: …}}, got {describe_value(additions)}"])
+    if (named := find_secret_references(additions)) and (new := named - find_secret_references(definition)):
+        message = f"added tasks can only use secrets that the workflow itself names, and it does not name {min(new)}"
+        raise InvalidWorkflowError(
+            [f"tasks: {message}; declare a parameter of type secret, and use that in the added task"]
+        )
+    added = {name: _attach_to_parent(task, parent) for name, task in additions["tasks"].items()}
+    replaced = _find_replaced_tasks(definition, parent, added)
+    remaining = {name: task for name, task in definition["tasks"].items() if name not in replaced}
+    if (
+        sum(len(_get_needs(task)) + len(added) for task in remaining.values() if _find_with_added_need(task, parent))
+        > _MAX_TOTAL_NEEDS
+    ):
+        message = f"those that need '{parent}' with_added would have more than {_MAX_TOTAL_NEEDS:,} needs together"
+        raise InvalidWorkflowError([f"tasks: {message}; let one task wait for the added ones, and the others for it"])
+    revised = {
+        **definition,
+        "tasks": {name: _add_generated_needs(task, parent, replaced, added) for name, task in remaining.items()},
+    }
     if not added:
         return revised
-    brought = more.get("workflows")
-    if isinstance(brought, dict) and "workflows" in revised:
-        used = _workflows_of(kept, revised)
-        anew = {name for name, body in brought.items() if used.get(name, body) == body}
-        revised["workflows"] = {name: body for name, body in revised["workflows"].items() if name not in anew}
-    return with_more(revised, {"workflows": brought, "tasks": added})
+    new_workflows = additions.get("workflows")
+    if isinstance(new_workflows, dict) and "workflows" in revised:
+        used = _collect_workflows(remaining, revised)
+        redefined = {name for name, body in new_workflows.items() if used.get(name, body) == body}
+        revised["workflows"] = {name: body for name, body in revised["workflows"].items() if name not in redefined}
+    return add_tasks(revised, {"workflows": new_workflows, "tasks": added})
 
 
-def with_all_added(definition: Mapping[str, Any], outputs: Mapping[str, Json]) -> dict[str, Json]:
+def add_all_generated_tasks(definition: Mapping[str, Any], outputs: Mapping[str, Json]) -> dict[str, Json]:
     """Return a definition as it is once tasks have succeeded with these outputs; raises InvalidWorkflow."""
-    grown = dict(definition)
-    left = [name for name, task in grown["tasks"].items() if _adds(task)]
-    for _ in range(MAX_ADDING):  # more are refused when the whole is checked
-        if left and has_tasks(output := outputs.get(parent := left.pop(0))):
-            grown = with_added(grown, parent, output)
-            left += [name for name, task in output["tasks"].items() if _adds(task)]
-    return grown
+    extended = dict(definition)
+    pending = [name for name, task in extended["tasks"].items() if _is_generator(task)]
+    for _ in range(MAX_GENERATOR_TASKS):  # more are refused when the whole is checked
+        if pending and has_tasks(output := outputs.get(parent := pending.pop(0))):
+            extended = add_generated_tasks(extended, parent, output)
+            pending += [name for name, task in output["tasks"].items() if _is_generator(task)]
+    return extended
 
 
-def with_added_of(mended: Mapping[str, Any], former: Mapping[str, Any]) -> dict[str, Json]:
+def restore_generated_tasks(revised: Mapping[str, Any], previous: Mapping[str, Any]) -> dict[str, Json]:
     """Return a mended definition with the tasks that were added to the former one, by tasks that still add.
 
     Its own tasks and workflows win over added ones of the same name. Raises InvalidWorkflow.
     """
-    own, inner = mended.get("tasks"), mended.get("workflows", {})
+    own, inner = revised.get("tasks"), revised.get("workflows", {})
     if not isinstance(own, dict) or not isinstance(inner, dict):
-        return dict(mended)  # told when the whole is checked
-    written, outputs = added_in(mended), dict[str, Json]()
-    for parent, added in added_in(former).items():
-        tasks = {name: task for name, task in added.items() if name not in own} | written.get(parent, {})
-        workflows = {name: body for name, body in _workflows_of(tasks, former).items() if name not in inner}
+        return dict(revised)  # told when the whole is checked
+    declared, outputs = group_generated_tasks(revised), dict[str, Json]()
+    for parent, added in group_generated_tasks(previous).items():
+        tasks = {name: task for name, task in added.items() if name not in own} | declared.get(parent, {})
+        workflows = {name: body for name, body in _collect_workflows(tasks, previous).items() if name not in inner}
         outputs[parent] = {"tasks": tasks, "workflows": workflows}
-    return with_all_added(mended, outputs)
+    return add_all_generated_tasks(revised, outputs)
 
 
-def added_in(definition: Mapping[str, Any]) -> dict[str, dict[str, Json]]:
+def group_generated_tasks(definition: Mapping[str, Any]) -> dict[str, dict[str, Json]]:
     """Return the added tasks of a definition, by the tasks that added them."""
     found: dict[str, dict[str, Json]] = {}
     for name, task in definition["tasks"].items():
-        if (parent := _parent_of(task)) is not None:
+        if (parent := _get_parent(task)) is not None:
             found.setdefault(parent, {})[name] = task
     return found
 
 
-def has_grown_from(grown: Mapping[str, Any], first: Mapping[str, Any]) -> bool:
+def is_extension_of(extended: Mapping[str, Any], original: Mapping[str, Any]) -> bool:
     """Tell whether a definition is another one with added tasks, and with their workflows."""
-    added = {name for tasks in added_in(grown).values() for name in tasks}
-    tasks = {name: _without_needs(task, added) for name, task in grown["tasks"].items() if name not in added}
-    has_workflows = (first.get("workflows") or {}).items() <= (grown.get("workflows") or {}).items()
-    return has_workflows and {**grown, "tasks": tasks, "workflows": None} == {**first, "workflows": None}
+    added = {name for tasks in group_generated_tasks(extended).values() for name in tasks}
+    tasks = {name: _remove_needs(task, added) for name, task in extended["tasks"].items() if name not in added}
+    has_workflows = (original.get("workflows") or {}).items() <= (extended.get("workflows") or {}).items()
+    return has_workflows and {**extended, "tasks": tasks, "workflows": None} == {**original, "workflows": None}
 
 
 def has_tasks(output: Json) -> TypeGuard[dict[str, Json]]:
@@ -137,34 +145,34 @@ def has_tasks(output: Json) -> TypeGuard[dict[str, Json]]:
     return isinstance(output, dict) and "tasks" in output
 
 
-def _replaced(definition: Mapping[str, Any], parent: str, added: Mapping[str, Json]) -> set[str]:
+def _find_replaced_tasks(definition: Mapping[str, Any], parent: str, added: Mapping[str, Json]) -> set[str]:
     """Return the tasks that a task added before, with all that stem from those that add no more."""
-    by_parent = added_in(definition)
+    by_parent = group_generated_tasks(definition)
     found = {*by_parent.pop(parent, ())}
-    left = [name for name in found if not _adds(added.get(name))]
-    while left:
-        orphans = by_parent.pop(left.pop(), {})
+    pending = [name for name in found if not _is_generator(added.get(name))]
+    while pending:
+        orphans = by_parent.pop(pending.pop(), {})
         found.update(orphans)
-        left += orphans
+        pending += orphans
     return found
 
 
-def _workflows_of(tasks: Mapping[str, Json], definition: Mapping[str, Any]) -> dict[str, Json]:
+def _collect_workflows(tasks: Mapping[str, Json], definition: Mapping[str, Any]) -> dict[str, Json]:
     """Return the workflows of a definition that these tasks run, by themselves or by others."""
     bodies, found = definition.get("workflows") or {}, dict[str, Json]()
-    left = called_by({"tasks": tasks})
-    while left:
-        name = left.pop()
+    pending = list_called_workflows({"tasks": tasks})
+    while pending:
+        name = pending.pop()
         if name not in found and isinstance(bodies.get(name), dict):
             found[name] = bodies[name]
-            left += called_by(bodies[name])
+            pending += list_called_workflows(bodies[name])
     return found
 
 
 # ── one task: it may be anything yet, and its problems are told when the whole is checked ───────────────────────
 
 
-def _behind(task: Json, parent: str) -> Json:
+def _attach_to_parent(task: Json, parent: str) -> Json:
     if not isinstance(task, dict):
         return task
     needs = task.get("needs", [])
@@ -172,81 +180,87 @@ def _behind(task: Json, parent: str) -> Json:
     return {**task, "needs": [parent, *needs] if lacks else needs, "added_by": parent}
 
 
-def _waiting_for(task: Json, parent: str, before: Collection[str], added: Collection[str]) -> Json:
+def _add_generated_needs(task: Json, parent: str, replaced: Collection[str], added: Collection[str]) -> Json:
     """Let a task that needs another one `with_added` need what that one has added, with the same `on`."""
-    if (waits := _waits(task, parent)) is None:
+    if (need_spec := _find_with_added_need(task, parent)) is None:
         return task
-    names = map(_needed, task["needs"])
-    others = (need for need, name in zip(task["needs"], names, strict=True) if name not in before and name not in added)
-    more = ({"task": name, "on": waits["on"]} if "on" in waits else name for name in added)
-    return {**task, "needs": [*others, *more]}
+    names = map(_get_need_name, task["needs"])
+    others = (
+        need for need, name in zip(task["needs"], names, strict=True) if name not in replaced and name not in added
+    )
+    new_needs = ({"task": name, "on": need_spec["on"]} if "on" in need_spec else name for name in added)
+    return {**task, "needs": [*others, *new_needs]}
 
 
-def _without_needs(task: Json, names: Collection[str]) -> Json:
-    needs = _needs_of(task)
-    return {**task, "needs": [need for need in needs if _needed(need) not in names]} if needs else task
+def _remove_needs(task: Json, names: Collection[str]) -> Json:
+    needs = _get_needs(task)
+    return {**task, "needs": [need for need in needs if _get_need_name(need) not in names]} if needs else task
 
 
-def _needed(need: Json) -> str:
+def _get_need_name(need: Json) -> str:
     return str(need.get("task") if isinstance(need, dict) else need)
 
 
-def _waits(task: Json, parent: str) -> dict[str, Json] | None:
+def _find_with_added_need(task: Json, parent: str) -> dict[str, Json] | None:
     """Return the need by which a task waits for another one `with_added`."""
-    long = (need for need in _needs_of(task) if isinstance(need, dict))
+    long = (need for need in _get_needs(task) if isinstance(need, dict))
     return next((need for need in long if need.get("task") == parent and need.get("with_added") is True), None)
 
 
-def _needs_of(task: Json) -> list[Json]:
+def _get_needs(task: Json) -> list[Json]:
     needs = task.get("needs") if isinstance(task, dict) else None
     return needs if isinstance(needs, list) else []
 
 
-def _adds(task: Json) -> bool:
+def _is_generator(task: Json) -> bool:
     return isinstance(task, dict) and task.get("adds") is True
 
 
-def _parent_of(task: Json) -> str | None:
+def _get_parent(task: Json) -> str | None:
     parent = task.get("added_by") if isinstance(task, dict) else None
     return parent if isinstance(parent, str) else None
 
 
-_TERMS = {
+_RESULT_NEUTRAL_FIELDS = {
     "timeout_s", "lease_s", "grace_s", "deadline_s", "expect_s", "retry", "on_lost", "on_site_lost", "group", "groups",
     "run_site", "portable", "task_class", "retry_class", "within", "requires", "prefer", "spread", "together",
     "grace_from", "deadline_at",
 }  # fmt: skip
-_BOUNDS = ("max_parallel", "tolerate", "on_failure")
+_MAP_LIMIT_FIELDS = ("max_parallel", "tolerate", "on_failure")
 
 
-def has_other_form(one: TaskPlan, other: TaskPlan) -> bool:
+def has_plan_changed(first: TaskPlan, second: TaskPlan) -> bool:
     """Tell whether two plans of a task differ in anything."""
-    ours, theirs = (
-        (*_course(task), task.lane, task.text, task.priority, task.weight, task.policy_text) for task in (one, other)
+    first_key, second_key = (
+        (*_get_structure_key(task), task.task_queue, task.spec_json, task.priority, task.slots, task.policy_json)
+        for task in (first, second)
     )
-    return ours != theirs
+    return first_key != second_key
 
 
-def has_other_work(one: TaskPlan, other: TaskPlan) -> bool:
+def has_work_changed(first: TaskPlan, second: TaskPlan) -> bool:
     """Tell whether two plans of a task differ in more than their terms."""
-    ours, theirs = ((*_course(task), _section(task), task.policy.model_dump(exclude=_TERMS)) for task in (one, other))
-    return ours != theirs
+    first_key, second_key = (
+        (*_get_structure_key(task), _get_spec_key(task), task.policy.model_dump(exclude=_RESULT_NEUTRAL_FIELDS))
+        for task in (first, second)
+    )
+    return first_key != second_key
 
 
-def has_other_course(one: TaskPlan, other: TaskPlan) -> bool:
+def has_structure_changed(first: TaskPlan, second: TaskPlan) -> bool:
     """Tell whether two plans of a task differ in their kind, their needs or their items."""
-    return _course(one) != _course(other)
+    return _get_structure_key(first) != _get_structure_key(second)
 
 
-def list_of(packed: Mapping[str, Any]) -> dict[str, Any]:
+def get_item_source(unresolved_spec: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a packed section that say what its items are, and what they are called."""
-    return {name: value for name, value in packed.get("for_each", {}).items() if name not in _BOUNDS}
+    return {name: value for name, value in unresolved_spec.get("for_each", {}).items() if name not in _MAP_LIMIT_FIELDS}
 
 
-def _course(task: TaskPlan) -> tuple[object, ...]:
-    return task.kind, task.templated, {need: task.conditions.get(need) for need in task.needs}, task.items
+def _get_structure_key(task: TaskPlan) -> tuple[object, ...]:
+    return task.kind, task.is_unresolved, {need: task.conditions.get(need) for need in task.needs}, task.items
 
 
-def _section(task: TaskPlan) -> str:
+def _get_spec_key(task: TaskPlan) -> str:
     """Return a section without the bounds of a map. It is a text, because to Python 1 is the same as true."""
-    return repr({**task.section, "for_each": list_of(task.section)}) if task.templated else task.text
+    return repr({**task.section, "for_each": get_item_source(task.section)}) if task.is_unresolved else task.spec_json

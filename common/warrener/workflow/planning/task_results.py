@@ -6,84 +6,93 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.planning.plan import MAX_SECTION_BYTES
-from warrener.workflow.planning.unresolved_spec import Ends
-from warrener.workflow.templates.filters import Effort
+from warrener.workflow.planning.plan import MAX_SPEC_BYTES
+from warrener.workflow.planning.unresolved_spec import TaskResults
+from warrener.workflow.templates.filters import EvaluationBudget
 
 _NO_TASKS: Mapping[TaskRef, TaskRow] = {}
 _NO_MAPS: Mapping[TaskRef, MapRow] = {}
-_LONGEST_LIST = 4 * MAX_SECTION_BYTES
+_MAX_MAP_OUTPUT_BYTES = 4 * MAX_SPEC_BYTES
 """How long the output of a map from a rescue file is for templates: commas and escapes come on top of its items."""
-_A_BYTE = 20
+_BYTE_COST = 20
 """The cost of reading a byte of outputs, as characters that are looked through in the same time."""
 
 
-def ends_of(
-    tx: Transaction, run: RunId, packed: Mapping[str, Any], fresh: Mapping[TaskRef, TaskRow] = _NO_TASKS,
-    fresh_maps: Mapping[TaskRef, MapRow] = _NO_MAPS, *, work: Effort,
-) -> Ends:  # fmt: skip
+def load_task_results(
+    tx: Transaction, run: RunId, unresolved_spec: Mapping[str, Any], dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS,
+    dirty_maps: Mapping[TaskRef, MapRow] = _NO_MAPS, *, eval_budget: EvaluationBudget,
+) -> TaskResults:  # fmt: skip
     """Return the ends that a packed section asks for.
 
-    `fresh` tasks have ended, and `fresh_maps` have changed, but the store does not know it yet. Raises
+    `fresh` tasks have ended, and `select_fresh_maps` have changed, but the store does not know it yet. Raises
     TaskFailed(TEMPLATE) if the outputs of a map are too long together. `work` has the cost afterwards.
     """
-    numbers = packed["ends"]
+    numbers = unresolved_spec["ends"]
     refs = {name: TaskRef(run, n) for name, n in numbers.items()}
-    found = tx.tasks.ends([ref for ref in refs.values() if ref not in fresh])
-    found |= {ref: (fresh[ref].state, fresh[ref].output) for ref in refs.values() if ref in fresh}
+    found = tx.tasks.get_results([ref for ref in refs.values() if ref not in dirty_tasks])
+    found |= {ref: (dirty_tasks[ref].state, dirty_tasks[ref].output) for ref in refs.values() if ref in dirty_tasks}
     # A succeeded task has an output, be it null; a map leaves that to its items.
     maps = {**tx.maps.load([ref for ref, (_, output) in found.items() if output is None])}
-    maps |= {ref: fresh_maps[ref] for ref, (_, output) in found.items() if output is None and ref in fresh_maps}
+    maps |= {ref: dirty_maps[ref] for ref, (_, output) in found.items() if output is None and ref in dirty_maps}
     return {
-        name: _of_map(tx, name, found[ref][0], maps[ref], fresh, work)
+        name: _build_map_result(tx, name, found[ref][0], maps[ref], dirty_tasks, eval_budget)
         if ref in maps and maps[ref].size
-        else _of_task(name, *found[ref], work)
+        else _build_task_result(name, *found[ref], eval_budget)
         for name, ref in refs.items()
         if ref in found
     }
 
 
-def _of_task(name: str, state: State, output: str | None, work: Effort) -> dict[str, Json]:
-    if state is not State.SUCCEEDED:
+def _build_task_result(
+    name: str, state: TaskState, output: str | None, eval_budget: EvaluationBudget
+) -> dict[str, Json]:
+    if state is not TaskState.SUCCEEDED:
         return {"state": state.value}
     length = len(output or "")
-    work.done += _A_BYTE * length
-    if length > _LONGEST_LIST:
-        raise _too_long(f"the items of '{name}'", length)
+    eval_budget.cost += _BYTE_COST * length
+    if length > _MAX_MAP_OUTPUT_BYTES:
+        raise _build_too_long_error(f"the items of '{name}'", length)
     value = None if output is None else json.loads(output)
     # A map without items of its own: it had none, or a person, or an earlier run, has given it its output.
     states = {"states": [state.value] * len(value)} if isinstance(value, list) else {}
     return {"state": state.value, "output": value, **states}
 
 
-def _of_map(  # noqa: PLR0917 - a map, and where its items are
-    tx: Transaction, name: str, state: State, row: MapRow, fresh: Mapping[TaskRef, TaskRow], work: Effort
+def _build_map_result(  # noqa: PLR0917 - a map, and where its items are
+    tx: Transaction,
+    name: str,
+    state: TaskState,
+    row: MapRow,
+    dirty_tasks: Mapping[TaskRef, TaskRow],
+    eval_budget: EvaluationBudget,
 ) -> dict[str, Json]:
     """Return the end of a map: a list of outputs in the order of its items, null where there is none."""
-    length = tx.tasks.output_length(row.run, range(row.first, row.first + row.made))
-    work.done += _A_BYTE * length
+    length = tx.tasks.get_output_length(row.run, range(row.first, row.first + row.made))
+    eval_budget.cost += _BYTE_COST * length
     _check_length(name, row.made, length)
     items = range(row.first, row.first + row.made)
-    ends = {n: (state, output) for n, state, output in tx.maps.ends(row)}
-    ends |= {one.n: (one.state, one.output) for one in fresh.values() if one.run == row.run and one.n in items}
-    outputs = [output if state is State.SUCCEEDED and output else "null" for state, output in ends.values()]
+    results = {n: (state, output) for n, state, output in tx.maps.list_item_results(row)}
+    results |= {
+        task.n: (task.state, task.output) for task in dirty_tasks.values() if task.run == row.run and task.n in items
+    }
+    outputs = [output if state is TaskState.SUCCEEDED and output else "null" for state, output in results.values()]
     _check_length(name, len(outputs), sum(map(len, outputs)))
-    states = [state.value for state, _ in ends.values()]
+    states = [state.value for state, _ in results.values()]
     return {"state": state.value, "output": json.loads(f"[{','.join(outputs)}]"), "states": states}
 
 
 def _check_length(name: str, items: int, length: int) -> None:
-    if length > MAX_SECTION_BYTES:
-        raise _too_long(f"the {items:,} items of '{name}'", length)
+    if length > MAX_SPEC_BYTES:
+        raise _build_too_long_error(f"the {items:,} items of '{name}'", length)
 
 
-def _too_long(items: str, length: int) -> TaskFailed:
-    says = f"the outputs of {items} have {length:,} bytes, and an order carries {MAX_SECTION_BYTES:,} at most"
-    return TaskFailed(Cause.TEMPLATE, f"{says}: let the items write files, and read those")
+def _build_too_long_error(items: str, length: int) -> TaskFailedError:
+    message = f"the outputs of {items} have {length:,} bytes, and an order carries {MAX_SPEC_BYTES:,} at most"
+    return TaskFailedError(FailureCause.TEMPLATE, f"{message}: let the items write files, and read those")

@@ -12,10 +12,10 @@ from typing import NamedTuple, TypeVar
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from warrener.core.json_utils import Json
-from warrener.core.validation import Path, Problem, findings
-from warrener.workflow.spec.kinds import OPEN
+from warrener.core.validation import JsonPath, Problem, convert_validation_error
+from warrener.workflow.spec.kinds import TEMPLATE_OPEN
 
-NOT_BUILT = {
+UNSUPPORTED_FIELDS = {
     "workflow": ("target",),
     "task": ("pool", "wait", "gang", "preemptible"),
     "env": ("image", "modules", "conda", "packages", "requirements_file"),
@@ -28,7 +28,7 @@ NOT_BUILT = {
     "for_each": (),
 }  # fmt: skip
 """Planned fields that this version does not have. They are refused, so that no workflow relies on them."""
-_ELSEWHERE = {
+_MISPLACED_FIELD_HINTS = {
     "workflow": dict.fromkeys(
         ("on_site_lost", "requires", "prefer", "spread", "together"), "into defaults, or into a task"
     ),
@@ -47,45 +47,51 @@ class NameRule(NamedTuple):
     """A pattern for names, and the sentence that explains it."""
 
     pattern: re.Pattern[str]
-    rule: str
+    description: str
 
 
-def check_fields(model: type[M], fields: Mapping[str, Json], path: Path, problems: list[Problem]) -> M | None:
+def validate_model(model: type[M], fields: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> M | None:
     """Read fields as a model; None if that fails, with the problems added."""
     try:
         return model.model_validate(fields)
     except ValidationError as error:
-        for problem, value in findings(error, model, path):
-            templated = isinstance(value, str) and OPEN in value
+        for problem, value in convert_validation_error(error, model, path):
+            templated = isinstance(value, str) and TEMPLATE_OPEN in value
             hint = "; templates are allowed inside env, stage, job and call only" if templated else ""
-            problems.append(Problem(problem.path, problem.says + hint))
+            problems.append(Problem(problem.path, problem.message + hint))
         return None
 
 
-def without_not_built(fields: Mapping[str, Json], where: str, path: Path, problems: list[Problem]) -> dict[str, Json]:
+def reject_unsupported_fields(
+    fields: Mapping[str, Json], level: str, path: JsonPath, problems: list[Problem]
+) -> dict[str, Json]:
     """Return the fields without those that are not built yet, or belong elsewhere; these become problems."""
     problems.extend(
         Problem((*path, name), f"'{name}' is not built yet; remove it, as this version could only ignore it")
         for name in fields
-        if name in NOT_BUILT[where]
+        if name in UNSUPPORTED_FIELDS[level]
     )
-    astray = _ELSEWHERE.get(where, {})
-    problems.extend(Problem((*path, name), f"'{name}' belongs {to}") for name, to in astray.items() if name in fields)
-    return {name: value for name, value in fields.items() if name not in NOT_BUILT[where] and name not in astray}
+    misplaced = _MISPLACED_FIELD_HINTS.get(level, {})
+    problems.extend(
+        Problem((*path, name), f"'{name}' belongs {hint}") for name, hint in misplaced.items() if name in fields
+    )
+    return {
+        name: value for name, value in fields.items() if name not in UNSUPPORTED_FIELDS[level] and name not in misplaced
+    }
 
 
-def check_name(name: str, allowed: NameRule, path: Path, problems: list[Problem]) -> None:
+def validate_name(name: str, rule: NameRule, path: JsonPath, problems: list[Problem]) -> None:
     """Add a problem if a name breaks its rule."""
-    if not allowed.pattern.fullmatch(name):
-        problems.append(Problem(path, f"{name[:80]!r} is no name: {allowed.rule}"))
+    if not rule.pattern.fullmatch(name):
+        problems.append(Problem(path, f"{name[:80]!r} is no name: {rule.description}"))
 
 
-class Written(BaseModel):
+class SpecModel(BaseModel):
     """Fields that a person writes: an unknown one is an error."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
-def listed(value: Json) -> Json:
+def ensure_list(value: Json) -> Json:
     """Read one value as a list of it."""
     return value if isinstance(value, (list, tuple)) else [value]

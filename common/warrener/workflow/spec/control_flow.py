@@ -16,32 +16,47 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 from pydantic import AfterValidator, BeforeValidator, Field, TypeAdapter, ValidationError
 
-from warrener.core.json_utils import Json, compact
-from warrener.core.validation import ENOUGH, Path, Problem, show
-from warrener.scheduling.joins import CASE, EACH
-from warrener.scheduling.maps import MOST_ITEMS
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, describe_value
+from warrener.scheduling.joins import ON_CASE, ON_EACH
+from warrener.scheduling.maps import MAX_MAP_ITEMS
 from warrener.scheduling.retries import Duration
-from warrener.workflow.spec.base import Written, check_fields, without_not_built
-from warrener.workflow.spec.kinds import OPEN, UNRENDERED, RelativePath
+from warrener.workflow.spec.base import SpecModel, reject_unsupported_fields, validate_model
+from warrener.workflow.spec.kinds import TEMPLATE_OPEN, UNRENDERED_CONTEXT, RelativePath
 
-_PATH = TypeAdapter(RelativePath)
-_PERCENT = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")
-_TAKEN = ("params", "run", "tasks", "attempt", "true", "false", "none", "and", "or", "not", "in", "is", "if", "else")
+_PATH_ADAPTER = TypeAdapter(RelativePath)
+_PERCENT_PATTERN = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")
+_RESERVED_NAMES = (
+    "params",
+    "run",
+    "tasks",
+    "attempt",
+    "true",
+    "false",
+    "none",
+    "and",
+    "or",
+    "not",
+    "in",
+    "is",
+    "if",
+    "else",
+)
 
 
-def _variable(name: str) -> str:
-    if name in _TAKEN:
+def _validate_variable_name(name: str) -> str:
+    if name in _RESERVED_NAMES:
         raise ValueError(f"'{name}' has a meaning in expressions already; choose another name")
     return name
 
 
-def _tolerance(value: int | str) -> int | str:
-    if isinstance(value, str) and not _PERCENT.fullmatch(value):
+def _validate_tolerance(value: int | str) -> int | str:
+    if isinstance(value, str) and not _PERCENT_PATTERN.fullmatch(value):
         raise ValueError("tolerate is a number of items, or a share of them such as 5%")
     return value
 
 
-class ForEachFields(Written):
+class ForEachSpec(SpecModel):
     """The fields of `for_each`."""
 
     over: Any = None
@@ -57,26 +72,26 @@ class ForEachFields(Written):
     """Every combination of these values is an item."""
     include: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
     exclude: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
-    name: Annotated[str, AfterValidator(_variable)] = Field(
+    name: Annotated[str, AfterValidator(_validate_variable_name)] = Field(
         default="item", alias="as", pattern=r"^[A-Za-z_][A-Za-z0-9_]{0,63}$"
     )
     key: str | None = None
     """An expression of the item; it names its task."""
     batch: int | None = Field(default=None, ge=1, le=100_000, strict=True)
-    max_items: int = Field(default=1_000, ge=1, le=MOST_ITEMS, strict=True)
-    max_parallel: int | None = Field(default=None, ge=1, le=MOST_ITEMS, strict=True)
-    tolerate: Annotated[int | str, AfterValidator(_tolerance)] = 0
+    max_items: int = Field(default=1_000, ge=1, le=MAX_MAP_ITEMS, strict=True)
+    max_parallel: int | None = Field(default=None, ge=1, le=MAX_MAP_ITEMS, strict=True)
+    tolerate: Annotated[int | str, AfterValidator(_validate_tolerance)] = 0
     on_failure: Literal["wait", "fail_fast"] = "wait"
 
     @property
-    def lists_with_templates(self) -> dict[str, Json]:
+    def templated_lists(self) -> dict[str, Json]:
         """The written lists of items that contain templates, by their fields."""
-        written = {} if self.literal else {
+        lists = {} if self.literal else {
             "over": () if isinstance(self.over, str) else self.over,
             "matrix": {name: values for name, values in self.matrix.items() if not isinstance(values, str)},
             "include": self.include, "exclude": self.exclude,
         }  # fmt: skip
-        return {field: value for field, value in written.items() if OPEN in compact(value)}
+        return {field: value for field, value in lists.items() if TEMPLATE_OPEN in dump_json(value)}
 
     @property
     def files(self) -> dict[str, str]:
@@ -85,17 +100,19 @@ class ForEachFields(Written):
         return {field: file for field, file in named.items() if file is not None}
 
 
-def read_for_each(raw: Json, path: Path, problems: list[Problem]) -> ForEachFields | None:
+def parse_for_each(raw: Json, path: JsonPath, problems: list[Problem]) -> ForEachSpec | None:
     """Read `for_each`; a list or a text is short for `over`."""
     fields = raw if isinstance(raw, dict) else {"over": raw}
-    found = check_fields(ForEachFields, without_not_built(fields, "for_each", path, problems), path, problems)
+    found = validate_model(ForEachSpec, reject_unsupported_fields(fields, "for_each", path, problems), path, problems)
     if found is None:
         return None
     if found.made_by is not None:
-        _check_made(found, path, problems)
+        _validate_generated_file(found, path, problems)
     elif file := found.lines or found.json_lines:
-        says = f"only who submits can read {file[:80]}: submit the file of the workflow, or write the items into over:"
-        problems.append(Problem(path, f"{says}; if a task makes the file, add made_by: TASK"))
+        message = (
+            f"only who submits can read {file[:80]}: submit the file of the workflow, or write the items into over:"
+        )
+        problems.append(Problem(path, f"{message}; if a task makes the file, add made_by: TASK"))
     elif ("over" in fields) == bool(found.matrix):
         problems.append(Problem(path, "say either over: with a list, or matrix: with lists to combine"))
     if not found.matrix and (found.include or found.exclude):
@@ -103,30 +120,30 @@ def read_for_each(raw: Json, path: Path, problems: list[Problem]) -> ForEachFiel
     return found
 
 
-def _check_made(each: ForEachFields, path: Path, problems: list[Problem]) -> None:
+def _validate_generated_file(for_each: ForEachSpec, path: JsonPath, problems: list[Problem]) -> None:
     """Check the file that a task makes, as far as its templates allow."""
-    if len(each.files) != 1 or each.over is not None or each.matrix:
+    if len(for_each.files) != 1 or for_each.over is not None or for_each.matrix:
         problems.append(Problem(path, "made_by goes with one file: say lines: or json_lines:, and no other items"))
-    for field, file in each.files.items():
+    for field, file in for_each.files.items():
         try:
-            _PATH.validate_python(file, context=UNRENDERED)
+            _PATH_ADAPTER.validate_python(file, context=UNRENDERED_CONTEXT)
         except ValidationError:
-            says = f"{file[:80]!r} must be the path of a file below the run's folder: relative, without '..'"
-            problems.append(Problem((*path, field), says))
+            message = f"{file[:80]!r} must be the path of a file below the run's folder: relative, without '..'"
+            problems.append(Problem((*path, field), message))
 
 
-class Needed(NamedTuple):
+class Dependency(NamedTuple):
     """A task that another one needs, and the condition of that edge, as `warrener.scheduling.joins` reads it."""
 
     task: str
     condition: str | None = None
 
 
-def _cases(value: Json) -> Json:
+def _normalize_cases(value: Json) -> Json:
     return (value,) if isinstance(value, str) else value
 
 
-class NeedFields(Written):
+class DependencySpec(SpecModel):
     """The long form of a need. `case` names one case of a switch, or several.
 
     `each`: the items of the task follow those of the other one, each by itself. `with_added`: also what the task has
@@ -137,77 +154,77 @@ class NeedFields(Written):
     on: Literal["succeeded", "failed", "done", "skipped"] | None = None
     each: bool = Field(default=False, strict=True)
     with_added: bool = Field(default=False, strict=True)
-    case: Annotated[tuple[str, ...] | None, Field(min_length=1), BeforeValidator(_cases)] = None
+    case: Annotated[tuple[str, ...] | None, Field(min_length=1), BeforeValidator(_normalize_cases)] = None
 
 
-def read_needs(raw: Json, path: Path, problems: list[Problem]) -> tuple[Needed, ...]:
+def parse_dependencies(raw: Json, path: JsonPath, problems: list[Problem]) -> tuple[Dependency, ...]:
     """Read the `needs` of a task: names, or mappings with a condition."""
     if not isinstance(raw, (list, tuple)):
-        says = f"expected a list, got {show(raw)}"
-        problems.append(Problem(path, f"{says}; write [{raw}]" if isinstance(raw, str) else says))
+        message = f"expected a list, got {describe_value(raw)}"
+        problems.append(Problem(path, f"{message}; write [{raw}]" if isinstance(raw, str) else message))
         return ()
-    found: dict[str, Needed] = {}
+    found: dict[str, Dependency] = {}
     for n, item in enumerate(raw):
-        need = Needed(item) if isinstance(item, str) else _read(item, (*path, n), problems)
-        if need is None or len(problems) > ENOUGH:
+        need = Dependency(item) if isinstance(item, str) else _parse_dependency(item, (*path, n), problems)
+        if need is None or len(problems) > MAX_PROBLEMS:
             continue
         if found.setdefault(need.task, need) != need:
-            says = f"'{need.task}' stands here twice, with two conditions; keep one, or write case: [one, other]"
-            problems.append(Problem((*path, n), says))
+            message = f"'{need.task}' stands here twice, with two conditions; keep one, or write case: [one, other]"
+            problems.append(Problem((*path, n), message))
     return tuple(found.values())
 
 
-def _read(item: Json, path: Path, problems: list[Problem]) -> Needed | None:
+def _parse_dependency(item: Json, path: JsonPath, problems: list[Problem]) -> Dependency | None:
     if not isinstance(item, dict):
-        problems.append(Problem(path, f"expected a task's name, or {{task: …, on: …}}, got {show(item)}"))
+        problems.append(Problem(path, f"expected a task's name, or {{task: …, on: …}}, got {describe_value(item)}"))
         return None
-    need = check_fields(NeedFields, without_not_built(item, "need", path, problems), path, problems)
+    need = validate_model(DependencySpec, reject_unsupported_fields(item, "need", path, problems), path, problems)
     if need is None:
         return None
     if need.each:
         if need.on or need.case:
             problems.append(Problem(path, "each: its items follow those that succeeded; leave out on and case"))
-        return Needed(need.task, EACH)
+        return Dependency(need.task, ON_EACH)
     if need.case is None:
-        return Needed(need.task, None if need.on in (None, "succeeded") else need.on)
+        return Dependency(need.task, None if need.on in (None, "succeeded") else need.on)
     if need.on is not None:
         problems.append(Problem(path, "has on and case; a case is only chosen by a switch that succeeded: keep case"))
-    return Needed(need.task, f"{CASE}:{','.join(need.case)}")
+    return Dependency(need.task, f"{ON_CASE}:{','.join(need.case)}")
 
 
-class Behind(NamedTuple):
+class MapChain(NamedTuple):
     """The map whose items those of another one follow, the first map of the chain, and the name of their items."""
 
-    task: str
-    first: str
-    item: str
+    upstream: str
+    root: str
+    item_name: str
 
 
-First = tuple[str, str] | None
+ChainRoot = tuple[str, str] | None
 """The first map of a chain, and the name of its items; None if there is no map."""
 
 
-def behind(tasks: Mapping[str, Json], name: str, known: dict[str, First]) -> Behind | None:
+def find_map_chain(tasks: Mapping[str, Json], name: str, root_cache: dict[str, ChainRoot]) -> MapChain | None:
     """Look along a chain of written tasks for its first map; None if there is no map.
 
     `known` keeps what was found, by name: chains may be long, and each of their tasks asks.
     """
-    found, passed = None, list[str]()
-    for at in _chain(tasks, name):
-        if at in known:
-            found = known[at]
+    found, visited = None, list[str]()
+    for current in _walk_chain(tasks, name):
+        if current in root_cache:
+            found = root_cache[current]
             break
-        passed.append(at)
-        each = tasks[at].get("for_each")
-        if each is not None:
-            item = each.get("as") if isinstance(each, dict) else None
-            found = at, item if isinstance(item, str) else "item"
+        visited.append(current)
+        for_each = tasks[current].get("for_each")
+        if for_each is not None:
+            item = for_each.get("as") if isinstance(for_each, dict) else None
+            found = current, item if isinstance(item, str) else "item"
             break
-    known.update(dict.fromkeys(passed, found))
-    return None if found is None else Behind(name, *found)
+    root_cache.update(dict.fromkeys(visited, found))
+    return None if found is None else MapChain(name, *found)
 
 
-def _chain(tasks: Mapping[str, Any], name: str) -> Iterator[str]:
+def _walk_chain(tasks: Mapping[str, Any], name: str) -> Iterator[str]:
     """Yield a task, the one that it follows item by item, and so on."""
     seen: set[str] = set()
     while name in tasks and name not in seen and isinstance(tasks[name], dict):
@@ -218,11 +235,11 @@ def _chain(tasks: Mapping[str, Any], name: str) -> Iterator[str]:
         name = str(next(followed, "")) if isinstance(needs, (list, tuple)) else ""
 
 
-FIRST = {"iteration": 1, "former": None}
+FIRST_ITERATION_CONTEXT = {"iteration": 1, "former": None}
 """The further names of a task with `repeat`, in its first iteration; `former` is the output of the one before."""
 
 
-class Repeat(Written):
+class RepeatSpec(SpecModel):
     """The fields of `repeat`."""
 
     max: int = Field(ge=1, le=100_000, strict=True)
@@ -230,6 +247,6 @@ class Repeat(Written):
     """An expression; once it is true, the task has succeeded. It also knows `output`."""
     delay: Duration = timedelta()
 
-    def packed(self) -> dict[str, int | float | str | None]:
+    def to_dict(self) -> dict[str, int | float | str | None]:
         """Return the fields as the row of a task keeps them."""
         return {"max": self.max, "until": self.until, "delay_s": self.delay.total_seconds()}

@@ -12,127 +12,130 @@ from typing import Annotated, Literal, NamedTuple, Self
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, ValidationError, model_validator
 
-from warrener.core.json_utils import Json, compact
-from warrener.core.kinds import Kind
-from warrener.core.timezones import SECOND, zone_of
-from warrener.core.validation import Path, Problem, findings, printable, show
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.timezones import SECOND, get_timezone
+from warrener.core.validation import JsonPath, Problem, convert_validation_error, describe_value, format_name
 from warrener.messages.base import NameText
-from warrener.scheduling.partitions import Standard, check_path, check_topic_name
+from warrener.scheduling.partitions import RequiredQuality, validate_partition_path, validate_topic_name
 from warrener.scheduling.retries import Duration, PositiveDuration
-from warrener.scheduling.timetables.windows import MOST_MEMBERS, read_window
-from warrener.workflow.spec.base import Written, listed
-from warrener.workflow.templates.compiler import OPEN, Template, compile_expression, compile_template
+from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, parse_window
+from warrener.workflow.spec.base import SpecModel, ensure_list
+from warrener.workflow.templates.compiler import TEMPLATE_OPEN, Template, compile_expression, compile_template
 
-SELF = "self"
-KEPT_FOR = timedelta(days=30)
+SELF_WORKFLOW = "self"
+EVENT_RETENTION = timedelta(days=30)
 """How long the journal keeps events."""
 
 
-def _path(text: str) -> str:
+def _validate_data_path(text: str) -> str:
     """Check a path. The name of its data set is no template, so that the graph of data is known before any run."""
-    check_topic_name(text.partition("/")[0]) if OPEN in text else check_path(text)
+    validate_topic_name(text.partition("/")[0]) if TEMPLATE_OPEN in text else validate_partition_path(text)
     return text
 
 
-def _window(text: str) -> str:
-    read_window(text)
+def _validate_window(text: str) -> str:
+    parse_window(text)
     return text
 
 
-def _zone(name: str) -> str:
-    return zone_of(name).key
+def _validate_timezone(name: str) -> str:
+    return get_timezone(name).key
 
 
-def _kept(length: timedelta) -> timedelta:
-    if length > KEPT_FOR:
-        raise ValueError(f"events are kept for {KEPT_FOR.days} days; write at most {KEPT_FOR.days}d")
-    return length
+def _validate_within_retention(duration: timedelta) -> timedelta:
+    if duration > EVENT_RETENTION:
+        raise ValueError(f"events are kept for {EVENT_RETENTION.days} days; write at most {EVENT_RETENTION.days}d")
+    return duration
 
 
-def _not_too_often(length: timedelta) -> timedelta:
-    if length < SECOND:
+def _validate_poll_interval(duration: timedelta) -> timedelta:
+    if duration < SECOND:
         raise ValueError("must be 1s or more")
-    return length
+    return duration
 
 
 ShortText = Annotated[str, Field(min_length=1, max_length=2_000)]
-DataPath = Annotated[ShortText, AfterValidator(_path)]
-TopicName = Annotated[str, AfterValidator(check_topic_name)]
-WithinJournal = Annotated[Duration, AfterValidator(_kept)]
-Every = Annotated[Duration, AfterValidator(_not_too_often)]
-_Window = Annotated[ShortText, AfterValidator(_window)]
+DataPath = Annotated[ShortText, AfterValidator(_validate_data_path)]
+TopicName = Annotated[str, AfterValidator(validate_topic_name)]
+RetainedDuration = Annotated[Duration, AfterValidator(_validate_within_retention)]
+PollInterval = Annotated[Duration, AfterValidator(_validate_poll_interval)]
+_WindowText = Annotated[ShortText, AfterValidator(_validate_window)]
 
 
-class Awaited(Written):
+class ConditionSpec(SpecModel):
     """A condition. Its `timeout` counts from the first look, over all restarts."""
 
     timeout: PositiveDuration | None = None
 
 
-class _Windowed(Awaited):
-    zone: Annotated[str, AfterValidator(_zone)] | None = None
-    at_least: int | None = Field(default=None, ge=1, le=MOST_MEMBERS, strict=True)
+class _WindowConditionSpec(ConditionSpec):
+    zone: Annotated[str, AfterValidator(_validate_timezone)] | None = None
+    at_least: int | None = Field(default=None, ge=1, le=MAX_WINDOW_MEMBERS, strict=True)
 
-    def _check(self, text: str, *, is_counted: bool) -> None:
-        window = read_window(text)
+    def _validate_window_size(self, text: str, *, is_counted: bool) -> None:
+        window = parse_window(text)
         if window.last > 0 and self.timeout is None:
             raise ValueError(f"{text} lies in the future, so it needs a timeout, such as timeout: 2d")
         if (is_counted or window.counts_runs) and (self.at_least or 0) > window.size:
             raise ValueError(f"it can never be met: at_least is {self.at_least}, and there are {window.size}")
 
 
-class AwaitedRuns(_Windowed):
+class RunsConditionSpec(_WindowConditionSpec):
     """The runs of a workflow in a window."""
 
     workflow: NameText
-    runs: _Window
+    runs: _WindowText
     before_first: Literal["ignore", "wait", "fail"] | None = None
     """The default is `ignore` for earlier runs of the same workflow, so that its first run can start; else `fail`."""
     skipped: Literal["ok", "fail"] = "fail"
     failed: Literal["fail", "wait"] = "fail"
 
     @model_validator(mode="after")
-    def _can_be_met(self) -> Self:
-        self._check(self.runs, is_counted=False)
+    def _validate_satisfiable(self) -> Self:
+        self._validate_window_size(self.runs, is_counted=False)
         return self
 
 
-class AwaitedData(_Windowed):
+class DatasetConditionSpec(_WindowConditionSpec):
     """A partition of a data set, or one for each `day` or `time` of a window."""
 
     dataset: DataPath
-    days: _Window | None = None
-    times: Annotated[ShortText, AfterValidator(lambda text: text if OPEN in text else _window(text))] | None = None
+    days: _WindowText | None = None
+    times: (
+        Annotated[ShortText, AfterValidator(lambda text: text if TEMPLATE_OPEN in text else _validate_window(text))]
+        | None
+    ) = None
     step: int = Field(default=1, ge=1, le=10_000, strict=True)
-    needs: Standard = "announced"
+    needs: RequiredQuality = "announced"
     fresh: PositiveDuration | None = None
 
     @model_validator(mode="after")
-    def _can_be_met(self) -> Self:
-        is_listed = OPEN in (self.times or "")  # its size is known only in a run
+    def _validate_satisfiable(self) -> Self:
+        is_listed = TEMPLATE_OPEN in (self.times or "")  # its size is known only in a run
         text = "HOUR" if is_listed else self.days or self.times or "TODAY"
-        window = read_window(text)
+        window = parse_window(text)
         if (self.days and self.times) or window.counts_runs or (window.unit == "TODAY") == bool(self.times):
             raise ValueError("write either days: with TODAY, or times: with HOUR, MINUTE or SECOND")
-        if window.size > MOST_MEMBERS * self.step:
-            raise ValueError(f"a window has at most {MOST_MEMBERS:,} partitions")
-        if (self.days or self.times) and OPEN not in self.dataset:
+        if window.size > MAX_WINDOW_MEMBERS * self.step:
+            raise ValueError(f"a window has at most {MAX_WINDOW_MEMBERS:,} partitions")
+        if (self.days or self.times) and TEMPLATE_OPEN not in self.dataset:
             raise ValueError("each partition of its window needs a name: write NAME/{{ day }}, or NAME/{{ time }}")
-        self._check(text, is_counted=not is_listed)
+        self._validate_window_size(text, is_counted=not is_listed)
         return self
 
 
-class AwaitedEvents(Awaited):
+class EventConditionSpec(ConditionSpec):
     """Events: one of each name, or the `first` so many."""
 
-    event: Annotated[tuple[TopicName, ...], BeforeValidator(listed)] = Field(min_length=1, max_length=20)
+    event: Annotated[tuple[TopicName, ...], BeforeValidator(ensure_list)] = Field(min_length=1, max_length=20)
     key: ShortText | None = None
     match: ShortText | None = None
-    look_back: WithinJournal = timedelta(hours=1)
+    look_back: RetainedDuration = timedelta(hours=1)
     first: int | None = Field(default=None, ge=1, le=100, strict=True)
 
     @model_validator(mode="after")
-    def _can_be_met(self) -> Self:
+    def _validate_satisfiable(self) -> Self:
         if len({*self.event}) < len(self.event):
             raise ValueError("an event is named twice; for several of one name write first: 2")
         if 1 < len(self.event) < (self.first or 0):
@@ -140,68 +143,72 @@ class AwaitedEvents(Awaited):
         return self
 
 
-class _Sensor(Awaited):
-    every: Every = timedelta(seconds=30)
+class _SensorSpec(ConditionSpec):
+    every: PollInterval = timedelta(seconds=30)
     stable: Duration = timedelta()
     site: NameText | None = None
 
 
-class AwaitedFile(_Sensor):
+class FileSensorSpec(_SensorSpec):
     """A file or a folder whose size rests for `stable`, or that has its done-mark."""
 
     file: ShortText
     done: ShortText | None = None
 
     @model_validator(mode="after")
-    def _names_one(self) -> Self:
-        if "*" in self.file and OPEN not in self.file:
+    def _reject_wildcard(self) -> Self:
+        if "*" in self.file and TEMPLATE_OPEN not in self.file:
             raise ValueError("a sensor knows no *; name one file, or its folder with stable: or done:")
         return self
 
 
-class AwaitedUrl(_Sensor):
+class HttpSensorSpec(_SensorSpec):
     """A URL that answers with 200."""
 
     http: ShortText
 
     @model_validator(mode="after")
-    def _is_a_url(self) -> Self:
-        if not self.http.startswith(("http://", "https://", OPEN)):
+    def _validate_url(self) -> Self:
+        if not self.http.startswith(("http://", "https://", TEMPLATE_OPEN)):
             raise ValueError("http: expected a URL such as https://host/path")
         return self
 
 
-CONDITIONS: Mapping[str, type[Awaited]] = {
-    "workflow": AwaitedRuns, "dataset": AwaitedData, "event": AwaitedEvents, "file": AwaitedFile, "http": AwaitedUrl,
-}  # fmt: skip
-TEMPLATES = ("dataset", "times", "key", "file", "done", "http")
+CONDITION_SPECS: Mapping[str, type[ConditionSpec]] = {
+    "workflow": RunsConditionSpec,
+    "dataset": DatasetConditionSpec,
+    "event": EventConditionSpec,
+    "file": FileSensorSpec,
+    "http": HttpSensorSpec,
+}
+CONDITION_TEMPLATE_FIELDS = ("dataset", "times", "key", "file", "done", "http")
 """The fields of conditions that may have templates."""
 
 
-def sort_of(condition: Json) -> str | None:
+def get_condition_type(condition: Json) -> str | None:
     """Return the field that says what a condition is about; None unless it has exactly one."""
-    found = [name for name in CONDITIONS if name in condition] if isinstance(condition, dict) else []
+    found = [name for name in CONDITION_SPECS if name in condition] if isinstance(condition, dict) else []
     return found[0] if len(found) == 1 else None
 
 
-MOST_CONDITIONS, MOST_PRODUCTS, MOST_CHECKS = 20, 100, 50
-TOKEN_VARIABLE = "WARRENER_DEFER_TOKEN"  # noqa: S105 - its name
-CACHED_VARIABLE = "WARRENER_CACHED"
-_VARIABLES = {"defer": (TOKEN_VARIABLE, "{{ defer_token }}"), "cache": (CACHED_VARIABLE, "1")}
-_OF_AN_ATTEMPT = re.compile(r"WARRENER_(?:RUN|TASK|ATTEMPT|CPUS|MEMORY|GPUS|WORKER)[A-Z_]*")
+MAX_CONDITIONS, MAX_PRODUCED_DATASETS, MAX_CHECKS = 20, 100, 50
+DEFER_TOKEN_ENV_VAR = "WARRENER_DEFER_TOKEN"  # noqa: S105 - its name
+CACHED_ENV_VAR = "WARRENER_CACHED"
+_DATA_ENV_VARS = {"defer": (DEFER_TOKEN_ENV_VAR, "{{ defer_token }}"), "cache": (CACHED_ENV_VAR, "1")}
+_ATTEMPT_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:RUN|TASK|ATTEMPT|CPUS|MEMORY|GPUS|WORKER)[A-Z_]*")
 
 
-class Product(Written):
+class ProducedDatasetSpec(SpecModel):
     """A partition that a task announces when it succeeds. A false one of `checks` blocks it; one of `warn` does not."""
 
     dataset: DataPath
     digest: ShortText | None = None
     uri: ShortText | None = None
-    checks: dict[TopicName, ShortText] = Field(default={}, max_length=MOST_CHECKS // 2)
-    warn: dict[TopicName, ShortText] = Field(default={}, max_length=MOST_CHECKS // 2)
+    checks: dict[TopicName, ShortText] = Field(default={}, max_length=MAX_CHECKS // 2)
+    warn: dict[TopicName, ShortText] = Field(default={}, max_length=MAX_CHECKS // 2)
 
 
-class CacheFields(Written):
+class CacheSpec(SpecModel):
     """The same work is done once within a scope, for as long as `ttl` says.
 
     The default scope is `project` for the automatic key, and `task` for an explicit key.
@@ -220,114 +227,135 @@ class CacheFields(Written):
         return {"scope": "task", **fields} if is_explicit else fields
 
 
-class DeferFields(Written):
+class DeferSpec(SpecModel):
     """A task may leave its end to an answer from outside. `every`: how often a framework is asked for its job."""
 
     timeout: PositiveDuration | None = None
-    every: Every = timedelta(seconds=30)
+    every: PollInterval = timedelta(seconds=30)
 
 
-def checked(model: type[BaseModel], raw: Json, path: Path, problems: list[Problem]) -> dict[str, Json]:
+def validate_to_dict(model: type[BaseModel], raw: Json, path: JsonPath, problems: list[Problem]) -> dict[str, Json]:
     """Return fields with their defaults, without those that are null; nothing if they have problems."""
     try:
         return model.model_validate(raw).model_dump(mode="json", exclude_none=True)
     except ValidationError as error:
-        problems.extend(problem for problem, _ in findings(error, model, path))
+        problems.extend(problem for problem, _ in convert_validation_error(error, model, path))
         return {}
 
 
-def read_awaits(raw: Json, path: Path, problems: list[Problem]) -> list[dict[str, Json]]:
+def parse_awaits(raw: Json, path: JsonPath, problems: list[Problem]) -> list[dict[str, Json]]:
     """Read conditions."""
     found = []
-    for place, one in _items(raw, MOST_CONDITIONS, (*path, "awaits"), problems):
-        if (sort := sort_of(one)) is None:
-            got = printable(", ".join(one)) if isinstance(one, dict) and one else show(one)
-            says = f"expected a mapping with exactly one of {', '.join(CONDITIONS)}, got {got}"
-            problems.append(Problem(place, says))
+    for item_path, condition in _enumerate_items(raw, MAX_CONDITIONS, (*path, "awaits"), problems):
+        if (condition_type := get_condition_type(condition)) is None:
+            got = (
+                format_name(", ".join(condition))
+                if isinstance(condition, dict) and condition
+                else describe_value(condition)
+            )
+            message = f"expected a mapping with exactly one of {', '.join(CONDITION_SPECS)}, got {got}"
+            problems.append(Problem(item_path, message))
         else:
-            found.append(checked(CONDITIONS[sort], one, place, problems))
+            found.append(validate_to_dict(CONDITION_SPECS[condition_type], condition, item_path, problems))
     return found
 
 
-def read_data(fields: Mapping[str, Json], kind: Kind, path: Path, problems: list[Problem]) -> dict[str, Json]:
+def parse_task_data(
+    fields: Mapping[str, Json], kind: TaskKind, path: JsonPath, problems: list[Problem]
+) -> dict[str, Json]:
     """Read the data of a task; it is empty for most."""
-    products = _items(fields.get("produces"), MOST_PRODUCTS, (*path, "produces"), problems)
+    products = _enumerate_items(fields.get("produces"), MAX_PRODUCED_DATASETS, (*path, "produces"), problems)
     data: dict[str, Json] = {
-        "awaits": read_awaits(fields.get("awaits"), path, problems),
+        "awaits": parse_awaits(fields.get("awaits"), path, problems),
         "produces": [
-            checked(Product, {"dataset": one} if isinstance(one, str) else one, at, problems) for at, one in products
+            validate_to_dict(
+                ProducedDatasetSpec,
+                {"dataset": produced} if isinstance(produced, str) else produced,
+                item_path,
+                problems,
+            )
+            for item_path, produced in products
         ],
     }
-    for name, model, time in (("cache", CacheFields, "ttl"), ("defer", DeferFields, "timeout")):
+    for name, model, duration_field in (("cache", CacheSpec, "ttl"), ("defer", DeferSpec, "timeout")):
         if not isinstance(raw := fields.get(name), dict | bool | None):
             problems.append(
-                Problem((*path, name), f"expected true, or a mapping such as {{{time}: 7d}}, got {show(raw)}")
+                Problem(
+                    (*path, name),
+                    f"expected true, or a mapping such as {{{duration_field}: 7d}}, got {describe_value(raw)}",
+                )
             )
         elif raw is not None and raw is not False:
-            data[name] = checked(model, {} if raw is True else raw, (*path, name), problems)
+            data[name] = validate_to_dict(model, {} if raw is True else raw, (*path, name), problems)
     data = {name: value for name, value in data.items() if value}
-    problems.extend(Problem((*path, name), says) for name, says in _clashes(data, fields, kind))
+    problems.extend(Problem((*path, name), message) for name, message in _find_conflicts(data, fields, kind))
     return data
 
 
-def _items(raw: Json, most: int, path: Path, problems: list[Problem]) -> list[tuple[Path, Json]]:
-    items = [] if raw is None else listed(raw)
-    if len(items) > most:
-        problems.append(Problem(path, f"it has {len(items):,} items, and {most} are taken"))
-    return [((*path, n), one) for n, one in enumerate(items[:most])]
+def _enumerate_items(raw: Json, max_items: int, path: JsonPath, problems: list[Problem]) -> list[tuple[JsonPath, Json]]:
+    items = [] if raw is None else ensure_list(raw)
+    if len(items) > max_items:
+        problems.append(Problem(path, f"it has {len(items):,} items, and {max_items} are taken"))
+    return [((*path, n), item) for n, item in enumerate(items[:max_items])]
 
 
-def _clashes(data: Mapping[str, Json], fields: Mapping[str, Json], kind: Kind) -> Iterator[tuple[str, str]]:
+def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: TaskKind) -> Iterator[tuple[str, str]]:
     for name in ("cache", "defer"):
-        if name in data and (kind not in (Kind.JOB, Kind.CALL) or any(map(fields.get, ("repeat", "adds", "abort_on")))):
+        if name in data and (
+            kind not in (TaskKind.JOB, TaskKind.CALL) or any(map(fields.get, ("repeat", "adds", "abort_on")))
+        ):
             yield name, "it goes with a job or a call, and not with repeat, adds or abort_on"
-    if "produces" in data and kind in (Kind.SWITCH, Kind.APPROVE):
+    if "produces" in data and kind in (TaskKind.SWITCH, TaskKind.APPROVE):
         yield "produces", "only a task that does some work produces data"
-    if "cache" in data and (found := _OF_AN_ATTEMPT.search(compact(fields.get(kind)))):
+    if "cache" in data and (found := _ATTEMPT_ENV_VAR_PATTERN.search(dump_json(fields.get(kind)))):
         yield (
             "cache",
             f"the task uses {found[0][:40]}, which is no part of its key: another run would get a wrong result",
         )
 
 
-def with_data(section: dict[str, Json], kind: Kind, data: Mapping[str, Json]) -> dict[str, Json]:
+def apply_data_settings(spec: dict[str, Json], kind: TaskKind, data: Mapping[str, Json]) -> dict[str, Json]:
     """Return a section as its data needs it: a call starts only once, and a job gets its variables."""
-    if kind is Kind.CALL and ("cache" in data or "defer" in data):
-        return {**section, "once": True}
-    if kind is Kind.JOB and data.keys() & _VARIABLES and isinstance(env := section.get("env", {}), dict):
-        return {**section, "env": env | dict(one for field, one in _VARIABLES.items() if field in data)}
-    return section
+    if kind is TaskKind.CALL and ("cache" in data or "defer" in data):
+        return {**spec, "once": True}
+    if kind is TaskKind.JOB and data.keys() & _DATA_ENV_VARS and isinstance(env := spec.get("env", {}), dict):
+        return {**spec, "env": env | dict(variable for field, variable in _DATA_ENV_VARS.items() if field in data)}
+    return spec
 
 
-class DataText(NamedTuple):
+class DataTemplate(NamedTuple):
     """A template or an expression in the data of a task, and the names that only it knows."""
 
-    path: Path
+    path: JsonPath
     text: str
-    compiled: Callable[[str], Template]
+    compile_text: Callable[[str], Template]
     names: tuple[str, ...]
 
 
-def texts_of(data: Mapping[str, Json]) -> Iterator[DataText]:
+def iter_data_templates(data: Mapping[str, Json]) -> Iterator[DataTemplate]:
     """Yield the templates and expressions in the data of a task."""
     awaited = ("awaited",) * ("awaits" in data)
-    for n, one in enumerate(data.get("awaits", ())):
-        names = ("day",) * ("days" in one) + ("time",) * ("times" in one)
-        yield from (DataText(("awaits", n, at), one[at], compile_template, names) for at in TEMPLATES if at in one)
-        if "match" in one:
-            yield DataText(("awaits", n, "match"), one["match"], compile_expression, ("event",))
-    for n, one in enumerate(data.get("produces", ())):
-        for at, value in one.items():
+    for n, entry in enumerate(data.get("awaits", ())):
+        names = ("day",) * ("days" in entry) + ("time",) * ("times" in entry)
+        yield from (
+            DataTemplate(("awaits", n, field_name), entry[field_name], compile_template, names)
+            for field_name in CONDITION_TEMPLATE_FIELDS
+            if field_name in entry
+        )
+        if "match" in entry:
+            yield DataTemplate(("awaits", n, "match"), entry["match"], compile_expression, ("event",))
+    for n, entry in enumerate(data.get("produces", ())):
+        for field_name, value in entry.items():
             if isinstance(value, str):
-                yield DataText(("produces", n, at), value, compile_template, ("output", *awaited))
+                yield DataTemplate(("produces", n, field_name), value, compile_template, ("output", *awaited))
                 continue
             for name, text in value.items():
-                yield DataText(("produces", n, at, name), text, compile_expression, ("output", *awaited))
+                yield DataTemplate(("produces", n, field_name, name), text, compile_expression, ("output", *awaited))
     if "cache" in data:
-        yield DataText(("cache", "key"), data["cache"]["key"], compile_template, awaited)
+        yield DataTemplate(("cache", "key"), data["cache"]["key"], compile_template, awaited)
 
 
-def packed_data(data: Mapping[str, Json], item: str | None, followed: Collection[str] = ()) -> dict[str, Json]:
+def split_map_data(data: Mapping[str, Json], item: str | None, followed: Collection[str] = ()) -> dict[str, Json]:
     """Return the parts of a packed section for this data.
 
     Of a map, whose `item` has this name, each item has the fields and products that speak of it, of its output,
@@ -335,15 +363,15 @@ def packed_data(data: Mapping[str, Json], item: str | None, followed: Collection
     """
     if item is None:
         return {"data": data} if data else {}
-    texts = [(one, one.compiled(one.text).asks) for one in texts_of(data)]
+    texts = [(template, template.compile_text(template.text).references) for template in iter_data_templates(data)]
     uses = {
-        one.path[:2]
-        for one, asks in texts
-        if asks.names & ({item} - {*one.names} | {"output"}) or asks.tasks & {*followed}
+        template.path[:2]
+        for template, references in texts
+        if references.names & ({item} - {*template.names} | {"output"}) or references.tasks & {*followed}
     }
     fields = {"cache", "defer", *(path[0] for path in uses)}
     if "awaits" in fields:
-        uses |= {one.path[:2] for one, asks in texts if "awaited" in asks.names}
+        uses |= {template.path[:2] for template, references in texts if "awaited" in references.names}
     parts: dict[str, Json] = {}
     for name, value in data.items():
         if name != "produces":

@@ -8,39 +8,42 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, Field
 
 from warrener.core.json_utils import Json
-from warrener.core.validation import Path, Problem
+from warrener.core.validation import JsonPath, Problem
 from warrener.messages.base import NameText
-from warrener.workflow.spec.base import Written, listed
-from warrener.workflow.spec.data import checked
+from warrener.workflow.spec.base import SpecModel, ensure_list
+from warrener.workflow.spec.data import validate_to_dict
 
-FRAMEWORK, LAUNCH = "framework", "launch"
+EXTERNAL_FIELD, LAUNCH_FUNCTION = "framework", "launch"
 TOKEN_ARGUMENT = "warrener-token"  # noqa: S105 - its name
-_Formats = Annotated[tuple[NameText, ...], Field(max_length=20), BeforeValidator(listed)]
+_FormatList = Annotated[tuple[NameText, ...], Field(max_length=20), BeforeValidator(ensure_list)]
 
 
-class FrameworkFields(Written):
+class ExternalJobSpec(SpecModel):
     """A job of another system. `reads` and `writes` name its formats, in place of those of its adapter."""
 
     name: NameText
     args: dict[str, Any] = Field(default={})
-    reads: _Formats | None = None
-    writes: _Formats | None = None
+    reads: _FormatList | None = None
+    writes: _FormatList | None = None
 
 
-def as_call(
-    fields: Mapping[str, Json], timeout_s: float | None, path: Path, problems: list[Problem]
+def convert_to_call(
+    fields: Mapping[str, Json], timeout_s: float | None, path: JsonPath, problems: list[Problem]
 ) -> dict[str, Json] | None:
     """Return the fields of a task with `call` and `defer`, which takes over its timeout; None if they are wrong."""
-    before, defer, retry = len(problems), fields.get("defer", True), fields.get("retry")
-    said = checked(FrameworkFields, fields[FRAMEWORK], (*path, FRAMEWORK), problems)
+    problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retry")
+    external_spec = validate_to_dict(ExternalJobSpec, fields[EXTERNAL_FIELD], (*path, EXTERNAL_FIELD), problems)
     if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):
-        says = "the job of a framework always defers, up to the timeout of its task; write only {every: …} here"
-        problems.append(Problem((*path, "defer"), says))
-    others: list[Path] = [(name,) for name in ("repeat", "adds", "abort_on") if fields.get(name)]
+        message = "the job of a framework always defers, up to the timeout of its task; write only {every: …} here"
+        problems.append(Problem((*path, "defer"), message))
+    conflicts: list[JsonPath] = [(name,) for name in ("repeat", "adds", "abort_on") if fields.get(name)]
     if isinstance(retry, dict) and "grow" in retry:
-        others.append(("retry", "grow"))
-    problems.extend(Problem((*path, *place), "it does not go with framework; leave it out") for place in others)
-    if len(problems) > before:
+        conflicts.append(("retry", "grow"))
+    problems.extend(Problem((*path, *subpath), "it does not go with framework; leave it out") for subpath in conflicts)
+    if len(problems) > problem_count:
         return None
-    call = {"function": f"{said['name']}.{LAUNCH}", "args": {**said["args"], TOKEN_ARGUMENT: "{{ defer_token }}"}}
+    call = {
+        "function": f"{external_spec['name']}.{LAUNCH_FUNCTION}",
+        "args": {**external_spec["args"], TOKEN_ARGUMENT: "{{ defer_token }}"},
+    }
     return {**fields, "call": call, "defer": {**({} if defer is True else defer), "timeout": timeout_s}}

@@ -12,39 +12,41 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
 from warrener.core.json_utils import Json
-from warrener.core.validation import show
-from warrener.scheduling.joins import Join
+from warrener.core.validation import describe_value
+from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.ordering import Urgency
-from warrener.scheduling.retries import PositiveDuration, Retry
-from warrener.workflow.spec.base import Written
-from warrener.workflow.templates.requirements import requirement
+from warrener.scheduling.retries import PositiveDuration, RetryPolicy
+from warrener.workflow.spec.base import SpecModel
+from warrener.workflow.templates.requirements import parse_requirement
 
-MOST = 16
+MAX_PLACEMENT_RULES = 16
 """The most requirements of a task, and the most preferences."""
 
 
-def _checked(text: str) -> str:
-    requirement(text)
+def _validate_requirement(text: str) -> str:
+    parse_requirement(text)
     return text
 
 
-def _listed(value: Json) -> Json:
+def _wrap_in_list(value: Json) -> Json:
     return [value] if isinstance(value, (str, dict)) else value
 
 
-def _attribute(name: str) -> str:
+def _validate_attribute_name(name: str) -> str:
     if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.]{0,63}", name):
-        raise ValueError(f"expected an attribute such as host, site or rack, got {show(name)}")
-    requirement(f"{name} is defined")
+        raise ValueError(f"expected an attribute such as host, site or rack, got {describe_value(name)}")
+    parse_requirement(f"{name} is defined")
     return name
 
 
-RequirementText = Annotated[str, AfterValidator(_checked)]
-AttributeName = Annotated[str, AfterValidator(_attribute)]
-Requires = Annotated[tuple[RequirementText, ...], Field(max_length=MOST), BeforeValidator(_listed)]
+RequirementText = Annotated[str, AfterValidator(_validate_requirement)]
+AttributeName = Annotated[str, AfterValidator(_validate_attribute_name)]
+RequirementList = Annotated[
+    tuple[RequirementText, ...], Field(max_length=MAX_PLACEMENT_RULES), BeforeValidator(_wrap_in_list)
+]
 
 
-class Preference(Written):
+class PreferenceSpec(SpecModel):
     """A wish: a worker for which it is not true counts as `weight` seconds slower. A negative weight is an aversion."""
 
     model_config = ConfigDict(serialize_by_alias=True)
@@ -54,14 +56,16 @@ class Preference(Written):
 
     @model_validator(mode="before")
     @classmethod
-    def _short(cls, value: Json) -> Json:
+    def _accept_short_form(cls, value: Json) -> Json:
         return {"if": value} if isinstance(value, str) else value
 
 
-Prefer = Annotated[tuple[Preference, ...], Field(max_length=MOST), BeforeValidator(_listed)]
+PreferenceList = Annotated[
+    tuple[PreferenceSpec, ...], Field(max_length=MAX_PLACEMENT_RULES), BeforeValidator(_wrap_in_list)
+]
 
 
-class Spread(Written):
+class SpreadSpec(SpecModel):
     """The tasks of a run that say this keep apart: at most `max` at a time in one place, or `weight` seconds each."""
 
     over: Literal["run"] = "run"
@@ -70,29 +74,31 @@ class Spread(Written):
     weight: int = Field(default=10, ge=0, le=100, strict=True)
 
 
-class Togetherness(Written):
+class AffinitySpec(SpecModel):
     """A task runs where some of its needs ran; without `with`, where the first task of its run ran that says this."""
 
     model_config = ConfigDict(serialize_by_alias=True)
 
-    tasks: Annotated[tuple[str, ...], Field(max_length=MOST), BeforeValidator(_listed)] = Field((), alias="with")
+    tasks: Annotated[tuple[str, ...], Field(max_length=MAX_PLACEMENT_RULES), BeforeValidator(_wrap_in_list)] = Field(
+        (), alias="with"
+    )
     by: AttributeName = "host"
     weight: int = Field(default=20, ge=0, le=100, strict=True)
     must: bool = Field(default=False, strict=True)
 
 
 OnLost = Literal["retry", "hold", "fail"]
-Within = Literal["path", "fifo", "lifo"]
-GraceFrom = Literal["ready", "run", "logical"]
+QueueOrder = Literal["path", "fifo", "lifo"]
+StartTimeoutBase = Literal["ready", "run", "logical"]
 OnSiteLost = Literal["wait", "fail"]
 MAP_GROUP_SUFFIX = "[]"
 """The items of a map `m` with `max_parallel` form the implicit group `m[]`. The map itself only bounds how many items
 it creates, so this group is what bounds the items that a retry or a rerun starts again."""
-APPROVED = "approved"
+APPROVED_CAUSE = "approved"
 """The cause that a task has for a moment, between a person's answer and its line."""
 
 
-class AbortOn(BaseModel):
+class AbortOnSpec(BaseModel):
     """The exit code of a task that ends its whole run at once, and the outcome of the run then."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
@@ -101,7 +107,7 @@ class AbortOn(BaseModel):
     outcome: Literal["succeeded", "failed"] = Field(default="failed", alias="as")
 
 
-class Approve(BaseModel):
+class ApprovalPolicy(BaseModel):
     """A task that waits for a person; `default`: what happens if nobody answers within `timeout`."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -110,7 +116,7 @@ class Approve(BaseModel):
     default: Literal["approve", "reject"] = "reject"
 
 
-class Policy(BaseModel):
+class TaskPolicy(BaseModel):
     """The policy of a task. Times are in seconds; None: no limit (`lease_s`: the deployment's default)."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
@@ -121,14 +127,14 @@ class Policy(BaseModel):
     """How long an attempt may go without a heartbeat."""
     grace_s: float | None = None
     """How late the task may start, counted as `grace_from` says; then it expires."""
-    grace_from: GraceFrom = "ready"
+    grace_from: StartTimeoutBase = "ready"
     deadline_at: str | None = None
     """The time of day at which the result is due, with its zone unless that is UTC."""
     deadline_s: float | None = None
     """When the result is due, counted from the run's beginning; this only orders ready tasks."""
     expect_s: float | None = None
     """The expected run time, which only orders ready tasks. None: earlier runs tell."""
-    retry: Retry = Retry()
+    retry: RetryPolicy = RetryPolicy()
     on_lost: OnLost = "retry"
     on_site_lost: OnSiteLost = "wait"
     run_site: str = ""
@@ -137,7 +143,7 @@ class Policy(BaseModel):
     """Whether it may be a guest: a job that names its files, and a site or a target."""
     once: bool = False
     """Whether a call must be claimed before it starts; env, stage and job always are."""
-    join: Join = Join.ALL_SUCCEEDED
+    join: JoinMode = JoinMode.ALL_SUCCEEDED
     """Which ends of its needs let the task run."""
     recovers: bool = False
     """Whether the success of this task makes up for the failures that it followed."""
@@ -171,45 +177,45 @@ class Policy(BaseModel):
     """The groups of the task whose number is bounded; "" has every task of the run."""
     delay_s: float | None = None
     """How long it waits once it could begin."""
-    abort_on: AbortOn | None = None
-    approve: Approve | None = None
+    abort_on: AbortOnSpec | None = None
+    approve: ApprovalPolicy | None = None
     task_class: str = ""
     retry_class: str | None = None
     """Of a task with an inner run: the `retry_class` of that run."""
-    within: Within = "path"
+    within: QueueOrder = "path"
     """The order of its class among tasks of one level and deadline."""
-    requires: Requires = ()
-    prefer: Prefer = ()
-    spread: Spread | None = None
-    together: Togetherness | None = None
+    requires: RequirementList = ()
+    prefer: PreferenceList = ()
+    spread: SpreadSpec | None = None
+    together: AffinitySpec | None = None
     dispatched: bool = False
     """Whether it awaits, produces, defers or is cached."""
     own: Urgency | None = None
     """Its own urgency, while it has a loan."""
 
     @property
-    def waits(self) -> bool:
+    def has_start_gate(self) -> bool:
         """Whether the task waits for time or for a person once it could begin."""
         return self.delay_s is not None or self.approve is not None
 
 
-_Word = Literal[
+_PolicyFlag = Literal[
     "allow_failure", "recovers", "closes", "decides", "groups", "abort_on", "cleans", "cleaned", "outdated",
     "outlives", "repeats", "continue_exit", "adds", "portable", "together", "dispatched", "own",
 ]  # fmt: skip
 
 
 @lru_cache(maxsize=4096)  # asked many times for every task
-def is_said(policy: str, word: _Word) -> bool:
+def has_flag(policy: str, flag: _PolicyFlag) -> bool:
     """Tell whether the `policy` column of a task says this of it.
 
     Its text has only what differs from the defaults. So this costs next to nothing for most tasks. If the word is
     there, the whole policy tells: a group, for example, may be called so. A damaged one says nothing.
     """
-    if word not in policy:
+    if flag not in policy:
         return False
     try:
-        return bool(getattr(policy_of(policy), word))
+        return bool(getattr(parse_policy(policy), flag))
     except ValueError:
         return False
 
@@ -219,18 +225,18 @@ def is_teardown(policy: str) -> bool:
 
     Such a task runs to its end when its run is cancelled or halted. Only an operator's second cancel stops it.
     """
-    return is_said(policy, "closes") or is_said(policy, "cleans")
+    return has_flag(policy, "closes") or has_flag(policy, "cleans")
 
 
-def may_be_dispatched(policy: str) -> bool:
+def may_use_events(policy: str) -> bool:
     """Tell whether the dispatcher may know a task. A damaged `policy` column cannot rule that out."""
     try:
-        return "dispatched" in policy or policy_of(policy).dispatched
+        return "dispatched" in policy or parse_policy(policy).dispatched
     except ValueError:
         return True
 
 
 @lru_cache(maxsize=4096)
-def policy_of(text: str) -> Policy:
+def parse_policy(text: str) -> TaskPolicy:
     """Return the policy of a task's `policy` column."""
-    return Policy.model_validate_json(text)
+    return TaskPolicy.model_validate_json(text)

@@ -22,210 +22,253 @@ from typing import Annotated, Any, Literal, get_args
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.field_types import EARLIEST, LATEST
-from warrener.core.json_utils import Json, compact
-from warrener.core.lru_cache import Recent
-from warrener.core.timezones import DAY, YEARS, moment_in, zone_of
-from warrener.core.validation import Path, Problem, join, meant, not_json, printable, sentences, show
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.lru_cache import LruCache
+from warrener.core.timezones import DAY, SUPPORTED_YEARS, get_timezone, parse_datetime
+from warrener.core.validation import (
+    JsonPath,
+    Problem,
+    describe_value,
+    find_non_json,
+    format_name,
+    format_path,
+    format_problems,
+    suggest_name,
+)
 from warrener.messages.base import NameText
 from warrener.scheduling.retries import Duration, PositiveDuration
-from warrener.scheduling.timetables.cron import EVERY_DAY, Cron, DayFields, Days, Direction, read_cron
+from warrener.scheduling.timetables.cron import (
+    EVERY_DAY,
+    CronExpression,
+    DayFields,
+    DaySet,
+    SearchDirection,
+    parse_cron,
+)
 from warrener.scheduling.timetables.schedule import (
-    JUST,
-    MOST_WAITING,
-    At,
-    ByCron,
-    ClockRule,
-    Every,
-    FireOrder,
-    FireReason,
-    Misfire,
-    Overlap,
-    Rhythm,
+    EPSILON,
+    MAX_WAITING_OCCURRENCES,
+    CronRecurrence,
+    DstPolicy,
+    FixedTimesRecurrence,
+    IntervalRecurrence,
+    MisfirePolicy,
+    OccurrenceOrder,
+    OccurrenceReason,
+    OverlapPolicy,
+    Recurrence,
     Schedule,
     Timetable,
 )
-from warrener.workflow.spec.base import Written, check_fields, listed
-from warrener.workflow.spec.params import Param, param_problems
-from warrener.workflow.spec.secrets import secrets_set_by_data
-from warrener.workflow.spec.triggers import mentions
-from warrener.workflow.templates.compiler import OPEN, References, compile_template, render, texts
-from warrener.workflow.templates.filters import Budget, Effort, TemplateProblem
-from warrener.workflow.templates.time_filters import zoned
+from warrener.workflow.spec.base import SpecModel, ensure_list, validate_model
+from warrener.workflow.spec.params import ParamSpec, validate_param_value
+from warrener.workflow.spec.secrets import validate_secret_params
+from warrener.workflow.spec.triggers import find_data_references
+from warrener.workflow.templates.compiler import (
+    TEMPLATE_OPEN,
+    TemplateReferences,
+    compile_template,
+    iter_strings,
+    render_value,
+)
+from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
+from warrener.workflow.templates.time_filters import to_zoned_time
 
-MOST_CRONS = 20
-MOST_RUNS = 1_000
-MOST_DATES = 1_000
-OF_RUNS = frozenset({"misfire", "late", "catch_up", "overlap", "order", "max_waiting", "jitter", "params", "label"})
+MAX_CRON_LINES = 20
+MAX_OVERLAPPING_RUNS = 1_000
+MAX_DATES = 1_000
+NON_TIMING_FIELDS = frozenset(
+    {"misfire", "late", "catch_up", "overlap", "order", "max_waiting", "jitter", "params", "label"}
+)
 """The fields that leave the logical times as they are."""
 
 
-def _whole_seconds(length: timedelta) -> timedelta:
-    if length.microseconds:
+def _validate_whole_seconds(duration: timedelta) -> timedelta:
+    if duration.microseconds:
         raise ValueError("must be whole seconds")
-    return length
+    return duration
 
 
-def _overlap(value: object) -> object:
-    words = get_args(Overlap)
-    if value in words or (type(value) is int and 1 <= value <= MOST_RUNS):
+def _validate_overlap(value: object) -> object:
+    choices = get_args(OverlapPolicy)
+    if value in choices or (type(value) is int and 1 <= value <= MAX_OVERLAPPING_RUNS):
         return value
-    near = meant(value, words) if isinstance(value, str) else ""
-    raise ValueError(f"expected {', '.join(words)}, or 1 to {MOST_RUNS:,} runs at once, got {show(value)}{near}")
+    suggestion = suggest_name(value, choices) if isinstance(value, str) else ""
+    raise ValueError(
+        f"expected {', '.join(choices)}, or 1 to {MAX_OVERLAPPING_RUNS:,} runs at once, "
+        f"got {describe_value(value)}{suggestion}"
+    )
 
 
-_Texts = Annotated[tuple[Annotated[str, Field(max_length=300)], ...], BeforeValidator(listed)]
-_Seconds = Annotated[PositiveDuration, AfterValidator(_whole_seconds)]
+_StringList = Annotated[tuple[Annotated[str, Field(max_length=300)], ...], BeforeValidator(ensure_list)]
+_WholeSeconds = Annotated[PositiveDuration, AfterValidator(_validate_whole_seconds)]
 
 
-class ClockFields(Written):
+class DstSpec(SpecModel):
     """The fate of wall times that a change of clocks leaves out, or repeats."""
 
     missing: Literal["after", "skip"] = "after"
     repeated: Literal["first", "both"] = "first"
 
 
-class ScheduleFields(Written):
+class ScheduleSpec(SpecModel):
     """A schedule. Its moments stay texts here, because they are read in its zone."""
 
-    cron: _Texts = Field(default=(), max_length=MOST_CRONS)
-    every: _Seconds | None = None
+    cron: _StringList = Field(default=(), max_length=MAX_CRON_LINES)
+    every: _WholeSeconds | None = None
     anchor: str | None = None
-    at: _Texts = Field(default=(), max_length=MOST_DATES)
+    at: _StringList = Field(default=(), max_length=MAX_DATES)
     zone: str = "UTC"
     days: DayFields | None = None
-    clock: ClockFields = ClockFields()
-    closed: _Texts = Field(default=(), alias="except", max_length=MOST_DATES)
+    clock: DstSpec = DstSpec()
+    closed: _StringList = Field(default=(), alias="except", max_length=MAX_DATES)
     shift: Literal["skip", "next", "previous"] = "skip"
     begins: str | None = Field(default=None, alias="from")
     until: str | None = None
-    misfire: Misfire = "latest"
-    late: _Seconds = timedelta(minutes=5)
+    misfire: MisfirePolicy = "latest"
+    late: _WholeSeconds = timedelta(minutes=5)
     catch_up: PositiveDuration | None = None
-    overlap: Annotated[Overlap | int, BeforeValidator(_overlap)] = "queue"
-    order: FireOrder = "oldest_first"
-    max_waiting: int | None = Field(default=None, ge=1, le=MOST_WAITING, strict=True)
+    overlap: Annotated[OverlapPolicy | int, BeforeValidator(_validate_overlap)] = "queue"
+    order: OccurrenceOrder = "oldest_first"
+    max_waiting: int | None = Field(default=None, ge=1, le=MAX_WAITING_OCCURRENCES, strict=True)
     label: NameText | None = None
     jitter: Duration = timedelta()
     params: dict[str, Any] = Field(default={})
 
 
-class TimeFields(Written):
+class ScheduleWithCalendarsSpec(SpecModel):
     """The fields at the top of a workflow that make its schedule."""
 
-    schedule: ScheduleFields
-    calendars: dict[str, _Texts] = Field(default={}, max_length=100)
+    schedule: ScheduleSpec
+    calendars: dict[str, _StringList] = Field(default={}, max_length=100)
 
 
-_MINUTES_A_DAY = 24 * 60
+_MINUTES_PER_DAY = 24 * 60
 
 
-def closed_days(fields: TimeFields, problems: list[Problem]) -> Days:
+def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[Problem]) -> DaySet:
     """Return the days of `except`; calendars that it does not name are checked too."""
     named, calendars = fields.schedule.closed, fields.calendars
-    entries: dict[Path, str] = {("schedule", "except", n): one for n, one in enumerate(named) if one not in calendars}
-    entries |= {("calendars", name, n): one for name, texts in calendars.items() for n, one in enumerate(texts)}
-    closed = Days()
-    if len(entries) > MOST_DATES or sum(map(_is_cron, entries.values())) > MOST_CRONS:
-        says = f"with the calendars it has too many entries: {MOST_DATES:,} are taken, {MOST_CRONS} of them cron lines"
-        problems.append(Problem(("schedule", "except"), says))
-        return closed
+    entries: dict[JsonPath, str] = {
+        ("schedule", "except", n): entry for n, entry in enumerate(named) if entry not in calendars
+    }
+    entries |= {("calendars", name, n): entry for name, texts in calendars.items() for n, entry in enumerate(texts)}
+    excluded = DaySet()
+    if len(entries) > MAX_DATES or sum(map(_is_cron, entries.values())) > MAX_CRON_LINES:
+        message = (
+            f"with the calendars it has too many entries: {MAX_DATES:,} are taken, {MAX_CRON_LINES} of them cron lines"
+        )
+        problems.append(Problem(("schedule", "except"), message))
+        return excluded
     for path, text in entries.items():
         try:
-            days = _by_cron(text) if _is_cron(text) else _by_dates(text, calendars if path[0] == "schedule" else ())
+            days = (
+                _parse_cron_days(text)
+                if _is_cron(text)
+                else _parse_date_range(text, calendars if path[0] == "schedule" else ())
+            )
         except ValueError as error:
             problems.append(Problem(path, str(error)))
             continue
         if path[0] == "schedule" or path[1] in named:
-            closed |= days
-    return closed
+            excluded |= days
+    return excluded
 
 
 def _is_cron(text: str) -> bool:
     return "*" in text
 
 
-def _by_cron(text: str) -> Days:
-    cron = read_cron(text)
-    if len(cron.minutes) < _MINUTES_A_DAY:
+def _parse_cron_days(text: str) -> DaySet:
+    cron = parse_cron(text)
+    if len(cron.minutes) < _MINUTES_PER_DAY:
         raise ValueError('a calendar has whole days: begin the line with two stars, as in "* * * * SAT,SUN"')
     if cron.is_ambiguous:
         raise ValueError("both day fields are restricted; write a line for each, or a weekday with its place: MON#1")
     return cron.both
 
 
-def _by_dates(text: str, names: Collection[str]) -> Days:
+def _parse_date_range(text: str, names: Collection[str]) -> DaySet:
     try:
-        ends = [date.fromisoformat(one.strip()) for one in text.split("..", 1)]
+        bounds = [date.fromisoformat(part.strip()) for part in text.split("..", 1)]
     except ValueError:
-        hint = meant(text, names) or '; write 2026-12-24, 2026-12-24..2026-12-31, or "* * * * SAT,SUN"'
-        raise ValueError(f"'{printable(text)}' is neither a date nor the name of a calendar{hint}") from None
-    if ends[0] > ends[-1] or any(one.year not in YEARS for one in ends):
-        raise ValueError(f"dates lie in the years {YEARS[0]} to {YEARS[-1]}, and a range has the earlier one first")
-    return Days.between(ends[0], ends[-1])
+        hint = suggest_name(text, names) or '; write 2026-12-24, 2026-12-24..2026-12-31, or "* * * * SAT,SUN"'
+        raise ValueError(f"'{format_name(text)}' is neither a date nor the name of a calendar{hint}") from None
+    if bounds[0] > bounds[-1] or any(part.year not in SUPPORTED_YEARS for part in bounds):
+        raise ValueError(
+            f"dates lie in the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}, "
+            "and a range has the earlier one first"
+        )
+    return DaySet.from_range(bounds[0], bounds[-1])
 
 
-_LONGEST_RULE = 32 * 1024
+_MAX_RULE_LENGTH = 32 * 1024
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_SHIFTS = {"next": Direction.LATER, "previous": Direction.EARLIER}
-_GOES_WITH = {"anchor": "every", "days": "cron", "clock": "cron", "shift": "except"}
+_SHIFT_DIRECTIONS = {"next": SearchDirection.LATER, "previous": SearchDirection.EARLIER}
+_DEPENDENT_FIELDS = {"anchor": "every", "days": "cron", "clock": "cron", "shift": "except"}
 
 
-def rule_text(definition: Mapping[str, Json]) -> str | None:
+def serialize_schedule(definition: Mapping[str, Json]) -> str | None:
     """Return the fields of a definition that make its schedule, as JSON; None if it has none."""
-    return None if definition.get("schedule") is None else compact(_time_fields(definition))
+    return None if definition.get("schedule") is None else dump_json(_extract_schedule_fields(definition))
 
 
-def label_of(rule: str | None) -> str | None:
-    """Return the label of a `rule_text`, if it has one."""
-    label: str | None = _fields_in(rule or "").get("schedule", {}).get("label")
+def get_schedule_label(rule: str | None) -> str | None:
+    """Return the label of a `serialize_schedule`, if it has one."""
+    label: str | None = _decode_rule(rule or "").get("schedule", {}).get("label")
     return label
 
 
-def readable_schedule(rule: str | None) -> Schedule | None:
+def try_load_schedule(rule: str | None) -> Schedule | None:
     """Return the schedule of a stored rule; None without one, or for a damaged one."""
     try:
-        return None if rule is None else schedule_of(rule)
-    except InvalidWorkflow:
+        return None if rule is None else load_schedule(rule)
+    except InvalidWorkflowError:
         return None
 
 
 def has_same_times(rule: str | None, other: str | None) -> bool:
     """Tell whether two rules differ only in fields that leave the logical times as they are."""
 
-    def times(text: str) -> Json:
-        fields: dict[str, Json] = {"schedule": {}} | _fields_in(text)
-        return {**fields, "schedule": {name: one for name, one in fields["schedule"].items() if name not in OF_RUNS}}
+    def get_timing_fields(text: str) -> Json:
+        fields: dict[str, Json] = {"schedule": {}} | _decode_rule(text)
+        return {
+            **fields,
+            "schedule": {name: value for name, value in fields["schedule"].items() if name not in NON_TIMING_FIELDS},
+        }
 
-    return rule is not None and other is not None and bool(times(rule) == times(other))
+    return rule is not None and other is not None and bool(get_timing_fields(rule) == get_timing_fields(other))
 
 
-def read_schedule(definition: Mapping[str, Json], problems: list[Problem]) -> Schedule | None:
+def parse_schedule(definition: Mapping[str, Json], problems: list[Problem]) -> Schedule | None:
     """Read the schedule of a definition; None without one, or if it has problems."""
-    if (rule := rule_text(definition)) is None:
+    if (rule := serialize_schedule(definition)) is None:
         return None
-    if len(rule) > _LONGEST_RULE:
-        says = f"with its calendars it has {len(rule):,} characters; {_LONGEST_RULE:,} are taken at most"
-        problems.append(Problem(("schedule",), says))
+    if len(rule) > _MAX_RULE_LENGTH:
+        message = f"with its calendars it has {len(rule):,} characters; {_MAX_RULE_LENGTH:,} are taken at most"
+        problems.append(Problem(("schedule",), message))
         return None
-    fields = check_fields(TimeFields, _time_fields(definition), (), problems)
+    fields = validate_model(ScheduleWithCalendarsSpec, _extract_schedule_fields(definition), (), problems)
     if fields is None:
         return None
-    reader = _Reader(fields)
-    schedule = reader.read()
-    problems.extend(reader.problems)
-    return None if reader.problems else schedule
+    parser = _ScheduleParser(fields)
+    schedule = parser.parse()
+    problems.extend(parser.problems)
+    return None if parser.problems else schedule
 
 
-def _of_rule(rule: str) -> Schedule:
+def _load_schedule_uncached(rule: str) -> Schedule:
     problems: list[Problem] = []
-    if (schedule := read_schedule(_fields_in(rule), problems)) is None:
-        raise InvalidWorkflow(sentences(problems) or ["schedule: it is damaged in the store; deploy it again"])
+    if (schedule := parse_schedule(_decode_rule(rule), problems)) is None:
+        raise InvalidWorkflowError(
+            format_problems(problems) or ["schedule: it is damaged in the store; deploy it again"]
+        )
     return schedule
 
 
-def _fields_in(rule: str) -> dict[str, Json]:
+def _decode_rule(rule: str) -> dict[str, Json]:
     """Return the fields of a rule; none if it is damaged."""
     try:
         fields = json.loads(rule)
@@ -234,42 +277,52 @@ def _fields_in(rule: str) -> dict[str, Json]:
     return fields if isinstance(fields, dict) and isinstance(fields.get("schedule"), dict) else {}
 
 
-schedule_of = Recent(_of_rule, characters=2 * _LONGEST_RULE)
-"""Return the schedule of a `rule_text`; raises InvalidWorkflow."""
+load_schedule = LruCache(_load_schedule_uncached, capacity_chars=2 * _MAX_RULE_LENGTH)
+"""Return the schedule of a `serialize_schedule`; raises InvalidWorkflow."""
 
 
-def _time_fields(definition: Mapping[str, Json]) -> dict[str, Json]:
-    fields = {name: definition[name] for name in TimeFields.model_fields if name in definition}
+def _extract_schedule_fields(definition: Mapping[str, Json]) -> dict[str, Json]:
+    fields = {name: definition[name] for name in ScheduleWithCalendarsSpec.model_fields if name in definition}
     return {**fields, "schedule": {"cron": fields["schedule"]}} if isinstance(fields["schedule"], str) else fields
 
 
-class _Reader:
-    def __init__(self, fields: TimeFields) -> None:
-        self._fields, self._zone = fields.schedule, zone_of("UTC")
+class _ScheduleParser:
+    def __init__(self, fields: ScheduleWithCalendarsSpec) -> None:
+        self._fields, self._zone = fields.schedule, get_timezone("UTC")
         self.problems: list[Problem] = []
         self._warnings: list[str] = []
-        with self._at("zone"):
-            self._zone = zone_of(self._fields.zone)
-        self._closed = closed_days(fields, self.problems)
-        self._begins_at = self._moment(self._fields.begins, "from")
+        with self._catch_errors("zone"):
+            self._zone = get_timezone(self._fields.zone)
+        self._excluded_days = parse_excluded_days(fields, self.problems)
+        self._starts_at = self._parse_time(self._fields.begins, "from")
 
-    def read(self) -> Schedule:
+    def parse(self) -> Schedule:
         fields = self._fields
-        self._check_together()
-        self._check_queue()
-        crons = [*self._crons()]
-        written: list[ByCron | Every | At] = [*crons, *self._every(), *self._single()]
-        rhythms = [self._on_open_days(one) for one in written]
-        left_out: dict[FireReason, list[Rhythm]] = {}
+        self._validate_combination()
+        self._validate_queue_options()
+        crons = [*self._parse_crons()]
+        declared: list[CronRecurrence | IntervalRecurrence | FixedTimesRecurrence] = [
+            *crons,
+            *self._parse_interval(),
+            *self._parse_fixed_times(),
+        ]
+        recurrences = [self._apply_exclusions(recurrence) for recurrence in declared]
+        omitted: dict[OccurrenceReason, list[Recurrence]] = {}
         if crons and fields.zone != "UTC":
-            walls = [one for one in rhythms if isinstance(one, ByCron) and not one.cron.is_hourly]
-            left_out[FireReason.MISSING] = [replace(one, clock=ClockRule(timedelta.max)) for one in walls]
-        if self._closed:
-            left_out[FireReason.CALENDAR] = [*written]
-        ends_at = self._moment(fields.until, "until", is_end=True)
-        timetable = Timetable(rhythms, left_out, self._begins_at or EARLIEST, ends_at or LATEST)
+            wall_clock_rules = [
+                recurrence
+                for recurrence in recurrences
+                if isinstance(recurrence, CronRecurrence) and not recurrence.cron.is_hourly
+            ]
+            omitted[OccurrenceReason.MISSING] = [
+                replace(recurrence, dst_policy=DstPolicy(timedelta.max)) for recurrence in wall_clock_rules
+            ]
+        if self._excluded_days:
+            omitted[OccurrenceReason.CALENDAR] = [*declared]
+        ends_at = self._parse_time(fields.until, "until", is_end=True)
+        timetable = Timetable(recurrences, omitted, self._starts_at or MIN_DATETIME, ends_at or MAX_DATETIME)
         if timetable.ends_at <= timetable.begins_at:
-            self._refuse("must be later than the beginning", "until")
+            self._add_problem("must be later than the beginning", "until")
         if offset := re.fullmatch(r"Etc/GMT([+-][1-9]\d?)", fields.zone):
             self._warnings.append(f"{fields.zone} is UTC{-int(offset[1]):+}: these names have the opposite sign")
         return Schedule(
@@ -277,42 +330,44 @@ class _Reader:
             fields.max_waiting, fields.jitter, fields.params, tuple(dict.fromkeys(self._warnings)),
         )  # fmt: skip
 
-    def _check_together(self) -> None:
+    def _validate_combination(self) -> None:
         given = self._fields.model_dump(by_alias=True, exclude_defaults=True, exclude={"params"}).keys()
         if not given & {"cron", "every", "at"}:
-            self._refuse('say when it fires: cron: "30 2 * * *", every: 45m, or at: 2026-12-01T10:00Z')
-        for name, other in _GOES_WITH.items():
+            self._add_problem('say when it fires: cron: "30 2 * * *", every: 45m, or at: 2026-12-01T10:00Z')
+        for name, other in _DEPENDENT_FIELDS.items():
             if name in given and other not in given:
-                self._refuse(f"has no effect without `{other}`", name)
+                self._add_problem(f"has no effect without `{other}`", name)
         if "shift" in given and given & {"every", "at"}:
-            self._refuse("only the fires of a cron line move to another day", "shift")
+            self._add_problem("only the fires of a cron line move to another day", "shift")
         if "catch_up" in given and self._fields.misfire == "skip":
-            self._refuse("`misfire: skip` catches nothing up; write `late` for how late a fire may be", "catch_up")
+            self._add_problem("`misfire: skip` catches nothing up; write `late` for how late a fire may be", "catch_up")
 
-    def _check_queue(self) -> None:
+    def _validate_queue_options(self) -> None:
         fields = self._fields
         if fields.overlap in ("skip", "replace_waiting", "cancel_running"):
             for name in fields.model_dump(include={"order", "max_waiting"}, exclude_defaults=True):
-                self._refuse(f"`overlap: {fields.overlap}` keeps no queue; write `overlap: queue`, or a number", name)
+                self._add_problem(
+                    f"`overlap: {fields.overlap}` keeps no queue; write `overlap: queue`, or a number", name
+                )
         elif fields.max_waiting is not None and fields.misfire != "all":
-            self._refuse("the fires that it holds back would be missed; write `misfire: all`", "max_waiting")
+            self._add_problem("the fires that it holds back would be missed; write `misfire: all`", "max_waiting")
         elif fields.max_waiting is not None and fields.order == "newest_first":
             self._warnings.append("`order` chooses only among the `max_waiting` oldest fires; later ones are held back")
 
-    def _crons(self) -> Iterator[ByCron]:
+    def _parse_crons(self) -> Iterator[CronRecurrence]:
         fields = self._fields
-        clock = ClockRule(twice=fields.clock.repeated == "both")
+        clock = DstPolicy(twice=fields.clock.repeated == "both")
         if fields.clock.missing == "skip":
-            clock = clock._replace(longest_gap=timedelta())
+            clock = clock._replace(max_gap=timedelta())
         for n, text in enumerate(fields.cron):
-            with self._at("cron", *[n][: len(fields.cron) - 1]):
-                cron = read_cron(text)
+            with self._catch_errors("cron", *[n][: len(fields.cron) - 1]):
+                cron = parse_cron(text)
                 self._warnings += cron.warnings
-                yield ByCron(cron, self._days_of(cron), self._zone, clock)
+                yield CronRecurrence(cron, self._resolve_days(cron), self._zone, clock)
 
-    def _days_of(self, cron: Cron) -> Days:
+    def _resolve_days(self, cron: CronExpression) -> DaySet:
         if cron.is_ambiguous and self._fields.days is None:
-            either, both = (self._examples(cron, days) for days in (cron.either, cron.both))
+            either, both = (self._format_examples(cron, days) for days in (cron.either, cron.both))
             raise ValueError(
                 "both day fields are restricted, which can be read in two ways; write `days: either` for"
                 f" {either}, or `days: both` for {both}"
@@ -322,98 +377,115 @@ class _Reader:
             raise ValueError("this date never comes; L is the last day of each month")
         return days
 
-    def _examples(self, cron: Cron, days: Days) -> str:
+    def _format_examples(self, cron: CronExpression, days: DaySet) -> str:
         """Name the next instants of a reading. The clock gives only these words, and decides nothing."""
-        timetable = Timetable([ByCron(cron, days, self._zone, ClockRule())])
-        times = islice(timetable.times((self._begins_at or datetime.now(UTC)) - JUST), 3)
-        return ", ".join(f"{one.astimezone(self._zone):%a %Y-%m-%d %H:%M}" for one in times) or "no day at all"
+        timetable = Timetable([CronRecurrence(cron, days, self._zone, DstPolicy())])
+        times = islice(timetable.iter_times((self._starts_at or datetime.now(UTC)) - EPSILON), 3)
+        return ", ".join(f"{time.astimezone(self._zone):%a %Y-%m-%d %H:%M}" for time in times) or "no day at all"
 
-    def _every(self) -> Iterator[Every]:
+    def _parse_interval(self) -> Iterator[IntervalRecurrence]:
         if (step := self._fields.every) is None:
             return
         if not step % DAY:
             self._warnings.append("`every` is real time, and a day may have 23 or 25 hours; `cron` keeps a wall time")
-        anchor = self._moment(self._fields.anchor, "anchor") or self._begins_at or _EPOCH
-        yield Every(step, anchor, EVERY_DAY, self._zone)
+        anchor = self._parse_time(self._fields.anchor, "anchor") or self._starts_at or _EPOCH
+        yield IntervalRecurrence(step, anchor, EVERY_DAY, self._zone)
 
-    def _single(self) -> Iterator[At]:
+    def _parse_fixed_times(self) -> Iterator[FixedTimesRecurrence]:
         texts = self._fields.at
-        if found := {self._moment(text, "at", *[n][: len(texts) - 1]) for n, text in enumerate(texts)}:
-            yield At(sorted(filter(None, found)))
+        if found := {self._parse_time(text, "at", *[n][: len(texts) - 1]) for n, text in enumerate(texts)}:
+            yield FixedTimesRecurrence(sorted(filter(None, found)))
 
-    def _on_open_days(self, rhythm: ByCron | Every | At) -> Rhythm:
-        if not self._closed:
-            return rhythm
-        if isinstance(rhythm, At):
-            return At([one for one in rhythm.instants if one.astimezone(self._zone).date() not in self._closed])
-        direction = _SHIFTS.get(self._fields.shift)
-        days = rhythm.days - self._closed if direction is None else rhythm.days.shifted(self._closed, direction)
+    def _apply_exclusions(self, recurrence: CronRecurrence | IntervalRecurrence | FixedTimesRecurrence) -> Recurrence:
+        if not self._excluded_days:
+            return recurrence
+        if isinstance(recurrence, FixedTimesRecurrence):
+            return FixedTimesRecurrence(
+                [
+                    instant
+                    for instant in recurrence.instants
+                    if instant.astimezone(self._zone).date() not in self._excluded_days
+                ]
+            )
+        direction = _SHIFT_DIRECTIONS.get(self._fields.shift)
+        days = (
+            recurrence.days - self._excluded_days
+            if direction is None
+            else recurrence.days.shift_closed_days(self._excluded_days, direction)
+        )
         if not days:
-            self._refuse("it leaves no day to fire on", "except")
-        return replace(rhythm, days=days)
+            self._add_problem("it leaves no day to fire on", "except")
+        return replace(recurrence, days=days)
 
-    def _moment(self, text: str | None, *path: str | int, is_end: bool = False) -> datetime | None:
+    def _parse_time(self, text: str | None, *path: str | int, is_end: bool = False) -> datetime | None:
         if text is not None:
-            with self._at(*path):
-                return moment_in(text, self._zone, is_end=is_end).replace(microsecond=0)
+            with self._catch_errors(*path):
+                return parse_datetime(text, self._zone, is_end=is_end).replace(microsecond=0)
         return None
 
     @contextmanager
-    def _at(self, *path: str | int) -> Iterator[None]:
+    def _catch_errors(self, *path: str | int) -> Iterator[None]:
         try:
             yield
         except ValueError as error:
-            self._refuse(str(error), *path)
+            self._add_problem(str(error), *path)
 
-    def _refuse(self, says: str, *path: str | int) -> None:
-        self.problems.append(Problem(("schedule", *path), says))
-
-
-_PLACE: Path = ("schedule", "params")
-_NAMES = ("logical", "previous", "next")
-_KNOWN = References(names=frozenset(_NAMES))
-_MOST_CHARACTERS = 128 * 1024
+    def _add_problem(self, message: str, *path: str | int) -> None:
+        self.problems.append(Problem(("schedule", *path), message))
 
 
-def params_at(schedule: Schedule, logical: datetime, work: Effort) -> dict[str, Json]:
+_PARAMS_PATH: JsonPath = ("schedule", "params")
+_TEMPLATE_VARIABLES = ("logical", "previous", "next")
+_ALLOWED_REFERENCES = TemplateReferences(names=frozenset(_TEMPLATE_VARIABLES))
+_MAX_PARAMS_CHARS = 128 * 1024
+
+
+def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: EvaluationBudget) -> dict[str, Json]:
     """Return the parameters for a logical time; raises InvalidWorkflow."""
     if not schedule.params:
         return {}
-    endless = schedule.timetable.within()
-    moments = logical, endless.seek(logical, Direction.EARLIER), endless.seek(logical)
-    known = {name: one and zoned(one, schedule.zone) for name, one in zip(_NAMES, moments, strict=True)}
+    unbounded = schedule.timetable.with_bounds()
+    timestamps = logical, unbounded.seek(logical, SearchDirection.EARLIER), unbounded.seek(logical)
+    context = {
+        name: moment and to_zoned_time(moment, schedule.zone)
+        for name, moment in zip(_TEMPLATE_VARIABLES, timestamps, strict=True)
+    }
     problems: list[Problem] = []
-    params: dict[str, Json] = render(schedule.params, known, Budget(work, _MOST_CHARACTERS), _PLACE, problems)
-    if problems := problems or list(not_json(params, _PLACE)):
-        raise InvalidWorkflow(sentences(problems))
+    params: dict[str, Json] = render_value(
+        schedule.params, context, RenderBudget(eval_budget, _MAX_PARAMS_CHARS), _PARAMS_PATH, problems
+    )
+    if problems := problems or list(find_non_json(params, _PARAMS_PATH)):
+        raise InvalidWorkflowError(format_problems(problems))
     return params
 
 
-def misfit_params(given: Mapping[str, Json], specs: Mapping[str, Param], path: Path) -> Iterator[Problem]:
+def validate_templated_params(
+    given: Mapping[str, Json], specs: Mapping[str, ParamSpec], path: JsonPath
+) -> Iterator[Problem]:
     """Yield the problems of parameters, whatever their templates will give."""
-    yield from secrets_set_by_data(given, specs, path)
+    yield from validate_secret_params(given, specs, path)
     for name, spec in specs.items():
         if spec.required and name not in given:
             yield Problem(path, f"the parameter {name} is required; give it here, as {name}: VALUE")
     for name, value in given.items():
         if name not in specs:
             yield Problem((*path, name), "the workflow has no such parameter", name, specs)
-        elif not any(OPEN in text for _, text in texts(value, ())):
-            yield from param_problems(specs[name], value, (*path, name))
+        elif not any(TEMPLATE_OPEN in text for _, text in iter_strings(value, ())):
+            yield from validate_param_value(specs[name], value, (*path, name))
 
 
-def unfit_params(schedule: Schedule, specs: Mapping[str, Param]) -> Iterator[Problem]:
+def validate_schedule_params(schedule: Schedule, specs: Mapping[str, ParamSpec]) -> Iterator[Problem]:
     """Yield the problems that the parameters would have at every fire."""
-    yield from misfit_params(schedule.params, specs, _PLACE)
-    for path, text in texts(schedule.params, _PLACE):
+    yield from validate_templated_params(schedule.params, specs, _PARAMS_PATH)
+    for path, text in iter_strings(schedule.params, _PARAMS_PATH):
         try:
-            if OPEN in text and compile_template(text).asks | _KNOWN != _KNOWN:
+            if TEMPLATE_OPEN in text and compile_template(text).references | _ALLOWED_REFERENCES != _ALLOWED_REFERENCES:
                 yield Problem(path, "the templates of a schedule know only logical, previous and next")
-        except TemplateProblem as problem:
+        except TemplateError as problem:
             yield Problem(path, str(problem))
 
 
-_DATE_IN_UTC = re.compile(
+_UTC_DATE_PATTERN = re.compile(
     r"""
     \brun\.logical_time \s{0,20}
     (?: \| \s{0,20} shift \( [^(),]{0,100} , [^(),]{0,100} \) \s{0,20} ){0,5}  # without a zone, it stays in UTC
@@ -424,27 +496,31 @@ _DATE_IN_UTC = re.compile(
 )
 
 
-def schedule_warnings(definition: Mapping[str, Json], schedule: Schedule) -> Iterator[str]:
+def iter_schedule_warnings(definition: Mapping[str, Json], schedule: Schedule) -> Iterator[str]:
     """Yield the warnings of a schedule, and those of its workflow."""
     yield from schedule.warnings
-    yield from _overlooked_zone(definition, schedule)
-    if schedule.order == "newest_first" and (why := awaiting_own_past(definition)):
-        yield f"with `order: newest_first`, {why}"
+    yield from _iter_timezone_warnings(definition, schedule)
+    if schedule.order == "newest_first" and (reason := find_self_dependency(definition)):
+        yield f"with `order: newest_first`, {reason}"
 
 
-def awaiting_own_past(definition: Mapping[str, Json]) -> str | None:
+def find_self_dependency(definition: Mapping[str, Json]) -> str | None:
     """Say why the runs of a workflow should start in their order; None if they need not."""
-    produced = {one.dataset for one in mentions(definition, "produces")}
-    for one in mentions(definition, "awaits"):
-        if one.is_of_own_runs(definition) or one.dataset in produced:
-            return f"{join(one.path)[:200]} may wait for an older run that waits for its turn; start the oldest first"
+    produced = {reference.dataset for reference in find_data_references(definition, "produces")}
+    for reference in find_data_references(definition, "awaits"):
+        if reference.is_self_reference(definition) or reference.dataset in produced:
+            return (
+                f"{format_path(reference.path)[:200]} may wait for an older run that waits for its turn; "
+                "start the oldest first"
+            )
     return None
 
 
-def _overlooked_zone(definition: Mapping[str, Json], schedule: Schedule) -> Iterator[str]:
-    places = (join(path) for path, text in texts(definition, ()) if _DATE_IN_UTC.search(text))
-    if (zone := schedule.zone.key) not in ("UTC", "Etc/UTC") and (place := next(places, None)):
+def _iter_timezone_warnings(definition: Mapping[str, Json], schedule: Schedule) -> Iterator[str]:
+    locations = (format_path(path) for path, text in iter_strings(definition, ()) if _UTC_DATE_PATTERN.search(text))
+    if (zone := schedule.zone.key) not in ("UTC", "Etc/UTC") and (location := next(locations, None)):
         yield (
-            f"`run.logical_time | date` in {place[:200]} gives the day and hour of UTC; for those of the schedule write"
+            f"`run.logical_time | date` in {location[:200]} gives the day and hour of UTC; "
+            "for those of the schedule write"
             f" `run.logical_time | shift(0, 'days', '{zone}') | date`, or name 'UTC' there if you mean it"
         )

@@ -12,24 +12,26 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 
-from warrener.core.credentials import REFERENCE, SECRET_RULE, is_reference
+from warrener.core.credentials import SECRET_NAME_RULE, SECRET_PREFIX, is_secret_reference
 from warrener.core.json_utils import Json
-from warrener.core.validation import Path, Problem
-from warrener.workflow.spec.params import Param
-from warrener.workflow.templates.compiler import OPEN, texts
+from warrener.core.validation import JsonPath, Problem
+from warrener.workflow.spec.params import ParamSpec
+from warrener.workflow.templates.compiler import TEMPLATE_OPEN, iter_strings
 
-_ONLY_A_PARAMETER = re.compile(r"""\{\{\s*params(?:\.(\w+)|\[\s*(?:'([\w-]+)'|"([\w-]+)")\s*\])\s*\}\}""")
-_TWO_FORMS = 'write the literal secret://NAME, or "{{ params.NAME }}" for a parameter of type secret'
+_SINGLE_PARAM_PATTERN = re.compile(r"""\{\{\s*params(?:\.(\w+)|\[\s*(?:'([\w-]+)'|"([\w-]+)")\s*\])\s*\}\}""")
+_SECRET_SYNTAX_HINT = 'write the literal secret://NAME, or "{{ params.NAME }}" for a parameter of type secret'
 
 
-def is_secret_parameter(value: Json, params: Mapping[str, Param]) -> bool:
+def is_secret_parameter(value: Json, params: Mapping[str, ParamSpec]) -> bool:
     """Return whether a value is a template that consists of one parameter of type `secret`."""
-    found = _ONLY_A_PARAMETER.fullmatch(value) if isinstance(value, str) else None
+    found = _SINGLE_PARAM_PATTERN.fullmatch(value) if isinstance(value, str) else None
     param = None if found is None else params.get(found[1] or found[2] or found[3])
     return param is not None and param.type == "secret"
 
 
-def misplaced_secrets(used: frozenset[str], path: Path, text: str, params: Mapping[str, Param]) -> list[Problem]:
+def find_misplaced_secrets(
+    used: frozenset[str], path: JsonPath, text: str, params: Mapping[str, ParamSpec]
+) -> list[Problem]:
     """Return a problem for each secret parameter that a template uses where no worker would resolve it.
 
     Args:
@@ -40,10 +42,14 @@ def misplaced_secrets(used: frozenset[str], path: Path, text: str, params: Mappi
     """
     if path[2:-1] in (("job", "env"), ("workflow", "params")) and is_secret_parameter(text, params):
         return []
-    return [_misplaced(path, name) for name in sorted(used) if name in params and params[name].type == "secret"]
+    return [
+        _build_misplaced_problem(path, name)
+        for name in sorted(used)
+        if name in params and params[name].type == "secret"
+    ]
 
 
-def _misplaced(path: Path, name: str) -> Problem:
+def _build_misplaced_problem(path: JsonPath, name: str) -> Problem:
     return Problem(
         path,
         f"params.{name} is a secret, which is read for a job's env alone: write env: {{NAME: "
@@ -51,7 +57,7 @@ def _misplaced(path: Path, name: str) -> Problem:
     )
 
 
-def separate_secrets(section: dict[str, Json], params: Mapping[str, Param], path: Path) -> list[Problem]:
+def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path: JsonPath) -> list[Problem]:
     """Move the variables that name secrets from `env` to `secrets`, in place.
 
     Args:
@@ -62,27 +68,30 @@ def separate_secrets(section: dict[str, Json], params: Mapping[str, Param], path
     Returns:
         A problem for each variable that looks like a reference, but is neither of the two valid forms.
     """
-    env, problems = section.get("env"), list[Problem]()
+    env, problems = spec.get("env"), list[Problem]()
     if not isinstance(env, dict):
         return problems
     secrets: dict[str, Json] = {}
     for name, value in env.items():
         if not isinstance(value, str):
             continue
-        if is_reference(value) or is_secret_parameter(value, params):
+        if is_secret_reference(value) or is_secret_parameter(value, params):
             secrets[name] = value
-        elif OPEN in value and REFERENCE in value:
-            problems.append(Problem((*path, "env", name), f"a template cannot choose a secret; {_TWO_FORMS}"))
-        elif value.startswith(REFERENCE):
-            problems.append(Problem((*path, "env", name), f"this is not a valid secret name: {SECRET_RULE}"))
+        elif TEMPLATE_OPEN in value and SECRET_PREFIX in value:
+            problems.append(Problem((*path, "env", name), f"a template cannot choose a secret; {_SECRET_SYNTAX_HINT}"))
+        elif value.startswith(SECRET_PREFIX):
+            problems.append(Problem((*path, "env", name), f"this is not a valid secret name: {SECRET_NAME_RULE}"))
     if secrets:
-        section["env"] = {name: value for name, value in env.items() if name not in secrets}
-        section["secrets"] = secrets
+        spec["env"] = {name: value for name, value in env.items() if name not in secrets}
+        spec["secrets"] = secrets
     return problems
 
 
-def secrets_set_by_data(
-    given: Mapping[str, Json], specs: Mapping[str, Param], path: Path, own: Mapping[str, Param] | None = None
+def validate_secret_params(
+    given: Mapping[str, Json],
+    specs: Mapping[str, ParamSpec],
+    path: JsonPath,
+    caller_params: Mapping[str, ParamSpec] | None = None,
 ) -> Iterator[Problem]:
     """Yield a problem for each parameter of type `secret` that a template would set from data.
 
@@ -95,15 +104,15 @@ def secrets_set_by_data(
     for name, value in given.items():
         if name not in specs:
             continue
-        is_passed_on = is_secret_parameter(value, own or {})
+        is_passed_on = is_secret_parameter(value, caller_params or {})
         if specs[name].type != "secret":
             if is_passed_on:
-                says = f"the value is a secret, and the parameter {name} is not; give that parameter the type secret"
-                yield Problem((*path, name), says)
-        elif isinstance(value, str) and OPEN in value and not is_passed_on:
-            yield Problem((*path, name), f"{name} is a secret, which a template cannot choose; {_TWO_FORMS}")
+                message = f"the value is a secret, and the parameter {name} is not; give that parameter the type secret"
+                yield Problem((*path, name), message)
+        elif isinstance(value, str) and TEMPLATE_OPEN in value and not is_passed_on:
+            yield Problem((*path, name), f"{name} is a secret, which a template cannot choose; {_SECRET_SYNTAX_HINT}")
 
 
-def references_in(value: Json) -> set[str]:
+def find_secret_references(value: Json) -> set[str]:
     """Return all literal secret references anywhere in a JSON value."""
-    return {text for _, text in texts(value, ()) if is_reference(text)}
+    return {text for _, text in iter_strings(value, ()) if is_secret_reference(text)}

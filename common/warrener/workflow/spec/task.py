@@ -20,98 +20,113 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
 
 from warrener.core import task_queues
-from warrener.core.errors import Cause
-from warrener.core.ids import is_name
+from warrener.core.errors import FailureCause
+from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.core.validation import Path, printable, show
-from warrener.scheduling.joins import Join
-from warrener.scheduling.limits import ATTEMPT, FAMILY, KEEPS, LARGEST, MOST_LIMITS, NAME, QUOTA, TASK, Use
+from warrener.core.kinds import TaskKind
+from warrener.core.validation import JsonPath, describe_value, format_name
+from warrener.scheduling.joins import JoinMode
+from warrener.scheduling.limits import (
+    KEEP_FOR_ATTEMPT,
+    KEEP_FOR_TASK,
+    KEEP_SCOPES,
+    LIMIT_FAMILY_PATTERN,
+    LIMIT_NAME_PATTERN,
+    MAX_LIMIT_VALUE,
+    MAX_LIMITS_PER_TASK,
+    QUOTA_PREFIX,
+    LimitUse,
+)
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
-from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration, Retry
-from warrener.scheduling.timetables.deadlines import check_wall_time
-from warrener.workflow.spec.base import Written, listed
-from warrener.workflow.spec.control_flow import Behind, ForEachFields, Needed, Repeat
-from warrener.workflow.spec.external import FRAMEWORK, TOKEN_ARGUMENT
+from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration, RetryPolicy
+from warrener.scheduling.timetables.deadlines import validate_wall_time
+from warrener.workflow.spec.base import SpecModel, ensure_list
+from warrener.workflow.spec.control_flow import Dependency, ForEachSpec, MapChain, RepeatSpec
+from warrener.workflow.spec.external import EXTERNAL_FIELD, TOKEN_ARGUMENT
 from warrener.workflow.spec.policy import (
-    AbortOn,
-    Approve,
-    GraceFrom,
+    AbortOnSpec,
+    AffinitySpec,
+    ApprovalPolicy,
     OnLost,
     OnSiteLost,
-    Policy,
-    Prefer,
-    Requires,
-    Spread,
-    Togetherness,
+    PreferenceList,
+    RequirementList,
+    SpreadSpec,
+    StartTimeoutBase,
+    TaskPolicy,
 )
-from warrener.workflow.templates.compiler import OPEN, compile_template
+from warrener.workflow.templates.compiler import TEMPLATE_OPEN, compile_template
 
 
-def _limits(value: Json) -> tuple[Use, ...]:
+def _parse_limits(value: Json) -> tuple[LimitUse, ...]:
     """Read `limits`: names, or mappings with a name, a weight and `keep`."""
     if isinstance(value, tuple):
         return value
-    found: dict[str, Use] = {}
-    for use in map(_use, value if isinstance(value, list) else [value]):
+    found: dict[str, LimitUse] = {}
+    for use in map(_parse_limit, value if isinstance(value, list) else [value]):
         if found.setdefault(use.name, use) is not use:
-            raise ValueError(f"{printable(use.name)} is named twice")
-    if len(found) > MOST_LIMITS:
-        raise ValueError(f"a task has at most {MOST_LIMITS} limits")
+            raise ValueError(f"{format_name(use.name)} is named twice")
+    if len(found) > MAX_LIMITS_PER_TASK:
+        raise ValueError(f"a task has at most {MAX_LIMITS_PER_TASK} limits")
     return tuple(found.values())
 
 
-def _use(one: Json) -> Use:
-    fields = one if isinstance(one, dict) else {"name": one}
-    name, weight, keep = fields.get("name"), fields.get("weight", 1), fields.get("keep", ATTEMPT)
+def _parse_limit(raw: Json) -> LimitUse:
+    fields = raw if isinstance(raw, dict) else {"name": raw}
+    name, weight, keep = fields.get("name"), fields.get("weight", 1), fields.get("keep", KEEP_FOR_ATTEMPT)
     if (
         fields.keys() - {"name", "weight", "keep"}
         or not isinstance(name, str)
-        or not (NAME.fullmatch(name) or OPEN in name)
+        or not (LIMIT_NAME_PATTERN.fullmatch(name) or TEMPLATE_OPEN in name)
     ):
-        raise ValueError(f"expected names such as licence, or {{name: tape, weight: 2, keep: task}}, got {show(one)}")
-    if OPEN in name:
-        check_early(name)
-        if not FAMILY.fullmatch(family_of(name)):
+        raise ValueError(
+            f"expected names such as licence, or {{name: tape, weight: 2, keep: task}}, got {describe_value(raw)}"
+        )
+    if TEMPLATE_OPEN in name:
+        validate_submit_time_template(name)
+        if not LIMIT_FAMILY_PATTERN.fullmatch(get_limit_family(name)):
             raise ValueError(
                 "a name with a template could be any limit: begin it with its family, as in writer:{{ … }}"
             )
-    if name.startswith(QUOTA):
-        raise ValueError(f"the limits {QUOTA}… are the quotas of owners, which no task names")
-    if type(weight) is not int or not 1 <= weight <= LARGEST:
-        raise ValueError(f"the weight of {printable(name)} is a whole number from 1 to {LARGEST:,}, got {show(weight)}")
-    if keep not in KEEPS:
-        raise ValueError(f"keep: expected attempt or task, got {show(keep)}")
-    return Use(name, weight, keep)
+    if name.startswith(QUOTA_PREFIX):
+        raise ValueError(f"the limits {QUOTA_PREFIX}… are the quotas of owners, which no task names")
+    if type(weight) is not int or not 1 <= weight <= MAX_LIMIT_VALUE:
+        raise ValueError(
+            f"the weight of {format_name(name)} is a whole number from 1 to {MAX_LIMIT_VALUE:,}, "
+            f"got {describe_value(weight)}"
+        )
+    if keep not in KEEP_SCOPES:
+        raise ValueError(f"keep: expected attempt or task, got {describe_value(keep)}")
+    return LimitUse(name, weight, keep)
 
 
-def family_of(name: str) -> str:
+def get_limit_family(name: str) -> str:
     """Return the family of a limit's name that has templates; any other name as it is."""
-    return f"{name.partition(OPEN)[0]}*" if OPEN in name else name
+    return f"{name.partition(TEMPLATE_OPEN)[0]}*" if TEMPLATE_OPEN in name else name
 
 
-def check_early(text: str) -> str:
+def validate_submit_time_template(text: str) -> str:
     """Raise ValueError unless the templates of a text can be filled in at submission."""
-    asks = compile_template(text).asks
-    if asks.later or asks.attempt or asks.names:
+    references = compile_template(text).references
+    if references.is_deferred or references.attempt or references.names:
         raise ValueError("it is filled in at submission, so its templates know params and run only")
     return text
 
 
-Limits = Annotated[tuple[Use, ...], PlainValidator(_limits)]
+LimitList = Annotated[tuple[LimitUse, ...], PlainValidator(_parse_limits)]
 
 
-def _name(of: str, value: Json) -> str:
-    if not isinstance(value, str) or not is_name(value):
-        raise ValueError(f"expected the name of {of}, of a-z, 0-9 and -, got {show(value)}")
+def _validate_name(label: str, value: Json) -> str:
+    if not isinstance(value, str) or not is_valid_name(value):
+        raise ValueError(f"expected the name of {label}, of a-z, 0-9 and -, got {describe_value(value)}")
     return value
 
 
-SiteName = Annotated[str, PlainValidator(partial(_name, "a site"))]
-ClassName = Annotated[str, PlainValidator(partial(_name, "a class"))]
+SiteName = Annotated[str, PlainValidator(partial(_validate_name, "a site"))]
+ClassName = Annotated[str, PlainValidator(partial(_validate_name, "a class"))]
 
 
-class Defaults(Written):
+class TaskDefaultsSpec(SpecModel):
     """The defaults of all tasks."""
 
     priority: int = Field(default=DEFAULT_PRIORITY, ge=0, le=9, strict=True)
@@ -119,53 +134,53 @@ class Defaults(Written):
     timeout: PositiveDuration | None = None
     lease: LeaseDuration | None = None
     grace: Duration | None = None
-    grace_from: GraceFrom = "ready"
+    grace_from: StartTimeoutBase = "ready"
     deadline: Duration | None = None
-    deadline_at: Annotated[str, AfterValidator(check_wall_time)] | None = None
+    deadline_at: Annotated[str, AfterValidator(validate_wall_time)] | None = None
     expect: Duration | None = None
-    retry: Retry = Retry()
+    retry: RetryPolicy = RetryPolicy()
     on_lost: OnLost = "retry"
     on_site_lost: OnSiteLost = "wait"
-    limits: Limits = ()
+    limits: LimitList = ()
     task_class: ClassName = Field(default="", alias="class")
-    requires: Requires = ()
-    prefer: Prefer = ()
-    spread: Spread | None = None
-    together: Togetherness | None = None
+    requires: RequirementList = ()
+    prefer: PreferenceList = ()
+    spread: SpreadSpec | None = None
+    together: AffinitySpec | None = None
 
 
-def _condition(value: Json) -> str | bool:
+def _validate_condition(value: Json) -> str | bool:
     if not isinstance(value, (str, bool)):
-        raise ValueError(f"expected an expression such as params.size > 10, got {show(value)}")  # noqa: TRY004
+        raise ValueError(f"expected an expression such as params.size > 10, got {describe_value(value)}")  # noqa: TRY004
     return value
 
 
-def _approval(value: Json) -> Json:
+def _parse_approval(value: Json) -> Json:
     """Read the short forms of `approve`."""
     if isinstance(value, bool):
-        return Approve() if value else None
-    if not isinstance(value, (dict, Approve)):
-        raise ValueError(f"expected true, or a mapping such as {{timeout: 2h}}, got {show(value)}")  # noqa: TRY004
+        return ApprovalPolicy() if value else None
+    if not isinstance(value, (dict, ApprovalPolicy)):
+        raise ValueError(f"expected true, or a mapping such as {{timeout: 2h}}, got {describe_value(value)}")  # noqa: TRY004
     return value
 
 
-Condition = Annotated[str | bool, PlainValidator(_condition)]
-Approval = Annotated[Approve | None, BeforeValidator(_approval)]
+WhenCondition = Annotated[str | bool, PlainValidator(_validate_condition)]
+ApprovalField = Annotated[ApprovalPolicy | None, BeforeValidator(_parse_approval)]
 
 
-class OfTask(Written):
+class CleanupSpec(SpecModel):
     """Another task, by name."""
 
     of: str = Field(min_length=1, max_length=128)
 
 
-class TaskFields(Defaults):
+class TaskFieldsSpec(TaskDefaultsSpec):
     """The fields of a task, besides its section."""
 
     needs: Any = ()
     site: SiteName = ""
-    join: Join = Join.ALL_SUCCEEDED
-    when: Condition = True
+    join: JoinMode = JoinMode.ALL_SUCCEEDED
+    when: WhenCondition = True
     recovers: bool = Field(default=False, strict=True)
     allow_failure: bool = Field(default=False, strict=True)
     for_each: Any = None
@@ -174,13 +189,13 @@ class TaskFields(Defaults):
     cache: Any = None
     defer: Any = None
     delay: Duration | None = None
-    approve: Approval = None
-    abort_on: AbortOn | None = None
+    approve: ApprovalField = None
+    abort_on: AbortOnSpec | None = None
     decides: bool = Field(default=False, strict=True)
     adds: bool = Field(default=False, strict=True)
     added_by: str | None = None
-    repeat: Repeat | None = None
-    cleanup: OfTask | None = None
+    repeat: RepeatSpec | None = None
+    cleanup: CleanupSpec | None = None
     group: str | None = Field(default=None, min_length=1, max_length=128)
     description: str = ""
     env: Any = None
@@ -194,32 +209,32 @@ class TaskFields(Defaults):
 
 
 @dataclass(frozen=True, slots=True)
-class WrittenTask:
+class TaskSpec:
     """A task as it was written, with the defaults filled in. `section` holds its templates unrendered.
 
     Tasks that share the object `section` differ in their names and needs only.
     """
 
     name: str
-    kind: Kind
-    lane: task_queues.Lane
+    kind: TaskKind
+    task_queue: task_queues.TaskQueue
     section: dict[str, Json]
-    needs: tuple[Needed, ...] = ()
+    needs: tuple[Dependency, ...] = ()
     priority: int = 0
-    weight: int = 1
-    policy: Policy = field(default_factory=Policy)
+    slots: int = 1
+    policy: TaskPolicy = field(default_factory=TaskPolicy)
     when: str | None = None
     """The expression that decides whether it runs at all."""
-    for_each: ForEachFields | None = None
+    for_each: ForEachSpec | None = None
     """The items that it runs for, each once."""
-    of: str | None = None
+    cleanup_of: str | None = None
     """The task that it cleans up after."""
-    repeat: Repeat | None = None
-    behind: Behind | None = None
+    repeat: RepeatSpec | None = None
+    chain: MapChain | None = None
     """The map whose items it follows."""
-    said: frozenset[str] = frozenset()
+    explicit_fields: frozenset[str] = frozenset()
     """Those of `priority` and `retry` that somebody wrote: a class leaves them alone."""
-    open_limits: tuple[Use, ...] = ()
+    templated_limits: tuple[LimitUse, ...] = ()
     """Its limits whose names have templates; the others are in `lane`."""
     data: dict[str, Json] = field(default_factory=dict)
     """As `warrener.workflow.spec.data` has it."""
@@ -227,16 +242,20 @@ class WrittenTask:
     """The task whose output has added it."""
 
     @property
-    def place(self) -> Path:
+    def task_path(self) -> JsonPath:
         return "tasks", self.name
 
     @property
-    def path(self) -> Path:
+    def spec_path(self) -> JsonPath:
         args = self.section.get("args")
-        return "tasks", self.name, FRAMEWORK if isinstance(args, dict) and TOKEN_ARGUMENT in args else self.kind.value
+        return (
+            "tasks",
+            self.name,
+            EXTERNAL_FIELD if isinstance(args, dict) and TOKEN_ARGUMENT in args else self.kind.value,
+        )
 
 
-INHERITED = "inherited"
+INHERITED_FIELD = "inherited"
 """The top-level field that the scheduler writes into the definition of an inner run."""
 _WORKER_FIELDS = (
     "weight",
@@ -250,30 +269,30 @@ _WORKER_FIELDS = (
     "together",
 )
 """Fields that only mean something for a task that a worker runs."""
-_ONLY_FROM_DEFAULTS = ("timeout", "expect")
+_DEFAULTS_ONLY_FIELDS = ("timeout", "expect")
 """Fields that describe the whole inner run if the calling task names them itself."""
 
 
-class Inherited(Written):
+class InheritedSpec(SpecModel):
     """The settings of an inner run that none of its tasks can override."""
 
     workflows: tuple[str, ...] = Field(default=(), max_length=100)
     """The names of the enclosing workflows, outermost first."""
-    limits: Limits = ()
-    requires: Requires = ()
+    limits: LimitList = ()
+    requires: RequirementList = ()
     zone: str | None = Field(default=None, max_length=100)
     """The time zone of the outermost workflow's schedule."""
 
-    def apply_to(self, task: TaskFields) -> TaskFields:
+    def apply_to(self, task: TaskFieldsSpec) -> TaskFieldsSpec:
         """Return the fields of a task with the inherited constraints added."""
         if not (self.limits or self.requires):
             return task
         requires = tuple(dict.fromkeys((*self.requires, *task.requires)))
-        return task.model_copy(update={"limits": _combined(*self.limits, *task.limits), "requires": requires})
+        return task.model_copy(update={"limits": _merge_limits(*self.limits, *task.limits), "requires": requires})
 
 
-def inner_definition(
-    outer: Mapping[str, Any], task: Mapping[str, Any], inner: Mapping[str, Any], resolve: Callable[[Use], Use]
+def apply_inheritance(
+    outer: Mapping[str, Any], task: Mapping[str, Any], inner: Mapping[str, Any], resolve: Callable[[LimitUse], LimitUse]
 ) -> dict[str, Json]:
     """Return the definition of an inner run, including what it inherits.
 
@@ -283,84 +302,99 @@ def inner_definition(
         inner: The valid definition of the sub-workflow.
         resolve: Fills in the templates in the name of a limit, with the parameters of the enclosing run.
     """
-    general, above = outer.get("defaults", {}), outer.get(INHERITED, {})
+    outer_defaults, outer_inherited = outer.get("defaults", {}), outer.get(INHERITED_FIELD, {})
 
-    def limits_of(fields: Mapping[str, Any]) -> list[Use]:
-        return [*map(resolve, Defaults.model_validate({"limits": fields.get("limits", [])}).limits)]
+    def resolve_limits(fields: Mapping[str, Any]) -> list[LimitUse]:
+        return [*map(resolve, TaskDefaultsSpec.model_validate({"limits": fields.get("limits", [])}).limits)]
 
-    defaults = {name: general[name] for name in (*_WORKER_FIELDS, *_ONLY_FROM_DEFAULTS) if name in general}
+    defaults = {
+        name: outer_defaults[name] for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS) if name in outer_defaults
+    }
     defaults |= {name: task[name] for name in _WORKER_FIELDS if name in task}
-    if "limits" in general and "limits" not in task:
-        defaults["limits"] = [use._asdict() for use in _combined(*limits_of(general))]
-    if "requires" in general and "requires" not in task:
-        defaults["requires"] = general["requires"]
-    if retries_whole_run(general, task):
+    if "limits" in outer_defaults and "limits" not in task:
+        defaults["limits"] = [use._asdict() for use in _merge_limits(*resolve_limits(outer_defaults))]
+    if "requires" in outer_defaults and "requires" not in task:
+        defaults["requires"] = outer_defaults["requires"]
+    if should_retry_whole_run(outer_defaults, task):
         defaults["retry"] = 0  # not even a class adds retries, or the two numbers would multiply
-    elif "retry" in general:
-        defaults["retry"] = general["retry"]
+    elif "retry" in outer_defaults:
+        defaults["retry"] = outer_defaults["retry"]
     schedule = outer.get("schedule")
     inherited = {
-        "workflows": [*above.get("workflows", ()), outer["workflow"]],
-        "limits": [use._asdict() for use in _combined(*limits_of(above), *limits_of(task))],
-        "requires": [*dict.fromkeys((*listed(above.get("requires", [])), *listed(task.get("requires", []))))],
-        "zone": schedule.get("zone") if isinstance(schedule, dict) else above.get("zone"),
+        "workflows": [*outer_inherited.get("workflows", ()), outer["workflow"]],
+        "limits": [use._asdict() for use in _merge_limits(*resolve_limits(outer_inherited), *resolve_limits(task))],
+        "requires": [
+            *dict.fromkeys((*ensure_list(outer_inherited.get("requires", [])), *ensure_list(task.get("requires", []))))
+        ],
+        "zone": schedule.get("zone") if isinstance(schedule, dict) else outer_inherited.get("zone"),
     }
-    result = {**inner, INHERITED: {name: value for name, value in inherited.items() if value}}
+    result = {**inner, INHERITED_FIELD: {name: value for name, value in inherited.items() if value}}
     if defaults:
-        result["defaults"] = with_defaults(defaults, inner.get("defaults", {}))
+        result["defaults"] = merge_defaults(defaults, inner.get("defaults", {}))
     if "on_failure" in outer:
         result.setdefault("on_failure", outer["on_failure"])
-    if outer.get("site") and not any("stage" in one and one.get("site") for one in inner["tasks"].values()):
+    if outer.get("site") and not any(
+        "stage" in inner_task and inner_task.get("site") for inner_task in inner["tasks"].values()
+    ):
         result.setdefault("site", outer["site"])
     if (maximum := outer.get("max_parallel")) is not None:  # the throttles of the two runs then share their slots
         result["max_parallel"] = min(maximum, inner.get("max_parallel") or maximum)
     return result
 
 
-def retries_whole_run(defaults: Mapping[str, Json], task: Mapping[str, Json]) -> bool:
+def should_retry_whole_run(defaults: Mapping[str, Json], task: Mapping[str, Json]) -> bool:
     """Return whether `retry` applies to a task with `workflow` itself, rather than to each task of its inner run."""
-    general = defaults.get("retry")
-    return "retry" in task or (isinstance(general, dict) and not general.keys().isdisjoint(("child", "change")))
+    default_retry = defaults.get("retry")
+    return "retry" in task or (
+        isinstance(default_retry, dict) and not default_retry.keys().isdisjoint(("child", "change"))
+    )
 
 
-def unsupported_fields(task: TaskFields, written: Mapping[str, Json]) -> Iterator[tuple[str, str]]:
+def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]) -> Iterator[tuple[str, str]]:
     """Yield the fields that cannot take effect on a task with `workflow`, each with its error message."""
-    move = "move it to a task of that workflow"
-    if "limits" in written and any(use.keep == TASK for use in task.limits):
-        says = "each task of the inner run takes the limit for itself, so it cannot be kept for the whole inner run"
-        yield "limits", f"{says}; remove keep, or bound the number of inner runs with a group or for_each.max_parallel"
+    advice = "move it to a task of that workflow"
+    if "limits" in raw_fields and any(use.keep == KEEP_FOR_TASK for use in task.limits):
+        message = "each task of the inner run takes the limit for itself, so it cannot be kept for the whole inner run"
+        yield (
+            "limits",
+            f"{message}; remove keep, or bound the number of inner runs with a group or for_each.max_parallel",
+        )
     if task.adds:
-        yield "adds", f"the output of a sub-workflow cannot add tasks; {move}"
+        yield "adds", f"the output of a sub-workflow cannot add tasks; {advice}"
     if task.abort_on is not None:
-        yield "abort_on", f"a sub-workflow has no exit code; {move}"
+        yield "abort_on", f"a sub-workflow has no exit code; {advice}"
     if task.together is not None and task.together.tasks:
         yield "together", "the tasks of an inner run cannot be placed with tasks outside of it; remove `with`"
-    retry = written.get("retry")
-    if isinstance(retry, dict) and retry.get("on") and not any(map(task.retry.covers, (Cause.ERROR, Cause.TIMEOUT))):
-        yield "retry", f"a sub-workflow only fails with the causes error and timeout; name these in `on`, or {move}"
+    retry = raw_fields.get("retry")
+    if (
+        isinstance(retry, dict)
+        and retry.get("on")
+        and not any(map(task.retry.should_retry, (FailureCause.ERROR, FailureCause.TIMEOUT)))
+    ):
+        yield "retry", f"a sub-workflow only fails with the causes error and timeout; name these in `on`, or {advice}"
 
 
-def with_defaults(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:
+def merge_defaults(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:
     """Fill in the defaults; those of `retry` field by field."""
     merged = {**defaults, **fields}
-    general, own = (_retry_fields(part.get("retry")) for part in (defaults, fields))
-    if general is not None and own is not None:
-        merged["retry"] = {**general, **own}
+    default_retry, task_retry = (_normalize_retry(part.get("retry")) for part in (defaults, fields))
+    if default_retry is not None and task_retry is not None:
+        merged["retry"] = {**default_retry, **task_retry}
     return merged
 
 
-def _retry_fields(retry: Json) -> dict[str, Json] | None:
+def _normalize_retry(retry: Json) -> dict[str, Json] | None:
     if isinstance(retry, int) and not isinstance(retry, bool):
         return {"count": retry}
     return retry if isinstance(retry, dict) else None
 
 
-def _combined(*uses: Use) -> tuple[Use, ...]:
+def _merge_limits(*uses: LimitUse) -> tuple[LimitUse, ...]:
     """Return each limit once, with its greatest weight and its longest `keep`."""
-    found: dict[str, Use] = {}
+    found: dict[str, LimitUse] = {}
     for use in uses:
         other = found.get(use.name, use)
-        found[use.name] = Use(
-            use.name, max(use.weight, other.weight), use.keep if other.keep == ATTEMPT else other.keep
+        found[use.name] = LimitUse(
+            use.name, max(use.weight, other.weight), use.keep if other.keep == KEEP_FOR_ATTEMPT else other.keep
         )
     return tuple(found.values())

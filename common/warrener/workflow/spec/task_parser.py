@@ -18,432 +18,494 @@ from pydantic import ValidationError
 
 from warrener.core import task_queues
 from warrener.core.json_utils import Json
-from warrener.core.kinds import SITE_BOUND, Kind
-from warrener.core.task_queues import BOUND, lane_in, limits_in, line_of, site_in
-from warrener.core.validation import ENOUGH, Path, Problem, findings, meant, printable, show
-from warrener.scheduling.joins import EACH, Join
-from warrener.scheduling.limits import written
-from warrener.scheduling.retries import Retry
-from warrener.workflow.spec.base import NameRule, check_fields, check_name, without_not_built
-from warrener.workflow.spec.control_flow import First, ForEachFields, Needed, behind, read_for_each, read_needs
-from warrener.workflow.spec.data import read_data, with_data
-from warrener.workflow.spec.external import FRAMEWORK, as_call
-from warrener.workflow.spec.kinds import OPEN as KINDS_OPEN
-from warrener.workflow.spec.kinds import SECTIONS, UNRENDERED, AskedResources
-from warrener.workflow.spec.params import read_params
-from warrener.workflow.spec.policy import MAP_GROUP_SUFFIX, Policy
-from warrener.workflow.spec.task import (
-    Defaults,
-    Inherited,
-    TaskFields,
-    WrittenTask,
-    retries_whole_run,
-    unsupported_fields,
-    with_defaults,
+from warrener.core.kinds import SITE_BOUND_KINDS, TaskKind
+from warrener.core.task_queues import (
+    SITE_BOUND_QUEUES,
+    build_ready_queue_name,
+    parse_queue_limits,
+    parse_queue_site,
+    parse_task_queue,
 )
-from warrener.workflow.templates.compiler import OPEN
+from warrener.core.validation import (
+    MAX_PROBLEMS,
+    JsonPath,
+    Problem,
+    convert_validation_error,
+    describe_value,
+    format_name,
+    suggest_name,
+)
+from warrener.scheduling.joins import ON_EACH, JoinMode
+from warrener.scheduling.limits import format_limit_uses
+from warrener.scheduling.retries import RetryPolicy
+from warrener.workflow.spec.base import NameRule, reject_unsupported_fields, validate_model, validate_name
+from warrener.workflow.spec.control_flow import (
+    ChainRoot,
+    Dependency,
+    ForEachSpec,
+    find_map_chain,
+    parse_dependencies,
+    parse_for_each,
+)
+from warrener.workflow.spec.data import apply_data_settings, parse_task_data
+from warrener.workflow.spec.external import EXTERNAL_FIELD, convert_to_call
+from warrener.workflow.spec.kinds import KIND_SPECS, UNRENDERED_CONTEXT, ResourcesSpec
+from warrener.workflow.spec.kinds import TEMPLATE_OPEN as KINDS_TEMPLATE_OPEN
+from warrener.workflow.spec.params import parse_params
+from warrener.workflow.spec.policy import MAP_GROUP_SUFFIX, TaskPolicy
+from warrener.workflow.spec.task import (
+    InheritedSpec,
+    TaskDefaultsSpec,
+    TaskFieldsSpec,
+    TaskSpec,
+    find_unsupported_fields,
+    merge_defaults,
+    should_retry_whole_run,
+)
+from warrener.workflow.templates.compiler import TEMPLATE_OPEN
 from warrener.workflow.templates.filters import check_cpu_limit
 
-_NEVER_TEMPLATES = {"function", "once", "manager", "lock", "time", "program", "target", "options"}
+_NON_TEMPLATE_FIELDS = {"function", "once", "manager", "lock", "time", "program", "target", "options"}
 
 
 @dataclass(frozen=True, slots=True)
-class SectionReader:
+class KindSpecParser:
     """Reads the sections of the tasks of one definition, and collects their problems."""
 
-    written: Mapping[str, Json]
+    raw_tasks: Mapping[str, Json]
     """The tasks as they were written."""
     problems: list[Problem]
 
-    def read(self, kind: Kind, raw: Json, path: Path) -> dict[str, Json] | None:
+    def parse(self, kind: TaskKind, raw: Json, path: JsonPath) -> dict[str, Json] | None:
         """Check a section as far as its templates allow; return it as a mapping, its templates unrendered."""
-        if kind is Kind.STAGE and isinstance(raw, list):
-            section: dict[str, Json] = {"items": raw}
-        elif kind is not Kind.STAGE and isinstance(raw, dict):
-            section = without_not_built(raw, kind.value, path, self.problems)
+        if kind is TaskKind.STAGE and isinstance(raw, list):
+            spec: dict[str, Json] = {"items": raw}
+        elif kind is not TaskKind.STAGE and isinstance(raw, dict):
+            spec = reject_unsupported_fields(raw, kind.value, path, self.problems)
         else:
-            wanted = "a list of {from: …, to: …}" if kind is Kind.STAGE else "a mapping"
-            self.problems.append(Problem(path, f"expected {wanted}, got {show(raw)}{_instead(kind, raw)}"))
+            expected = "a list of {from: …, to: …}" if kind is TaskKind.STAGE else "a mapping"
+            self.problems.append(
+                Problem(path, f"expected {expected}, got {describe_value(raw)}{_suggest_long_form(kind, raw)}")
+            )
             return None
-        if kind is Kind.JOB and "setup" in section:
+        if kind is TaskKind.JOB and "setup" in spec:
             self.problems.append(Problem((*path, "setup"), "only the targets file says that; see `warrener targets`"))
             return None
-        if kind is Kind.JOB and "secrets" in section:
+        if kind is TaskKind.JOB and "secrets" in spec:
             self.problems.append(Problem((*path, "secrets"), "name a secret in env, as in env: {KEY: secret://NAME}"))
             return None
-        if kind is Kind.JOB and "code" in section:
+        if kind is TaskKind.JOB and "code" in spec:
             self.problems.append(Problem((*path, "code"), "all jobs share their code; submit it with --folder"))
             return None
-        if kind is Kind.JOB and "environment" in section:
-            section = self._with_reference(section, (*path, "environment"))
-        return section if self._is_right(kind, section, path) else None
+        if kind is TaskKind.JOB and "environment" in spec:
+            spec = self._resolve_environment(spec, (*path, "environment"))
+        return spec if self._validate(kind, spec, path) else None
 
-    def check_growth(self, task: TaskFields, section: Mapping[str, Json], retry: Json, path: Path) -> None:
+    def validate_retry_growth(
+        self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath
+    ) -> None:
         """Check that a task has what it says to grow. The growth of the defaults is for tasks that have it."""
         if task.retry.grow is None or not isinstance(retry, dict) or "grow" not in retry:
             return
-        resources = section.get("resources")
+        resources = spec.get("resources")
         has_memory = isinstance(resources, dict) and "memory" in resources
         missing = {
             "timeout": task.retry.grow.timeout and task.timeout is None and "write timeout: 10m beside retry",
             "memory": task.retry.grow.memory and not has_memory and "write job: {resources: {memory: 4GiB}}",
         }
         self.problems.extend(
-            Problem((*path, "retry", "grow", what), f"the task has no {what} that could grow; {how}")
-            for what, how in missing.items()
-            if how
+            Problem((*path, "retry", "grow", resource), f"the task has no {resource} that could grow; {advice}")
+            for resource, advice in missing.items()
+            if advice
         )
         steps = task.retry.grow.timeout
         if task.timeout and isinstance(steps, tuple) and steps[0] <= task.timeout.total_seconds():
-            says = "the first step must be longer than the timeout of the task, which the first try has"
-            self.problems.append(Problem((*path, "retry", "grow", "timeout"), says))
+            message = "the first step must be longer than the timeout of the task, which the first try has"
+            self.problems.append(Problem((*path, "retry", "grow", "timeout"), message))
 
-    def with_time(
-        self, section: dict[str, Json], task: TaskFields, path: Path, *, says_timeout: bool
-    ) -> tuple[dict[str, Json], TaskFields]:
+    def apply_time_resource(
+        self, spec: dict[str, Json], task: TaskFieldsSpec, path: JsonPath, *, has_explicit_timeout: bool
+    ) -> tuple[dict[str, Json], TaskFieldsSpec]:
         """Make the time among a job's resources the timeout of its task; two different ones are a problem."""
-        if not isinstance(section["resources"], dict):
-            says = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
-            self.problems.append(Problem((*path, Kind.JOB.value, "resources"), says))
-            return section, task
-        resources = dict(section["resources"])
-        time = AskedResources.model_validate({"time": resources.pop("time", None)}).time
-        others = {name: value for name, value in section.items() if name != "resources"}
-        section = others | ({"resources": resources} if resources else {})
+        if not isinstance(spec["resources"], dict):
+            message = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
+            self.problems.append(Problem((*path, TaskKind.JOB.value, "resources"), message))
+            return spec, task
+        resources = dict(spec["resources"])
+        time = ResourcesSpec.model_validate({"time": resources.pop("time", None)}).time
+        others = {name: value for name, value in spec.items() if name != "resources"}
+        spec = others | ({"resources": resources} if resources else {})
         if time is None:
-            return section, task
-        if says_timeout and task.timeout not in (None, time):
-            says = "is not the timeout of the task, and both mean the same; write one of the two"
-            self.problems.append(Problem((*path, Kind.JOB.value, "resources", "time"), says))
-        return section, task.model_copy(update={"timeout": time})
+            return spec, task
+        if has_explicit_timeout and task.timeout not in (None, time):
+            message = "is not the timeout of the task, and both mean the same; write one of the two"
+            self.problems.append(Problem((*path, TaskKind.JOB.value, "resources", "time"), message))
+        return spec, task.model_copy(update={"timeout": time})
 
-    def _with_reference(self, section: dict[str, Json], path: Path) -> dict[str, Json]:
+    def _resolve_environment(self, spec: dict[str, Json], path: JsonPath) -> dict[str, Json]:
         """Replace an env task's name by a template for its output, so that the job needs that task."""
-        name = section["environment"]
-        other = self.written.get(name) if isinstance(name, str) else None
+        name = spec["environment"]
+        other = self.raw_tasks.get(name) if isinstance(name, str) else None
         if isinstance(other, dict) and "env" in other:
-            return {**section, "environment": f"{{{{ tasks['{name}'].output }}}}"}
-        near = meant(name, (task for task, raw in self.written.items() if isinstance(raw, dict) and "env" in raw))
-        is_task = isinstance(name, str) and name in self.written
+            return {**spec, "environment": f"{{{{ tasks['{name}'].output }}}}"}
+        suggestion = suggest_name(
+            name, (task for task, raw in self.raw_tasks.items() if isinstance(raw, dict) and "env" in raw)
+        )
+        is_task = isinstance(name, str) and name in self.raw_tasks
         if is_task:
-            says = f"the task '{name}' is not an env task"
+            message = f"the task '{name}' is not an env task"
         elif isinstance(name, str):
-            says = f"there is no task '{printable(name)}'; environment names an env task"
+            message = f"there is no task '{format_name(name)}'; environment names an env task"
         else:
-            says = f"expected an env task's name, got {show(name)}"
-        self.problems.append(Problem(path, says + near))
-        return {field: value for field, value in section.items() if field != "environment"}
+            message = f"expected an env task's name, got {describe_value(name)}"
+        self.problems.append(Problem(path, message + suggestion))
+        return {field: value for field, value in spec.items() if field != "environment"}
 
-    def _is_right(self, kind: Kind, section: dict[str, Json], path: Path) -> bool:
+    def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:
         """Check a section, except for the parts that a template decides."""
         try:
-            SECTIONS[kind].model_validate(section, context=UNRENDERED)
+            KIND_SPECS[kind].model_validate(spec, context=UNRENDERED_CONTEXT)
         except ValidationError as error:
             found = [
                 problem
-                for problem, value in findings(error, SECTIONS[kind], path)
-                if not (isinstance(value, str) and KINDS_OPEN in value and problem.path[-1] not in _NEVER_TEMPLATES)
+                for problem, value in convert_validation_error(error, KIND_SPECS[kind], path)
+                if not (
+                    isinstance(value, str)
+                    and KINDS_TEMPLATE_OPEN in value
+                    and problem.path[-1] not in _NON_TEMPLATE_FIELDS
+                )
             ]
             self.problems.extend(found)
             return not found
         return True
 
 
-def _instead(kind: Kind, raw: Json) -> str:
+def _suggest_long_form(kind: TaskKind, raw: Json) -> str:
     """Return the right form for a short form that does not exist; empty if no right one is near."""
-    if kind is Kind.JOB and isinstance(raw, str):
+    if kind is TaskKind.JOB and isinstance(raw, str):
         return f"; write {{shell: {json.dumps(raw[:60], ensure_ascii=False)}}}"
-    if kind is Kind.JOB and isinstance(raw, list):
+    if kind is TaskKind.JOB and isinstance(raw, list):
         return "; write {argv: […]}"
-    if kind is Kind.CALL and isinstance(raw, str):
-        return f"; write {{function: {printable(raw)}}}"
-    if kind is Kind.ENV and isinstance(raw, (str, list)):
+    if kind is TaskKind.CALL and isinstance(raw, str):
+        return f"; write {{function: {format_name(raw)}}}"
+    if kind is TaskKind.ENV and isinstance(raw, (str, list)):
         return "; write {requirements: […]}"
     return ""
 
 
-_TASK_NAME = NameRule(
+_TASK_NAME_RULE = NameRule(
     re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,126}[A-Za-z0-9])?"),
     "a task's name has 1 to 128 letters, digits, dots, - and _, and begins and ends with a letter or digit",
 )
-_KINDS = (*(kind.value for kind in Kind if kind is not Kind.APPROVE), FRAMEWORK)
-_ONCE = {Kind.SWITCH: "a switch chooses", Kind.APPROVE: "a person is asked"}
-_FAILURES = ("failed", "done")
-_MOST_COMPARED = 10
+_KIND_FIELDS = (*(kind.value for kind in TaskKind if kind is not TaskKind.APPROVE), EXTERNAL_FIELD)
+_SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch chooses", TaskKind.APPROVE: "a person is asked"}
+_FAILURE_CONDITIONS = ("failed", "done")
+_MAX_GROUP_COMPARISONS = 10
 """Comparing one name with hundreds takes some 20 ms."""
 
 
-def read_defaults(fields: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
+def parse_defaults(fields: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
     """Read the defaults of all tasks."""
-    kept = without_not_built(fields, "task", ("defaults",), problems)
-    if kept.pop("site", None) is not None:
+    supported = reject_unsupported_fields(fields, "task", ("defaults",), problems)
+    if supported.pop("site", None) is not None:
         problems.append(Problem(("defaults", "site"), "write the site of the run at the top, beside tasks:"))
-    return kept if check_fields(Defaults, kept, ("defaults",), problems) else {}
+    return supported if validate_model(TaskDefaultsSpec, supported, ("defaults",), problems) else {}
 
 
 @dataclass(frozen=True, slots=True)
-class TaskReader:
+class TaskParser:
     """Reads the tasks of one definition, and collects their problems."""
 
     defaults: Mapping[str, Json]
-    written: Mapping[str, Json]
+    raw_tasks: Mapping[str, Json]
     problems: list[Problem]
-    closing: Collection[str] = ()
+    finally_tasks: Collection[str] = ()
     """The tasks that begin once all others have ended."""
     groups: Mapping[str, int] = field(default_factory=dict)
     """The groups of the workflow; "" has every task."""
     map_groups: dict[str, int] = field(default_factory=dict, init=False)
     """The implicit groups of the maps with `max_parallel` that were read so far, with their bounds."""
-    inherited: Inherited = field(default_factory=Inherited)
-    _right: dict[str, WrittenTask] = field(default_factory=dict)
+    inherited: InheritedSpec = field(default_factory=InheritedSpec)
+    _task_cache: dict[str, TaskSpec] = field(default_factory=dict)
     """Tasks that passed their checks, by their text without needs: large workflows repeat themselves."""
-    _fields: dict[str, TaskFields] = field(default_factory=dict)
+    _fields_cache: dict[str, TaskFieldsSpec] = field(default_factory=dict)
     """The fields of tasks without needs and sections, by their text."""
-    _compared: dict[str, bool] = field(default_factory=dict)
+    _misspelled_groups: dict[str, bool] = field(default_factory=dict)
     """Groups that the workflow does not describe, and whether they resemble one that it does."""
-    _chains: dict[str, First] = field(default_factory=dict)
+    _chain_roots: dict[str, ChainRoot] = field(default_factory=dict)
     """The first maps of the tasks that others follow item by item."""
 
-    def read(self, name: str) -> WrittenTask:
+    def parse(self, name: str) -> TaskSpec:
         """Read a task. One with problems becomes a stand-in, so that needs are still checked."""
         check_cpu_limit()
-        path: Path = ("tasks", name)
-        check_name(name, _TASK_NAME, path, self.problems)
-        raw = self.written[name]
-        if len(self.problems) > ENOUGH:
-            return WrittenTask(name, Kind.CALL, task_queues.Lane(""), {})
-        needs = self._needs(raw, path)
-        says = f"{name in self.closing}{_says(raw)}"
-        like = self._right.get(says)
-        if like is None:
-            before = len(self.problems)
-            like = self._task(name, raw, path)
-            if like is None:
-                return WrittenTask(name, Kind.CALL, task_queues.Lane(""), {}, needs)
-            if len(self.problems) == before and name + MAP_GROUP_SUFFIX not in self.map_groups:  # that group is its own
-                self._right[says] = like
-        if like.policy.recovers and all(need.condition not in _FAILURES for need in needs):
-            says = "recovers: it follows no failure; name the task in needs: [{task: …, on: failed}]"
-            self.problems.append(Problem(path, says))
-        for other in like.policy.together.tasks if like.policy.together else ():
+        path: JsonPath = ("tasks", name)
+        validate_name(name, _TASK_NAME_RULE, path, self.problems)
+        raw = self.raw_tasks[name]
+        if len(self.problems) > MAX_PROBLEMS:
+            return TaskSpec(name, TaskKind.CALL, task_queues.TaskQueue(""), {})
+        needs = self._parse_needs(raw, path)
+        text = f"{name in self.finally_tasks}{_get_cache_key(raw)}"
+        shared = self._task_cache.get(text)
+        if shared is None:
+            problem_count = len(self.problems)
+            shared = self._parse_task(name, raw, path)
+            if shared is None:
+                return TaskSpec(name, TaskKind.CALL, task_queues.TaskQueue(""), {}, needs)
+            if (
+                len(self.problems) == problem_count and name + MAP_GROUP_SUFFIX not in self.map_groups
+            ):  # that group is its own
+                self._task_cache[text] = shared
+        if shared.policy.recovers and all(need.condition not in _FAILURE_CONDITIONS for need in needs):
+            text = "recovers: it follows no failure; name the task in needs: [{task: …, on: failed}]"
+            self.problems.append(Problem(path, text))
+        for other in shared.policy.together.tasks if shared.policy.together else ():
             if all(need.task != other for need in needs):
-                says = f"'{printable(other)}' has to run first: name it in needs as well"
-                self.problems.append(Problem((*path, "together", "with"), says))
-        task = replace(like, name=name, needs=needs)
-        return task if all(need.condition != EACH for need in needs) else self._item_by_item(task)
+                text = f"'{format_name(other)}' has to run first: name it in needs as well"
+                self.problems.append(Problem((*path, "together", "with"), text))
+        task = replace(shared, name=name, needs=needs)
+        return task if all(need.condition != ON_EACH for need in needs) else self._link_map_chain(task)
 
-    def _item_by_item(self, task: WrittenTask) -> WrittenTask:
+    def _link_map_chain(self, task: TaskSpec) -> TaskSpec:
         """Return a task that runs for each item of one that it needs."""
-        followed = [need.task for need in task.needs if need.condition == EACH]
-        if followed[0] not in self.written:
+        followed = [need.task for need in task.needs if need.condition == ON_EACH]
+        if followed[0] not in self.raw_tasks:
             return task  # told with the other needs
-        found = behind(self.written, followed[0], self._chains)
-        name, says = printable(followed[0]), None
+        found = find_map_chain(self.raw_tasks, followed[0], self._chain_roots)
+        name, message = format_name(followed[0]), None
         if len(followed) > 1:
-            says = "the items of one other task can be followed"
-        elif task.for_each is not None or task.kind in _ONCE or task.repeat is not None or task.policy.adds:
-            says = f"it runs for each item of '{name}', so it has no for_each, repeat or adds, and is no switch"
+            message = "the items of one other task can be followed"
+        elif (
+            task.for_each is not None or task.kind in _SINGLE_SHOT_KINDS or task.repeat is not None or task.policy.adds
+        ):
+            message = f"it runs for each item of '{name}', so it has no for_each, repeat or adds, and is no switch"
         elif found is None:
-            says = f"'{name}' runs once, without for_each: leave out each"
-        elif task.policy.join is Join.ANY and len(task.needs) > 1:
-            says = f"with join: any it could begin before '{name}' has items that it can follow; take another join"
-        if says is not None or found is None:
-            self.problems.append(Problem((*task.place, "needs"), says or ""))
+            message = f"'{name}' runs once, without for_each: leave out each"
+        elif task.policy.join is JoinMode.ANY and len(task.needs) > 1:
+            message = f"with join: any it could begin before '{name}' has items that it can follow; take another join"
+        if message is not None or found is None:
+            self.problems.append(Problem((*task.task_path, "needs"), message or ""))
             return task
         return replace(
-            task, section=dict(task.section), for_each=ForEachFields.model_validate({"as": found.item}), behind=found
+            task, section=dict(task.section), for_each=ForEachSpec.model_validate({"as": found.item_name}), chain=found
         )
 
-    def _needs(self, raw: Json, path: Path) -> tuple[Needed, ...]:
+    def _parse_needs(self, raw: Json, path: JsonPath) -> tuple[Dependency, ...]:
         if not isinstance(raw, dict) or "needs" not in raw:
             return ()
-        return read_needs(raw["needs"], (*path, "needs"), self.problems)
+        return parse_dependencies(raw["needs"], (*path, "needs"), self.problems)
 
-    def _task(self, name: str, raw: Json, path: Path) -> WrittenTask | None:
+    def _parse_task(self, name: str, raw: Json, path: JsonPath) -> TaskSpec | None:
         if not isinstance(raw, dict):
             hint = "; write {job: {shell: …}} for a command" if isinstance(raw, str) else ""
-            says = f"expected a mapping with one of {', '.join(_KINDS)}, got {show(raw)}{hint}"
-            self.problems.append(Problem(path, says))
+            message = f"expected a mapping with one of {', '.join(_KIND_FIELDS)}, got {describe_value(raw)}{hint}"
+            self.problems.append(Problem(path, message))
             return None
-        fields, asked = _asked(without_not_built(raw, "task", path, self.problems))
-        task = self._checked(fields, path)
-        kind = self._kind(fields, path) if asked is None else self._kind_of_question(fields, asked, path)
-        if asked is not None:
-            fields = {**fields, Kind.APPROVE.value: {"fields": asked}}
-        if kind is Kind.WORKFLOW:
+        fields, input_fields = _split_approval_fields(reject_unsupported_fields(raw, "task", path, self.problems))
+        task = self._validate_fields(fields, path)
+        kind = (
+            self._get_kind(fields, path)
+            if input_fields is None
+            else self._validate_approval_fields(fields, input_fields, path)
+        )
+        if input_fields is not None:
+            fields = {**fields, TaskKind.APPROVE.value: {"fields": input_fields}}
+        if kind is TaskKind.WORKFLOW:
             fields = {**fields, kind.value: {"name": fields[kind], "params": fields.get("params") or {}}}
         elif "params" in fields:
             self.problems.append(Problem((*path, "params"), "only a task with workflow: has parameters"))
-        if kind is Kind.CALL and FRAMEWORK in fields:
-            call = as_call(fields, None if task is None else _seconds(task.timeout), path, self.problems)
+        if kind is TaskKind.CALL and EXTERNAL_FIELD in fields:
+            call = convert_to_call(fields, None if task is None else _to_seconds(task.timeout), path, self.problems)
             if call is None or task is None:
                 return None
             fields, task = call, task.model_copy(update={"timeout": None})  # it is that of the job, not of the launch
-        return self._with_section(name, task, kind, fields)
+        return self._build_task(name, task, kind, fields)
 
-    def _with_section(
-        self, name: str, task: TaskFields | None, kind: Kind | None, fields: Mapping[str, Json]
-    ) -> WrittenTask | None:
-        path: Path = ("tasks", name)
-        sections = SectionReader(self.written, self.problems)
-        section = sections.read(kind, fields[kind], (*path, kind.value)) if kind else None
-        if task is None or kind is None or section is None:
+    def _build_task(
+        self, name: str, task: TaskFieldsSpec | None, kind: TaskKind | None, fields: Mapping[str, Json]
+    ) -> TaskSpec | None:
+        path: JsonPath = ("tasks", name)
+        spec_parser = KindSpecParser(self.raw_tasks, self.problems)
+        spec = spec_parser.parse(kind, fields[kind], (*path, kind.value)) if kind else None
+        if task is None or kind is None or spec is None:
             return None
-        data = read_data(fields, kind, path, self.problems)
-        section = with_data(section, kind, data)
-        sections.check_growth(task, section, fields.get("retry"), path)
-        if kind is Kind.JOB and "resources" in section:
-            section, task = sections.with_time(section, task, path, says_timeout="timeout" in fields)
-        if kind is Kind.WORKFLOW:
-            task = self._for_inner_run(task, fields, path)
+        data = parse_task_data(fields, kind, path, self.problems)
+        spec = apply_data_settings(spec, kind, data)
+        spec_parser.validate_retry_growth(task, spec, fields.get("retry"), path)
+        if kind is TaskKind.JOB and "resources" in spec:
+            spec, task = spec_parser.apply_time_resource(spec, task, path, has_explicit_timeout="timeout" in fields)
+        if kind is TaskKind.WORKFLOW:
+            task = self._adapt_for_sub_workflow(task, fields, path)
         task = self.inherited.apply_to(task)
-        lane = task_queues.line_of(
-            _lane(kind, section), written(use for use in task.limits if OPEN not in use.name), task.site
+        task_queue = task_queues.build_ready_queue_name(
+            _get_task_queue(kind, spec),
+            format_limit_uses(use for use in task.limits if TEMPLATE_OPEN not in use.name),
+            task.site,
         )
-        closes = name in self.closing
-        if task.group is not None and self._is_misspelt(task.group):
-            says = f"there is no group '{task.group[:80]}' in groups:"
-            self.problems.append(Problem((*path, "group"), says, task.group, self.groups))
+        is_finally = name in self.finally_tasks
+        if task.group is not None and self._is_misspelled_group(task.group):
+            message = f"there is no group '{task.group[:80]}' in groups:"
+            self.problems.append(Problem((*path, "group"), message, task.group, self.groups))
         groups = tuple(group for group in ("", task.group) if group in self.groups)
-        each = None if task.for_each is None else read_for_each(task.for_each, (*path, "for_each"), self.problems)
-        if each is not None and each.max_parallel is not None:
-            self.map_groups[name + MAP_GROUP_SUFFIX] = each.max_parallel
+        for_each = None if task.for_each is None else parse_for_each(task.for_each, (*path, "for_each"), self.problems)
+        if for_each is not None and for_each.max_parallel is not None:
+            self.map_groups[name + MAP_GROUP_SUFFIX] = for_each.max_parallel
             groups += (name + MAP_GROUP_SUFFIX,)
-        more = {"groups": groups, "group": None if task.group in groups else task.group, "dispatched": bool(data)}
-        policy = _policy(task, section, closes=closes).model_copy(
-            update=more | {"outer_workflows": self.inherited.workflows}
+        updates = {"groups": groups, "group": None if task.group in groups else task.group, "dispatched": bool(data)}
+        policy = _build_policy(task, spec, is_finally=is_finally).model_copy(
+            update=updates | {"outer_workflows": self.inherited.workflows}
         )
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
-        self.problems.extend(Problem((*path, field), says) for field, says in _clashes(task, kind, closes=closes))
-        named = None if task.cleanup is None else task.cleanup.of
-        return WrittenTask(
-            name, kind, lane, section, (), task.priority, task.weight, policy, when, each, named, task.repeat,
-            said=frozenset(task.model_fields_set & {"priority", "retry"}), data=data, added_by=task.added_by,
-            open_limits=tuple(use for use in task.limits if OPEN in use.name),
-        )  # fmt: skip
+        self.problems.extend(
+            Problem((*path, field), message) for field, message in _find_conflicts(task, kind, is_finally=is_finally)
+        )
+        cleanup_of = None if task.cleanup is None else task.cleanup.of
+        return TaskSpec(
+            name,
+            kind,
+            task_queue,
+            spec,
+            (),
+            task.priority,
+            task.weight,
+            policy,
+            when,
+            for_each,
+            cleanup_of,
+            task.repeat,
+            explicit_fields=frozenset(task.model_fields_set & {"priority", "retry"}),
+            data=data,
+            added_by=task.added_by,
+            templated_limits=tuple(use for use in task.limits if TEMPLATE_OPEN in use.name),
+        )
 
-    def _for_inner_run(self, task: TaskFields, fields: Mapping[str, Json], path: Path) -> TaskFields:
+    def _adapt_for_sub_workflow(
+        self, task: TaskFieldsSpec, fields: Mapping[str, Json], path: JsonPath
+    ) -> TaskFieldsSpec:
         """Check the fields of a task with `workflow`, and drop the defaults that its inner tasks get instead."""
-        self.problems.extend(Problem((*path, name), says) for name, says in unsupported_fields(task, fields))
+        self.problems.extend(Problem((*path, name), message) for name, message in find_unsupported_fields(task, fields))
         if "timeout" not in fields:
             task = task.model_copy(update={"timeout": None})
         # An update marks the field as written, and a written `retry` turns off the retries of the task's class.
-        if "retry" not in task.model_fields_set or retries_whole_run(self.defaults, fields):
+        if "retry" not in task.model_fields_set or should_retry_whole_run(self.defaults, fields):
             return task
-        return task.model_copy(update={"retry": Retry()})
+        return task.model_copy(update={"retry": RetryPolicy()})
 
-    def _is_misspelt(self, group: str) -> bool:
+    def _is_misspelled_group(self, group: str) -> bool:
         """Tell whether a group resembles one of the workflow. Of very many, only the first ones are compared."""
-        if group not in self.groups and group not in self._compared and len(self._compared) < _MOST_COMPARED:
-            self._compared[group] = bool(meant(group, self.groups))
-        return self._compared.get(group, False)
+        if (
+            group not in self.groups
+            and group not in self._misspelled_groups
+            and len(self._misspelled_groups) < _MAX_GROUP_COMPARISONS
+        ):
+            self._misspelled_groups[group] = bool(suggest_name(group, self.groups))
+        return self._misspelled_groups.get(group, False)
 
-    def _checked(self, fields: Mapping[str, Json], path: Path) -> TaskFields | None:
+    def _validate_fields(self, fields: Mapping[str, Json], path: JsonPath) -> TaskFieldsSpec | None:
         """Check the fields of a task besides its section; only once for tasks with the same text."""
-        said = {name: value for name, value in fields.items() if name != "needs" and name not in _KINDS}
-        text = repr(said)
-        known = self._fields.get(text) or check_fields(
-            TaskFields, with_defaults(self.defaults, said), path, self.problems
+        common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in _KIND_FIELDS}
+        text = repr(common_fields)
+        validated = self._fields_cache.get(text) or validate_model(
+            TaskFieldsSpec, merge_defaults(self.defaults, common_fields), path, self.problems
         )
-        if known is not None:
-            self._fields[text] = known
-        return known
+        if validated is not None:
+            self._fields_cache[text] = validated
+        return validated
 
-    def _kind(self, fields: Mapping[str, Json], path: Path) -> Kind | None:
-        found = [name for name in _KINDS if name in fields]
+    def _get_kind(self, fields: Mapping[str, Json], path: JsonPath) -> TaskKind | None:
+        found = [name for name in _KIND_FIELDS if name in fields]
         if len(found) == 1:
-            return Kind.CALL if found[0] == FRAMEWORK else Kind(found[0])
-        has = f"has {' and '.join(found)}" if found else "does not say what it does"
+            return TaskKind.CALL if found[0] == EXTERNAL_FIELD else TaskKind(found[0])
+        detail = f"has {' and '.join(found)}" if found else "does not say what it does"
         if not found and "approve" in fields:
-            has += "; say approve on the task that has to wait, or ask for values with approve: {fields: …}"
+            detail += "; say approve on the task that has to wait, or ask for values with approve: {fields: …}"
         elif not found and "awaits" in fields:
-            has += "; say awaits on the task that has to wait"
-        self.problems.append(Problem(path, f"a task has exactly one of {', '.join(_KINDS)}; this one {has}"))
+            detail += "; say awaits on the task that has to wait"
+        self.problems.append(Problem(path, f"a task has exactly one of {', '.join(_KIND_FIELDS)}; this one {detail}"))
         return None
 
-    def _kind_of_question(self, fields: Mapping[str, Json], asked: Json, path: Path) -> Kind:
+    def _validate_approval_fields(self, fields: Mapping[str, Json], input_fields: Json, path: JsonPath) -> TaskKind:
         """Check what a person is asked: the answer is the output, so the task does nothing else."""
-        place = (*path, Kind.APPROVE.value, "fields")
-        if found := [name for name in _KINDS if name in fields]:
-            says = f"the answer is the output of the task, so it has no {found[0]}: let another task do that"
-            self.problems.append(Problem(place, says))
-        if isinstance(asked, dict):
-            specs = read_params(asked, self.problems, place)
-            approve = fields[Kind.APPROVE]
+        fields_path = (*path, TaskKind.APPROVE.value, "fields")
+        if found := [name for name in _KIND_FIELDS if name in fields]:
+            message = f"the answer is the output of the task, so it has no {found[0]}: let another task do that"
+            self.problems.append(Problem(fields_path, message))
+        if isinstance(input_fields, dict):
+            specs = parse_params(input_fields, self.problems, fields_path)
+            approve = fields[TaskKind.APPROVE]
             if isinstance(approve, dict) and approve.get("default") == "approve":
                 self.problems.extend(
-                    Problem((*place, name), "without an answer in time it has no value: give it a default")
+                    Problem((*fields_path, name), "without an answer in time it has no value: give it a default")
                     for name, spec in specs.items()
                     if spec.required
                 )
-        return Kind.APPROVE
+        return TaskKind.APPROVE
 
 
-def _asked(fields: dict[str, Json]) -> tuple[dict[str, Json], Json]:
+def _split_approval_fields(fields: dict[str, Json]) -> tuple[dict[str, Json], Json]:
     """Return the fields of a task without what it asks a person, and that; None if it asks nothing."""
-    approve = fields.get(Kind.APPROVE)
+    approve = fields.get(TaskKind.APPROVE)
     if not isinstance(approve, dict) or "fields" not in approve:
         return fields, None
     rest = {name: value for name, value in approve.items() if name != "fields"}
-    return {**fields, Kind.APPROVE.value: rest}, approve["fields"]
+    return {**fields, TaskKind.APPROVE.value: rest}, approve["fields"]
 
 
-def _clashes(task: TaskFields, kind: Kind, *, closes: bool) -> Iterator[tuple[str, str]]:
+def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -> Iterator[tuple[str, str]]:
     """Yield the fields that do not go together with others of their task, and why."""
-    if task.site and kind not in SITE_BOUND:
+    if task.site and kind not in SITE_BOUND_KINDS:
         yield "site", "it goes with env, stage and job; an inner workflow has a site at its own top"
-    if task.decides and not closes:
+    if task.decides and not is_finally:
         yield "decides", "only a task of finally decides the outcome of its run"
-    if task.for_each is not None and kind in _ONCE:
-        yield "for_each", f"{_ONCE[kind]} once; put for_each into what follows it"
-    if task.repeat is not None and (task.for_each is not None or kind in _ONCE):
+    if task.for_each is not None and kind in _SINGLE_SHOT_KINDS:
+        yield "for_each", f"{_SINGLE_SHOT_KINDS[kind]} once; put for_each into what follows it"
+    if task.repeat is not None and (task.for_each is not None or kind in _SINGLE_SHOT_KINDS):
         yield "repeat", "it goes with env, stage, job, call and workflow, and not with for_each"
-    if task.adds and (task.for_each is not None or task.repeat is not None or kind in _ONCE):
+    if task.adds and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
         yield "adds", "a task adds others once: it has no for_each and no repeat, and does some work"
-    if task.adds and kind is Kind.WORKFLOW:
+    if task.adds and kind is TaskKind.WORKFLOW:
         yield "adds", "a task with workflow adds nothing; let a task behind it do that"
-    if task.abort_on is not None and kind is Kind.WORKFLOW:
+    if task.abort_on is not None and kind is TaskKind.WORKFLOW:
         yield "abort_on", "a task with workflow has no exit code; let a task behind it abort, with on: failed"
-    if task.cleanup and closes:
+    if task.cleanup and is_finally:
         yield "cleanup", "a task cannot be both a cleanup task and a task of finally"
 
 
-def _says(raw: Json) -> str:
+def _get_cache_key(raw: Json) -> str:
     """Return the text of a task without its needs."""
     needs = isinstance(raw, dict) and "needs" in raw
     return repr({name: value for name, value in raw.items() if name != "needs"} if needs else raw)
 
 
-def _lane(kind: Kind, section: Mapping[str, Json]) -> task_queues.Lane:
-    if kind is Kind.CALL:
-        return task_queues.of_app(section["function"].partition(".")[0])
-    return task_queues.of_job(section.get("target")) if kind is Kind.JOB else task_queues.Lane(kind.value)
+def _get_task_queue(kind: TaskKind, spec: Mapping[str, Json]) -> task_queues.TaskQueue:
+    if kind is TaskKind.CALL:
+        return task_queues.get_app_queue(spec["function"].partition(".")[0])
+    return task_queues.get_job_queue(spec.get("target")) if kind is TaskKind.JOB else task_queues.TaskQueue(kind.value)
 
 
-def _policy(task: TaskFields, section: Mapping[str, Json], *, closes: bool) -> Policy:
-    return Policy(
-        timeout_s=_seconds(task.timeout),
-        lease_s=_seconds(task.lease),
-        grace_s=_seconds(task.grace),
-        deadline_s=_seconds(task.deadline),
+def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally: bool) -> TaskPolicy:
+    return TaskPolicy(
+        timeout_s=_to_seconds(task.timeout),
+        lease_s=_to_seconds(task.lease),
+        grace_s=_to_seconds(task.grace),
+        deadline_s=_to_seconds(task.deadline),
         grace_from=task.grace_from,
         deadline_at=task.deadline_at,
-        expect_s=_seconds(task.expect),
+        expect_s=_to_seconds(task.expect),
         retry=task.retry,
         on_lost=task.on_lost,
         on_site_lost=task.on_site_lost,
-        portable=bool((task.site or section.get("target")) and (section.get("inputs") or section.get("outputs"))),
-        once=section.get("once") is True,
-        join=Join.NONE_FAILED if task.cleanup else task.join,
+        portable=bool((task.site or spec.get("target")) and (spec.get("inputs") or spec.get("outputs"))),
+        once=spec.get("once") is True,
+        join=JoinMode.NONE_FAILED if task.cleanup else task.join,
         recovers=task.recovers,
         allow_failure=task.allow_failure,
-        closes=closes,
+        closes=is_finally,
         cleans=task.cleanup is not None,
         repeats=task.repeat is not None,
         adds=task.adds,
-        continue_exit=_continue_exit(section),
+        continue_exit=_get_continue_exit_code(spec),
         decides=task.decides,
-        delay_s=_seconds(task.delay),
+        delay_s=_to_seconds(task.delay),
         abort_on=task.abort_on,
         approve=task.approve,
         task_class=task.task_class,
@@ -454,52 +516,62 @@ def _policy(task: TaskFields, section: Mapping[str, Json], *, closes: bool) -> P
     )
 
 
-def _continue_exit(section: Mapping[str, Any]) -> int | None:
-    checkpoint = section.get("checkpoint")
+def _get_continue_exit_code(spec: Mapping[str, Any]) -> int | None:
+    checkpoint = spec.get("checkpoint")
     code = checkpoint.get("exit") if isinstance(checkpoint, dict) else None
     return code if isinstance(code, int) else None
 
 
-def _seconds(duration: timedelta | None) -> float | None:
+def _to_seconds(duration: timedelta | None) -> float | None:
     return None if duration is None else duration.total_seconds()
 
 
-def with_sites(
-    tasks: tuple[WrittenTask, ...], site: str, written: Mapping[str, Json], problems: list[Problem]
-) -> tuple[WrittenTask, ...]:
+def assign_sites(
+    tasks: tuple[TaskSpec, ...], site: str, raw_tasks: Mapping[str, Json], problems: list[Problem]
+) -> tuple[TaskSpec, ...]:
     """Let the tasks know the site of their run: `site`, or else the one that a task of staging names."""
-    naming = [task for task in tasks if site_in(task.lane)]
-    if not site and not naming:
+    pinned = [task for task in tasks if parse_queue_site(task.task_queue)]
+    if not site and not pinned:
         return tasks
-    stages = [task for task in naming if task.kind is Kind.STAGE]
-    site = site or next((site_in(task.lane) for task in stages), "")
-    says = f"staging works where its run has its folder, at site {site}; reach the files of other hosts by sftp:"
-    problems.extend(Problem((*task.place, "site"), says) for task in stages if site_in(task.lane) != site)
-    tasks = tuple(_at(site, tasks)) if site else tasks
-    problems.extend(_far_environments(tasks, written))
+    stages = [task for task in pinned if task.kind is TaskKind.STAGE]
+    site = site or next((parse_queue_site(task.task_queue) for task in stages), "")
+    message = f"staging works where its run has its folder, at site {site}; reach the files of other hosts by sftp:"
+    problems.extend(
+        Problem((*task.task_path, "site"), message) for task in stages if parse_queue_site(task.task_queue) != site
+    )
+    tasks = tuple(_pin_to_site(site, tasks)) if site else tasks
+    problems.extend(_validate_environment_sites(tasks, raw_tasks))
     return tasks
 
 
-def _at(site: str, tasks: Sequence[WrittenTask]) -> Iterator[WrittenTask]:
-    policies: dict[int, Policy] = {}  # the tasks of large workflows share theirs
+def _pin_to_site(site: str, tasks: Sequence[TaskSpec]) -> Iterator[TaskSpec]:
+    policies: dict[int, TaskPolicy] = {}  # the tasks of large workflows share theirs
     for task in tasks:
-        if task.kind not in SITE_BOUND:
+        if task.kind not in SITE_BOUND_KINDS:
             yield task
             continue
         if id(task.policy) not in policies:
             policies[id(task.policy)] = task.policy.model_copy(update={"run_site": site})
-        lane = lane_in(task.lane)
-        line = line_of(lane, limits_in(task.lane), site_in(task.lane) or (site if lane in BOUND else ""))
-        yield replace(task, lane=line, policy=policies[id(task.policy)])
+        task_queue = parse_task_queue(task.task_queue)
+        ready_queue = build_ready_queue_name(
+            task_queue,
+            parse_queue_limits(task.task_queue),
+            parse_queue_site(task.task_queue) or (site if task_queue in SITE_BOUND_QUEUES else ""),
+        )
+        yield replace(task, task_queue=ready_queue, policy=policies[id(task.policy)])
 
 
-def _far_environments(tasks: Sequence[WrittenTask], written: Mapping[str, Json]) -> Iterator[Problem]:
+def _validate_environment_sites(tasks: Sequence[TaskSpec], raw_tasks: Mapping[str, Json]) -> Iterator[Problem]:
     """Yield the jobs whose environment may be built at another site. That of a target is not known here."""
-    built_at = {task.name: site_in(task.lane) for task in tasks if task.kind is Kind.ENV}
+    built_at = {task.name: parse_queue_site(task.task_queue) for task in tasks if task.kind is TaskKind.ENV}
     for task in tasks:
-        site = site_in(task.lane)
-        if task.kind is Kind.JOB and "environment" in task.section and (site or lane_in(task.lane) in BOUND):
-            name = written[task.name][Kind.JOB]["environment"]
+        site = parse_queue_site(task.task_queue)
+        if (
+            task.kind is TaskKind.JOB
+            and "environment" in task.section
+            and (site or parse_task_queue(task.task_queue) in SITE_BOUND_QUEUES)
+        ):
+            name = raw_tasks[task.name][TaskKind.JOB]["environment"]
             if built_at.get(name, site) != site:
-                says = f"an environment stays where it is built: give this job and '{name}' the same site"
-                yield Problem((*task.path, "environment"), says)
+                message = f"an environment stays where it is built: give this job and '{name}' the same site"
+                yield Problem((*task.spec_path, "environment"), message)

@@ -14,15 +14,21 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from warrener.core.json_utils import Json, in_letters
-from warrener.core.validation import Path, Problem, printable
-from warrener.workflow.spec.control_flow import FIRST
-from warrener.workflow.spec.data import TEMPLATES
-from warrener.workflow.spec.kinds import LITERAL_FIELDS, SECTIONS
-from warrener.workflow.templates.compiler import OPEN, compile_expression, compile_template, template_in, texts
-from warrener.workflow.templates.filters import TemplateProblem
+from warrener.core.json_utils import Json, dump_json_unicode
+from warrener.core.validation import JsonPath, Problem, format_name
+from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
+from warrener.workflow.spec.data import CONDITION_TEMPLATE_FIELDS
+from warrener.workflow.spec.kinds import KIND_SPECS, LITERAL_FIELDS
+from warrener.workflow.templates.compiler import (
+    TEMPLATE_OPEN,
+    compile_expression,
+    compile_template,
+    find_template,
+    iter_strings,
+)
+from warrener.workflow.templates.filters import TemplateError
 
-Places = Mapping[str, "Places | str"]
+FieldTree = Mapping[str, "Places | str"]
 """A tree of field names, in which lists are transparent. A leaf applies to everything below it."""
 _RENDERED = "rendered"
 """The values are templates or expressions. The keys of mappings never are."""
@@ -30,97 +36,111 @@ _EXEMPT = "exempt"
 """It is documentation, or is checked elsewhere."""
 
 
-def _rendered(*names: str) -> dict[str, str]:
+def _mark_rendered(*names: str) -> dict[str, str]:
     return dict.fromkeys(names, _RENDERED)
 
 
-_AWAITS = _rendered(*TEMPLATES, "match")
-_TASK: Places = {
-    **{kind.value: _rendered(*model.model_fields.keys() - LITERAL_FIELDS[kind]) for kind, model in SECTIONS.items()},
-    **_rendered("stage", "params", "when", "limits", "produces"),
+_AWAITS_FIELDS = _mark_rendered(*CONDITION_TEMPLATE_FIELDS, "match")
+_TASK_FIELDS: FieldTree = {
+    **{
+        kind.value: _mark_rendered(*model.model_fields.keys() - LITERAL_FIELDS[kind])
+        for kind, model in KIND_SPECS.items()
+    },
+    **_mark_rendered("stage", "params", "when", "limits", "produces"),
     "switch": {"on": _RENDERED},
-    "framework": _rendered("args"),
-    "for_each": _rendered("over", "matrix", "include", "exclude", "key", "lines", "json_lines"),
-    "awaits": _AWAITS,
-    "cache": _rendered("key"),
-    "repeat": _rendered("until"),
+    "framework": _mark_rendered("args"),
+    "for_each": _mark_rendered("over", "matrix", "include", "exclude", "key", "lines", "json_lines"),
+    "awaits": _AWAITS_FIELDS,
+    "cache": _mark_rendered("key"),
+    "repeat": _mark_rendered("until"),
 }
-_TOP: Places = {
+_WORKFLOW_FIELDS: FieldTree = {
     "tasks": _EXEMPT,
     "workflows": _EXEMPT,
-    "awaits": _AWAITS,
-    "defaults": _rendered("limits"),
-    "concurrency": _rendered("key"),
-    "schedule": _rendered("params"),
+    "awaits": _AWAITS_FIELDS,
+    "defaults": _mark_rendered("limits"),
+    "concurrency": _mark_rendered("key"),
+    "schedule": _mark_rendered("params"),
     "on": {
-        **_rendered("params", "logical_time", "filter", "key"),
-        "batch": _rendered("key"),
-        "debounce": _rendered("key"),
+        **_mark_rendered("params", "logical_time", "filter", "key"),
+        "batch": _mark_rendered("key"),
+        "debounce": _mark_rendered("key"),
     },
 }
 
 
-def unrendered_templates(definition: Mapping[str, Any]) -> Iterator[Problem]:
+def find_unrendered_templates(definition: Mapping[str, Any]) -> Iterator[Problem]:
     """Yield a problem for each template that would be passed on as text. The definition must be valid otherwise."""
-    yield from _search(definition, _TOP, (), ("logical", "previous", "next"))
+    yield from _search(definition, _WORKFLOW_FIELDS, (), ("logical", "previous", "next"))
     for name, task in definition["tasks"].items():
-        if OPEN in repr(task):
-            yield from _search(task, _places_of(task), ("tasks", name), _names_of(task))
+        if TEMPLATE_OPEN in repr(task):
+            yield from _search(task, _get_task_field_tree(task), ("tasks", name), _list_task_variables(task))
 
 
-def _places_of(task: Mapping[str, Any]) -> Places:
-    places: dict[str, Any] = dict(_TASK)
+def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
+    field_tree: dict[str, Any] = dict(_TASK_FIELDS)
     if "on" not in task.get("switch", {"on": None}):
-        places["switch"] = {"cases": _EXEMPT}  # its keys are expressions
-    if isinstance(each := task.get("for_each"), dict) and each.get("literal"):
-        places["for_each"] = {**places["for_each"], **dict.fromkeys(("over", "matrix", "include", "exclude"), _EXEMPT)}
-    elif not isinstance(each, dict):
-        places["for_each"] = _RENDERED
+        field_tree["switch"] = {"cases": _EXEMPT}  # its keys are expressions
+    if isinstance(for_each := task.get("for_each"), dict) and for_each.get("literal"):
+        field_tree["for_each"] = {
+            **field_tree["for_each"],
+            **dict.fromkeys(("over", "matrix", "include", "exclude"), _EXEMPT),
+        }
+    elif not isinstance(for_each, dict):
+        field_tree["for_each"] = _RENDERED
     if task.get("adds"):  # its program writes tasks, with their templates
-        places["job"] = {**places["job"], "files": _EXEMPT}
-    return places
+        field_tree["job"] = {**field_tree["job"], "files": _EXEMPT}
+    return field_tree
 
 
-def _names_of(task: Mapping[str, Any]) -> list[str]:
+def _list_task_variables(task: Mapping[str, Any]) -> list[str]:
     """Return the names that the templates of a task know, besides `params`, `tasks` and `run`."""
-    each, names = task.get("for_each"), ["attempt", *(FIRST if task.get("repeat") else ())]
-    if each is not None or any(isinstance(need, dict) and need.get("each") for need in task.get("needs", ())):
-        names.append(each.get("as", "item") if isinstance(each, dict) else "item")
+    for_each, names = task.get("for_each"), ["attempt", *(FIRST_ITERATION_CONTEXT if task.get("repeat") else ())]
+    if for_each is not None or any(isinstance(need, dict) and need.get("each") for need in task.get("needs", ())):
+        names.append(for_each.get("as", "item") if isinstance(for_each, dict) else "item")
     return names
 
 
-def _search(value: Json, places: Places | str, path: Path, names: Collection[str]) -> Iterator[Problem]:
-    if places == _EXEMPT:
+def _search(value: Json, field_tree: FieldTree | str, path: JsonPath, names: Collection[str]) -> Iterator[Problem]:
+    if field_tree == _EXEMPT:
         return
     if isinstance(value, str):
-        if places != _RENDERED and (found := template_in(value, names)):
+        if field_tree != _RENDERED and (found := find_template(value, names)):
             advice = "pass the value in argv, env or args instead, or write it out"
-            yield Problem(path, f"templates are not rendered here, so {printable(found)} would stay text; {advice}")
+            yield Problem(path, f"templates are not rendered here, so {format_name(found)} would stay text; {advice}")
     elif isinstance(value, (list, tuple)):
-        for n, one in enumerate(value):
-            yield from _search(one, places, (*path, n), names)
+        for n, item in enumerate(value):
+            yield from _search(item, field_tree, (*path, n), names)
     elif isinstance(value, dict):
-        for key, one in value.items():
-            if found := template_in(key, names):
-                yield Problem(path, f"templates are not rendered in names, so {printable(found)} would stay text")
+        for key, item in value.items():
+            if found := find_template(key, names):
+                yield Problem(path, f"templates are not rendered in names, so {format_name(found)} would stay text")
             if key != "description" or path[-1:] in (("params",), ("files",)):  # there it is a name
-                yield from _search(one, places if isinstance(places, str) else places.get(key, {}), (*path, key), names)
+                yield from _search(
+                    item, field_tree if isinstance(field_tree, str) else field_tree.get(key, {}), (*path, key), names
+                )
 
 
-_MAY_BE_CONSTANT = re.compile(r"date(?<!update) ?\((?![^()%]{0,100}%)")
-_EXPRESSIONS = frozenset({"when", "until", "match", "filter", "over", "for_each", "key"})
+_CONSTANT_DATE_PATTERN = re.compile(r"date(?<!update) ?\((?![^()%]{0,100}%)")
+_EXPRESSION_FIELDS = frozenset({"when", "until", "match", "filter", "over", "for_each", "key"})
 """Fields that need no braces around an expression."""
 
 
-def constant_date_formats(definition: Mapping[str, Json]) -> Iterator[Problem]:
+def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[Problem]:
     """Yield a problem for each template with such a format. Sub-workflows are checked separately."""
-    if not _MAY_BE_CONSTANT.search(in_letters(dict(definition))):  # a third of the cost of visiting every text
+    if not _CONSTANT_DATE_PATTERN.search(
+        dump_json_unicode(dict(definition))
+    ):  # a third of the cost of visiting every text
         return
     advice = "write its parts with %, as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
-    for path, text in texts({**definition, "workflows": None}, ()):
-        if _MAY_BE_CONSTANT.search(text):
-            compiled = compile_expression if path[-1] in _EXPRESSIONS and OPEN not in text else compile_template
-            with suppress(TemplateProblem):  # it is told where the template is read
-                forms = [form for form in compiled(text).date_formats() if "%" not in form]
-                for form in forms[:1]:
-                    yield Problem(path, f"date({form!r}) would give this very text for every time; {advice}")
+    for path, text in iter_strings({**definition, "workflows": None}, ()):
+        if _CONSTANT_DATE_PATTERN.search(text):
+            compile_text = (
+                compile_expression if path[-1] in _EXPRESSION_FIELDS and TEMPLATE_OPEN not in text else compile_template
+            )
+            with suppress(TemplateError):  # it is told where the template is read
+                formats = [
+                    date_format for date_format in compile_text(text).iter_date_formats() if "%" not in date_format
+                ]
+                for date_format in formats[:1]:
+                    yield Problem(path, f"date({date_format!r}) would give this very text for every time; {advice}")

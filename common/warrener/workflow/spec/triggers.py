@@ -14,35 +14,49 @@ from typing import Annotated, Any, Literal, NamedTuple, Self
 from pydantic import AfterValidator, BeforeValidator, Field, field_validator, model_validator
 
 from warrener.core.credentials import SecretReference
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import Json, compact
-from warrener.core.validation import Path, Problem, dotted, not_json, sentences, show
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.validation import JsonPath, Problem, describe_value, find_non_json, format_location, format_problems
 from warrener.messages.base import NameText, ProjectText
-from warrener.scheduling.partitions import Standard, check_path
+from warrener.scheduling.partitions import RequiredQuality, validate_partition_path
 from warrener.scheduling.retries import PositiveDuration
-from warrener.scheduling.timetables.windows import read_window
-from warrener.workflow.spec.base import Written, listed
-from warrener.workflow.spec.data import SELF, Product, ShortText, TopicName, WithinJournal, checked
-from warrener.workflow.templates.compiler import OPEN, References, Template, compile_expression, compile_template, texts
-from warrener.workflow.templates.filters import TemplateProblem
+from warrener.scheduling.timetables.windows import parse_window
+from warrener.workflow.spec.base import SpecModel, ensure_list
+from warrener.workflow.spec.data import (
+    SELF_WORKFLOW,
+    ProducedDatasetSpec,
+    RetainedDuration,
+    ShortText,
+    TopicName,
+    validate_to_dict,
+)
+from warrener.workflow.templates.compiler import (
+    TEMPLATE_OPEN,
+    Template,
+    TemplateReferences,
+    compile_expression,
+    compile_template,
+    iter_strings,
+)
+from warrener.workflow.templates.filters import TemplateError
 
-MOST_SOURCES = 200
-MOST_EVENT_BYTES = 256 * 1024
-_LONGEST_RULE = 16 * 1024
-_QUORUM = re.compile(r"([1-9][0-9]?) of ([1-9][0-9]?)")
+MAX_SOURCES = 200
+MAX_EVENT_BYTES = 256 * 1024
+_MAX_RULE_LENGTH = 16 * 1024
+_QUORUM_PATTERN = re.compile(r"([1-9][0-9]?) of ([1-9][0-9]?)")
 _ACTIONS = ("announce", "run", "signal", "framework")
-_Pattern = Annotated[str, AfterValidator(partial(check_path, stars=True))]
+_DatasetPattern = Annotated[str, AfterValidator(partial(validate_partition_path, allow_wildcards=True))]
 
 
-class RateFields(Written):
+class RateLimitSpec(SpecModel):
     """So many within any time of this length."""
 
     max: int = Field(ge=1, le=10_000, strict=True)
     per: PositiveDuration
 
 
-class BatchFields(Written):
+class BatchSpec(SpecModel):
     """So many go together; fewer once the first has waited."""
 
     max: int = Field(default=100, ge=1, le=1_000, strict=True)
@@ -50,7 +64,7 @@ class BatchFields(Written):
     key: ShortText | None = None
 
 
-class DebounceFields(Written):
+class DebounceSpec(SpecModel):
     """Only the last one goes: after a silence of `wait`, and `max_wait` after the first at the latest."""
 
     wait: PositiveDuration
@@ -58,53 +72,53 @@ class DebounceFields(Written):
     key: ShortText | None = None
 
 
-class _Consuming(Written):
+class _ConsumerSpec(SpecModel):
     filter: ShortText | None = None
     key: ShortText | None = None
-    batch: BatchFields | None = None
-    debounce: DebounceFields | None = None
-    throttle: RateFields | None = None
-    drop_above: RateFields | None = None
+    batch: BatchSpec | None = None
+    debounce: DebounceSpec | None = None
+    throttle: RateLimitSpec | None = None
+    drop_above: RateLimitSpec | None = None
 
     @model_validator(mode="after")
-    def _gathers_in_one_way(self) -> Self:
+    def _reject_batch_with_debounce(self) -> Self:
         if self.batch and self.debounce:
             raise ValueError("batch passes all on, and debounce only the last; keep one of them")
         return self
 
 
-class TriggerFields(_Consuming):
+class TriggerSpec(_ConsumerSpec):
     """The announcements that start a deployed workflow."""
 
-    datasets: Annotated[tuple[_Pattern, ...], BeforeValidator(listed)] = Field(min_length=1, max_length=20)
+    datasets: Annotated[tuple[_DatasetPattern, ...], BeforeValidator(ensure_list)] = Field(min_length=1, max_length=20)
     when: str = "all"
     wait: PositiveDuration | None = None
-    needs: Standard = "announced"
+    needs: RequiredQuality = "announced"
     consume: Literal["each", "batch", "latest"] = "each"
     params: dict[str, Any] = Field(default={})
     logical_time: ShortText | None = None
 
     @model_validator(mode="before")
     @classmethod
-    def _has_its_batch(cls, value: Any) -> Any:
+    def _fill_batch_defaults(cls, value: Any) -> Any:
         if isinstance(value, dict) and (value.get("consume") == "batch" or value.get("batch") is not None):
             return {"consume": "batch", **value, "batch": value.get("batch") or {}}
         return value
 
     @model_validator(mode="after")
-    def _can_be_met(self) -> Self:
-        found, size = _QUORUM.fullmatch(self.when), len(self.datasets)
+    def _validate_satisfiable(self) -> Self:
+        found, size = _QUORUM_PATTERN.fullmatch(self.when), len(self.datasets)
         if self.when not in ("all", "any") and not (found and int(found[1]) <= int(found[2]) == size):
-            raise ValueError(f'when: expected all, any, or "N of {size}", got {show(self.when)}')
+            raise ValueError(f'when: expected all, any, or "N of {size}", got {describe_value(self.when)}')
         if (self.batch and self.consume != "batch") or (self.debounce and self.consume != "each"):
             raise ValueError(f"consume: {self.consume} does not go with {'batch' if self.batch else 'debounce'}")
         return self
 
 
-class MapFields(Written):
+class EventActionSpec(SpecModel):
     """The effect of an event: it announces a partition, runs a workflow, or signals tasks that await it."""
 
-    announce: Product | None = None
+    announce: ProducedDatasetSpec | None = None
     run: NameText | None = None
     params: dict[str, Any] = Field(default={})
     logical_time: ShortText | None = None
@@ -114,11 +128,11 @@ class MapFields(Written):
 
     @field_validator("announce", mode="before")
     @classmethod
-    def _accept_a_path(cls, value: Any) -> Any:
+    def _accept_path(cls, value: Any) -> Any:
         return {"dataset": value} if isinstance(value, str) else value
 
     @model_validator(mode="after")
-    def _has_one_effect(self) -> Self:
+    def _validate_single_action(self) -> Self:
         if sum(getattr(self, name) is not None for name in _ACTIONS) != 1:
             raise ValueError(f"it has exactly one of {', '.join(_ACTIONS)}")
         if ((self.params or self.logical_time) and not self.run) or (self.key and not self.signal):
@@ -126,106 +140,114 @@ class MapFields(Written):
         return self
 
 
-class SourceFields(_Consuming):
+class EventSourceSpec(_ConsumerSpec):
     """A source of events. `rate`: how many a gateway takes in a second."""
 
-    map: MapFields
+    map: EventActionSpec
     project: ProjectText = DEFAULT_PROJECT
-    expire: WithinJournal = timedelta(days=7)
+    expire: RetainedDuration = timedelta(days=7)
     secret: SecretReference | None = None
-    max_bytes: int = Field(default=64 * 1024, ge=1, le=MOST_EVENT_BYTES, strict=True)
+    max_bytes: int = Field(default=64 * 1024, ge=1, le=MAX_EVENT_BYTES, strict=True)
     rate: int = Field(default=5_000, ge=1, le=1_000_000, strict=True)
     backlog: int = Field(default=10_000, ge=1, le=1_000_000, strict=True)
 
 
-class DatasetFields(Written):
+class DatasetSpec(SpecModel):
     """Admins are alerted if a data set has had no usable version for longer than `fresh`."""
 
     fresh: PositiveDuration
 
 
-class _SourcesFile(Written):
-    sources: dict[NameText, Any] = Field(min_length=1, max_length=MOST_SOURCES)
+class _SourcesFileSpec(SpecModel):
+    sources: dict[NameText, Any] = Field(min_length=1, max_length=MAX_SOURCES)
 
 
-def read_trigger(definition: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
+def parse_trigger(definition: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
     """Return the trigger of a workflow with its defaults; nothing without one."""
-    rule = {} if definition.get("on") is None else checked(TriggerFields, definition["on"], ("on",), problems)
-    problems.extend(_wrong_texts(rule, ("on",), ("announcement", "partition"), "announcements"))
+    rule = {} if definition.get("on") is None else validate_to_dict(TriggerSpec, definition["on"], ("on",), problems)
+    problems.extend(_validate_rule_templates(rule, ("on",), ("announcement", "partition"), "announcements"))
     return rule
 
 
-def checked_sources(file: Json, place: Callable[[Path], str] = dotted) -> dict[str, dict[str, Json]]:
+def parse_sources(file: Json, locate: Callable[[JsonPath], str] = format_location) -> dict[str, dict[str, Json]]:
     """Return the sources of a file with their defaults; raises InvalidWorkflow with all problems."""
-    problems = [*not_json(file)]
-    named = {} if problems else checked(_SourcesFile, file, (), problems).get("sources", {})
-    rules = {name: checked(SourceFields, raw, ("sources", name), problems) for name, raw in named.items()}
+    problems = [*find_non_json(file)]
+    raw_sources = {} if problems else validate_to_dict(_SourcesFileSpec, file, (), problems).get("sources", {})
+    rules = {
+        name: validate_to_dict(EventSourceSpec, raw, ("sources", name), problems) for name, raw in raw_sources.items()
+    }
     for name, rule in rules.items():
-        problems.extend(_wrong_texts(rule, ("sources", name), ("event", "headers"), "events"))
+        problems.extend(_validate_rule_templates(rule, ("sources", name), ("event", "headers"), "events"))
     if problems:
-        raise InvalidWorkflow(sentences(problems, place))
+        raise InvalidWorkflowError(format_problems(problems, locate))
     return rules
 
 
-def quorum_of(rule: Mapping[str, Json]) -> int:
+def get_quorum(rule: Mapping[str, Json]) -> int:
     """Return how many of its data sets a trigger needs."""
     return {"all": len(rule["datasets"]), "any": 1}.get(rule["when"]) or int(rule["when"].split()[0])
 
 
-def _wrong_texts(rule: Mapping[str, Json], path: Path, names: tuple[str, ...], many: str) -> Iterator[Problem]:
-    if len(compact(rule)) > _LONGEST_RULE:
-        yield Problem(path, f"it has more than {_LONGEST_RULE:,} characters, and is computed for every event")
+def _validate_rule_templates(
+    rule: Mapping[str, Json], path: JsonPath, names: tuple[str, ...], list_name: str
+) -> Iterator[Problem]:
+    if len(dump_json(rule)) > _MAX_RULE_LENGTH:
+        yield Problem(path, f"it has more than {_MAX_RULE_LENGTH:,} characters, and is computed for every event")
         return
-    for place, text in texts(rule, ()):
-        if place[0] in ("filter", "key", "batch", "debounce"):
-            yield from _wrong((*path, *place), text, compile_expression, names)
-        elif place[:3] in (("map", "announce", "checks"), ("map", "announce", "warn")):
-            yield from _wrong((*path, *place), text, compile_expression, (*names, many, "key"))
-        elif OPEN in text:
-            yield from _wrong((*path, *place), text, compile_template, (*names, many, "key"))
+    for subpath, text in iter_strings(rule, ()):
+        if subpath[0] in ("filter", "key", "batch", "debounce"):
+            yield from _validate_rule_template((*path, *subpath), text, compile_expression, names)
+        elif subpath[:3] in (("map", "announce", "checks"), ("map", "announce", "warn")):
+            yield from _validate_rule_template((*path, *subpath), text, compile_expression, (*names, list_name, "key"))
+        elif TEMPLATE_OPEN in text:
+            yield from _validate_rule_template((*path, *subpath), text, compile_template, (*names, list_name, "key"))
 
 
-def _wrong(path: Path, text: str, compiled: Callable[[str], Template], names: Collection[str]) -> Iterator[Problem]:
-    known = References(names=frozenset(names))
+def _validate_rule_template(
+    path: JsonPath, text: str, compile_text: Callable[[str], Template], names: Collection[str]
+) -> Iterator[Problem]:
+    allowed = TemplateReferences(names=frozenset(names))
     try:
-        if compiled(text).asks | known != known:
+        if compile_text(text).references | allowed != allowed:
             yield Problem(path, f"here, expressions know only these names: {', '.join(names)}")
-    except TemplateProblem as problem:
+    except TemplateError as problem:
         yield Problem(path, str(problem))
 
 
-class Mention(NamedTuple):
+class DataReference(NamedTuple):
     """A condition or a product, as it is written."""
 
-    path: Path
+    path: JsonPath
     fields: Mapping[str, Json]
 
     @property
     def dataset(self) -> str:
         return str(self.fields.get("dataset", "")).partition("/")[0]
 
-    def is_of_own_runs(self, definition: Mapping[str, Json]) -> bool:
+    def is_self_reference(self, definition: Mapping[str, Json]) -> bool:
         """Tell whether it is a window over the runs of the workflow that it is written in."""
-        return self.fields.get("workflow") in (SELF, definition["workflow"])
+        return self.fields.get("workflow") in (SELF_WORKFLOW, definition["workflow"])
 
 
-def mentions(definition: Mapping[str, Json], field: str, path: Path = ()) -> Iterator[Mention]:
+def find_data_references(definition: Mapping[str, Json], field: str, path: JsonPath = ()) -> Iterator[DataReference]:
     """Yield all `awaits`, or all `produces`, of a checked definition and of the workflows within it."""
     tasks = (((*path, "tasks", name), task) for name, task in definition["tasks"].items() if field in task)
-    for place, holder in ((path, definition), *tasks):
-        for n, one in enumerate(listed(holder.get(field) or [])):
-            yield Mention((*place, field, n), {"dataset": one} if isinstance(one, str) else one)
+    for holder_path, holder in ((path, definition), *tasks):
+        for n, entry in enumerate(ensure_list(holder.get(field) or [])):
+            yield DataReference((*holder_path, field, n), {"dataset": entry} if isinstance(entry, str) else entry)
     for name, inner in (definition.get("workflows") or {}).items():
-        yield from mentions(inner, field, ("workflows", name))
+        yield from find_data_references(inner, field, ("workflows", name))
 
 
-def own_loops(definition: Mapping[str, Json], trigger: Mapping[str, Json]) -> Iterator[Problem]:
+def find_self_loops(definition: Mapping[str, Json], trigger: Mapping[str, Json]) -> Iterator[Problem]:
     """Yield the places at which a checked workflow starts itself, or waits for its own future."""
     consumed = {pattern.partition("/")[0] for pattern in trigger.get("datasets", ())}
-    for one in mentions(definition, "produces") if consumed else ():
-        if one.dataset in consumed:
-            loop = f"{one.dataset} → {definition['workflow']} → {one.dataset}"
-            yield Problem(one.path, f"each run would start the next, in a loop: {loop}; produce another data set")
-    for one in mentions(definition, "awaits"):
-        if one.is_of_own_runs(definition) and read_window(one.fields["runs"]).last > 0:
-            yield Problem(one.path, "it can never be met: each run would wait for a later one of its own workflow")
+    for reference in find_data_references(definition, "produces") if consumed else ():
+        if reference.dataset in consumed:
+            loop = f"{reference.dataset} → {definition['workflow']} → {reference.dataset}"
+            yield Problem(reference.path, f"each run would start the next, in a loop: {loop}; produce another data set")
+    for reference in find_data_references(definition, "awaits"):
+        if reference.is_self_reference(definition) and parse_window(reference.fields["runs"]).last > 0:
+            yield Problem(
+                reference.path, "it can never be met: each run would wait for a later one of its own workflow"
+            )

@@ -13,72 +13,83 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import AfterValidator, Field
 
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.core.validation import Problem, printable
+from warrener.core.kinds import TaskKind
+from warrener.core.validation import Problem, format_name
 from warrener.messages.base import DigestText
-from warrener.workflow.spec.base import NameRule, Written, check_fields, check_name, without_not_built
-from warrener.workflow.spec.data import TopicName, read_awaits
-from warrener.workflow.spec.params import Param, read_params, with_values
-from warrener.workflow.spec.task import INHERITED, ClassName, Inherited, SiteName, WrittenTask, check_early
-from warrener.workflow.spec.task_parser import TaskReader, read_defaults, with_sites
-from warrener.workflow.spec.triggers import DatasetFields
+from warrener.workflow.spec.base import NameRule, SpecModel, reject_unsupported_fields, validate_model, validate_name
+from warrener.workflow.spec.data import TopicName, parse_awaits
+from warrener.workflow.spec.params import ParamSpec, apply_env_values, parse_params
+from warrener.workflow.spec.task import (
+    INHERITED_FIELD,
+    ClassName,
+    InheritedSpec,
+    SiteName,
+    TaskSpec,
+    validate_submit_time_template,
+)
+from warrener.workflow.spec.task_parser import TaskParser, assign_sites, parse_defaults
+from warrener.workflow.spec.triggers import DatasetSpec
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-MAX_BYTES = 64 * 1024 * 1024
+MAX_WORKFLOW_BYTES = 64 * 1024 * 1024
 """The longest definition, in UTF-8; the same for YAML and JSON."""
 MAX_TASKS = 100_000
 """The most tasks of a definition."""
-MAX_WORKFLOWS = 100
+MAX_SUB_WORKFLOWS = 100
 """The most workflows within a definition."""
-MAX_ADDING = 100
+MAX_GENERATOR_TASKS = 100
 """The most tasks that add others."""
-MAX_LINES = 1_000
+MAX_READY_QUEUES = 1_000
 """The most lines in which the tasks of a definition wait: schedulers look at each line in every tick."""
 
 
-_WORKFLOW_NAME = NameRule(
+_WORKFLOW_NAME_RULE = NameRule(
     re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?"),
     "a workflow's name has 1 to 64 of a-z, 0-9 and -, and begins and ends without -",
 )
 
 
-def too_large(text: str) -> str | None:
+def get_size_error(text: str) -> str | None:
     """Return the problem of a definition that is too long, as YAML or as JSON; None if it is not."""
     size_bytes = len(text.encode(errors="replace"))
-    return f"it has {size_bytes:,} bytes, and {MAX_BYTES:,} are taken at most" if size_bytes > MAX_BYTES else None
+    return (
+        f"it has {size_bytes:,} bytes, and {MAX_WORKFLOW_BYTES:,} are taken at most"
+        if size_bytes > MAX_WORKFLOW_BYTES
+        else None
+    )
 
 
-class GroupFields(Written):
+class GroupSpec(SpecModel):
     """A group of tasks: so many of them go on at once in a run."""
 
     max: int = Field(ge=1, le=1_000_000, strict=True)
 
 
-class Concurrency(Written):
+class ConcurrencySpec(SpecModel):
     """So many runs with the same key go on at once in a project; `when_full` says what becomes of one more."""
 
-    key: Annotated[str, AfterValidator(check_early)] = Field(min_length=1, max_length=1_000)
+    key: Annotated[str, AfterValidator(validate_submit_time_template)] = Field(min_length=1, max_length=1_000)
     max: int = Field(default=1, ge=1, le=1_000, strict=True)
     when_full: Literal["queue", "reject", "replace_waiting", "cancel_running"] = "queue"
 
 
-class CodeFields(Written):
+class CodePackageSpec(SpecModel):
     """The pack with the files of all jobs; `source` tells people where it came from."""
 
     digest: DigestText
     source: str = Field(default="", max_length=2_000)
 
 
-class NotifyFields(Written):
+class NotifySpec(SpecModel):
     """The occasions on which the owner of a run gets a mail."""
 
     on: tuple[Literal["ended", "failed", "late"], ...] = Field(min_length=1, max_length=3)
     to: Literal["owner"] = "owner"
 
 
-class WorkflowTop(Written):
+class WorkflowFieldsSpec(SpecModel):
     """The top of a workflow."""
 
     workflow: str
@@ -87,45 +98,48 @@ class WorkflowTop(Written):
     params: dict[str, Any] = Field(default={})
     values: dict[str, dict[str, Any]] = Field(default={}, max_length=20)
     values_for: str | None = None
-    code: CodeFields | None = None
-    notify: NotifyFields | None = None
+    code: CodePackageSpec | None = None
+    notify: NotifySpec | None = None
     site: SiteName = ""
     task_class: ClassName = Field(default="", alias="class")
-    concurrency: Concurrency | None = None
+    concurrency: ConcurrencySpec | None = None
     schedule: Any = None
     on: Any = None
     awaits: Any = None
-    datasets: dict[TopicName, DatasetFields] = Field(default={}, max_length=100)
+    datasets: dict[TopicName, DatasetSpec] = Field(default={}, max_length=100)
     calendars: dict[str, Any] = Field(default={})
     defaults: dict[str, Any] = Field(default={})
     tasks: dict[str, Any]
     closing: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
     on_failure: Literal["continue", "stop", "fail_fast"] = "continue"
-    workflows: dict[str, Any] = Field(default={}, max_length=MAX_WORKFLOWS)
+    workflows: dict[str, Any] = Field(default={}, max_length=MAX_SUB_WORKFLOWS)
     max_parallel: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
-    groups: dict[str, GroupFields] = Field(default={}, max_length=1_000)
+    groups: dict[str, GroupSpec] = Field(default={}, max_length=1_000)
 
 
 @dataclass(frozen=True, slots=True)
-class WrittenWorkflow:
+class WorkflowSpec:
     """A workflow as it was written, before the needs of its tasks are checked."""
 
     name: str
     version: str
-    params: Mapping[str, Param]
-    tasks: tuple[WrittenTask, ...]
-    closing: tuple[str, ...] = ()
+    params: Mapping[str, ParamSpec]
+    tasks: tuple[TaskSpec, ...]
+    finally_tasks: tuple[str, ...] = ()
     """The tasks that begin once all others have ended."""
     on_failure: str | None = None
     groups: Mapping[str, int] = field(default_factory=dict)
-    concurrency: Concurrency | None = None
+    concurrency: ConcurrencySpec | None = None
 
 
-def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWorkflow | None:
+def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem]) -> WorkflowSpec | None:
     """Read a definition (JSON); None if its faults hide its tasks."""
-    written = without_not_built(definition, "workflow", (), problems)
-    inherited = check_fields(Inherited, written.pop(INHERITED, {}), (INHERITED,), problems) or Inherited()
-    header = _header(written, problems)
+    raw_fields = reject_unsupported_fields(definition, "workflow", (), problems)
+    inherited = (
+        validate_model(InheritedSpec, raw_fields.pop(INHERITED_FIELD, {}), (INHERITED_FIELD,), problems)
+        or InheritedSpec()
+    )
+    header = _parse_header(raw_fields, problems)
     if header is None:
         return None
     if not header.tasks:
@@ -133,48 +147,50 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     if len(header.tasks) > MAX_TASKS:
         problems.append(Problem(("tasks",), f"{len(header.tasks)} tasks; a workflow has at most {MAX_TASKS}"))
         return None
-    params = with_values(read_params(header.params, problems), header.values, header.values_for, problems)
+    params = apply_env_values(parse_params(header.params, problems), header.values, header.values_for, problems)
     for n, name in enumerate(header.closing):
         if name not in header.tasks:
             problems.append(Problem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
     groups = {name: group.max for name, group in header.groups.items()}
     if header.max_parallel is not None:
         groups[""] = header.max_parallel
-    defaults = read_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
-    reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups, inherited)
-    tasks = with_sites(tuple(reader.read(name) for name in header.tasks), header.site, header.tasks, problems)
-    tasks = _under(header, tasks, inherited.zone, problems)
-    if sum(task.policy.adds for task in tasks) > MAX_ADDING:
-        says = f"more than {MAX_ADDING} tasks add others, and each time the whole workflow is read again"
-        problems.append(Problem(("tasks",), f"{says}; let one task add them all"))
-    if len({(task.lane, task.open_limits, task.policy.requires) for task in tasks}) > MAX_LINES:
-        says = f"its tasks stand in more than {MAX_LINES:,} lines: let more share limits, requires, site and app"
-        problems.append(Problem(("tasks",), says))
+    defaults = parse_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
+    parser = TaskParser(defaults, header.tasks, problems, frozenset(header.closing), groups, inherited)
+    tasks = assign_sites(tuple(parser.parse(name) for name in header.tasks), header.site, header.tasks, problems)
+    tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
+    if sum(task.policy.adds for task in tasks) > MAX_GENERATOR_TASKS:
+        message = f"more than {MAX_GENERATOR_TASKS} tasks add others, and each time the whole workflow is read again"
+        problems.append(Problem(("tasks",), f"{message}; let one task add them all"))
+    if len({(task.task_queue, task.templated_limits, task.policy.requires) for task in tasks}) > MAX_READY_QUEUES:
+        message = (
+            f"its tasks stand in more than {MAX_READY_QUEUES:,} lines: let more share limits, requires, site and app"
+        )
+        problems.append(Problem(("tasks",), message))
     on_failure = None if header.on_failure == "continue" else header.on_failure
-    groups = groups | reader.map_groups
-    return WrittenWorkflow(
+    groups = groups | parser.map_groups
+    return WorkflowSpec(
         header.workflow, header.version, params, tasks, header.closing, on_failure, groups, header.concurrency
     )
 
 
-def _under(
-    header: WorkflowTop, tasks: tuple[WrittenTask, ...], outer_zone: str | None, problems: list[Problem]
-) -> tuple[WrittenTask, ...]:
+def _apply_workflow_settings(
+    header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...], outer_zone: str | None, problems: list[Problem]
+) -> tuple[TaskSpec, ...]:
     """Give tasks the conditions, the code and the zone of their workflow."""
-    if awaits := read_awaits(header.awaits, (), problems):
-        tasks = tuple(_awaiting(task, awaits) for task in tasks)
+    if awaits := parse_awaits(header.awaits, (), problems):
+        tasks = tuple(_add_workflow_awaits(task, awaits) for task in tasks)
     if header.code is not None:
-        for job in (task for task in tasks if task.kind is Kind.JOB):
+        for job in (task for task in tasks if task.kind is TaskKind.JOB):
             job.section["code"] = header.code.digest
     zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else outer_zone
     if isinstance(zone, str):
-        tasks = tuple(_in_zone(task, zone) for task in tasks)
+        tasks = tuple(_apply_timezone(task, zone) for task in tasks)
     return tasks
 
 
-def _awaiting(task: WrittenTask, awaits: list[Json]) -> WrittenTask:
+def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
     """Give a first task the conditions of its workflow, behind its own."""
-    if task.needs or task.policy.closes or task.of is not None:
+    if task.needs or task.policy.closes or task.cleanup_of is not None:
         return task
     data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
     return replace(
@@ -182,26 +198,28 @@ def _awaiting(task: WrittenTask, awaits: list[Json]) -> WrittenTask:
     )
 
 
-def _in_zone(task: WrittenTask, zone: str) -> WrittenTask:
+def _apply_timezone(task: TaskSpec, zone: str) -> TaskSpec:
     """Give windows, and the wall time of a deadline, the zone of the schedule, unless they have their own."""
     if "awaits" in task.data:
-        task = replace(task, data={**task.data, "awaits": [{"zone": zone, **one} for one in task.data["awaits"]]})
-    wall = task.policy.deadline_at
-    if wall is None or " " in wall:
+        task = replace(
+            task, data={**task.data, "awaits": [{"zone": zone, **condition} for condition in task.data["awaits"]]}
+        )
+    wall_time = task.policy.deadline_at
+    if wall_time is None or " " in wall_time:
         return task
-    return replace(task, policy=task.policy.model_copy(update={"deadline_at": f"{wall} {printable(zone)}"}))
+    return replace(task, policy=task.policy.model_copy(update={"deadline_at": f"{wall_time} {format_name(zone)}"}))
 
 
-def _header(fields: Mapping[str, Json], problems: list[Problem]) -> WorkflowTop | None:
+def _parse_header(fields: Mapping[str, Json], problems: list[Problem]) -> WorkflowFieldsSpec | None:
     """Read the top. Its faults are put aside if the tasks can still be checked."""
     found: list[Problem] = []
-    header = check_fields(WorkflowTop, fields, (), found)
+    header = validate_model(WorkflowFieldsSpec, fields, (), found)
     problems.extend(found)
     if header is None:
-        wrong = {problem.path[0] for problem in found if problem.path}
-        if "tasks" in wrong or "tasks" not in fields:
+        invalid_fields = {problem.path[0] for problem in found if problem.path}
+        if "tasks" in invalid_fields or "tasks" not in fields:
             return None
-        kept = {name: value for name, value in fields.items() if name not in wrong}
-        return check_fields(WorkflowTop, {"workflow": "unnamed", **kept}, (), problems)
-    check_name(header.workflow, _WORKFLOW_NAME, ("workflow",), problems)
+        valid_fields = {name: value for name, value in fields.items() if name not in invalid_fields}
+        return validate_model(WorkflowFieldsSpec, {"workflow": "unnamed", **valid_fields}, (), problems)
+    validate_name(header.workflow, _WORKFLOW_NAME_RULE, ("workflow",), problems)
     return header

@@ -24,64 +24,73 @@ from typing import TYPE_CHECKING, Any
 
 from jinja2 import Environment, TemplateSyntaxError, nodes
 
-from warrener.core.lru_cache import Recent
-from warrener.core.run_states import SoFar
-from warrener.core.validation import ENOUGH, Path, Problem, join, meant, printable, show
-from warrener.workflow.templates.evaluator import RULES, TESTS, constant, value_of
+from warrener.core.lru_cache import LruCache
+from warrener.core.run_states import InterimRunResult
+from warrener.core.validation import (
+    MAX_PROBLEMS,
+    JsonPath,
+    Problem,
+    describe_value,
+    format_name,
+    format_path,
+    suggest_name,
+)
+from warrener.workflow.templates.evaluator import NODE_EVALUATORS, TESTS, evaluate, validate_constant
 from warrener.workflow.templates.filters import (
     FILTERS,
-    Budget,
-    TemplateProblem,
-    as_text,
+    RenderBudget,
+    TemplateError,
+    charge_value_size,
     check_cpu_limit,
-    date_format,
-    weigh,
+    to_text,
+    validate_date_format,
 )
 
 if TYPE_CHECKING:
     from warrener.core.json_utils import Json
 
 
-OPEN = "{{"
-_SHOWN = 60
+TEMPLATE_OPEN = "{{"
+_MAX_EXCERPT_LENGTH = 60
 # NUL never occurs in a definition: neither blocks nor comments exist, `${#list}` in a command is only text.
-_GRAMMAR = Environment(
+_JINJA_ENVIRONMENT = Environment(
     block_start_string="\0%", block_end_string="%\0", comment_start_string="\0#", comment_end_string="#\0",
     keep_trailing_newline=True, autoescape=True,
 )  # fmt: skip
 
 
-def parse(text: str) -> list[nodes.Node]:
+def parse_template(text: str) -> list[nodes.Node]:
     """Parse a text with templates; raises TemplateProblem with the template that cannot be read."""
     try:
-        return _GRAMMAR.parse(text).body
+        return _JINJA_ENVIRONMENT.parse(text).body
     except TemplateSyntaxError as error:
-        raise TemplateProblem(
-            f"{_excerpt(_from_the_faulty_one(text))} cannot be read: {_in_words(error.message or '')};"
+        raise TemplateError(
+            f"{_format_excerpt(_skip_valid_templates(text))} cannot be read: "
+            f"{_format_syntax_error(error.message or '')};"
             " for two braces that are only text, write {{ '{{' }}"
         ) from error
     except (RecursionError, ValueError, MemoryError) as error:
-        raise TemplateProblem(f"too deep or too large an expression in {_excerpt(text)}") from error
+        raise TemplateError(f"too deep or too large an expression in {_format_excerpt(text)}") from error
 
 
-def _from_the_faulty_one(text: str) -> str:
+def _skip_valid_templates(text: str) -> str:
     """Cut off the templates that are readable by themselves."""
-    start = text.find(OPEN)
-    while (then := text.find(OPEN, start + len(OPEN))) > 0:
+    start = text.find(TEMPLATE_OPEN)
+    while (next_start := text.find(TEMPLATE_OPEN, start + len(TEMPLATE_OPEN))) > 0:
         try:
-            _GRAMMAR.parse(text[start:then])
+            _JINJA_ENVIRONMENT.parse(text[start:next_start])
         except (TemplateSyntaxError, RecursionError, ValueError):
             break
-        start = then
+        start = next_start
     return text[start:]
 
 
-def _excerpt(text: str) -> str:
-    start = max(text.find(OPEN), 0)
-    return repr(text[start : start + _SHOWN] + ("…" if len(text) > start + _SHOWN else ""))
+def _format_excerpt(text: str) -> str:
+    start = max(text.find(TEMPLATE_OPEN), 0)
+    return repr(text[start : start + _MAX_EXCERPT_LENGTH] + ("…" if len(text) > start + _MAX_EXCERPT_LENGTH else ""))
 
 
-_MISTAKES = (
+_SYNTAX_ERROR_MESSAGES = (
     (r"end of template", "it has no }}}} at its end"),
     (r"unexpected char (?:\"'\"|'\"')", "a quote in it is not closed"),
     (r", expected '(.)'", "a '{}' is missing in it"),
@@ -94,29 +103,29 @@ _MISTAKES = (
 """Jinja's words for frequent mistakes, and our words for them."""
 
 
-def _in_words(said: str) -> str:
-    for theirs, ours in _MISTAKES:
-        if found := re.search(theirs, said, re.DOTALL):
-            return ours.format(*map(printable, found.groups()))
+def _format_syntax_error(jinja_message: str) -> str:
+    for pattern, message in _SYNTAX_ERROR_MESSAGES:
+        if found := re.search(pattern, jinja_message, re.DOTALL):
+            return message.format(*map(format_name, found.groups()))
     return "it is no expression"
 
 
-MAX_TEMPLATE = 16 * 1024
+MAX_TEMPLATE_LENGTH = 16 * 1024
 """The longest text that may hold a template, in characters."""
-MAX_DEPTH = 40
+MAX_EXPRESSION_DEPTH = 40
 """The deepest nesting of one expression."""
 RUN_FIELDS = ("id", "logical_time", "owner", "workflow")
 
-_BLOCK = re.compile(
+_STATEMENT_PATTERN = re.compile(
     r"\{%[-+]?\s*(?:for|if|elif|else|set|macro|block|include|import|from|extends|raw|call|with|end\w+)\b"
 )
-_BRACES = re.compile(r"\{\{(?:[^{}]|\{[^{}]*+\})*\}\}")
-_NAME = re.compile(r"(?<![\w.$])(\w++)([.\[]?)")
-_HYPHEN = re.compile(r"\btasks\.(\w+-[\w-]+(?:\.\d[\w-]*)*)")
+_BRACES_PATTERN = re.compile(r"\{\{(?:[^{}]|\{[^{}]*+\})*\}\}")
+_NAME_PATTERN = re.compile(r"(?<![\w.$])(\w++)([.\[]?)")
+_HYPHENATED_TASK_PATTERN = re.compile(r"\btasks\.(\w+-[\w-]+(?:\.\d[\w-]*)*)")
 
 
 @dataclass(frozen=True, slots=True)
-class References:
+class TemplateReferences:
     """The names in templates. `params` holds `*` if all parameters are used."""
 
     params: frozenset[str] = frozenset()
@@ -128,23 +137,23 @@ class References:
     """Names besides the usual ones; a template of a map has one for its item."""
     attempt: bool = False
     """Whether the number of the attempt is used."""
-    so_far: frozenset[str] = frozenset()
+    run_status: frozenset[str] = frozenset()
     """The fields of `run` that tell how it went."""
 
     @property
-    def later(self) -> bool:
+    def is_deferred(self) -> bool:
         """Whether a value is known only once other tasks have ended, or the task begins."""
-        return bool(self.tasks or self.so_far) or not self.names.isdisjoint(("awaited", "defer_token"))
+        return bool(self.tasks or self.run_status) or not self.names.isdisjoint(("awaited", "defer_token"))
 
-    def __or__(self, other: References) -> References:
-        return References(
+    def __or__(self, other: TemplateReferences) -> TemplateReferences:
+        return TemplateReferences(
             self.params | other.params,
             self.run | other.run,
             self.tasks | other.tasks,
             self.states | other.states,
             self.names | other.names,
             attempt=self.attempt or other.attempt,
-            so_far=self.so_far | other.so_far,
+            run_status=self.run_status | other.run_status,
         )
 
 
@@ -153,90 +162,92 @@ class Template:
     """A text with its expressions parsed and found harmless."""
 
     pieces: tuple[str | nodes.Expr, ...]
-    asks: References
+    references: TemplateReferences
 
-    def date_formats(self) -> Iterator[str]:
+    def iter_date_formats(self) -> Iterator[str]:
         """Yield the formats of the filter `date` that are written out."""
         for node in nodes.Output([*self.pieces]).find_all(nodes.Filter):
             if node.name == "date":
-                yield from (form.value for form in node.args[:1] if isinstance(form, nodes.Const))
+                yield from (format_node.value for format_node in node.args[:1] if isinstance(format_node, nodes.Const))
 
-    def render(self, context: Mapping[str, Json], budget: Budget) -> Json:
+    def render(self, context: Mapping[str, Json], budget: RenderBudget) -> Json:
         """Compute the value; raises TemplateProblem."""
         check_cpu_limit()
         if len(self.pieces) == 1:
             piece = self.pieces[0]
-            value = piece if isinstance(piece, str) else value_of(piece, context, budget)
-            weigh(value, budget)
+            value = piece if isinstance(piece, str) else evaluate(piece, context, budget)
+            charge_value_size(value, budget)
             return value
         return "".join(
-            budget.spend(piece if isinstance(piece, str) else as_text(value_of(piece, context, budget), budget))
+            budget.consume_text(piece if isinstance(piece, str) else to_text(evaluate(piece, context, budget), budget))
             for piece in self.pieces
         )
 
 
 def compile_template(text: str) -> Template:
     """Parse a text with templates; raises TemplateProblem for any forbidden part."""
-    return _compiled(text)
+    return _compile_cached(text)
 
 
 def compile_expression(text: str) -> Template:
     """Parse a bare expression; `{{ … }}` around the whole means the same. Raises TemplateProblem."""
-    if not text.lstrip().startswith(OPEN) and (found := template_in(text)):
-        raise TemplateProblem(f"{show(found)} is not rendered within an expression; leave out the braces and quotes")
-    whole = text if text.lstrip().startswith(OPEN) else f"{{{{ {text} }}}}"
-    template = compile_template(whole.strip())
+    if not text.lstrip().startswith(TEMPLATE_OPEN) and (found := find_template(text)):
+        raise TemplateError(
+            f"{describe_value(found)} is not rendered within an expression; leave out the braces and quotes"
+        )
+    wrapped = text if text.lstrip().startswith(TEMPLATE_OPEN) else f"{{{{ {text} }}}}"
+    template = compile_template(wrapped.strip())
     if len(template.pieces) != 1 or isinstance(template.pieces[0], str):
-        raise TemplateProblem("expected one expression, such as params.year > 2000, without any text around it")
+        raise TemplateError("expected one expression, such as params.year > 2000, without any text around it")
     return template
 
 
-def truth(text: str, context: Mapping[str, Json], budget: Budget) -> bool:
+def evaluate_condition(text: str, context: Mapping[str, Json], budget: RenderBudget) -> bool:
     """Compute an expression that must be true or false; raises TemplateProblem."""
     value = compile_expression(text).render(context, budget)
     if not isinstance(value, bool):
-        raise TemplateProblem(f"expected true or false, got {show(value)}; write a comparison, such as … > 0")
+        raise TemplateError(f"expected true or false, got {describe_value(value)}; write a comparison, such as … > 0")
     return value
 
 
 def _compile(text: str) -> Template:
-    if len(text) > MAX_TEMPLATE:
-        raise TemplateProblem(f"a text with templates has at most {MAX_TEMPLATE} characters, this one {len(text)}")
+    if len(text) > MAX_TEMPLATE_LENGTH:
+        raise TemplateError(f"a text with templates has at most {MAX_TEMPLATE_LENGTH} characters, this one {len(text)}")
     check_cpu_limit()
-    pieces = tuple(_pieces(parse(text)))
+    pieces = tuple(_split_pieces(parse_template(text)))
     try:
-        asks = _references(pieces)
-    except TemplateProblem as problem:
-        hint = _HYPHEN.search(text)
-        also = f"; a name with '-' is written tasks['{hint[1]}']" if hint else ""
-        raise TemplateProblem(f"{problem}{also}") from problem
-    return Template(pieces, asks)
+        references = _collect_references(pieces)
+    except TemplateError as problem:
+        hint = _HYPHENATED_TASK_PATTERN.search(text)
+        advice = f"; a name with '-' is written tasks['{hint[1]}']" if hint else ""
+        raise TemplateError(f"{problem}{advice}") from problem
+    return Template(pieces, references)
 
 
-_compiled = Recent(_compile, characters=256 * 1024)
+_compile_cached = LruCache(_compile, capacity_chars=256 * 1024)
 """Parsed, a template takes up to sixty times its length."""
 
 
-def template_in(text: str, names: Collection[str] = ()) -> str | None:
+def find_template(text: str, names: Collection[str] = ()) -> str | None:
     """Find a template of this language in a text that is not rendered.
 
     Other programs use double braces too, so only those count that use `params`, `tasks`, `run`, or one of `names`.
     """
-    for braces in _BRACES.finditer(text):
-        for name, lookup in _NAME.findall(braces[0]):
+    for braces in _BRACES_PATTERN.finditer(text):
+        for name, lookup in _NAME_PATTERN.findall(braces[0]):
             if name in names or (lookup and name in ("params", "tasks", "run")):
                 return braces[0]
     return None
 
 
-def refused_block(text: str) -> str | None:
+def get_statement_error(text: str) -> str | None:
     """Return the problem of a text with a statement such as `{% for … %}`; None without one."""
-    if _BLOCK.search(text):
+    if _STATEMENT_PATTERN.search(text):
         return "statements such as {% for %} and {% if %} are not part of templates; write {{ a if b else c }}"
     return None
 
 
-def _pieces(body: list[nodes.Node]) -> Iterator[str | nodes.Expr]:
+def _split_pieces(body: list[nodes.Node]) -> Iterator[str | nodes.Expr]:
     for output in body:
         assert isinstance(output, nodes.Output)  # statements have no syntax
         for node in output.nodes:
@@ -246,47 +257,49 @@ def _pieces(body: list[nodes.Node]) -> Iterator[str | nodes.Expr]:
 # ── what an expression asks for, and that nothing else is in it ─────────────────────────────────────────────
 
 
-def _references(pieces: tuple[str | nodes.Expr, ...]) -> References:
-    found = References()
+def _collect_references(pieces: tuple[str | nodes.Expr, ...]) -> TemplateReferences:
+    found = TemplateReferences()
     for piece in pieces:
         if not isinstance(piece, str):
             found |= _scan(piece, 0)
     return found
 
 
-def _scan(node: nodes.Node, depth: int) -> References:
-    if depth > MAX_DEPTH:
-        raise TemplateProblem(f"an expression is nested deeper than {MAX_DEPTH}")
+def _scan(node: nodes.Node, depth: int) -> TemplateReferences:
+    if depth > MAX_EXPRESSION_DEPTH:
+        raise TemplateError(f"an expression is nested deeper than {MAX_EXPRESSION_DEPTH}")
     if isinstance(node, (nodes.Name, nodes.Getattr, nodes.Getitem)):
         return _scan_path(node, depth)
-    if type(node) not in RULES and not isinstance(node, (nodes.Pair, nodes.Operand)):
-        raise TemplateProblem(f"{_REFUSED.get(type(node), type(node).__name__.lower())} is not part of templates")
+    if type(node) not in NODE_EVALUATORS and not isinstance(node, (nodes.Pair, nodes.Operand)):
+        raise TemplateError(
+            f"{_UNSUPPORTED_NODES.get(type(node), type(node).__name__.lower())} is not part of templates"
+        )
     if isinstance(node, nodes.Const):
-        constant(node.value)
+        validate_constant(node.value)
     if isinstance(node, nodes.Filter):
-        _check_filter(node)
+        _validate_filter(node)
     if isinstance(node, nodes.Test) and node.name not in TESTS:
-        raise TemplateProblem(f"unknown test 'is {node.name}'{meant(node.name, TESTS)}")
+        raise TemplateError(f"unknown test 'is {node.name}'{suggest_name(node.name, TESTS)}")
     if isinstance(node, nodes.CondExpr) and node.expr2 is None:
-        raise TemplateProblem("an 'if' inside a template needs its 'else'")
-    found = References()
+        raise TemplateError("an 'if' inside a template needs its 'else'")
+    found = TemplateReferences()
     for child in node.iter_child_nodes():
         found |= _scan(child, depth + 1)
     return found
 
 
-def _check_filter(node: nodes.Filter) -> None:
+def _validate_filter(node: nodes.Filter) -> None:
     if node.name not in FILTERS:
-        raise TemplateProblem(f"unknown filter '{node.name}'{meant(node.name, FILTERS)}")
+        raise TemplateError(f"unknown filter '{node.name}'{suggest_name(node.name, FILTERS)}")
     if node.kwargs or node.dyn_args or node.dyn_kwargs or len(node.args) not in FILTERS[node.name].arguments:
-        raise TemplateProblem(f"the filter '{node.name}' is written {FILTERS[node.name].usage}")
+        raise TemplateError(f"the filter '{node.name}' is written {FILTERS[node.name].usage}")
     if node.name == "date" and node.args and isinstance(node.args[0], nodes.Const):
-        date_format(node.args[0].value)
+        validate_date_format(node.args[0].value)
 
 
-def _scan_path(node: nodes.Node, depth: int) -> References:
+def _scan_path(node: nodes.Node, depth: int) -> TemplateReferences:
     keys: list[Json] = []
-    found = References()
+    found = TemplateReferences()
     while isinstance(node, (nodes.Getattr, nodes.Getitem)):
         if isinstance(node, nodes.Getitem) and not isinstance(node.arg, nodes.Const):
             found |= _scan(node.arg, depth + 1)
@@ -295,46 +308,50 @@ def _scan_path(node: nodes.Node, depth: int) -> References:
             keys.insert(0, node.attr if isinstance(node, nodes.Getattr) else node.arg.as_const())
         node = node.node
         depth += 1
-    if depth > MAX_DEPTH:
-        raise TemplateProblem(f"an expression is nested deeper than {MAX_DEPTH}")
+    if depth > MAX_EXPRESSION_DEPTH:
+        raise TemplateError(f"an expression is nested deeper than {MAX_EXPRESSION_DEPTH}")
     if not isinstance(node, nodes.Name):
         return found | _scan(node, depth)
-    return found | _root(node.name, keys)
+    return found | _scan_root(node.name, keys)
 
 
 _DYNAMIC = object()
 
 
-def _of_run(keys: list[Any]) -> References:
+def _scan_run_path(keys: list[Any]) -> TemplateReferences:
     first = keys[0] if keys else None
     if first in RUN_FIELDS:
-        return References(run=frozenset([str(first)]))
-    if first in SoFar._fields:
-        return References(so_far=frozenset([str(first)]))
-    known, late = (", ".join(f"run.{field}" for field in fields) for fields in (RUN_FIELDS, SoFar._fields))
-    raise TemplateProblem(f"'{join(('run', *keys[:1]))}' is not known here; there are {known}, and in finally {late}")
+        return TemplateReferences(run=frozenset([str(first)]))
+    if first in InterimRunResult._fields:
+        return TemplateReferences(run_status=frozenset([str(first)]))
+    known, finally_fields = (
+        ", ".join(f"run.{field}" for field in fields) for fields in (RUN_FIELDS, InterimRunResult._fields)
+    )
+    raise TemplateError(
+        f"'{format_path(('run', *keys[:1]))}' is not known here; there are {known}, and in finally {finally_fields}"
+    )
 
 
-def _root(name: str, keys: list[Any]) -> References:
+def _scan_root(name: str, keys: list[Any]) -> TemplateReferences:
     first = keys[0] if keys else None
     if name == "params":
-        return References(params=frozenset([first if isinstance(first, str) else "*"]))
+        return TemplateReferences(params=frozenset([first if isinstance(first, str) else "*"]))
     if name == "run":
-        return _of_run(keys)
+        return _scan_run_path(keys)
     if name == "tasks":
         if isinstance(first, str) and keys[1:2] in (["state"], ["states"]):
-            return References(tasks=frozenset([first]), states=frozenset([first]))
+            return TemplateReferences(tasks=frozenset([first]), states=frozenset([first]))
         if not isinstance(first, str) or keys[1:2] != ["output"]:
-            raise TemplateProblem("of a task, templates know tasks.NAME.output and its values, and tasks.NAME.state")
-        return References(tasks=frozenset([first]))
+            raise TemplateError("of a task, templates know tasks.NAME.output and its values, and tasks.NAME.state")
+        return TemplateReferences(tasks=frozenset([first]))
     if name == "attempt":
         if keys:
-            raise TemplateProblem("'attempt' is a number, and has no parts")
-        return References(attempt=True)
-    return References(names=frozenset([name]))
+            raise TemplateError("'attempt' is a number, and has no parts")
+        return TemplateReferences(attempt=True)
+    return TemplateReferences(names=frozenset([name]))
 
 
-_REFUSED: dict[type[nodes.Node], str] = {
+_UNSUPPORTED_NODES: dict[type[nodes.Node], str] = {
     nodes.Call: "calling a function",
     nodes.Pow: "raising to a power",
     nodes.Slice: "a slice",
@@ -343,97 +360,107 @@ _REFUSED: dict[type[nodes.Node], str] = {
 # ── sections ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def texts(value: Json, path: Path) -> Iterator[tuple[Path, str]]:
+def iter_strings(value: Json, path: JsonPath) -> Iterator[tuple[JsonPath, str]]:
     """Yield every text within a JSON value, with its place."""
     if isinstance(value, str):
         yield path, value
     elif isinstance(value, Mapping):
         for key, item in value.items():
-            yield from texts(item, (*path, key))
+            yield from iter_strings(item, (*path, key))
     elif isinstance(value, (list, tuple)):
         for n, item in enumerate(value):
-            yield from texts(item, (*path, n))
+            yield from iter_strings(item, (*path, n))
 
 
-def render(
+def render_value(
     value: Json,
     context: Mapping[str, Json],
-    budget: Budget,
-    path: Path,
+    budget: RenderBudget,
+    path: JsonPath,
     problems: list[Problem],
     *,
-    later: bool = False,
+    keep_deferred: bool = False,
 ) -> Json:
     """Return the value with every template in it rendered; failures are appended to `problems`.
 
     `later`: templates with ends of tasks, or the outcome of the run, stay as they are.
     """
     if isinstance(value, str):
-        return _render_text(value, context, budget, path, problems, later=later) if OPEN in value else value
+        return (
+            _render_text(value, context, budget, path, problems, keep_deferred=keep_deferred)
+            if TEMPLATE_OPEN in value
+            else value
+        )
     if isinstance(value, Mapping):
-        return {key: render(item, context, budget, (*path, key), problems, later=later) for key, item in value.items()}
+        return {
+            key: render_value(item, context, budget, (*path, key), problems, keep_deferred=keep_deferred)
+            for key, item in value.items()
+        }
     if isinstance(value, (list, tuple)):
-        return [render(item, context, budget, (*path, n), problems, later=later) for n, item in enumerate(value)]
+        return [
+            render_value(item, context, budget, (*path, n), problems, keep_deferred=keep_deferred)
+            for n, item in enumerate(value)
+        ]
     return value
 
 
 def _render_text(
     text: str,
     context: Mapping[str, Json],
-    budget: Budget,
-    path: Path,
+    budget: RenderBudget,
+    path: JsonPath,
     problems: list[Problem],
     *,
-    later: bool,
+    keep_deferred: bool,
 ) -> Json:
-    if len(problems) > ENOUGH:
+    if len(problems) > MAX_PROBLEMS:
         return text
     try:
         template = compile_template(text)
-        if later and template.asks.later:
+        if keep_deferred and template.references.is_deferred:
             return text
         return template.render(context, budget)
-    except TemplateProblem as problem:
+    except TemplateError as problem:
         problems.append(Problem(path, str(problem)))
         return text
 
 
-READ_AT_ONCE_S = 0.3
+MAX_INLINE_PARSE_S = 0.3
 """A definition that takes longer is read in a process of its own."""
 
-_AN_EXPRESSION_S, _A_WORD_S = 50e-6, 10e-6
-_FEW_CHARACTERS = 4096
-_ENOUGH_S = 2.0
+_EXPRESSION_PARSE_S, _TOKEN_PARSE_S = 50e-6, 10e-6
+_MIN_ESTIMATED_LENGTH = 4096
+_MAX_ESTIMATE_S = 2.0
 """Nobody asks how much longer it takes."""
-_TEXT = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?', re.DOTALL)
+_JSON_STRING_PATTERN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?', re.DOTALL)
 """Also one without an end: else each of its quotation marks would be tried as another beginning."""
-_WORD = re.compile(r"\w+|[^\w\s]")
+_TOKEN_PATTERN = re.compile(r"\w+|[^\w\s]")
 
 
-def reading_s(definition: str) -> float:
+def estimate_parse_time_s(definition: str) -> float:
     """Estimate how long it takes to read the templates in a JSON text; equal ones are read once."""
-    return 0.0 if len(definition) <= _FEW_CHARACTERS or "{{" not in definition else _known(definition)
+    return 0.0 if len(definition) <= _MIN_ESTIMATED_LENGTH or "{{" not in definition else _estimate_cached(definition)
 
 
-def _estimate(definition: str) -> float:
+def _estimate_uncached(definition: str) -> float:
     """Look at one text after another, so that a thread that does it holds nobody up."""
     seen: set[str] = set()
     seconds = 0.0
-    for match in _TEXT.finditer(definition):
+    for match in _JSON_STRING_PATTERN.finditer(definition):
         text = match[0]
         if "{{" in text and text not in seen:
             seen.add(text)
             for part in text.split("{{")[1:]:
-                seconds += _AN_EXPRESSION_S + _A_WORD_S * _words(part.partition("}}")[0])
-                if seconds > _ENOUGH_S:
+                seconds += _EXPRESSION_PARSE_S + _TOKEN_PARSE_S * _count_tokens(part.partition("}}")[0])
+                if seconds > _MAX_ESTIMATE_S:
                     return seconds
     return seconds
 
 
-def _words(expression: str) -> int:
+def _count_tokens(expression: str) -> int:
     """Count words, no further than is enough."""
-    return sum(1 for _ in islice(_WORD.finditer(expression), int(_ENOUGH_S / _A_WORD_S)))
+    return sum(1 for _ in islice(_TOKEN_PATTERN.finditer(expression), int(_MAX_ESTIMATE_S / _TOKEN_PARSE_S)))
 
 
-_known = Recent(_estimate, characters=4 * 1024 * 1024)
+_estimate_cached = LruCache(_estimate_uncached, capacity_chars=4 * 1024 * 1024)
 """A scheduler takes up thousands of runs of one definition."""

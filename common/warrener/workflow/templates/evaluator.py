@@ -13,109 +13,113 @@ from typing import TYPE_CHECKING, Any
 
 from jinja2 import nodes
 
-from warrener.core.validation import CANDIDATES, meant, printable
+from warrener.core.validation import MAX_SUGGESTION_CANDIDATES, format_name, suggest_name
 from warrener.workflow.templates.filters import (
-    A_STEP,
     FILTERS,
-    Budget,
-    Effort,
-    TemplateProblem,
-    as_text,
+    NODE_COST,
+    EvaluationBudget,
+    RenderBudget,
+    TemplateError,
     check_cpu_limit,
+    to_text,
 )
 
 if TYPE_CHECKING:
     from warrener.core.json_utils import Json
 
-_LARGEST = 2**63
-_A_NAME, _HINTS_UP_TO = 30_000, 50_000_000
+_MAX_MAGNITUDE = 2**63
+_SUGGESTION_COST, _MAX_SUGGESTION_COST = 30_000, 50_000_000
 """The cost of comparing a name with a missing one, and the cost beyond which problems get no such hint."""
 
 
-class _Missing(TemplateProblem):
+class _UndefinedError(TemplateError):
     """A missing name; `default` and `is defined` catch it. Its sentence is made at its first use."""
 
-    def __init__(self, say: Callable[[], str]) -> None:
+    def __init__(self, build_message: Callable[[], str]) -> None:
         super().__init__()
-        self._say = say
+        self._build_message = build_message
 
     def __str__(self) -> str:
-        return self._say()
+        return self._build_message()
 
 
-def value_of(node: nodes.Node, context: Mapping[str, Json], budget: Budget) -> Json:
+def evaluate(node: nodes.Node, context: Mapping[str, Json], budget: RenderBudget) -> Json:
     """Compute a node that was found harmless; raises TemplateProblem, and no other error."""
-    budget.work.done += A_STEP
+    budget.eval_budget.cost += NODE_COST
     try:
-        return RULES[type(node)](node, context, budget)
+        return NODE_EVALUATORS[type(node)](node, context, budget)
     except ZeroDivisionError:
-        raise TemplateProblem("cannot be computed: it divides by zero") from None
+        raise TemplateError("cannot be computed: it divides by zero") from None
     except (TypeError, ArithmeticError, ValueError, RecursionError) as error:
-        if isinstance(error, TemplateProblem):
+        if isinstance(error, TemplateError):
             raise
-        raise TemplateProblem(f"cannot be computed: {error}") from error
+        raise TemplateError(f"cannot be computed: {error}") from error
 
 
-def _name(node: Any, context: Mapping[str, Json], _: Budget) -> Json:
+def _evaluate_name(node: Any, context: Mapping[str, Json], _: RenderBudget) -> Json:
     if node.name not in context:
-        raise TemplateProblem(unknown_name(node.name, context))
+        raise TemplateError(format_unknown_name(node.name, context))
     return context[node.name]
 
 
-def unknown_name(name: str, known: Iterable[str]) -> str:
+def format_unknown_name(name: str, known: Iterable[str]) -> str:
     """Return the problem of a name that does not exist."""
     names = sorted({*known, "params", "run", "tasks", "attempt"})
     listed = f"{', '.join(names[:-1])} and {names[-1]}"
-    return f"unknown name '{printable(name)}'{meant(name, names)}; templates know {listed}"
+    return f"unknown name '{format_name(name)}'{suggest_name(name, names)}; templates know {listed}"
 
 
-def _look_up(node: Any, context: Mapping[str, Json], budget: Budget) -> Json:
-    holder = value_of(node.node, context, budget)
-    key = node.attr if isinstance(node, nodes.Getattr) else value_of(node.arg, context, budget)
-    if isinstance(holder, Mapping) and isinstance(key, str):
-        if key in holder:
-            return holder[key]
-        raise _Missing(lambda: _lacks(node.node, holder, key, budget.work))
-    if isinstance(holder, (list, tuple)) and isinstance(key, int) and not isinstance(key, bool):
-        if -len(holder) <= key < len(holder):
-            return holder[key]
-        raise _Missing(lambda: f"{_written(node.node)} has no item {key}: it has {len(holder)}")
-    raise _Missing(lambda: f"{_written(node.node)} is {_sort(holder)}, so it has no '{printable(key)}'")
+def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+    container = evaluate(node.node, context, budget)
+    key = node.attr if isinstance(node, nodes.Getattr) else evaluate(node.arg, context, budget)
+    if isinstance(container, Mapping) and isinstance(key, str):
+        if key in container:
+            return container[key]
+        raise _UndefinedError(lambda: _format_missing_key(node.node, container, key, budget.eval_budget))
+    if isinstance(container, (list, tuple)) and isinstance(key, int) and not isinstance(key, bool):
+        if -len(container) <= key < len(container):
+            return container[key]
+        raise _UndefinedError(lambda: f"{_format_node(node.node)} has no item {key}: it has {len(container)}")
+    raise _UndefinedError(
+        lambda: f"{_format_node(node.node)} is {_describe_type(container)}, so it has no '{format_name(key)}'"
+    )
 
 
-def _lacks(node: nodes.Node, holder: Mapping[str, Json], key: str, work: Effort) -> str:
+def _format_missing_key(
+    node: nodes.Node, container: Mapping[str, Json], key: str, eval_budget: EvaluationBudget
+) -> str:
     if isinstance(node, nodes.Name) and node.name == "tasks":
-        return f"there is no output of task '{printable(key)}'"
-    if key == "output" and holder.keys() == {"state"}:
-        return f"{_written(node)} has no output, because it is {_written_state(holder['state'])}"
-    names = [*islice(holder, CANDIDATES)] if work.done < _HINTS_UP_TO else []
-    work.done += _A_NAME * len(names)
-    return f"{_written(node)} has no '{printable(key)}'{meant(key, names) or _contents(holder)}"
+        return f"there is no output of task '{format_name(key)}'"
+    if key == "output" and container.keys() == {"state"}:
+        return f"{_format_node(node)} has no output, because it is {_format_state(container['state'])}"
+    names = [*islice(container, MAX_SUGGESTION_CANDIDATES)] if eval_budget.cost < _MAX_SUGGESTION_COST else []
+    eval_budget.cost += _SUGGESTION_COST * len(names)
+    return f"{_format_node(node)} has no '{format_name(key)}'{suggest_name(key, names) or _format_keys(container)}"
 
 
-def _written_state(state: Json) -> str:
+def _format_state(state: Json) -> str:
     return str(state).replace("_", " ")
 
 
-def _contents(holder: Mapping[str, Json]) -> str:
-    names = [printable(name) for name in islice(holder, 8)]
-    more = ", …" if len(holder) > len(names) else ""
+def _format_keys(container: Mapping[str, Json]) -> str:
+    names = [format_name(name) for name in islice(container, 8)]
+    more = ", …" if len(container) > len(names) else ""
     return f"; it has {', '.join(names)}{more}" if names else "; it is empty"
 
 
-def _written(node: nodes.Node) -> str:
+def _format_node(node: nodes.Node) -> str:
     """Return an expression as it was written, if it is a path."""
     if isinstance(node, nodes.Name):
         return node.name
     if isinstance(node, nodes.Getattr):
-        return f"{_written(node.node)}.{node.attr}"
+        return f"{_format_node(node.node)}.{node.attr}"
     if isinstance(node, nodes.Getitem):
         key = repr(node.arg.value) if isinstance(node.arg, nodes.Const) else "…"
-        return f"{_written(node.node)}[{key}]"
+        return f"{_format_node(node.node)}[{key}]"
     return "the value"
 
 
-def _sort(value: Json) -> str:
+def _describe_type(value: Json) -> str:
     if value is None:
         return "null"
     if isinstance(value, str):
@@ -127,23 +131,25 @@ def _sort(value: Json) -> str:
     )
 
 
-def _filter(node: Any, context: Mapping[str, Json], budget: Budget) -> Json:
-    arguments = [value_of(argument, context, budget) for argument in node.args]
+def _evaluate_filter(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+    arguments = [evaluate(argument, context, budget) for argument in node.args]
     try:
-        value = value_of(node.node, context, budget)
-    except _Missing:
+        value = evaluate(node.node, context, budget)
+    except _UndefinedError:
         if node.name == "default":
             return arguments[0]
         raise
     check_cpu_limit()
-    budget.work.take(sum(len(item) for item in (value, *arguments) if isinstance(item, (str, list, tuple, Mapping))))
+    budget.eval_budget.consume(
+        sum(len(item) for item in (value, *arguments) if isinstance(item, (str, list, tuple, Mapping)))
+    )
     return FILTERS[node.name].compute(budget, value, *arguments)
 
 
-def _test(node: Any, context: Mapping[str, Json], budget: Budget) -> bool:
+def _evaluate_test(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> bool:
     try:
-        value = value_of(node.node, context, budget)
-    except _Missing:
+        value = evaluate(node.node, context, budget)
+    except _UndefinedError:
         if node.name in ("defined", "undefined"):
             return bool(node.name == "undefined")
         raise
@@ -170,92 +176,92 @@ _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
 }
 
 
-def _compare(node: Any, context: Mapping[str, Json], budget: Budget) -> bool:
-    left = value_of(node.expr, context, budget)
+def _evaluate_comparison(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> bool:
+    left = evaluate(node.expr, context, budget)
     for operand in node.ops:
-        right = value_of(operand.expr, context, budget)
+        right = evaluate(operand.expr, context, budget)
         check_cpu_limit()
-        budget.work.look(left, right)
+        budget.eval_budget.consume_values(left, right)
         try:
-            holds = _COMPARISONS[operand.op](left, right)
+            is_true = _COMPARISONS[operand.op](left, right)
         except TypeError:
-            raise TemplateProblem(_incomparable(operand.op, left, right)) from None
-        if not holds:
+            raise TemplateError(_format_incomparable(operand.op, left, right)) from None
+        if not is_true:
             return False
         left = right
     return True
 
 
-def _incomparable(operator: str, left: Json, right: Json) -> str:
+def _format_incomparable(operator: str, left: Json, right: Json) -> str:
     if operator in ("in", "notin"):
-        return f"'in' cannot look for {_sort(left)} in {_sort(right)}"
-    return f"{_sort(left)} and {_sort(right)} have no order, so they cannot be compared"
+        return f"'in' cannot look for {_describe_type(left)} in {_describe_type(right)}"
+    return f"{_describe_type(left)} and {_describe_type(right)} have no order, so they cannot be compared"
 
 
-def _concat(node: Any, context: Mapping[str, Json], budget: Budget) -> str:
-    return "".join(budget.spend(as_text(value_of(part, context, budget), budget)) for part in node.nodes)
+def _evaluate_concat(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> str:
+    return "".join(budget.consume_text(to_text(evaluate(part, context, budget), budget)) for part in node.nodes)
 
 
-def _add(node: Any, context: Mapping[str, Json], budget: Budget) -> Json:
-    left, right = value_of(node.left, context, budget), value_of(node.right, context, budget)
+def _evaluate_add(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+    left, right = evaluate(node.left, context, budget), evaluate(node.right, context, budget)
     if isinstance(left, str) and isinstance(right, str):
-        return budget.spend(left + right)
+        return budget.consume_text(left + right)
     if isinstance(left, list) and isinstance(right, list):
-        budget.take(len(left) + len(right))
+        budget.consume(len(left) + len(right))
         return left + right
-    return _number(_operand(left) + _operand(right))
+    return _validate_number(_require_number(left) + _require_number(right))
 
 
-def _arithmetic(compute: Callable[[Any, Any], Any]) -> Callable[[Any, Mapping[str, Json], Budget], Json]:
-    def rule(node: Any, context: Mapping[str, Json], budget: Budget) -> Json:
-        left, right = value_of(node.left, context, budget), value_of(node.right, context, budget)
-        return _number(compute(_operand(left), _operand(right)))
+def _build_arithmetic(compute: Callable[[Any, Any], Any]) -> Callable[[Any, Mapping[str, Json], RenderBudget], Json]:
+    def evaluator(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+        left, right = evaluate(node.left, context, budget), evaluate(node.right, context, budget)
+        return _validate_number(compute(_require_number(left), _require_number(right)))
 
-    return rule
+    return evaluator
 
 
-def _operand(value: Json) -> int | float:
+def _require_number(value: Json) -> int | float:
     if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise TemplateProblem(f"arithmetic needs numbers, not {_sort(value)}")
-    return _number(value)
+        raise TemplateError(f"arithmetic needs numbers, not {_describe_type(value)}")
+    return _validate_number(value)
 
 
-def constant(value: Json) -> Json:
+def validate_constant(value: Json) -> Json:
     """Return a constant of a template; raises TemplateProblem for a number that readers of JSON would change."""
-    return value if value is None or isinstance(value, (str, bool)) else _number(value)
+    return value if value is None or isinstance(value, (str, bool)) else _validate_number(value)
 
 
-def _number(value: Any) -> int | float:
+def _validate_number(value: Any) -> int | float:
     if isinstance(value, float) and not math.isfinite(value):
-        raise TemplateProblem("a number is infinite or not a number")
-    if abs(value) >= _LARGEST:
-        raise TemplateProblem("a number lies between -2^63 and 2^63")
+        raise TemplateError("a number is infinite or not a number")
+    if abs(value) >= _MAX_MAGNITUDE:
+        raise TemplateError("a number lies between -2^63 and 2^63")
     return value  # type: ignore[no-any-return]
 
 
-RULES: dict[type[nodes.Node], Callable[[Any, Mapping[str, Json], Budget], Json]] = {
-    nodes.Const: lambda node, _context, _budget: constant(node.value),
+NODE_EVALUATORS: dict[type[nodes.Node], Callable[[Any, Mapping[str, Json], RenderBudget], Json]] = {
+    nodes.Const: lambda node, _context, _budget: validate_constant(node.value),
     nodes.TemplateData: lambda node, _context, _budget: node.data,
-    nodes.Name: _name,
-    nodes.Getattr: _look_up,
-    nodes.Getitem: _look_up,
-    nodes.Filter: _filter,
-    nodes.Test: _test,
-    nodes.Compare: _compare,
-    nodes.Concat: _concat,
-    nodes.Add: _add,
-    nodes.Sub: _arithmetic(lambda a, b: a - b),
-    nodes.Mul: _arithmetic(lambda a, b: a * b),
-    nodes.Div: _arithmetic(lambda a, b: a / b),
-    nodes.FloorDiv: _arithmetic(lambda a, b: a // b),
-    nodes.Mod: _arithmetic(lambda a, b: a % b),
-    nodes.Neg: lambda node, c, b: -_operand(value_of(node.node, c, b)),
-    nodes.Not: lambda node, c, b: not value_of(node.node, c, b),
-    nodes.And: lambda node, c, b: value_of(node.left, c, b) and value_of(node.right, c, b),
-    nodes.Or: lambda node, c, b: value_of(node.left, c, b) or value_of(node.right, c, b),
-    nodes.CondExpr: lambda node, c, b: value_of(node.expr1 if value_of(node.test, c, b) else node.expr2, c, b),
-    nodes.List: lambda node, c, b: [value_of(item, c, b) for item in node.items],
-    nodes.Tuple: lambda node, c, b: [value_of(item, c, b) for item in node.items],
-    nodes.Dict: lambda node, c, b: {as_text(value_of(i.key, c, b), b): value_of(i.value, c, b) for i in node.items},
+    nodes.Name: _evaluate_name,
+    nodes.Getattr: _evaluate_lookup,
+    nodes.Getitem: _evaluate_lookup,
+    nodes.Filter: _evaluate_filter,
+    nodes.Test: _evaluate_test,
+    nodes.Compare: _evaluate_comparison,
+    nodes.Concat: _evaluate_concat,
+    nodes.Add: _evaluate_add,
+    nodes.Sub: _build_arithmetic(lambda a, b: a - b),
+    nodes.Mul: _build_arithmetic(lambda a, b: a * b),
+    nodes.Div: _build_arithmetic(lambda a, b: a / b),
+    nodes.FloorDiv: _build_arithmetic(lambda a, b: a // b),
+    nodes.Mod: _build_arithmetic(lambda a, b: a % b),
+    nodes.Neg: lambda node, c, b: -_require_number(evaluate(node.node, c, b)),
+    nodes.Not: lambda node, c, b: not evaluate(node.node, c, b),
+    nodes.And: lambda node, c, b: evaluate(node.left, c, b) and evaluate(node.right, c, b),
+    nodes.Or: lambda node, c, b: evaluate(node.left, c, b) or evaluate(node.right, c, b),
+    nodes.CondExpr: lambda node, c, b: evaluate(node.expr1 if evaluate(node.test, c, b) else node.expr2, c, b),
+    nodes.List: lambda node, c, b: [evaluate(item, c, b) for item in node.items],
+    nodes.Tuple: lambda node, c, b: [evaluate(item, c, b) for item in node.items],
+    nodes.Dict: lambda node, c, b: {to_text(evaluate(i.key, c, b), b): evaluate(i.value, c, b) for i in node.items},
 }
 """Every node that may stand in a template. Other nodes do not exist."""

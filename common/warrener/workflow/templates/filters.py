@@ -10,268 +10,273 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from warrener.core.cpu_limit import cpu_limit_error
-from warrener.core.timezones import zone_of
-from warrener.core.validation import show
+from warrener.core.cpu_limit import get_cpu_limit_error
+from warrener.core.timezones import get_timezone
+from warrener.core.validation import describe_value
 from warrener.workflow.templates import time_filters
 
 if TYPE_CHECKING:
     from warrener.core.json_utils import Json
 
-MAX_RENDERED = 1024 * 1024
+MAX_RENDERED_CHARS = 1024 * 1024
 """How many characters all templates of one section may produce together, intermediate values included."""
-MAX_SOUGHT = 32 * 1024 * 1024
+MAX_EVALUATION_COST = 32 * 1024 * 1024
 """How many characters and items all templates of a run may look through together: by comparisons, `in`, filters."""
-AN_ITEM = 50
+ITEM_COST = 50
 """The cost of an item, in characters that are looked through in the same time."""
-A_STEP = 300
+NODE_COST = 300
 """The cost of computing a node of an expression, or of weighing a value. It counts as done, and uses up no bound."""
 MAX_VALUE_DEPTH = 64
 _VALUES_PER_POLL = 1_000
-_LONGEST_NUMBER = 40
-_MOST_DIGITS = 15
+_MAX_NUMBER_LENGTH = 40
+_MAX_ROUND_DIGITS = 15
 
-_DATE_FORMAT = re.compile(r"(?:%[YmdeHIMSfjyUWVGuwabABpZz%]|[^%])*")
-_LONGEST_DATE_FORMAT = 500
-_A_TIME = 2_000
+_DATE_FORMAT_PATTERN = re.compile(r"(?:%[YmdeHIMSfjyUWVGuwabABpZz%]|[^%])*")
+_MAX_DATE_FORMAT_LENGTH = 500
+_TIME_COST = 2_000
 """The cost of computing a time, in characters."""
 
 
-class TemplateProblem(ValueError):
+class TemplateError(ValueError):
     """A template cannot be accepted, or cannot be rendered; the message has the reason."""
 
 
 def check_cpu_limit() -> None:
     """Raise TemplateProblem if the caller runs inside a `CpuLimit` that is exceeded."""
-    if (error := cpu_limit_error()) is not None:
-        raise TemplateProblem(error)
+    if (error := get_cpu_limit_error()) is not None:
+        raise TemplateError(error)
 
 
-class Effort:
+class EvaluationBudget:
     """The bound on what templates may look through, in characters and items; shared by all sections of a run.
 
     `done` counts the whole cost of planning the run, in characters.
     """
 
-    def __init__(self, most: int = MAX_SOUGHT) -> None:
-        self._left = most
-        self.done = 0
+    def __init__(self, limit: int = MAX_EVALUATION_COST) -> None:
+        self._remaining = limit
+        self.cost = 0
 
-    def take(self, size: int) -> None:
+    def consume(self, size: int) -> None:
         """Use up some; raises TemplateProblem if none is left."""
-        self.done += size
-        self._left -= size
-        if self._left < 0:
-            raise TemplateProblem(
-                f"the templates of a run may look through {MAX_SOUGHT:,} characters; look at less, or less often"
+        self.cost += size
+        self._remaining -= size
+        if self._remaining < 0:
+            raise TemplateError(
+                f"the templates of a run may look through {MAX_EVALUATION_COST:,} characters; look at less, "
+                "or less often"
             )
 
     @property
-    def is_spent(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether `take` has raised. Every further template would fail with the same message."""
-        return self._left < 0
+        return self._remaining < 0
 
-    def count(self, cost: int) -> None:
+    def add_cost(self, cost: int) -> None:
         """Count the cost of work that has a bound of its own."""
-        self.done += cost
+        self.cost += cost
 
-    def look(self, *values: Json) -> None:
+    def consume_values(self, *values: Json) -> None:
         """Use up the cost of looking at some whole values."""
-        left, visited = list(values), 0
-        while left:
+        pending, visited = list(values), 0
+        while pending:
             if not (visited := visited + 1) % _VALUES_PER_POLL:
                 check_cpu_limit()
-            item = left.pop()
-            self.done += A_STEP
+            item = pending.pop()
+            self.cost += NODE_COST
             if isinstance(item, str):
-                self.take(len(item))
+                self.consume(len(item))
             elif isinstance(item, (list, tuple)):
-                self.take(AN_ITEM * len(item))
-                left.extend(item)
+                self.consume(ITEM_COST * len(item))
+                pending.extend(item)
             elif isinstance(item, Mapping):
-                self.take(2 * AN_ITEM * len(item))
-                left.extend(item)
-                left.extend(item.values())
+                self.consume(2 * ITEM_COST * len(item))
+                pending.extend(item)
+                pending.extend(item.values())
 
 
-class Budget:
+class RenderBudget:
     """The bound on what the templates of one section may produce, in characters, and look through."""
 
-    def __init__(self, work: Effort, characters: int = MAX_RENDERED) -> None:
+    def __init__(self, eval_budget: EvaluationBudget, characters: int = MAX_RENDERED_CHARS) -> None:
         """`work` is required, so that no caller evaluates templates outside the budget of its whole input."""
-        self._left = characters
-        self.work = work
+        self._remaining_chars = characters
+        self.eval_budget = eval_budget
 
-    def take(self, characters: int) -> None:
+    def consume(self, characters: int) -> None:
         """Use up some; raises TemplateProblem if none is left."""
-        self._left -= characters
-        if self._left < 0:
-            raise TemplateProblem(f"templates of one task may produce at most {MAX_RENDERED} characters together")
+        self._remaining_chars -= characters
+        if self._remaining_chars < 0:
+            raise TemplateError(f"templates of one task may produce at most {MAX_RENDERED_CHARS} characters together")
 
-    def spend(self, text: str) -> str:
-        self.take(len(text))
+    def consume_text(self, text: str) -> str:
+        self.consume(len(text))
         return text
 
 
-def weigh(value: Json, budget: Budget) -> None:
+def charge_value_size(value: Json, budget: RenderBudget) -> None:
     """Take the weight of a JSON value from the budget; refuse values that are no JSON or too deep."""
-    left, visited = [(value, 0)], 0
-    while left:
+    pending, visited = [(value, 0)], 0
+    while pending:
         if not (visited := visited + 1) % _VALUES_PER_POLL:
             check_cpu_limit()
-        item, depth = left.pop()
-        budget.work.done += A_STEP
+        item, depth = pending.pop()
+        budget.eval_budget.cost += NODE_COST
         if depth > MAX_VALUE_DEPTH:
-            raise TemplateProblem(f"a value is nested deeper than {MAX_VALUE_DEPTH}")
+            raise TemplateError(f"a value is nested deeper than {MAX_VALUE_DEPTH}")
         if isinstance(item, str):
-            budget.take(len(item) + 1)
+            budget.consume(len(item) + 1)
         elif isinstance(item, Mapping):
-            budget.take(sum(len(str(key)) + 1 for key in item) + 1)
-            left.extend((inner, depth + 1) for inner in item.values())
+            budget.consume(sum(len(str(key)) + 1 for key in item) + 1)
+            pending.extend((inner, depth + 1) for inner in item.values())
         elif isinstance(item, (list, tuple)):
-            budget.take(len(item) + 1)
-            left.extend((inner, depth + 1) for inner in item)
+            budget.consume(len(item) + 1)
+            pending.extend((inner, depth + 1) for inner in item)
         elif isinstance(item, float) and not math.isfinite(item):
-            raise TemplateProblem("a number is infinite or not a number")
+            raise TemplateError("a number is infinite or not a number")
         elif isinstance(item, int):
-            budget.take(item.bit_length() // 3 + 1)
+            budget.consume(item.bit_length() // 3 + 1)
         elif item is not None and not isinstance(item, float):
-            raise TemplateProblem(f"a {type(item).__name__} is no JSON value")
+            raise TemplateError(f"a {type(item).__name__} is no JSON value")
 
 
-def as_text(value: Json, budget: Budget) -> str:
+def to_text(value: Json, budget: RenderBudget) -> str:
     """Write a value inside a text: numbers and true/false as in JSON, lists and objects as JSON."""
     if isinstance(value, str):
         return value
     if value is None:
-        raise TemplateProblem("null cannot stand inside a text; say what to use instead: {{ … | default('x') }}")
-    return _tojson(budget, value)
+        raise TemplateError("null cannot stand inside a text; say what to use instead: {{ … | default('x') }}")
+    return _filter_tojson(budget, value)
 
 
-def _tojson(budget: Budget, value: Json) -> str:
-    weigh(value, budget)
-    return budget.spend(json.dumps(value, ensure_ascii=False))
+def _filter_tojson(budget: RenderBudget, value: Json) -> str:
+    charge_value_size(value, budget)
+    return budget.consume_text(json.dumps(value, ensure_ascii=False))
 
 
-def _join(budget: Budget, value: Json, separator: Json = "") -> str:
-    between = as_text(separator, budget)
-    items = [as_text(item, budget) for item in _listed(value, "join")]
-    budget.work.done += AN_ITEM * len(items)
-    budget.take(sum(map(len, items)) + len(between) * len(items))
-    return between.join(items)
+def _filter_join(budget: RenderBudget, value: Json, separator: Json = "") -> str:
+    separator_text = to_text(separator, budget)
+    items = [to_text(item, budget) for item in _require_list(value, "join")]
+    budget.eval_budget.cost += ITEM_COST * len(items)
+    budget.consume(sum(map(len, items)) + len(separator_text) * len(items))
+    return separator_text.join(items)
 
 
-def _replace(budget: Budget, value: Json, old: Json, new: Json) -> str:
-    text, what, instead = _worded(value, "replace"), _worded(old, "replace"), _worded(new, "replace")
-    budget.take(len(text) + len(instead) * text.count(what))
-    return text.replace(what, instead)
+def _filter_replace(budget: RenderBudget, value: Json, old: Json, new: Json) -> str:
+    text, old_text, new_text = (
+        _require_string(value, "replace"),
+        _require_string(old, "replace"),
+        _require_string(new, "replace"),
+    )
+    budget.consume(len(text) + len(new_text) * text.count(old_text))
+    return text.replace(old_text, new_text)
 
 
-def _date(budget: Budget, value: Json, form: Json = "%Y-%m-%d", zone: Json = None) -> str:
-    pattern = date_format(form)
+def _format_date(budget: RenderBudget, value: Json, format_spec: Json = "%Y-%m-%d", zone: Json = None) -> str:
+    pattern = validate_date_format(format_spec)
     if value is None:
-        how = "run.logical_time is null unless a schedule, or `warrener schedules trigger`, has started the run"
-        raise TemplateProblem(f"{_unfit('date', 'a date such as 2026-11-21', value)}; {how}")
+        hint = "run.logical_time is null unless a schedule, or `warrener schedules trigger`, has started the run"
+        raise TemplateError(f"{_build_type_error('date', 'a date such as 2026-11-21', value)}; {hint}")
     try:
-        moment = datetime.fromisoformat(_worded(value, "date"))
+        timestamp = datetime.fromisoformat(_require_string(value, "date"))
     except ValueError:
-        raise _unfit("date", "a date such as 2026-11-21", value) from None
+        raise _build_type_error("date", "a date such as 2026-11-21", value) from None
     if zone is not None:
         try:
-            wanted = zone_of(_worded(zone, "date"))
-            moment = moment.astimezone(wanted) if moment.tzinfo else moment.replace(tzinfo=wanted)
+            timezone = get_timezone(_require_string(zone, "date"))
+            timestamp = timestamp.astimezone(timezone) if timestamp.tzinfo else timestamp.replace(tzinfo=timezone)
         except (ValueError, OverflowError) as problem:
-            raise TemplateProblem(f"the filter 'date': {problem}") from problem
+            raise TemplateError(f"the filter 'date': {problem}") from problem
     elif isinstance(value, time_filters.ZonedTime):
-        moment = moment.astimezone(value.zone)  # for %Z
-    return budget.spend(moment.strftime(pattern))
+        timestamp = timestamp.astimezone(value.zone)  # for %Z
+    return budget.consume_text(timestamp.strftime(pattern))
 
 
-def _dates(budget: Budget, value: Json, *form: Json) -> Json:
+def _filter_date(budget: RenderBudget, value: Json, *format_spec: Json) -> Json:
     if not isinstance(value, (list, tuple)):
-        return _date(budget, value, *form)
-    budget.work.take(_A_TIME * len(value))
-    return [_date(budget, one, *form) for one in value]
+        return _format_date(budget, value, *format_spec)
+    budget.eval_budget.consume(_TIME_COST * len(value))
+    return [_format_date(budget, item, *format_spec) for item in value]
 
 
-def _of_times(compute: Callable[..., Json]) -> Callable[..., Json]:
-    def counted(budget: Budget, *arguments: Json) -> Json:
+def _wrap_time_filter(compute: Callable[..., Json]) -> Callable[..., Json]:
+    def wrapper(budget: RenderBudget, *arguments: Json) -> Json:
         try:
             found = compute(*arguments)
         except ValueError as problem:
-            raise TemplateProblem(f"the filter '{compute.__name__}': {problem}") from problem
-        budget.work.take(_A_TIME * (1 + len(found) if isinstance(found, list) else 1))
-        weigh(found, budget)
+            raise TemplateError(f"the filter '{compute.__name__}': {problem}") from problem
+        budget.eval_budget.consume(_TIME_COST * (1 + len(found) if isinstance(found, list) else 1))
+        charge_value_size(found, budget)
         return found
 
-    return counted
+    return wrapper
 
 
-def date_format(form: Json) -> str:
+def validate_date_format(format_spec: Json) -> str:
     """Return a format that `date` takes; raises TemplateProblem."""
-    pattern = _worded(form, "date")
-    if len(pattern) > _LONGEST_DATE_FORMAT:
-        raise TemplateProblem(f"the format of 'date' has at most {_LONGEST_DATE_FORMAT} characters")
-    if not _DATE_FORMAT.fullmatch(pattern):
-        raise TemplateProblem(
+    pattern = _require_string(format_spec, "date")
+    if len(pattern) > _MAX_DATE_FORMAT_LENGTH:
+        raise TemplateError(f"the format of 'date' has at most {_MAX_DATE_FORMAT_LENGTH} characters")
+    if not _DATE_FORMAT_PATTERN.fullmatch(pattern):
+        raise TemplateError(
             f"'date' cannot write {pattern!r}; it knows %Y %m %d %e %H %I %M %S %f %j %y %a %A %b %B %p"
             " %u %w %U %W %V %G %z %Z and %%"
         )
     return pattern
 
 
-def _worded(value: Json, name: str) -> str:
+def _require_string(value: Json, name: str) -> str:
     if not isinstance(value, str):
-        raise TemplateProblem(f"the filter '{name}' needs text")
+        raise TemplateError(f"the filter '{name}' needs text")
     return value
 
 
-def _listed(value: Json, name: str) -> Sequence[Json]:
+def _require_list(value: Json, name: str) -> Sequence[Json]:
     if not isinstance(value, (list, tuple)):
-        raise TemplateProblem(f"the filter '{name}' needs a list")
+        raise TemplateError(f"the filter '{name}' needs a list")
     return value
 
 
-def _end(value: Json, name: str, place: int) -> Json:
-    items = _listed(value, name)
+def _get_list_end(value: Json, name: str, index: int) -> Json:
+    items = _require_list(value, name)
     if not items:
-        raise TemplateProblem(f"the filter '{name}' met an empty list")
-    return items[place]
+        raise TemplateError(f"the filter '{name}' met an empty list")
+    return items[index]
 
 
-def _read(number: type[int | float], wanted: str, value: Json) -> int | float:
-    if isinstance(value, str) and len(value) > _LONGEST_NUMBER:
-        raise TemplateProblem("the text is too long for a number")
+def _convert_number(number: type[int | float], expected: str, value: Json) -> int | float:
+    if isinstance(value, str) and len(value) > _MAX_NUMBER_LENGTH:
+        raise TemplateError("the text is too long for a number")
     try:
         return number(value)
     except (TypeError, ValueError):
-        raise _unfit(number.__name__, wanted, value) from None
+        raise _build_type_error(number.__name__, expected, value) from None
 
 
-def _abs(value: Json) -> Json:
+def _filter_abs(value: Json) -> Json:
     if not isinstance(value, (int, float)):
-        raise _unfit("abs", "a number", value)
+        raise _build_type_error("abs", "a number", value)
     return abs(value)
 
 
-def _length(value: Json) -> int:
+def _filter_length(value: Json) -> int:
     if not isinstance(value, (str, list, tuple, Mapping)):
-        raise _unfit("length", "text, a list or an object", value)
+        raise _build_type_error("length", "text, a list or an object", value)
     return len(value)
 
 
-def _unfit(name: str, wanted: str, value: Json) -> TemplateProblem:
-    return TemplateProblem(f"the filter '{name}' needs {wanted}, not {show(value)}")
+def _build_type_error(name: str, expected: str, value: Json) -> TemplateError:
+    return TemplateError(f"the filter '{name}' needs {expected}, not {describe_value(value)}")
 
 
-def _round(value: Json, digits: Json = 0) -> Json:
-    if not isinstance(value, (int, float)) or not isinstance(digits, int) or not 0 <= digits <= _MOST_DIGITS:
-        raise TemplateProblem("the filter 'round' needs a number, and 0 to 15 digits")
+def _filter_round(value: Json, digits: Json = 0) -> Json:
+    if not isinstance(value, (int, float)) or not isinstance(digits, int) or not 0 <= digits <= _MAX_ROUND_DIGITS:
+        raise TemplateError("the filter 'round' needs a number, and 0 to 15 digits")
     return round(value, digits) if digits else round(value)
 
 
-def _basename(value: Json) -> str:
-    return _worded(value, "basename").rstrip("/").rpartition("/")[2]
+def _filter_basename(value: Json) -> str:
+    return _require_string(value, "basename").rstrip("/").rpartition("/")[2]
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,24 +290,24 @@ class Filter:
 
 FILTERS: dict[str, Filter] = {
     "default": Filter("default(value)", range(1, 2), lambda _, v, d: d if v is None else v),
-    "tojson": Filter("tojson", range(1), _tojson),
-    "string": Filter("string", range(1), lambda b, v: as_text(v, b)),
-    "int": Filter("int", range(1), lambda _, v: _read(int, "a whole number", v)),
-    "float": Filter("float", range(1), lambda _, v: _read(float, "a number", v)),
-    "round": Filter("round or round(digits)", range(2), lambda _, v, *a: _round(v, *a)),
-    "abs": Filter("abs", range(1), lambda _, v: _abs(v)),
-    "length": Filter("length", range(1), lambda _, v: _length(v)),
-    "first": Filter("first", range(1), lambda _, v: _end(v, "first", 0)),
-    "last": Filter("last", range(1), lambda _, v: _end(v, "last", -1)),
-    "join": Filter("join or join(', ')", range(2), _join),
-    "lower": Filter("lower", range(1), lambda b, v: b.spend(_worded(v, "lower").lower())),
-    "upper": Filter("upper", range(1), lambda b, v: b.spend(_worded(v, "upper").upper())),
-    "trim": Filter("trim", range(1), lambda b, v: b.spend(_worded(v, "trim").strip())),
-    "replace": Filter("replace(old, new)", range(2, 3), _replace),
-    "basename": Filter("basename", range(1), lambda b, v: b.spend(_basename(v))),
-    "date": Filter("date, date('%Y-%m-%d') or date('%Y-%m-%d', zone)", range(3), _dates),
-    "shift": Filter("shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _of_times(time_filters.shift)),
-    "step": Filter("step(number, grid)", range(2, 3), _of_times(time_filters.step)),
-    "back_to": Filter("back_to(time, grid)", range(2, 3), _of_times(time_filters.back_to)),
+    "tojson": Filter("tojson", range(1), _filter_tojson),
+    "string": Filter("string", range(1), lambda b, v: to_text(v, b)),
+    "int": Filter("int", range(1), lambda _, v: _convert_number(int, "a whole number", v)),
+    "float": Filter("float", range(1), lambda _, v: _convert_number(float, "a number", v)),
+    "round": Filter("round or round(digits)", range(2), lambda _, v, *a: _filter_round(v, *a)),
+    "abs": Filter("abs", range(1), lambda _, v: _filter_abs(v)),
+    "length": Filter("length", range(1), lambda _, v: _filter_length(v)),
+    "first": Filter("first", range(1), lambda _, v: _get_list_end(v, "first", 0)),
+    "last": Filter("last", range(1), lambda _, v: _get_list_end(v, "last", -1)),
+    "join": Filter("join or join(', ')", range(2), _filter_join),
+    "lower": Filter("lower", range(1), lambda b, v: b.consume_text(_require_string(v, "lower").lower())),
+    "upper": Filter("upper", range(1), lambda b, v: b.consume_text(_require_string(v, "upper").upper())),
+    "trim": Filter("trim", range(1), lambda b, v: b.consume_text(_require_string(v, "trim").strip())),
+    "replace": Filter("replace(old, new)", range(2, 3), _filter_replace),
+    "basename": Filter("basename", range(1), lambda b, v: b.consume_text(_filter_basename(v))),
+    "date": Filter("date, date('%Y-%m-%d') or date('%Y-%m-%d', zone)", range(3), _filter_date),
+    "shift": Filter("shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _wrap_time_filter(time_filters.shift)),
+    "step": Filter("step(number, grid)", range(2, 3), _wrap_time_filter(time_filters.step)),
+    "back_to": Filter("back_to(time, grid)", range(2, 3), _wrap_time_filter(time_filters.back_to)),
 }
 """Every filter of templates."""

@@ -13,15 +13,15 @@ from typing import NamedTuple, cast
 from zoneinfo import ZoneInfo
 
 from warrener.core.json_utils import Json
-from warrener.core.timezones import DAY, YEARS, moment_in, stamp, zone_of
-from warrener.core.validation import show
-from warrener.scheduling.timetables.windows import MOST_MEMBERS
+from warrener.core.timezones import DAY, SUPPORTED_YEARS, format_timestamp, get_timezone, parse_datetime
+from warrener.core.validation import describe_value
+from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS
 
-_LENGTHS = {
+_UNIT_DURATIONS = {
     "minutes": timedelta(minutes=1), "hours": timedelta(hours=1), "days": DAY, "weeks": 7 * DAY,
     "months": 30.436875 * DAY, "years": 365.2425 * DAY,
 }  # fmt: skip
-_MONTHS = {"months": 1, "years": 12}
+_MONTHS_PER_UNIT = {"months": 1, "years": 12}
 
 
 class ZonedTime(str):
@@ -31,89 +31,97 @@ class ZonedTime(str):
     zone: ZoneInfo
 
 
-def zoned(moment: datetime, zone: ZoneInfo) -> ZonedTime:
+def to_zoned_time(timestamp: datetime, zone: ZoneInfo) -> ZonedTime:
     """Format a moment as a wall time of a zone, with its offset."""
-    text = ZonedTime(moment.astimezone(zone).isoformat())
+    text = ZonedTime(timestamp.astimezone(zone).isoformat())
     text.zone = zone
     return text
 
 
 def shift(time: Json, number: Json, unit: Json, *zone: Json) -> str:
     """Move a time by a number of units, optionally in another zone."""
-    grid = _grid({"every": 1, "unit": unit, "anchor": time, **({"zone": zone[0]} if zone else {})}, time)
-    return zoned(grid.at(_whole(number)), grid.zone)
+    grid = _parse_grid({"every": 1, "unit": unit, "anchor": time, **({"zone": zone[0]} if zone else {})}, time)
+    return to_zoned_time(grid.get_time(_require_int(number)), grid.zone)
 
 
 def step(time: Json, number: Json, fields: Json) -> str:
     """Return the instant of a grid that lies some steps behind its last one up to a time."""
-    grid = _grid(fields, time)
-    return grid.text_at(grid.floor(moment_in(_text(time), grid.zone)) + _whole(number))
+    grid = _parse_grid(fields, time)
+    return grid.format_time(grid.floor(parse_datetime(_require_string(time), grid.zone)) + _require_int(number))
 
 
 def back_to(last: Json, first: Json, fields: Json) -> list[str]:
     """Return the instants of a grid from one time back to another; they end at its anchor."""
-    grid = _grid(fields, last)
-    before = grid.floor(moment_in(_text(first), grid.zone) - timedelta.resolution)
-    numbers = range(grid.floor(moment_in(_text(last), grid.zone)), max(before, -1), -1)
-    if len(numbers) > MOST_MEMBERS:
-        raise ValueError(f"these are {len(numbers):,} times, and {MOST_MEMBERS:,} are the most")
-    return [grid.text_at(number) for number in numbers]
+    grid = _parse_grid(fields, last)
+    before = grid.floor(parse_datetime(_require_string(first), grid.zone) - timedelta.resolution)
+    numbers = range(grid.floor(parse_datetime(_require_string(last), grid.zone)), max(before, -1), -1)
+    if len(numbers) > MAX_WINDOW_MEMBERS:
+        raise ValueError(f"these are {len(numbers):,} times, and {MAX_WINDOW_MEMBERS:,} are the most")
+    return [grid.format_time(number) for number in numbers]
 
 
-class _Grid(NamedTuple):
+class _TimeGrid(NamedTuple):
     every: int
     unit: str
     anchor: datetime
     zone: ZoneInfo
 
-    def at(self, number: int) -> datetime:
-        units, length = number * self.every, _LENGTHS[self.unit]
-        if abs(units) > len(YEARS) * _LENGTHS["years"] / length:
-            raise ValueError(f"a time moves by at most {len(YEARS)} years")
+    def get_time(self, number: int) -> datetime:
+        units, length = number * self.every, _UNIT_DURATIONS[self.unit]
+        if abs(units) > len(SUPPORTED_YEARS) * _UNIT_DURATIONS["years"] / length:
+            raise ValueError(f"a time moves by at most {len(SUPPORTED_YEARS)} years")
         if length < DAY or not units:
             return self.anchor + units * length
-        wall = self.anchor.astimezone(self.zone)
-        if self.unit not in _MONTHS:
-            return (wall + units * length).astimezone(UTC)
-        year, month = divmod(12 * wall.year + wall.month - 1 + units * _MONTHS[self.unit], 12)
-        return wall.replace(year, month + 1, min(wall.day, monthrange(year, month + 1)[1])).astimezone(UTC)
+        wall_time = self.anchor.astimezone(self.zone)
+        if self.unit not in _MONTHS_PER_UNIT:
+            return (wall_time + units * length).astimezone(UTC)
+        year, month = divmod(12 * wall_time.year + wall_time.month - 1 + units * _MONTHS_PER_UNIT[self.unit], 12)
+        return wall_time.replace(year, month + 1, min(wall_time.day, monthrange(year, month + 1)[1])).astimezone(UTC)
 
-    def text_at(self, number: int) -> str:
-        return stamp(self.at(number)) if str(self.zone) == "UTC" else zoned(self.at(number), self.zone)
+    def format_time(self, number: int) -> str:
+        return (
+            format_timestamp(self.get_time(number))
+            if str(self.zone) == "UTC"
+            else to_zoned_time(self.get_time(number), self.zone)
+        )
 
     def floor(self, time: datetime) -> int:
         """Return the number of the last instant up to a time."""
-        number = (time - self.anchor) // _LENGTHS[self.unit] // self.every + 2  # the mean length only comes near
-        while self.at(number) > time:
+        number = (time - self.anchor) // _UNIT_DURATIONS[self.unit] // self.every + 2  # the mean length only comes near
+        while self.get_time(number) > time:
             number -= 1
         return number
 
 
-def _grid(fields: Json, time: Json) -> _Grid:
-    if not isinstance(fields, Mapping) or {*fields, "zone"} != {*_Grid._fields} or _whole(fields["every"]) < 1:
-        raise ValueError(f"a grid has every (1 or more), unit, anchor and perhaps zone; got {show(fields)}")
-    if _text(fields["unit"]) not in _LENGTHS:
-        raise ValueError(f"there is no unit {show(fields['unit'])}; there are {', '.join(_LENGTHS)}")
-    zone = zone_of(_text(fields["zone"])) if "zone" in fields else _zone_in(_text(time))
-    return _Grid(fields["every"], fields["unit"], moment_in(_text(fields["anchor"]), zone), zone)
+def _parse_grid(fields: Json, time: Json) -> _TimeGrid:
+    if (
+        not isinstance(fields, Mapping)
+        or {*fields, "zone"} != {*_TimeGrid._fields}
+        or _require_int(fields["every"]) < 1
+    ):
+        raise ValueError(f"a grid has every (1 or more), unit, anchor and perhaps zone; got {describe_value(fields)}")
+    if _require_string(fields["unit"]) not in _UNIT_DURATIONS:
+        raise ValueError(f"there is no unit {describe_value(fields['unit'])}; there are {', '.join(_UNIT_DURATIONS)}")
+    zone = get_timezone(_require_string(fields["zone"])) if "zone" in fields else _infer_timezone(_require_string(time))
+    return _TimeGrid(fields["every"], fields["unit"], parse_datetime(_require_string(fields["anchor"]), zone), zone)
 
 
-def _zone_in(time: str) -> ZoneInfo:
+def _infer_timezone(time: str) -> ZoneInfo:
     """Return the zone of a time. Plain text has only a fixed offset, and without one it is in UTC."""
     if isinstance(time, ZonedTime):
         return time.zone
-    moment_in(time, zone_of("UTC"))  # raises the error for text that is no time
+    parse_datetime(time, get_timezone("UTC"))  # raises the error for text that is no time
     offset = datetime.fromisoformat(time).utcoffset()
-    return cast("ZoneInfo", timezone(offset)) if offset else zone_of("UTC")  # only its `tzinfo` methods are used
+    return cast("ZoneInfo", timezone(offset)) if offset else get_timezone("UTC")  # only its `tzinfo` methods are used
 
 
-def _text(value: Json) -> str:
+def _require_string(value: Json) -> str:
     if isinstance(value, str):
         return value
-    raise ValueError(f"expected text, got {show(value)}")
+    raise ValueError(f"expected text, got {describe_value(value)}")
 
 
-def _whole(value: Json) -> int:
+def _require_int(value: Json) -> int:
     if type(value) is not int:
-        raise ValueError(f"expected a whole number, got {show(value)}")
+        raise ValueError(f"expected a whole number, got {describe_value(value)}")
     return value

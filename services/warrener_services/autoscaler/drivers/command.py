@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 
 import structlog
 
-from warrener_services.autoscaler.config import Command
-from warrener_services.autoscaler.drivers.base import Crew, DriverFailed, ask
+from warrener_services.autoscaler.config import CommandDriverConfig
+from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers, run_command
 
 log = structlog.get_logger(__name__)
 
@@ -15,28 +15,28 @@ log = structlog.get_logger(__name__)
 class CommandDriver:
     """The command chooses how to change the number of workers, and which ones go."""
 
-    def __init__(self, pool: str, told: Command) -> None:
-        self._pool, self._told = pool, told
+    def __init__(self, pool: str, config: CommandDriverConfig) -> None:
+        self._pool, self._config = pool, config
 
     @property
-    def exclusive_to(self) -> str:
+    def lock_name(self) -> str:
         return self._pool
 
-    async def look(self) -> Crew:
-        count = await self._count()
-        return Crew(frozenset(f"{self._pool}-{number}" for number in range(count)), whole_lane=True)
+    async def list_members(self) -> PoolMembers:
+        count = await self._count_workers()
+        return PoolMembers(frozenset(f"{self._pool}-{number}" for number in range(count)), owns_all_workers=True)
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - the contract's
-        await self._run(self._told.argv, count)
+        await self._run(self._config.argv, count)
         log.info("told the command how many workers there should be", pool=self._pool, count=count)
 
-    async def _count(self) -> int:
-        printed = await self._run(self._told.count, 0)
-        words = printed.split()
-        if len(words) != 1 or not words[0].isdecimal():
-            raise DriverFailed(f"`{self._told.count[0]}` printed {printed[:80]!r} and no number of workers")
-        return int(words[0])
+    async def _count_workers(self) -> int:
+        output = await self._run(self._config.count, 0)
+        fields = output.split()
+        if len(fields) != 1 or not fields[0].isdecimal():
+            raise PoolDriverError(f"`{self._config.count[0]}` printed {output[:80]!r} and no number of workers")
+        return int(fields[0])
 
     async def _run(self, argv: Sequence[str], count: int) -> str:
-        words = [word.replace("{count}", str(count)).replace("{pool}", self._pool) for word in argv]
-        return await ask(words, within_s=self._told.timeout.total_seconds())
+        args = [arg.replace("{count}", str(count)).replace("{pool}", self._pool) for arg in argv]
+        return await run_command(args, timeout_s=self._config.timeout.total_seconds())

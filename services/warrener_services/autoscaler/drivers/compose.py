@@ -13,13 +13,13 @@ from dataclasses import dataclass
 import structlog
 
 from warrener.messages.heartbeats import Heartbeat
-from warrener_services.autoscaler.config import Compose
-from warrener_services.autoscaler.drivers.base import Crew, DriverFailed, ask
+from warrener_services.autoscaler.config import ComposeDriverConfig
+from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers, run_command
 
-_WITHIN_S = 120.0
-_HOST_NAME = 12
+_COMMAND_TIMEOUT_S = 120.0
+_HOST_NAME_CHARS = 12
 """A container's host name, by default, is the beginning of its id."""
-_FORMAT = (
+_INSPECT_FORMAT = (
     "{{.Id}} {{.State.Running}} {{.State.StartedAt}}"
     ' {{with index .Config.Labels "com.docker.compose.container-number"}}{{.}}{{else}}0{{end}}'
     ' {{eq (index .Config.Labels "com.docker.compose.oneoff") "True"}}'
@@ -40,92 +40,96 @@ class _Container:
 
     @property
     def host(self) -> str:
-        return self.id[:_HOST_NAME]
+        return self.id[:_HOST_NAME_CHARS]
 
 
 class ComposeDriver:
     """The containers of one service. `patience_s`: how long a draining one may take."""
 
-    def __init__(self, pool: str, told: Compose, *, patience_s: float) -> None:
-        self._pool, self._told, self._patience_s = pool, told, patience_s
-        self._leaving: dict[str, tuple[str, float]] = {}
+    def __init__(self, pool: str, config: ComposeDriverConfig, *, drain_timeout_s: float) -> None:
+        self._pool, self._config, self._drain_timeout_s = pool, config, drain_timeout_s
+        self._draining: dict[str, tuple[str, float]] = {}
         """By container: the start of the life that is to end, and since when it drains."""
 
     @property
-    def exclusive_to(self) -> str:
+    def lock_name(self) -> str:
         return self._pool
 
-    async def look(self) -> Crew:
-        containers = await self._containers()
-        await self._remove([one for one in containers if not one.running and self._drains(one)])
-        running = [one for one in containers if one.running]
-        drained = [one for one in running if self._drains(one)]
-        self._leaving = {one.id: self._leaving[one.id] for one in drained}
-        await self._hurry(drained)
-        working = frozenset(one.host for one in running if one not in drained)
-        leaving = frozenset(one.host for one in drained)
+    async def list_members(self) -> PoolMembers:
+        containers = await self._list_containers()
+        await self._remove(
+            [container for container in containers if not container.running and self._is_draining(container)]
+        )
+        running = [container for container in containers if container.running]
+        drained = [container for container in running if self._is_draining(container)]
+        self._draining = {container.id: self._draining[container.id] for container in drained}
+        await self._stop_overdue(drained)
+        working = frozenset(container.host for container in running if container not in drained)
+        leaving = frozenset(container.host for container in drained)
 
-        def member_of(beat: Heartbeat) -> str | None:
-            return beat.host if beat.host in working | leaving else None
+        def find_member(heartbeat: Heartbeat) -> str | None:
+            return heartbeat.host if heartbeat.host in working | leaving else None
 
-        return Crew(working, leaving, member_of)
+        return PoolMembers(working, leaving, find_member)
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - the contract's
-        crew = await self.look()
-        if count > crew.count:
+        members = await self.list_members()
+        if count > members.count:
             # Compose counts ended containers: it would start them again, or remove running ones in their place.
-            await self._remove([one for one in await self._containers() if not one.running])
-            total = count + len(crew.leaving)
-            await self._compose("up", "-d", "--no-recreate", "--scale", f"{self._told.service}={total}",
-                                self._told.service)  # fmt: skip
-            log.info("compose scales a service", pool=self._pool, service=self._told.service, count=total)
+            await self._remove([container for container in await self._list_containers() if not container.running])
+            total = count + len(members.draining)
+            await self._run_compose("up", "-d", "--no-recreate", "--scale", f"{self._config.service}={total}",
+                                self._config.service)  # fmt: skip
+            log.info("compose scales a service", pool=self._pool, service=self._config.service, count=total)
             return
-        working = [one for one in await self._containers() if one.host in crew.working]
-        for one in sorted(working, key=lambda one: -one.number)[: crew.count - count]:
-            await self._docker("update", "--restart=no", one.id)  # it must not start again after its end
-            await self._docker("kill", "--signal=USR1", one.id)
-            self._leaving[one.id] = one.started, asyncio.get_running_loop().time()
-            log.info("drains a container", pool=self._pool, container=one.host, number=one.number)
+        working = [container for container in await self._list_containers() if container.host in members.active]
+        for container in sorted(working, key=lambda container: -container.number)[: members.count - count]:
+            await self._run_docker("update", "--restart=no", container.id)  # it must not start again after its end
+            await self._run_docker("kill", "--signal=USR1", container.id)
+            self._draining[container.id] = container.started, asyncio.get_running_loop().time()
+            log.info("drains a container", pool=self._pool, container=container.host, number=container.number)
 
-    def _drains(self, one: _Container) -> bool:
+    def _is_draining(self, container: _Container) -> bool:
         """Tell whether the container was drained in this life."""
-        return one.id in self._leaving and self._leaving[one.id][0] == one.started
+        return container.id in self._draining and self._draining[container.id][0] == container.started
 
     async def _remove(self, ended: Sequence[_Container]) -> None:
-        for one in ended:
-            await self._docker("rm", one.id)
+        for container in ended:
+            await self._run_docker("rm", container.id)
 
-    async def _hurry(self, leaving: Sequence[_Container]) -> None:
+    async def _stop_overdue(self, leaving: Sequence[_Container]) -> None:
         now_s = asyncio.get_running_loop().time()
-        for one in leaving:
-            if now_s - self._leaving[one.id][1] > self._patience_s:
-                log.warning("a container drains for too long; it is stopped", pool=self._pool, container=one.host)
-                await self._docker("stop", one.id)
+        for container in leaving:
+            if now_s - self._draining[container.id][1] > self._drain_timeout_s:
+                log.warning("a container drains for too long; it is stopped", pool=self._pool, container=container.host)
+                await self._run_docker("stop", container.id)
 
-    async def _containers(self) -> list[_Container]:
+    async def _list_containers(self) -> list[_Container]:
         try:
-            return await self._inspected()
-        except DriverFailed:  # one of them may have gone between the two questions
-            return await self._inspected()
+            return await self._inspect_containers()
+        except PoolDriverError:  # one of them may have gone between the two questions
+            return await self._inspect_containers()
 
-    async def _inspected(self) -> list[_Container]:
-        ids = (await self._compose("ps", "-q", "-a", self._told.service)).split()
+    async def _inspect_containers(self) -> list[_Container]:
+        ids = (await self._run_compose("ps", "-q", "-a", self._config.service)).split()
         if not ids:
             return []
-        printed = await self._docker("inspect", "--format", _FORMAT, *ids)
-        containers = [_read(line) for line in printed.splitlines() if line.strip()]
-        return [one for one in containers if not one.one_off]
+        output = await self._run_docker("inspect", "--format", _INSPECT_FORMAT, *ids)
+        containers = [_parse_container(line) for line in output.splitlines() if line.strip()]
+        return [container for container in containers if not container.one_off]
 
-    async def _compose(self, *words: str) -> str:
-        return await ask([*self._told.compose, *words], within_s=_WITHIN_S, folder=self._told.folder)
+    async def _run_compose(self, *args: str) -> str:
+        return await run_command(
+            [*self._config.compose, *args], timeout_s=_COMMAND_TIMEOUT_S, directory=self._config.folder
+        )
 
-    async def _docker(self, *words: str) -> str:
-        return await ask([*self._told.docker, *words], within_s=_WITHIN_S)
+    async def _run_docker(self, *args: str) -> str:
+        return await run_command([*self._config.docker, *args], timeout_s=_COMMAND_TIMEOUT_S)
 
 
-def _read(line: str) -> _Container:
+def _parse_container(line: str) -> _Container:
     try:
         name, running, started, number, one_off = line.split()
         return _Container(name, running == "true", started, int(number), one_off == "true")
     except ValueError as error:
-        raise DriverFailed(f"docker inspect printed {line[:80]!r}, which is no container of compose") from error
+        raise PoolDriverError(f"docker inspect printed {line[:80]!r}, which is no container of compose") from error

@@ -23,53 +23,61 @@ from pathlib import Path
 
 import structlog
 
-from warrener.config.secret_files import SUFFIX
+from warrener.config.secret_files import FILE_SUFFIX
 from warrener.config.settings import Settings
-from warrener.core.kinds import PROGRAMS
-from warrener.fs.safe_io import append_regular, disk_time_s, entered, open_regular, read_regular
+from warrener.core.kinds import SERVICE_BY_KIND
+from warrener.fs.safe_io import (
+    get_filesystem_time_s,
+    open_directory,
+    open_for_append,
+    open_regular_file,
+    read_regular_file,
+)
 from warrener.messages.heartbeats import Heartbeat
-from warrener.worker.host.drain_signal import SIGNAL as DRAIN
-from warrener_services.autoscaler.config import Pool
-from warrener_services.autoscaler.drivers.base import Crew, DriverFailed
+from warrener.worker.host.drain_signal import DRAIN_SIGNAL
+from warrener_services.autoscaler.config import PoolConfig
+from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers
 
-_PATIENCE_AFTER_STOP_S = 60.0
-_EARLY_S = 30.0
+_KILL_AFTER_S = 60.0
+_STARTUP_FAILURE_WINDOW_S = 30.0
 """A worker that fails within this time has a faulty start, and the next one would fail too."""
-_LONGEST_HOST = 24
-_LAST_WORDS_BYTES, _LAST_WORDS = 4096, 200
-_OF_ONE_LIFE = ("pid", "leaving", "stopped", "killed")
+_MAX_HOST_CHARS = 24
+_LOG_TAIL_BYTES, _MAX_LOG_LINE_CHARS = 4096, 200
+_PER_PROCESS_FILES = ("pid", "leaving", "stopped", "killed")
 """The old files that a new process must not find; the last three mark the signals that the former one got."""
 _PID_BYTES = 100
 _MAX_LOG_BYTES = 8 * 1024 * 1024
 # Its own id and start time come first, so that they are right whatever happens to its parent.
-_WRAPPED = 'printf "%s %s\\n" "$$" "$(cut -d " " -f 22 /proc/$$/stat)" > "$0.new" && mv "$0.new" "$0" && exec "$@"'
-_LOCK = re.compile(r"(\d+)\.lock")
+_WRAPPER_SCRIPT = (
+    'printf "%s %s\\n" "$$" "$(cut -d " " -f 22 /proc/$$/stat)" > "$0.new" && mv "$0.new" "$0" && exec "$@"'
+)
+_LOCK_FILE_PATTERN = re.compile(r"(\d+)\.lock")
 
 log = structlog.get_logger(__name__)
 
 
-def worker_argv(lanes: Sequence[str]) -> tuple[str, ...]:
+def build_worker_argv(task_queues: Sequence[str]) -> tuple[str, ...]:
     """Return the command of a worker of these kinds."""
     serve = (sys.executable, "-m", "warrener_services.cli", "serve")
-    if len(lanes) == 1:
-        return (*serve, PROGRAMS[lanes[0]])
-    return (*serve, "worker", "--kinds", ",".join(lanes))
+    if len(task_queues) == 1:
+        return (*serve, SERVICE_BY_KIND[task_queues[0]])
+    return (*serve, "worker", "--kinds", ",".join(task_queues))
 
 
 @dataclass(frozen=True, slots=True)
-class _Known:
+class _ProcessIdentity:
     """A process by its id and the time when it started: another one with the same id started at another time."""
 
     pid: int
     started: str
 
     @property
-    def lives(self) -> bool:
-        return _started(self.pid) == self.started
+    def is_alive(self) -> bool:
+        return _read_start_time(self.pid) == self.started
 
 
 @dataclass(frozen=True, slots=True)
-class _Child:
+class _ChildProcess:
     """A process that this life of the program started."""
 
     number: int
@@ -83,121 +91,125 @@ class ProcessDriver:
         self,
         pool: str,
         argv: Sequence[str],
-        folder: Path,
+        directory: Path,
         *,
         host: str,
         environment: Mapping[str, str],
-        patience_s: float,
+        drain_timeout_s: float,
     ) -> None:
-        self._pool, self._argv, self._folder, self._host = pool, list(argv), folder, host
-        self._environment, self._patience_s = environment, patience_s
-        self._children: dict[int, _Child] = {}
-        self._told: set[int] = set()
+        self._pool, self._argv, self._directory, self._host = pool, list(argv), directory, host
+        self._environment, self._drain_timeout_s = environment, drain_timeout_s
+        self._children: dict[int, _ChildProcess] = {}
+        self._signalled: set[int] = set()
         """Children that were told to end: their marks are gone once another child has their number."""
 
     @property
-    def exclusive_to(self) -> str:
+    def lock_name(self) -> str:
         return f"{self._pool}.{self._host}"
 
-    async def look(self) -> Crew:
+    async def list_members(self) -> PoolMembers:
         self._reap()
         try:
-            numbers = list(self._numbers())
-            leaving = [number for number in numbers if self._path(number, "leaving").exists()]
+            numbers = list(self._list_live_numbers())
+            leaving = [number for number in numbers if self._get_path(number, "leaving").exists()]
         except OSError as error:
-            raise DriverFailed(f"the folder {self._folder} cannot be used: {error.strerror}") from error
-        self._hurry(leaving)
-        working = frozenset(self._name(number) for number in numbers if number not in leaving)
-        gone = frozenset(self._name(number) for number in leaving)
-        return Crew(working, gone, lambda beat: _member(beat, working | gone))
+            raise PoolDriverError(f"the folder {self._directory} cannot be used: {error.strerror}") from error
+        self._stop_overdue(leaving)
+        working = frozenset(self._get_worker_name(number) for number in numbers if number not in leaving)
+        gone = frozenset(self._get_worker_name(number) for number in leaving)
+        return PoolMembers(working, gone, lambda heartbeat: _find_member(heartbeat, working | gone))
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
-        crew = await self.look()
+        members = await self.list_members()
         try:
-            for _ in range(count - crew.count):
-                self._start(self._free_number())
-            numbers = {self._name(number): number for number in self._numbers()}
-            idlest = sorted(crew.working, key=lambda name: (load.get(name, 0), -numbers[name]))
-            for name in idlest[: max(0, crew.count - count)]:
+            for _ in range(count - members.count):
+                self._start(self._find_free_number())
+            numbers = {self._get_worker_name(number): number for number in self._list_live_numbers()}
+            idlest = sorted(members.active, key=lambda name: (load.get(name, 0), -numbers[name]))
+            for name in idlest[: max(0, members.count - count)]:
                 self._drain(numbers[name])
         except OSError as error:
-            raise DriverFailed(f"{self._argv[0]} cannot be started or stopped: {error.strerror or error}") from error
+            raise PoolDriverError(f"{self._argv[0]} cannot be started or stopped: {error.strerror or error}") from error
 
     # ── one process ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def _start(self, number: int) -> None:
-        lock = self._locked(number)
+        lock = self._try_lock(number)
         if lock is None:
             return  # another program was quicker
         try:
-            for kind in _OF_ONE_LIFE:
-                self._path(number, kind).unlink(missing_ok=True)
-            self._turn_over(self._path(number, "log"))
-            wrapped = ["/bin/sh", "-c", _WRAPPED, str(self._path(number, "pid")), *self._argv]
-            environment = {**self._environment, "WARRENER_WORKER": self._name(number)}
+            for kind in _PER_PROCESS_FILES:
+                self._get_path(number, kind).unlink(missing_ok=True)
+            self._rotate_log(self._get_path(number, "log"))
+            wrapped = ["/bin/sh", "-c", _WRAPPER_SCRIPT, str(self._get_path(number, "pid")), *self._argv]
+            environment = {**self._environment, "WARRENER_WORKER": self._get_worker_name(number)}
             os.set_inheritable(lock, True)  # the child holds it from now on, whatever happens to us
-            with entered(self._folder) as folder:
-                said = append_regular(self._path(number, "log").name, folder=folder)
+            with open_directory(self._directory) as directory:
+                log_fd = open_for_append(self._get_path(number, "log").name, dir_fd=directory)
             try:
                 pid = os.posix_spawn(
                     wrapped[0], wrapped, environment, setsid=True,
                     file_actions=[
                         (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-                        (os.POSIX_SPAWN_DUP2, said, 1),
-                        (os.POSIX_SPAWN_DUP2, said, 2),
+                        (os.POSIX_SPAWN_DUP2, log_fd, 1),
+                        (os.POSIX_SPAWN_DUP2, log_fd, 2),
                     ],
                 )  # fmt: skip
             finally:
-                os.close(said)
+                os.close(log_fd)
         finally:
             os.close(lock)
-        self._children[pid] = _Child(number, time.monotonic())
-        log.info("started a worker", pool=self._pool, worker=self._name(number), pid=pid)
+        self._children[pid] = _ChildProcess(number, time.monotonic())
+        log.info("started a worker", pool=self._pool, worker=self._get_worker_name(number), pid=pid)
 
     def _drain(self, number: int) -> None:
-        if self._tell(number, "leaving", DRAIN):
-            log.info("drains a worker", pool=self._pool, worker=self._name(number))
+        if self._send_signal_once(number, "leaving", DRAIN_SIGNAL):
+            log.info("drains a worker", pool=self._pool, worker=self._get_worker_name(number))
 
-    def _hurry(self, leaving: Sequence[int]) -> None:
+    def _stop_overdue(self, leaving: Sequence[int]) -> None:
         """Stop processes that drain for longer than the patience, and kill those that do not stop.
 
         Each signal is sent once, because a second one to stop ends a worker at once.
         """
         for number in leaving:
             with contextlib.suppress(OSError):
-                if self._told_s(number, "leaving") > self._patience_s and self._tell(number, "stopped", signal.SIGTERM):
+                if self._get_signal_age_s(number, "leaving") > self._drain_timeout_s and self._send_signal_once(
+                    number, "stopped", signal.SIGTERM
+                ):
                     log.warning("a worker drains for too long; it is stopped", pool=self._pool,
-                                worker=self._name(number))  # fmt: skip
-                if self._told_s(number, "stopped") > _PATIENCE_AFTER_STOP_S and self._tell(
+                                worker=self._get_worker_name(number))  # fmt: skip
+                if self._get_signal_age_s(number, "stopped") > _KILL_AFTER_S and self._send_signal_once(
                     number, "killed", signal.SIGKILL
                 ):
-                    log.warning("a worker does not stop; it is killed", pool=self._pool, worker=self._name(number))
+                    log.warning(
+                        "a worker does not stop; it is killed", pool=self._pool, worker=self._get_worker_name(number)
+                    )
 
-    def _tell(self, number: int, mark: str, signal_number: int) -> bool:
+    def _send_signal_once(self, number: int, marker: str, signal_number: int) -> bool:
         """Send a process a signal, once in its life; return whether it was sent now."""
-        known, path = self._known(number), self._path(number, mark)
-        if known is None or not known.lives or path.exists():
+        identity, path = self._read_identity(number), self._get_path(number, marker)
+        if identity is None or not identity.is_alive or path.exists():
             return False  # the process has not begun yet, or has just ended, or has the signal
         path.touch(mode=0o600)
-        if known.pid in self._children:
-            self._told.add(known.pid)
-        os.kill(known.pid, signal_number)
+        if identity.pid in self._children:
+            self._signalled.add(identity.pid)
+        os.kill(identity.pid, signal_number)
         return True
 
-    def _told_s(self, number: int, mark: str) -> float:
+    def _get_signal_age_s(self, number: int, marker: str) -> float:
         """Return how long ago a process got a signal, by its mark."""
         try:
-            return disk_time_s(self._folder) - self._path(number, mark).stat().st_mtime
+            return get_filesystem_time_s(self._directory) - self._get_path(number, marker).stat().st_mtime
         except FileNotFoundError:
             return float("-inf")
 
     def _reap(self) -> None:
         """Forget the children that have ended; raises DriverFailed if one failed soon after its start."""
-        failed = [said for pid in list(self._children) if (said := self._failure(pid)) is not None]
+        failed = [failure for pid in list(self._children) if (failure := self._reap_child(pid)) is not None]
         if failed:
-            raise DriverFailed(failed[0])
+            raise PoolDriverError(failed[0])
 
-    def _failure(self, pid: int) -> str | None:
+    def _reap_child(self, pid: int) -> str | None:
         """Forget a child if it has ended; return the failure if it ended too soon."""
         try:
             ended, status = os.waitpid(pid, os.WNOHANG)
@@ -205,39 +217,44 @@ class ProcessDriver:
             ended, status = pid, 0  # another waiter has the exit code
         if not ended:
             return None
-        child, told = self._children.pop(pid), pid in self._told
-        self._told.discard(pid)
-        lived_s, code = time.monotonic() - child.started_s, os.waitstatus_to_exitcode(status)
-        if not code or told or lived_s > _EARLY_S or self._path(child.number, "leaving").exists():
+        child, was_signalled = self._children.pop(pid), pid in self._signalled
+        self._signalled.discard(pid)
+        uptime_s, code = time.monotonic() - child.started_s, os.waitstatus_to_exitcode(status)
+        if (
+            not code
+            or was_signalled
+            or uptime_s > _STARTUP_FAILURE_WINDOW_S
+            or self._get_path(child.number, "leaving").exists()
+        ):
             return None
-        log_path = self._path(child.number, "log")
+        log_path = self._get_path(child.number, "log")
         return (
-            f"{self._name(child.number)} ended with {code} {lived_s:.1f} s after its start; see {log_path}:"
-            f" {_last_line(log_path)}"
+            f"{self._get_worker_name(child.number)} ended with {code} {uptime_s:.1f} s after its start; see {log_path}:"
+            f" {_read_last_line(log_path)}"
         )
 
     # ── files ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _numbers(self) -> Iterator[int]:
+    def _list_live_numbers(self) -> Iterator[int]:
         """Yield the numbers of living processes."""
-        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        for path in sorted(self._folder.iterdir()):
-            match = _LOCK.fullmatch(path.name)
+        self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        for path in sorted(self._directory.iterdir()):
+            match = _LOCK_FILE_PATTERN.fullmatch(path.name)
             if match is None:
                 continue
-            lock = self._locked(int(match[1]))
+            lock = self._try_lock(int(match[1]))
             if lock is None:
                 yield int(match[1])
             else:
                 os.close(lock)
 
-    def _free_number(self) -> int:
-        taken = set(self._numbers())
+    def _find_free_number(self) -> int:
+        taken = set(self._list_live_numbers())
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
-    def _locked(self, number: int) -> int | None:
+    def _try_lock(self, number: int) -> int | None:
         """Return the open lock of a number, now ours; None if a process holds it."""
-        lock = os.open(self._path(number, "lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        lock = os.open(self._get_path(number, "lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -245,54 +262,54 @@ class ProcessDriver:
             return None
         return lock
 
-    def _known(self, number: int) -> _Known | None:
+    def _read_identity(self, number: int) -> _ProcessIdentity | None:
         try:
-            pid, started = read_regular(self._path(number, "pid"), _PID_BYTES).decode().split()
-            return _Known(int(pid), started)
+            pid, started = read_regular_file(self._get_path(number, "pid"), _PID_BYTES).decode().split()
+            return _ProcessIdentity(int(pid), started)
         except (OSError, ValueError):
             return None
 
-    def _turn_over(self, path: Path) -> None:
+    def _rotate_log(self, path: Path) -> None:
         """Keep one earlier log beside a new one if it has grown large."""
         with contextlib.suppress(FileNotFoundError):
             if path.stat().st_size > _MAX_LOG_BYTES:
                 path.replace(path.with_suffix(".log.1"))
 
-    def _path(self, number: int, kind: str) -> Path:
-        return self._folder / f"{number}.{kind}"
+    def _get_path(self, number: int, kind: str) -> Path:
+        return self._directory / f"{number}.{kind}"
 
-    def _name(self, number: int) -> str:
-        return f"{self._pool}-{_plain(self._host)}-{number}"
+    def _get_worker_name(self, number: int) -> str:
+        return f"{self._pool}-{_shorten_host_name(self._host)}-{number}"
 
 
-def _plain(host: str) -> str:
+def _shorten_host_name(host: str) -> str:
     """Return the part of a host's name for a worker's name: short, but different for each host."""
     plain = re.sub(r"[^a-z0-9]+", "-", host.lower()).strip("-") or "host"
-    if len(plain) <= _LONGEST_HOST:
+    if len(plain) <= _MAX_HOST_CHARS:
         return plain
     end = hashlib.sha256(host.encode()).hexdigest()[:6]
-    return f"{plain[: _LONGEST_HOST - 1 - len(end)].rstrip('-')}-{end}"
+    return f"{plain[: _MAX_HOST_CHARS - 1 - len(end)].rstrip('-')}-{end}"
 
 
-def _member(beat: Heartbeat, names: frozenset[str]) -> str | None:
+def _find_member(heartbeat: Heartbeat, names: frozenset[str]) -> str | None:
     """Return the process that sent a heartbeat; a worker of several kinds puts the kind before its name."""
-    kinds = [beat.task_kind.value, *(f"call-{app}" for app in beat.apps)]
-    candidates = [beat.worker, *(beat.worker.removeprefix(f"{kind}-") for kind in kinds)]
+    kinds = [heartbeat.task_kind.value, *(f"call-{app}" for app in heartbeat.apps)]
+    candidates = [heartbeat.worker, *(heartbeat.worker.removeprefix(f"{kind}-") for kind in kinds)]
     return next((name for name in candidates if name in names), None)
 
 
-def _last_line(path: Path) -> str:
+def _read_last_line(path: Path) -> str:
     """Return the last line of a log."""
     try:
-        with open_regular(path) as file:
-            file.seek(max(0, path.stat().st_size - _LAST_WORDS_BYTES))
+        with open_regular_file(path) as file:
+            file.seek(max(0, path.stat().st_size - _LOG_TAIL_BYTES))
             lines = file.read().decode(errors="replace").split("\n")
     except OSError as error:
         return f"it cannot be read: {error.strerror}"
-    return next((line.strip()[-_LAST_WORDS:] for line in reversed(lines) if line.strip()), "it is empty")
+    return next((line.strip()[-_MAX_LOG_LINE_CHARS:] for line in reversed(lines) if line.strip()), "it is empty")
 
 
-def _started(pid: int) -> str | None:
+def _read_start_time(pid: int) -> str | None:
     """Return the start of a process, in the kernel's ticks; None if only its remains are there."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
@@ -302,37 +319,39 @@ def _started(pid: int) -> str | None:
 
 
 _PREFIX = "WARRENER_"
-_OWN = frozenset(
+_UNSHARED_VARIABLES = frozenset(
     f"{_PREFIX}{name}{suffix}"
     for name in ("HEALTH", "WORKER", "AGENT", "AGENT_ADVERTISE", "SEEDS", "JOIN")
-    for suffix in ("", SUFFIX)
+    for suffix in ("", FILE_SUFFIX)
 )
 """Settings that two programs of a host cannot share: above all the agent's folder and port."""
-_FOUND = ("broker", "store", "gateway")
+_DISCOVERED_SETTINGS = ("broker", "store", "gateway")
 """Settings that gossip may have told, if they are not set."""
 
 
-def surroundings(inherited: Mapping[str, str], settings: Settings, pool: Pool) -> dict[str, str]:
+def build_worker_env(inherited: Mapping[str, str], settings: Settings, pool: PoolConfig) -> dict[str, str]:
     """Return the environment of a pool's processes, but for their names.
 
     `settings` are those of `elastic`. The processes share its agent, and the addresses that WARRENER_JOIN has found.
     """
     assert pool.processes is not None
-    told = {"WARRENER_SLOTS": str(pool.slots or settings.slots), "WARRENER_SITE": pool.site or settings.site}
-    found: dict[str, str] = {}
+    overrides = {"WARRENER_SLOTS": str(pool.slots or settings.slots), "WARRENER_SITE": pool.site or settings.site}
+    discovered: dict[str, str] = {}
     if settings.agent or settings.join:
-        told["WARRENER_GOSSIP"] = settings.gossip
+        overrides["WARRENER_GOSSIP"] = settings.gossip
     if settings.join:
-        found = {f"{_PREFIX}{name.upper()}": url for name in _FOUND if (url := getattr(settings, name))}
-    passed_on = {name: value for name, value in inherited.items() if name not in _OWN}
-    return _over(_over(_over(found, passed_on), told), pool.processes.environment)
+        discovered = {
+            f"{_PREFIX}{name.upper()}": url for name in _DISCOVERED_SETTINGS if (url := getattr(settings, name))
+        }
+    passed_on = {name: value for name, value in inherited.items() if name not in _UNSHARED_VARIABLES}
+    return _merge_env(_merge_env(_merge_env(discovered, passed_on), overrides), pool.processes.environment)
 
 
-def _over(below: Mapping[str, str], above: Mapping[str, str]) -> dict[str, str]:
+def _merge_env(base: Mapping[str, str], overrides: Mapping[str, str]) -> dict[str, str]:
     """Lay variables over others; a setting also replaces the same one in a file, and the other way round."""
-    hidden = {_twin(name) for name in above if name.startswith(_PREFIX)}
-    return {name: value for name, value in below.items() if name not in hidden} | dict(above)
+    hidden = {_get_counterpart_variable(name) for name in overrides if name.startswith(_PREFIX)}
+    return {name: value for name, value in base.items() if name not in hidden} | dict(overrides)
 
 
-def _twin(name: str) -> str:
-    return name.removesuffix(SUFFIX) if name.endswith(SUFFIX) else name + SUFFIX
+def _get_counterpart_variable(name: str) -> str:
+    return name.removesuffix(FILE_SUFFIX) if name.endswith(FILE_SUFFIX) else name + FILE_SUFFIX

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.core.ids import RunId
     from warrener.db.base import Transaction
-    from warrener.maintenance.archive import Archived, Damage
+    from warrener.maintenance.archive import ArchiveDamage, ArchiveReader
 
-_DAMAGES_SHOWN = 10
-_RUNS_AT_ONCE = 500
+_MAX_LISTED_ERRORS = 10
+_RUN_BATCH_SIZE = 500
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -32,32 +32,35 @@ _EPILOG = """\
 Schedulers archive finished runs once WARRENER_KEEP_RUNS is set, each on its own host.
 """
 
-Folder = Annotated[
+ArchiveDirOption = Annotated[
     Path | None, typer.Option(metavar="FOLDER", help="Where the files are; default: WARRENER_ARCHIVE, as schedulers.")
 ]
 
 
-def _moment(given: str) -> datetime:
+def _parse_datetime(text: str) -> datetime:
     """Read a day or a moment; one without a time zone is in UTC. Raises ValueError."""
-    from warrener.core.field_types import in_utc
+    from warrener.core.field_types import to_utc
 
     try:
-        moment = datetime.fromisoformat(given)
-        return in_utc(moment if moment.tzinfo else moment.replace(tzinfo=UTC))
+        moment = datetime.fromisoformat(text)
+        return to_utc(moment if moment.tzinfo else moment.replace(tzinfo=UTC))
     except ValueError:
-        told = f"expected a day or a moment, such as 2026-11-21 or 2026-11-21T06:00Z, got {given[:40]!r}"
-        raise ValueError(told) from None
+        message = f"expected a day or a moment, such as 2026-11-21 or 2026-11-21T06:00Z, got {text[:40]!r}"
+        raise ValueError(message) from None
 
 
-Workflow = Annotated[str | None, typer.Option(metavar="NAME", help="Only runs of this workflow.")]
-Since = Annotated[
+WorkflowOption = Annotated[str | None, typer.Option(metavar="NAME", help="Only runs of this workflow.")]
+SinceOption = Annotated[
     datetime | None,
-    typer.Option(parser=_moment, metavar="MOMENT", help="Only runs that finished then or later (UTC)."),
+    typer.Option(parser=_parse_datetime, metavar="MOMENT", help="Only runs that finished then or later (UTC)."),
 ]
-Until = Annotated[
-    datetime | None, typer.Option(parser=_moment, metavar="MOMENT", help="Only runs that finished before (UTC).")
+UntilOption = Annotated[
+    datetime | None,
+    typer.Option(parser=_parse_datetime, metavar="MOMENT", help="Only runs that finished before (UTC)."),
 ]
-Runs = Annotated[list[str] | None, typer.Argument(metavar="[RUN]...", help="Whole ids; default: the selected runs.")]
+ArchivedRunsArgument = Annotated[
+    list[str] | None, typer.Argument(metavar="[RUN]...", help="Whole ids; default: the selected runs.")
+]
 
 archive = typer.Typer(
     help="Look into the archive of finished runs, and bring them back.",
@@ -73,118 +76,131 @@ def register(app: typer.Typer) -> None:
 
 
 @archive.command("list")
-def list_archived(*, folder: Folder = None, as_json: AsJson = False) -> None:
+def list_archived(*, folder: ArchiveDirOption = None, as_json: JsonOption = False) -> None:
     """List archived runs, the oldest days first."""
-    from warrener.maintenance.archive import Archived
-    from warrener_services.cli.formatting.terminal import say, say_json, show_table
+    from warrener.maintenance.archive import ArchiveReader
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
-    archived = Archived(_folder(folder))
-    found = dict(archived.runs())
+    archived = ArchiveReader(_get_archive_dir(folder))
+    found = dict(archived.iter_runs())
     if as_json:
-        say_json(list(found.values()))
+        print_json(list(found.values()))
     elif found:
         names = ("workflow", "owner", "state")
         rows = [
-            (run, *(str(row.get(name, "")) for name in names), _ago(row.get("finished_at")))
+            (run, *(str(row.get(name, "")) for name in names), _format_archived_age(row.get("finished_at")))
             for run, row in found.items()
         ]
-        show_table(("RUN", "WORKFLOW", "OWNER", "STATE", "FINISHED"), rows)
+        print_table(("RUN", "WORKFLOW", "OWNER", "STATE", "FINISHED"), rows)
     else:
-        say(f"No run is archived in {_folder(folder)}.")
-    _tell_damages(archived.damages)
+        print_line(f"No run is archived in {_get_archive_dir(folder)}.")
+    _report_corruption(archived.damages)
 
 
 @archive.command()
 def show(
     run: Annotated[str, typer.Argument(metavar="RUN", help="The whole id, as `warrener archive list` shows it.")],
     *,
-    folder: Folder = None,
+    folder: ArchiveDirOption = None,
 ) -> None:
     """Print the archived rows of a run: a line of JSON for each."""
     import json
 
-    from warrener.core.errors import Refused
-    from warrener.maintenance.archive import Archived
+    from warrener.core.errors import InvalidRequestError
+    from warrener.maintenance.archive import ArchiveReader
 
-    archived = Archived(_folder(folder))
-    rows = archived.rows(run)
+    archived = ArchiveReader(_get_archive_dir(folder))
+    rows = archived.read_run(run)
     for row in rows:
         typer.echo(json.dumps(row, ensure_ascii=False))
-    _tell_damages(archived.damages)
+    _report_corruption(archived.damages)
     if not rows:
-        raise Refused(f"there is no run {run} in {_folder(folder)}; `warrener archive list` shows those that are")
+        raise InvalidRequestError(
+            f"there is no run {run} in {_get_archive_dir(folder)}; `warrener archive list` shows those that are"
+        )
 
 
 @archive.command()
 def export(
-    runs: Runs = None, *, workflow: Workflow = None, since: Since = None, until: Until = None, folder: Folder = None
+    runs: ArchivedRunsArgument = None,
+    *,
+    workflow: WorkflowOption = None,
+    since: SinceOption = None,
+    until: UntilOption = None,
+    folder: ArchiveDirOption = None,
 ) -> None:
     """Print all rows of archived runs as lines of JSON, which `import` reads."""
     import json
 
-    from warrener.maintenance.archive import Archived
+    from warrener.maintenance.archive import ArchiveReader
 
-    archived = Archived(_folder(folder))
-    for _, rows in _selected(archived, runs, workflow, since, until):
+    archived = ArchiveReader(_get_archive_dir(folder))
+    for _, rows in _select_runs(archived, runs, workflow, since, until):
         for row in rows:
             typer.echo(json.dumps(row, ensure_ascii=False))
-    _tell_damages(archived.damages)
+    _report_corruption(archived.damages)
 
 
 @archive.command()
 def restore(
-    runs: Runs = None,
+    runs: ArchivedRunsArgument = None,
     *,
-    workflow: Workflow = None,
-    since: Since = None,
-    until: Until = None,
-    folder: Folder = None,
-    as_json: AsJson = False,
+    workflow: WorkflowOption = None,
+    since: SinceOption = None,
+    until: UntilOption = None,
+    folder: ArchiveDirOption = None,
+    as_json: JsonOption = False,
 ) -> None:
     """Bring archived runs back into the store. They stay in the archive, and may come back again."""
-    from warrener.core.errors import Refused
-    from warrener.maintenance.archive import Archived
+    from warrener.core.errors import InvalidRequestError
+    from warrener.maintenance.archive import ArchiveReader
 
     if not (runs or workflow or since or until):
-        raise Refused("say which runs: by their ids, --workflow, --since or --until")
-    archived = Archived(_folder(folder))
-    _bring_back(_selected(archived, runs, workflow, since, until), as_json=as_json)
-    _tell_damages(archived.damages)
+        raise InvalidRequestError("say which runs: by their ids, --workflow, --since or --until")
+    archived = ArchiveReader(_get_archive_dir(folder))
+    _restore_runs(_select_runs(archived, runs, workflow, since, until), as_json=as_json)
+    _report_corruption(archived.damages)
 
 
 @archive.command("import")
 def import_(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The output of `export`; - for standard input.")],
     *,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Bring exported runs into the store of this deployment."""
     import sys
 
-    from warrener.core.errors import Refused
-    from warrener.maintenance.archive import gathered, read_export
+    from warrener.core.errors import InvalidRequestError
+    from warrener.maintenance.archive import group_rows_by_run, read_export
 
     if str(file) == "-" and sys.stdin is None:
-        raise Refused("stdin: cannot be read: it is closed")
+        raise InvalidRequestError("stdin: cannot be read: it is closed")
     try:
         with sys.stdin.buffer if str(file) == "-" else file.open("rb") as stream:
             rows = read_export(stream, str(file))
     except OSError as error:
-        raise Refused(f"{file} cannot be read as lines of JSON: {error.strerror}") from error
-    _bring_back(gathered(rows).items(), as_json=as_json)
+        raise InvalidRequestError(f"{file} cannot be read as lines of JSON: {error.strerror}") from error
+    _restore_runs(group_rows_by_run(rows).items(), as_json=as_json)
 
 
-def _selected(
-    archived: Archived, runs: Sequence[str] | None, workflow: str | None, since: datetime | None, until: datetime | None
+def _select_runs(
+    archived: ArchiveReader,
+    runs: Sequence[str] | None,
+    workflow: str | None,
+    since: datetime | None,
+    until: datetime | None,
 ) -> Iterator[tuple[str, Sequence[Mapping[str, Any]]]]:
     """Yield the rows of the wanted runs in the archive, some hundred runs at a time."""
-    from warrener.core.errors import Refused
+    from warrener.core.errors import InvalidRequestError
 
-    found = dict(archived.runs())
+    found = dict(archived.iter_runs())
     if missing := [run for run in runs or () if run not in found]:
-        raise Refused(f"the archive has no run {missing[0]}; `warrener archive list` shows those that are there")
-    begin, end = (f"{one:%Y-%m-%dT%H:%M:%S}" if one else None for one in (since, until))
-    wanted = [
+        raise InvalidRequestError(
+            f"the archive has no run {missing[0]}; `warrener archive list` shows those that are there"
+        )
+    begin, end = (f"{bound:%Y-%m-%dT%H:%M:%S}" if bound else None for bound in (since, until))
+    selected = [
         run
         for run, row in found.items()
         if (not runs or run in runs)
@@ -193,77 +209,77 @@ def _selected(
         and (end is None or str(row.get("finished_at")) < end)
     ]
     damages = len(archived.damages)
-    for first in range(0, len(wanted), _RUNS_AT_ONCE):
+    for first in range(0, len(selected), _RUN_BATCH_SIZE):
         del archived.damages[damages:]  # each reading finds them again
-        yield from archived.rows_of(set(wanted[first : first + _RUNS_AT_ONCE])).items()
+        yield from archived.read_runs(set(selected[first : first + _RUN_BATCH_SIZE])).items()
 
 
-def _bring_back(runs: Iterable[tuple[str, Sequence[Mapping[str, Any]]]], *, as_json: bool) -> None:
+def _restore_runs(runs: Iterable[tuple[str, Sequence[Mapping[str, Any]]]], *, as_json: bool) -> None:
     """Write runs into the store, each in a transaction of its own; exit code 1 if any was refused."""
     import asyncio
 
     from warrener.config.settings import Settings
     from warrener.core.clock import SystemClock
-    from warrener.core.errors import Refused
+    from warrener.core.errors import InvalidRequestError
     from warrener.core.ids import RunId
     from warrener.db.store import open_store
-    from warrener_services.cli.formatting.terminal import say, say_aside, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
-    async def bring_back() -> tuple[int, int, int]:
+    async def restore_all() -> tuple[int, int, int]:
         settings, now = Settings.read(), SystemClock().now()
-        back = there = refused = 0
+        restored = existing = refused = 0
         async with open_store(settings.store_url) as store:
             await store.migrate(shards=settings.shards)
             for run, rows in runs:
                 try:
-                    new = await store.transact(partial(_write, RunId(run), rows, now))
-                    back, there = back + new, there + (not new)
-                except Refused as error:
+                    new = await store.transact(partial(_restore_run, RunId(run), rows, now))
+                    restored, existing = restored + new, existing + (not new)
+                except InvalidRequestError as error:
                     refused += 1
-                    say_aside(f"warrener: {error}")
-        return back, there, refused
+                    print_stderr(f"warrener: {error}")
+        return restored, existing, refused
 
-    back, there, refused = asyncio.run(bring_back())
+    restored, existing, refused = asyncio.run(restore_all())
     if as_json:
-        say_json({"back": back, "there": there, "refused": refused})
+        print_json({"back": restored, "there": existing, "refused": refused})
     else:
-        say(f"Back in the store: {back}. There already: {there}.")
+        print_line(f"Back in the store: {restored}. There already: {existing}.")
     if refused:
-        say_aside(f"warrener: the store refused some: {refused}")
+        print_stderr(f"warrener: the store refused some: {refused}")
         raise typer.Exit(1)
 
 
-def _write(run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime, tx: Transaction) -> bool:
-    from warrener.maintenance.archive import verified
+def _restore_run(run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime, tx: Transaction) -> bool:
+    from warrener.maintenance.archive import validate_archived_rows
 
-    return tx.past.bring_back(run, verified(run, rows), now)
+    return tx.retention.restore_run(run, validate_archived_rows(run, rows), now)
 
 
-def _tell_damages(damages: Sequence[Damage]) -> None:
+def _report_corruption(damages: Sequence[ArchiveDamage]) -> None:
     """Name the unreadable parts, if there are any, and end with exit code 1."""
-    from warrener_services.cli.formatting.terminal import say_aside
+    from warrener_services.cli.formatting.terminal import print_stderr
 
     if not damages:
         return
-    say_aside(f"warrener: {len(damages)} damaged places of the archive were skipped; everything else was read")
-    for damage in damages[:_DAMAGES_SHOWN]:
-        say_aside(f"  {damage}")
-    if len(damages) > _DAMAGES_SHOWN:
-        say_aside("  …")
+    print_stderr(f"warrener: {len(damages)} damaged places of the archive were skipped; everything else was read")
+    for damage in damages[:_MAX_LISTED_ERRORS]:
+        print_stderr(f"  {damage}")
+    if len(damages) > _MAX_LISTED_ERRORS:
+        print_stderr("  …")
     raise typer.Exit(1)
 
 
-def _ago(written: object) -> str:
+def _format_archived_age(value: object) -> str:
     """Return how long ago a moment of the archive was."""
-    from warrener_services.cli.formatting.terminal import ago
+    from warrener_services.cli.formatting.terminal import format_age
 
     try:
-        return ago(_moment(str(written)))
+        return format_age(_parse_datetime(str(value)))
     except ValueError:
-        return str(written or "")
+        return str(value or "")
 
 
-def _folder(given: Path | None) -> Path:
+def _get_archive_dir(given: Path | None) -> Path:
     from warrener.config.settings import Settings
 
-    return given or Settings.read().archive_folder
+    return given or Settings.read().archive_dir

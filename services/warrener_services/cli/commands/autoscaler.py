@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.api.admin import PoolView
@@ -19,7 +19,7 @@ _EPILOG = """\
   WARRENER_ELASTIC=elastic.yaml warrener serve elastic
 """
 
-elastic = typer.Typer(
+autoscaler = typer.Typer(
     help="Look at the pools of workers that `warrener serve elastic` keeps.",
     epilog=_EPILOG,
     invoke_without_command=True,
@@ -29,67 +29,69 @@ elastic = typer.Typer(
 
 def register(app: typer.Typer) -> None:
     """Add the commands."""
-    app.add_typer(elastic, name="elastic", rich_help_panel="Programs")
+    app.add_typer(autoscaler, name="elastic", rich_help_panel="Programs")
 
 
-@elastic.callback()
-def status(context: typer.Context, *, as_json: AsJson = False) -> None:
+@autoscaler.callback()
+def status(context: typer.Context, *, as_json: JsonOption = False) -> None:
     """List the pools: their workers, the wanted number, and the reason."""
     if context.invoked_subcommand is not None:
         return
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        pools = client.pools()
+        pools = client.list_pools()
     if as_json:
-        say_json(pools)
+        print_json(pools)
     elif not pools:
-        say("No pool was heard of. `warrener serve elastic` keeps those of the rules in WARRENER_ELASTIC.")
+        print_line("No pool was heard of. `warrener serve elastic` keeps those of the rules in WARRENER_ELASTIC.")
     else:
-        _show(pools)
+        _print_pools(pools)
 
 
-def _show(pools: list[PoolView]) -> None:
-    from warrener_services.cli.formatting.terminal import ago, say, show_table
+def _print_pools(pools: list[PoolView]) -> None:
+    from warrener_services.cli.formatting.terminal import format_age, print_line, print_table
 
-    show_table(
+    print_table(
         ("POOL", "SERVES", "SITE", "HOST", "RUNNING", "LEAVING", "WANTED", "BOUNDS", "HEARD"),
         [
             (
                 pool.name, " ".join(pool.lanes), pool.site, pool.host, str(pool.running), str(pool.leaving),
                 str(pool.wanted), f"{pool.minimum}-{pool.maximum}",
-                f"silent, {ago(pool.heard_at)}" if pool.silent else ago(pool.heard_at),
+                f"silent, {format_age(pool.heard_at)}" if pool.silent else format_age(pool.heard_at),
             )
             for pool in pools
         ],
         right=("RUNNING", "LEAVING", "WANTED"),
     )  # fmt: skip
     for pool in pools:
-        say(f"{pool.name}: {pool.why}.")
+        print_line(f"{pool.name}: {pool.why}.")
         if pool.action and pool.action_at is not None:
-            say(f"  last: {pool.action} ({ago(pool.action_at)})")
+            print_line(f"  last: {pool.action} ({format_age(pool.action_at)})")
         if pool.trouble:
-            say(f"  trouble: {pool.trouble}")
+            print_line(f"  trouble: {pool.trouble}")
 
 
-@elastic.command()
+@autoscaler.command()
 def check(
     file: Annotated[Path | None, typer.Argument(metavar="FILE", help="The rules; default: WARRENER_ELASTIC.")] = None,
     *,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Check a file of rules; names every problem with its line."""
     from warrener.config.settings import Settings
-    from warrener.core.errors import Refused
-    from warrener_services.autoscaler.config import read_rules
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener.core.errors import InvalidRequestError
+    from warrener_services.autoscaler.config import read_autoscaler_config
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     path = file or Settings.read().elastic
     if path is None:
-        raise Refused("name a FILE of rules, or set WARRENER_ELASTIC")
-    rules = read_rules(path)
+        raise InvalidRequestError("name a FILE of rules, or set WARRENER_ELASTIC")
+    rules = read_autoscaler_config(path)
     if as_json:
-        say_json({"file": str(path), "pools": list(rules.pools)})
+        print_json({"file": str(path), "pools": list(rules.pools)})
         return
-    say(f"{path} is right: {len(rules.pools)} pool{'' if len(rules.pools) == 1 else 's'}, {', '.join(rules.pools)}.")
+    print_line(
+        f"{path} is right: {len(rules.pools)} pool{'' if len(rules.pools) == 1 else 's'}, {', '.join(rules.pools)}."
+    )

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
-from warrener.core.errors import Refused
-from warrener_services.cli.options import AsJson, ItsProject, TheWorkflow
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption
 
 if TYPE_CHECKING:
     from warrener.api.schedules import BackfillView
@@ -25,10 +25,12 @@ _EPILOG = """\
 Dates are those of the schedule's zone. The exit code is 1 unless all its runs succeed. Ctrl-C stops watching, and the \
 backfill goes on.
 """
-_LOOK_EVERY_S = 0.5
+_POLL_INTERVAL_S = 0.5
 
 backfills = typer.Typer(help="Watch, pause, resume or cancel a backfill.", no_args_is_help=True)
-_TheBackfill = Annotated[str, typer.Argument(metavar="BACKFILL", help="Its id; `warrener schedules show` lists them.")]
+_BackfillArgument = Annotated[
+    str, typer.Argument(metavar="BACKFILL", help="Its id; `warrener schedules show` lists them.")
+]
 
 
 def register(app: typer.Typer) -> None:
@@ -38,7 +40,7 @@ def register(app: typer.Typer) -> None:
 
 
 def backfill(
-    workflow: TheWorkflow,
+    workflow: WorkflowArgument,
     *,
     begins: Annotated[str, typer.Option("--from", metavar="MOMENT", help="A date or a moment; included.")],
     ends: Annotated[str, typer.Option("--to", metavar="MOMENT", help="A moment is not included; a date is.")],
@@ -52,111 +54,129 @@ def backfill(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would run.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before more than 1,000 runs.")] = False,
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Print its id, and do not watch it.")] = False,
-    project: ItsProject = None,
-    as_json: AsJson = False,
+    project: WorkflowProjectOption = None,
+    as_json: JsonOption = False,
 ) -> None:
     """Run a deployed workflow for the logical times of the past that have no run."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        ask = partial(
-            client.backfill, workflow, begins, ends, project=project, parallel=parallel, newest_first=newest_first,
-            again=again, failed=failed, task_class=task_class,
-        )  # fmt: skip
+        create = partial(
+            client.create_backfill,
+            workflow,
+            begins,
+            ends,
+            project=project,
+            parallel=parallel,
+            newest_first=newest_first,
+            again=again,
+            failed=failed,
+            task_class=task_class,
+        )
         if dry_run:
-            (say_json if as_json else _show_plan)(ask(dry_run=True))
+            (print_json if as_json else _print_plan)(create(dry_run=True))
             return
         if not yes:
-            _confirm(ask(dry_run=True))
-        view = ask(confirmed=True)
+            _confirm_large_backfill(create(dry_run=True))
+        view = create(confirmed=True)
         if detach:
-            say_json(view) if as_json else say(view.id)
+            print_json(view) if as_json else print_line(view.id)
         else:
-            _watch(client, view, as_json=as_json)
+            _watch_backfill(client, view, as_json=as_json)
 
 
 @backfills.command()
-def watch(name: _TheBackfill, *, as_json: AsJson = False) -> None:
+def watch(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
     """Show its progress until it ends; the exit code is 1 unless all its runs succeed."""
     from warrener.client.sync_client import Client
 
     with Client() as client:
-        _watch(client, client.backfill_status(name), as_json=as_json)
+        _watch_backfill(client, client.get_backfill(name), as_json=as_json)
 
 
 @backfills.command()
-def pause(name: _TheBackfill, *, as_json: AsJson = False) -> None:
+def pause(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
     """Let it start no runs for now."""
-    _steer(name, "pause", as_json=as_json)
+    _send_action(name, "pause", as_json=as_json)
 
 
 @backfills.command()
-def resume(name: _TheBackfill, *, as_json: AsJson = False) -> None:
+def resume(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
     """Let it go on."""
-    _steer(name, "resume", as_json=as_json)
+    _send_action(name, "resume", as_json=as_json)
 
 
 @backfills.command()
-def cancel(name: _TheBackfill, *, as_json: AsJson = False) -> None:
+def cancel(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
     """End it; the runs that it has started go on."""
-    _steer(name, "cancel", as_json=as_json)
+    _send_action(name, "cancel", as_json=as_json)
 
 
-def _steer(name: str, what: Literal["pause", "resume", "cancel"], *, as_json: bool) -> None:
+def _send_action(name: str, action: Literal["pause", "resume", "cancel"], *, as_json: bool) -> None:
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.schedules import progress
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.schedules import format_backfill_progress
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        view = client.steer_backfill(name, what)
-    say_json(view) if as_json else say(progress(view))
+        view = client.control_backfill(name, action)
+    print_json(view) if as_json else print_line(format_backfill_progress(view))
 
 
-def _show_plan(plan: BackfillView) -> None:
-    from warrener_services.cli.formatting.schedules import wall
-    from warrener_services.cli.formatting.terminal import say
+def _print_plan(plan: BackfillView) -> None:
+    from warrener_services.cli.formatting.schedules import format_local_time
+    from warrener_services.cli.formatting.terminal import print_line
 
     runs = plan.total - plan.existing
-    say("\n".join([*(wall(one, plan.zone) for one in plan.times), *["…"] * (runs > len(plan.times)), _summary(plan)]))
+    print_line(
+        "\n".join(
+            [
+                *(format_local_time(logical_time, plan.zone) for logical_time in plan.times),
+                *["…"] * (runs > len(plan.times)),
+                _format_summary(plan),
+            ]
+        )
+    )
 
 
-def _summary(plan: BackfillView) -> str:
+def _format_summary(plan: BackfillView) -> str:
     runs = plan.total - plan.existing
-    why = "have no failure to repeat" if plan.only_failed else "had a run, which --again repeats"
-    others = f"; {plan.existing:,} of its logical times {why}" * bool(plan.existing)
+    reason = "have no failure to repeat" if plan.only_failed else "had a run, which --again repeats"
+    others = f"; {plan.existing:,} of its logical times {reason}" * bool(plan.existing)
     return f"This backfill would start {runs:,} run{'s' * (runs != 1)} of {plan.workflow}{others}."
 
 
-def _confirm(plan: BackfillView) -> None:
-    from warrener.api.schedules import UNASKED
+def _confirm_large_backfill(plan: BackfillView) -> None:
+    from warrener.api.schedules import MAX_UNCONFIRMED_RUNS
 
-    if plan.total - plan.existing > UNASKED:
+    if plan.total - plan.existing > MAX_UNCONFIRMED_RUNS:
         if sys.stdin is None or not sys.stdin.isatty():
-            raise Refused(f"{_summary(plan)} Confirm that with --yes.")
-        typer.confirm(f"{_summary(plan)} Go on?", abort=True, err=True)
+            raise InvalidRequestError(f"{_format_summary(plan)} Confirm that with --yes.")
+        typer.confirm(f"{_format_summary(plan)} Go on?", abort=True, err=True)
 
 
-def _watch(client: Client, view: BackfillView, *, as_json: bool) -> None:
-    from warrener.core.timezones import stamp
-    from warrener_services.cli.formatting.schedules import progress
-    from warrener_services.cli.formatting.terminal import say, say_aside, say_json
+def _watch_backfill(client: Client, view: BackfillView, *, as_json: bool) -> None:
+    from warrener.core.timezones import format_timestamp
+    from warrener_services.cli.formatting.schedules import format_backfill_progress
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
-    said = ""
+    last_message = ""
     try:
         while view.state in ("running", "paused"):
-            if progress(view) != said:
-                say_aside(said := progress(view))
-            time.sleep(_LOOK_EVERY_S * (1 + view.started // 5_000))  # the gateway counts its runs each time
-            view = client.backfill_status(view.id)
+            if format_backfill_progress(view) != last_message:
+                print_stderr(last_message := format_backfill_progress(view))
+            time.sleep(_POLL_INTERVAL_S * (1 + view.started // 5_000))  # the gateway counts its runs each time
+            view = client.get_backfill(view.id)
     except KeyboardInterrupt:
-        say_aside(f"It goes on; `warrener backfills cancel {view.id}` ends it.")
+        print_stderr(f"It goes on; `warrener backfills cancel {view.id}` ends it.")
         raise
-    say_json(view) if as_json else say(progress(view))
+    print_json(view) if as_json else print_line(format_backfill_progress(view))
     if view.existing and not (as_json or view.only_failed):
-        say_aside(
+        print_stderr(
             f"Earlier runs count; --failed repeats the failed ones. See `warrener schedules history {view.workflow}`."
         )
     if view.failed or view.refused or view.state == "cancelled":
-        say_aside(f"`warrener schedules history {view.workflow} --before {stamp(view.ends_at)}` shows each fire.")
+        print_stderr(
+            f"`warrener schedules history {view.workflow} --before {format_timestamp(view.ends_at)}` shows each fire."
+        )
         raise typer.Exit(1)

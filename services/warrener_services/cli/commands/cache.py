@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from warrener.core.errors import Refused
-from warrener_services.cli.options import AsJson, InProject, add_group, all_pages, tell
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.options import JsonOption, ProjectOption, add_command_group, fetch_all_pages, print_result
 
 _EPILOG = """\
 A task with [bold]cache: true[/bold] is done once for the same work; others wait for it, or get its result.
@@ -21,7 +21,7 @@ A task with [bold]cache: true[/bold] is done once for the same work; others wait
 
 def register(app: typer.Typer) -> None:
     """Add the commands."""
-    add_group(
+    add_command_group(
         app,
         "cache",
         "Count, list and invalidate cached results.",
@@ -30,35 +30,54 @@ def register(app: typer.Typer) -> None:
     )
 
 
-def stats(*, project: InProject = None, as_json: AsJson = False) -> None:
+def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """Count the questions to the cache: asked = returned + waited + executed."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        one = client.cache_stats(project=project)
+        totals = client.get_cache_stats(project=project)
     if as_json:
-        say_json(one)
+        print_json(totals)
         return
-    say(f"{one.asked:,} asked = {one.returned:,} returned + {one.waited:,} waited + {one.executed:,} executed")
-    say(f"Keys: {one.keys:,}. Failed leaders: {one.failed:,}. Lost attempts: {one.lost:,}. Files gone: {one.gone:,}.")
+    print_line(
+        f"{totals.asked:,} asked = {totals.returned:,} returned + {totals.waited:,} waited + "
+        f"{totals.executed:,} executed"
+    )
+    print_line(
+        f"Keys: {totals.keys:,}. Failed leaders: {totals.failed:,}. Lost attempts: {totals.lost:,}. Files gone: "
+        f"{totals.gone:,}."
+    )
 
 
-def list_keys(*, project: InProject = None, as_json: AsJson = False) -> None:
+def list_keys(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """List the keys, each with the task that has made its result."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import ago, one_line, say, say_json, show_table
+    from warrener_services.cli.formatting.terminal import (
+        format_age,
+        format_one_line,
+        print_json,
+        print_line,
+        print_table,
+    )
 
     with Client() as client:
-        found = all_pages(lambda after: client.cached(project=project, after=after), lambda one: one.key)
+        found = fetch_all_pages(
+            lambda after: client.list_cache_entries(project=project, after=after), lambda entry: entry.key
+        )
     if as_json or not found:
-        say_json(found) if as_json else say("The cache is empty.")
+        print_json(found) if as_json else print_line("The cache is empty.")
         return
     rows = [
-        (one.key[:12], one.workflow, one_line(f"{one.run}/{one.task}"), ago(one.at) if one.is_done else "goes on")
-        for one in found
+        (
+            entry.key[:12],
+            entry.workflow,
+            format_one_line(f"{entry.run}/{entry.task}"),
+            format_age(entry.at) if entry.is_done else "goes on",
+        )
+        for entry in found
     ]
-    show_table(("KEY", "WORKFLOW", "TASK", "MADE"), rows)
+    print_table(("KEY", "WORKFLOW", "TASK", "MADE"), rows)
 
 
 def invalidate(
@@ -68,19 +87,19 @@ def invalidate(
     older_than: Annotated[str | None, typer.Option(metavar="DURATION", help="Such as 7d; 0s means all.")] = None,
     dataset: Annotated[str | None, typer.Option(help="Results of runs that have taken this partition.")] = None,
     version: Annotated[int | None, typer.Option(help="Its version; default: the newest.")] = None,
-    project: InProject = None,
-    as_json: AsJson = False,
+    project: ProjectOption = None,
+    as_json: JsonOption = False,
 ) -> None:
     """Drop the results that fit all given options."""
     from warrener.client.sync_client import Client
-    from warrener.scheduling.retries import read_duration
+    from warrener.scheduling.retries import parse_duration
 
     try:
-        age_s = None if older_than is None else read_duration(older_than).total_seconds()
+        age_s = None if older_than is None else parse_duration(older_than).total_seconds()
     except ValueError as error:
-        raise Refused(f"--older-than: {error}") from None
+        raise InvalidRequestError(f"--older-than: {error}") from None
     with Client() as client:
-        done = client.invalidate(
+        done = client.invalidate_cache(
             project=project, key=key, workflow=workflow, older_than_s=age_s, dataset=dataset, version=version
         )
-    tell(done, f"Results dropped: {done.number:,}.", as_json=as_json)
+    print_result(done, f"Results dropped: {done.number:,}.", as_json=as_json)

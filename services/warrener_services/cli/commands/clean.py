@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
     from warrener.core.ids import RunId
-    from warrener.maintenance.remote_cleanup import FarCleaning
-    from warrener.maintenance.site_cleanup import Cleaned, Cleaning, FoundFolders, Going, Retention
-    from warrener.messages.control import RunEnd
+    from warrener.maintenance.remote_cleanup import RemoteSiteCleaner
+    from warrener.maintenance.site_cleanup import CleanupCandidate, CleanupResult, Removal, RetentionPolicy, SiteCleaner
+    from warrener.messages.control import RunCompletion
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -28,18 +28,22 @@ _EPILOG = """\
 What an unfinished run needs always stays. What a failed or cancelled run left may be needed to retry it: for 30 days
 it goes only by --older-than. Workers clean by themselves too, as WARRENER_KEEP_FOLDERS says.
 """
-_DAYS = "7d"
-_SHOWN = 40
-_NAME = 44
-_TOLD_EVERY = 5_000
+_DEFAULT_AGE = "7d"
+_MAX_LISTED_ITEMS = 40
+_MAX_NAME_CHARS = 44
+_PROGRESS_EVERY_FILES = 5_000
 
-Age = Annotated[
-    str | None, typer.Option(metavar="TIME", help=f"Unneeded for so long; {_DAYS} if no other option is given.")
+OlderThanOption = Annotated[
+    str | None, typer.Option(metavar="TIME", help=f"Unneeded for so long; {_DEFAULT_AGE} if no other option is given.")
 ]
-Free = Annotated[str | None, typer.Option(metavar="SIZE", help="The oldest, until so much of the disk is free.")]
-Most = Annotated[str | None, typer.Option(metavar="SIZE", help="The oldest, until everything takes no more than this.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Only show what would go.")]
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
+KeepFreeOption = Annotated[
+    str | None, typer.Option(metavar="SIZE", help="The oldest, until so much of the disk is free.")
+]
+MaxSizeOption = Annotated[
+    str | None, typer.Option(metavar="SIZE", help="The oldest, until everything takes no more than this.")
+]
+DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Only show what would go.")]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -48,104 +52,121 @@ def register(app: typer.Typer) -> None:
 
 
 def clean(
-    *, older_than: Age = None, keep_free: Free = None, most: Most = None, dry_run: DryRun = False,
-    as_json: AsJson = False, yes: Yes = False,
-) -> None:  # fmt: skip
+    *,
+    older_than: OlderThanOption = None,
+    keep_free: KeepFreeOption = None,
+    most: MaxSizeOption = None,
+    dry_run: DryRunOption = False,
+    as_json: JsonOption = False,
+    yes: YesOption = False,
+) -> None:
     """Remove folders of finished runs, and unused environments, from the site of this host."""
     from warrener.config.settings import Settings
 
-    keeping = read_keeping(older_than, keep_free, most)
-    clean_site(Settings.read(), keeping, of_jobs=False, dry_run=dry_run, as_json=as_json, yes=yes)
+    retention = parse_retention(older_than, keep_free, most)
+    clean_site(Settings.read(), retention, on_target=False, dry_run=dry_run, as_json=as_json, yes=yes)
 
 
 def clean_site(
-    settings: Settings, keeping: Retention, *, of_jobs: bool, dry_run: bool, as_json: bool, yes: bool
+    settings: Settings, retention: RetentionPolicy, *, on_target: bool, dry_run: bool, as_json: bool, yes: bool
 ) -> None:
     """Show what would go, ask, and remove it. `of_jobs`: at the place of the jobs, which may be behind SSH."""
     import sys
 
-    from warrener.core.errors import Refused
-    from warrener.maintenance.site_cleanup import Cleaned, what_goes
+    from warrener.core.errors import InvalidRequestError
+    from warrener.maintenance.site_cleanup import CleanupResult, select_removals
 
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
-        raise Refused("this is no terminal to ask at: give --yes to remove, or --dry-run to look")
-    is_far = of_jobs and bool(settings.jobs_at)
-    where = settings.jobs_at if is_far else str(settings.site_folder)
-    with _cleaning(settings, is_far=is_far) as cleaning:
+        raise InvalidRequestError("this is no terminal to ask at: give --yes to remove, or --dry-run to look")
+    is_remote = on_target and bool(settings.jobs_at)
+    where = settings.jobs_at if is_remote else str(settings.site_dir)
+    with _open_cleaner(settings, is_remote=is_remote) as cleaner:
         try:
-            free_bytes = cleaning.free_bytes()
-            found = cleaning.look(keeping)
-            if cleaning.is_doubtful:
-                raise Refused(
+            free_bytes = cleaner.get_free_bytes()
+            found = cleaner.scan(retention)
+            if cleaner.has_only_unknown_runs:
+                raise InvalidRequestError(
                     f"the gateway knows none of the runs at {where}, so it may be another deployment's, and nothing"
                     " is removed: check WARRENER_GATEWAY; if it is the right one, run something at this site first"
                 )
-            going = what_goes(found, keeping, free_bytes)
+            candidates = select_removals(found, retention, free_bytes)
             if not as_json:
-                _show(going, where, free_bytes)
-            if going and not (dry_run or yes):
+                _print_candidates(candidates, where, free_bytes)
+            if candidates and not (dry_run or yes):
                 typer.confirm("Remove this for good?", abort=True)
-            done = Cleaned() if dry_run else cleaning.remove(going)
+            done = CleanupResult() if dry_run else cleaner.remove(candidates)
         except BrokenPipeError:
             raise  # the reader of the list has seen enough
         except OSError as error:
-            raise Refused(f"{error.filename or where} cannot be cleaned: {error.strerror or error}") from error
+            raise InvalidRequestError(
+                f"{error.filename or where} cannot be cleaned: {error.strerror or error}"
+            ) from error
     if as_json:
-        _print(going, done)
+        _print_json_result(candidates, done)
     elif not dry_run:
-        _tell(going, done)
-    if done.trouble:
+        _print_summary(candidates, done)
+    if done.errors:
         raise typer.Exit(1)
 
 
 @contextmanager
-def _cleaning(settings: Settings, *, is_far: bool) -> Iterator[Cleaning | FarCleaning]:
+def _open_cleaner(settings: Settings, *, is_remote: bool) -> Iterator[SiteCleaner | RemoteSiteCleaner]:
     import asyncio
 
     from warrener.client.sync_client import Client
-    from warrener.fs.site import Site
-    from warrener.maintenance.site_cleanup import Cleaning
+    from warrener.fs.site import SiteLayout
+    from warrener.maintenance.site_cleanup import SiteCleaner
 
     with Client() as client:
-        if not is_far:
-            yield Cleaning(Site(settings.site, settings.site_folder), _asking(client.ends), step=_progress())
+        if not is_remote:
+            yield SiteCleaner(
+                SiteLayout(settings.site, settings.site_dir),
+                _build_run_end_lookup(client.list_run_ends),
+                on_file=_create_progress_callback(),
+            )
             return
-        from warrener.maintenance.remote_cleanup import CLEANER, FarCleaning
-        from warrener_services.job_submission.target_factory import JobsPlace
+        from warrener.maintenance.remote_cleanup import CLEANUP_SERVER_MODULE, RemoteSiteCleaner
+        from warrener_services.job_submission.target_factory import TargetFactory
 
         with asyncio.Runner() as runner:
-            place, wait = JobsPlace(settings), runner.get_loop().run_until_complete
+            place, wait = TargetFactory(settings), runner.get_loop().run_until_complete
             try:
-                yield FarCleaning(wait(place.way(program=CLEANER, is_there=True)()), _asking(client.ends), wait)
+                yield RemoteSiteCleaner(
+                    wait(place.build_connector(program=CLEANUP_SERVER_MODULE, is_there=True)()),
+                    _build_run_end_lookup(client.list_run_ends),
+                    wait,
+                )
             finally:
                 wait(place.close())
 
 
-def read_keeping(older_than: str | None, keep_free: str | None, most: str | None) -> Retention:
+def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> RetentionPolicy:
     """Read the options; raises Refused."""
-    from warrener.core.errors import Refused
-    from warrener.core.sizes import read_size
-    from warrener.maintenance.site_cleanup import Retention
-    from warrener.scheduling.retries import read_duration
+    from warrener.core.errors import InvalidRequestError
+    from warrener.core.sizes import parse_size
+    from warrener.maintenance.site_cleanup import RetentionPolicy
+    from warrener.scheduling.retries import parse_duration
 
-    if not (older_than or keep_free or most):
-        older_than = _DAYS
+    if not (older_than or keep_free or max_size):
+        older_than = _DEFAULT_AGE
     try:
-        return Retention(
-            older_than_s=read_duration(older_than).total_seconds() if older_than else None,
-            free_bytes=read_size(keep_free) if keep_free else None,
-            most_bytes=read_size(most) if most else None,
+        return RetentionPolicy(
+            older_than_s=parse_duration(older_than).total_seconds() if older_than else None,
+            free_bytes=parse_size(keep_free) if keep_free else None,
+            max_bytes=parse_size(max_size) if max_size else None,
         )
     except ValueError as error:
-        raise Refused(str(error)) from None
+        raise InvalidRequestError(str(error)) from None
 
 
-def _asking(ends: Callable[[Sequence[str]], list[RunEnd]]) -> Callable[[Collection[RunId]], Mapping[RunId, RunEnd]]:
+def _build_run_end_lookup(
+    list_run_ends: Callable[[Sequence[str]], list[RunCompletion]],
+) -> Callable[[Collection[RunId]], Mapping[RunId, RunCompletion]]:
     """Ask the gateway which runs are over; without an answer the command ends, and removes no folder."""
-    return lambda runs: {end.run: end for end in ends(list(runs))}
+    return lambda runs: {end.run: end for end in list_run_ends(list(runs))}
 
 
-def _progress() -> Callable[[], None]:
+def _create_progress_callback() -> Callable[[], None]:
     """Count files on a terminal, because the cleaning of a large site looks like a hanging command."""
     import sys
     from itertools import count
@@ -156,7 +177,7 @@ def _progress() -> Callable[[], None]:
 
     def step() -> None:
         number = next(files)
-        if number % _TOLD_EVERY == 0:
+        if number % _PROGRESS_EVERY_FILES == 0:
             print(f"\r{number:,} files …", end="\r", file=sys.stderr, flush=True)  # noqa: T201 - the screen
 
     return step
@@ -165,55 +186,57 @@ def _progress() -> Callable[[], None]:
 # ── what is said ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _show(going: Sequence[Going], where: str, free_bytes: int) -> None:
-    from warrener.core.sizes import size_text
-    from warrener_services.cli.formatting.terminal import one_line, say, show_table, span
+def _print_candidates(candidates: Sequence[Removal], where: str, free_bytes: int) -> None:
+    from warrener.core.sizes import format_size
+    from warrener_services.cli.formatting.terminal import format_duration, format_one_line, print_line, print_table
 
-    if not going:
-        say(f"Nothing has to go from {where}; {size_text(free_bytes)} are free.")
+    if not candidates:
+        print_line(f"Nothing has to go from {where}; {format_size(free_bytes)} are free.")
         return
     rows = [
         (
-            one_line(f"{one.found.what} {one.found.name}", _NAME),
-            size_text(one.found.size_bytes),
-            span(one.found.unneeded_s or 0),
-            one.why,
+            format_one_line(f"{item.candidate.kind} {item.candidate.name}", _MAX_NAME_CHARS),
+            format_size(item.candidate.size_bytes),
+            format_duration(item.candidate.idle_s or 0),
+            item.reason,
         )
-        for one in going[:_SHOWN]
+        for item in candidates[:_MAX_LISTED_ITEMS]
     ]
-    show_table(("WHAT", "SIZE", "UNNEEDED FOR", "GOES BY"), rows, right=("SIZE",))
-    if len(going) > _SHOWN:
-        say(f"… and {len(going) - _SHOWN:,} more")
-    say(f"{_counted(going)} in {where}; {size_text(free_bytes)} are free now.")
+    print_table(("WHAT", "SIZE", "UNNEEDED FOR", "GOES BY"), rows, right=("SIZE",))
+    if len(candidates) > _MAX_LISTED_ITEMS:
+        print_line(f"… and {len(candidates) - _MAX_LISTED_ITEMS:,} more")
+    print_line(f"{_format_totals(candidates)} in {where}; {format_size(free_bytes)} are free now.")
 
 
-def _tell(going: Sequence[Going], done: Cleaned) -> None:
-    from warrener_services.cli.formatting.terminal import say, say_aside
+def _print_summary(candidates: Sequence[Removal], done: CleanupResult) -> None:
+    from warrener_services.cli.formatting.terminal import print_line, print_stderr
 
-    if going:
-        say(f"Removed {_counted(done.gone)}.")
-    if kept := len(going) - len(done.gone) - len(done.trouble):
-        say_aside(f"warrener: {kept} stay after all: they are needed again, or went by other hands")
-    for trouble in done.trouble:
-        say_aside(f"warrener: cannot remove {trouble}")
+    if candidates:
+        print_line(f"Removed {_format_totals(done.removed)}.")
+    if skipped := len(candidates) - len(done.removed) - len(done.errors):
+        print_stderr(f"warrener: {skipped} stay after all: they are needed again, or went by other hands")
+    for error in done.errors:
+        print_stderr(f"warrener: cannot remove {error}")
 
 
-def _print(going: Sequence[Going], done: Cleaned) -> None:
+def _print_json_result(candidates: Sequence[Removal], done: CleanupResult) -> None:
     import json
 
-    gone = {one.found.name for one in done.gone}
-    folders = [{**_described(one.found), "why": one.why, "removed": one.found.name in gone} for one in going]
-    typer.echo(json.dumps({"folders": folders, "trouble": done.trouble}, indent=1))
+    gone = {item.candidate.name for item in done.removed}
+    directories = [
+        {**_to_json(item.candidate), "why": item.reason, "removed": item.candidate.name in gone} for item in candidates
+    ]
+    typer.echo(json.dumps({"folders": directories, "trouble": done.errors}, indent=1))
 
 
-def _described(found: FoundFolders) -> dict[str, object]:
-    unneeded_s = None if found.unneeded_s is None else round(found.unneeded_s, 1)
-    return {"what": found.what, "name": found.name, "size_bytes": found.size_bytes, "unneeded_s": unneeded_s}
+def _to_json(found: CleanupCandidate) -> dict[str, object]:
+    unneeded_s = None if found.idle_s is None else round(found.idle_s, 1)
+    return {"what": found.kind, "name": found.name, "size_bytes": found.size_bytes, "unneeded_s": unneeded_s}
 
 
-def _counted(going: Sequence[Going]) -> str:
-    from warrener.core.sizes import size_text
+def _format_totals(candidates: Sequence[Removal]) -> str:
+    from warrener.core.sizes import format_size
 
-    size = size_text(sum(one.found.size_bytes for one in going))
-    kinds = Counter("file" if one.found.what == "input" else "folder" for one in going) or {"folder": 0}
+    size = format_size(sum(item.candidate.size_bytes for item in candidates))
+    kinds = Counter("file" if item.candidate.kind == "input" else "folder" for item in candidates) or {"folder": 0}
     return " and ".join(f"{count:,} {kind}{'s' * (count != 1)}" for kind, count in kinds.items()) + f" with {size}"

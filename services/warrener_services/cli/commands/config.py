@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
 
 
-_EPILOG = """\
+_SETTINGS_EPILOG = """\
 [bold]Examples[/bold]
   warrener settings                    # every setting, its value, and who says so
   warrener settings lease              # what it means, and what more of it costs
@@ -25,123 +25,131 @@ _EPILOG = """\
 """
 
 
-def register(app: typer.Typer) -> None:
+def register_settings_command(app: typer.Typer) -> None:
     """Add the command."""
-    app.command("settings", epilog=_EPILOG, rich_help_panel="Programs")(show_settings)
+    app.command("settings", epilog=_SETTINGS_EPILOG, rich_help_panel="Programs")(show_settings)
 
 
 def show_settings(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="One setting, such as lease.")] = "",
     *,
     preset: Annotated[str, typer.Option(metavar="NAME", help="Show a preset: laptop, lab or fleet.")] = "",
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Show the settings that programs started here would have."""
     from warrener.config.settings import Settings
 
     if preset:
-        _show_preset(preset, as_json=as_json)
+        _print_preset(preset, as_json=as_json)
         return
     settings = Settings.read()
     if name:
-        _explain(settings, name.lower().removeprefix("warrener_"), as_json=as_json)
+        _explain_setting(settings, name.lower().removeprefix("warrener_"), as_json=as_json)
     else:
-        _show_all(settings, as_json=as_json)
+        _print_settings(settings, as_json=as_json)
 
 
-def _show_preset(name: str, *, as_json: bool) -> None:
+def _print_preset(name: str, *, as_json: bool) -> None:
     from warrener.config.base import PRESETS
-    from warrener.core.errors import Refused
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener.core.errors import InvalidRequestError
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     changes = next((values for known, values in PRESETS.items() if known == name), None)
     if changes is None:
-        raise Refused(f"there is no preset {name!r}; the presets are {', '.join(PRESETS)}")
+        raise InvalidRequestError(f"there is no preset {name!r}; the presets are {', '.join(PRESETS)}")
     if as_json:
-        say_json(changes)
+        print_json(changes)
         return
-    say(f"# WARRENER_PRESET={name} is short for" if changes else f"# {name} has the defaults")
+    print_line(f"# WARRENER_PRESET={name} is short for" if changes else f"# {name} has the defaults")
     for setting, value in changes.items():
-        say(f"WARRENER_{setting.upper()}={value}")
+        print_line(f"WARRENER_{setting.upper()}={value}")
 
 
-def _show_all(settings: Settings, *, as_json: bool) -> None:
-    from warrener.config.reference import GROUPS, names_of, value_text
-    from warrener_services.cli.formatting.terminal import say, say_json, show_table
+def _print_settings(settings: Settings, *, as_json: bool) -> None:
+    from warrener.config.reference import SETTING_GROUPS, format_value, list_setting_names
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
-    said_by = {name: _said_by(settings, name) for name in type(settings).model_fields}
-    values = {name: value_text(name, getattr(settings, name)) for name in said_by}
+    sources = {name: _get_setting_source(settings, name) for name in type(settings).model_fields}
+    values = {name: format_value(name, getattr(settings, name)) for name in sources}
     if as_json:
-        say_json({name: {"value": values[name], "from": said_by[name]} for name in values})
+        print_json({name: {"value": values[name], "from": sources[name]} for name in values})
         return
-    for group in GROUPS.values():
-        say((group.__doc__ or "").strip())
-        rows = [(name, values[name], said_by[name]) for name in names_of(group)]
-        show_table(("SETTING", "VALUE", "FROM"), rows)
-        say()
-    say("`warrener settings NAME` explains one. Each is the variable WARRENER_<NAME> of the programs that you start.")
-    say("The values of `warrener config list` go before these.")
+    for group in SETTING_GROUPS.values():
+        print_line((group.__doc__ or "").strip())
+        rows = [(name, values[name], sources[name]) for name in list_setting_names(group)]
+        print_table(("SETTING", "VALUE", "FROM"), rows)
+        print_line()
+    print_line(
+        "`warrener settings NAME` explains one. Each is the variable WARRENER_<NAME> of the programs that you start."
+    )
+    print_line("The values of `warrener config list` go before these.")
 
 
-def _explain(settings: Settings, name: str, *, as_json: bool) -> None:
+def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
     from warrener.config.base import PRESETS
-    from warrener.config.dynamic import LIVE
-    from warrener.config.reference import default_of, meanings, value_text
-    from warrener.core.errors import Refused
-    from warrener.core.validation import meant
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener.config.dynamic import DYNAMIC_SETTINGS
+    from warrener.config.reference import format_default, format_value, get_descriptions
+    from warrener.core.errors import InvalidRequestError
+    from warrener.core.validation import suggest_name
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
-    if name not in meanings():
-        raise Refused(f"there is no setting {name!r}{meant(name, meanings())}")
-    value, default = value_text(name, getattr(settings, name)), default_of(name)
+    if name not in get_descriptions():
+        raise InvalidRequestError(f"there is no setting {name!r}{suggest_name(name, get_descriptions())}")
+    value, default = format_value(name, getattr(settings, name)), format_default(name)
     presets = {preset: changes[name] for preset, changes in PRESETS.items() if name in changes}
     if as_json:
-        says: Mapping[str, object] = {
-            "name": name, "value": value, "from": _said_by(settings, name), "default": default, "presets": presets,
-            "live": name in LIVE, "configured": _configured(name), "meaning": meanings()[name],
-        }  # fmt: skip
-        say_json(says)
+        details: Mapping[str, object] = {
+            "name": name,
+            "value": value,
+            "from": _get_setting_source(settings, name),
+            "default": default,
+            "presets": presets,
+            "live": name in DYNAMIC_SETTINGS,
+            "configured": _fetch_dynamic_value(name),
+            "meaning": get_descriptions()[name],
+        }
+        print_json(details)
         return
-    say(f"WARRENER_{name.upper()} is {value or 'not set'}, from {_said_by(settings, name)}.")
-    say(meanings()[name])
-    say(f"Default: {default or 'not set'}." + "".join(f" {preset}: {text}." for preset, text in presets.items()))
-    if name in LIVE:
-        say(f"It can change while programs run: warrener config set {name} VALUE")
-        if (configured := _configured(name)) is None:
-            say("The values of `warrener config list` go before it.")
+    print_line(f"WARRENER_{name.upper()} is {value or 'not set'}, from {_get_setting_source(settings, name)}.")
+    print_line(get_descriptions()[name])
+    print_line(f"Default: {default or 'not set'}." + "".join(f" {preset}: {text}." for preset, text in presets.items()))
+    if name in DYNAMIC_SETTINGS:
+        print_line(f"It can change while programs run: warrener config set {name} VALUE")
+        if (configured := _fetch_dynamic_value(name)) is None:
+            print_line("The values of `warrener config list` go before it.")
         else:
-            say(f"Running programs have {configured} instead: that is configured for all of them.")
+            print_line(f"Running programs have {configured} instead: that is configured for all of them.")
 
 
-def _configured(name: str) -> str | None:
+def _fetch_dynamic_value(name: str) -> str | None:
     """Return the value that is configured for all programs; None if there is none, or no gateway tells it."""
     from warrener.client.sync_client import Client
-    from warrener.config.dynamic import LIVE
+    from warrener.config.dynamic import DYNAMIC_SETTINGS
     from warrener.core.errors import WarrenerError
 
-    if name not in LIVE:
+    if name not in DYNAMIC_SETTINGS:
         return None
     try:
-        with Client(patience_s=0) as client:
-            return next((one.value for one in client.configuration() if one.name == name), None)
+        with Client(overload_timeout_s=0) as client:
+            return next((item.value for item in client.list_config() if item.name == name), None)
     except WarrenerError:
         return None
 
 
-def _said_by(settings: Settings, name: str) -> str:
+def _get_setting_source(settings: Settings, name: str) -> str:
     """Name the source of a setting's value."""
     from warrener.config.base import PRESETS
-    from warrener.config.secret_files import SUFFIX
+    from warrener.config.secret_files import FILE_SUFFIX
 
     variable = f"WARRENER_{name.upper()}"
-    if os.environ.get(variable + SUFFIX):
-        return f"the file of {variable}{SUFFIX}"
+    if os.environ.get(variable + FILE_SUFFIX):
+        return f"the file of {variable}{FILE_SUFFIX}"
     if variable in os.environ:
         return "the environment"
     return f"preset {settings.preset}" if name in PRESETS[settings.preset] else "default"
 
 
-_EPILOG_CONFIG = """\
+_EPILOG = """\
 [bold]Examples[/bold]
   warrener config set log debug     # every program with an agent, within seconds
   warrener config list
@@ -154,67 +162,67 @@ Most settings are read once, when a program starts: [bold]warrener settings NAME
 
 config = typer.Typer(
     help="Change settings of all programs while they run.",
-    epilog=_EPILOG_CONFIG,
+    epilog=_EPILOG,
     no_args_is_help=True,
     rich_markup_mode="rich",
 )
 
-TheName = Annotated[str, typer.Argument(metavar="NAME", help="A setting, such as log.")]
+SettingArgument = Annotated[str, typer.Argument(metavar="NAME", help="A setting, such as log.")]
 
 
-def register_config(app: typer.Typer) -> None:
+def register(app: typer.Typer) -> None:
     """Add the commands."""
     app.add_typer(config, name="config", rich_help_panel="Programs")
 
 
 @config.command("list")
-def list_configured(*, as_json: AsJson = False) -> None:
+def list_configured(*, as_json: JsonOption = False) -> None:
     """List the configured settings."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import ago, say, say_json, show_table
+    from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_table
 
     with Client() as client:
-        found = client.configuration()
+        found = client.list_config()
     if as_json:
-        say_json(found)
+        print_json(found)
     elif not found:
-        say("Nothing is configured: every program lives by its own settings.")
+        print_line("Nothing is configured: every program lives by its own settings.")
     else:
-        show_table(
+        print_table(
             ("NAME", "VALUE", "VERSION", "CHANGED"),
-            [(one.name, one.value, str(one.version), ago(one.at)) for one in found],
+            [(item.name, item.value, str(item.version), format_age(item.at)) for item in found],
             right=("VERSION",),
         )
 
 
 @config.command("set")
 def set_value(
-    name: TheName, value: Annotated[str, typer.Argument(metavar="VALUE")], *, as_json: AsJson = False
+    name: SettingArgument, value: Annotated[str, typer.Argument(metavar="VALUE")], *, as_json: JsonOption = False
 ) -> None:
     """Configure a setting for all programs."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        done = client.configure(name.lower(), value)
+        done = client.set_config(name.lower(), value)
     if as_json:
-        say_json(done)
+        print_json(done)
         return
-    say(
+    print_line(
         f"{done.name} is {done.value}, version {done.version}."
         " `warrener up` and programs with an agent take it over in seconds."
     )
 
 
 @config.command("unset")
-def unset(name: TheName, *, as_json: AsJson = False) -> None:
+def unset(name: SettingArgument, *, as_json: JsonOption = False) -> None:
     """Let each program's own setting hold again."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        done = client.configure(name.lower(), None)
+        done = client.set_config(name.lower(), None)
     if as_json:
-        say_json(done)
+        print_json(done)
         return
-    say(f"{done.name} is as each program's own settings say, version {done.version}.")
+    print_line(f"{done.name} is as each program's own settings say, version {done.version}.")

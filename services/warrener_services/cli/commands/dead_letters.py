@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import JsonOption
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -18,9 +18,11 @@ _EPILOG = """\
 A message is parked when it cannot be read, is not signed, or has failed three times.
 """
 
-TheNumber = Annotated[int, typer.Argument(metavar="NUMBER", help="As `warrener parked list` shows it.", min=1)]
+DeadLetterIdArgument = Annotated[
+    int, typer.Argument(metavar="NUMBER", help="As `warrener parked list` shows it.", min=1)
+]
 
-parked = typer.Typer(
+dead_letters = typer.Typer(
     help="Look after parked messages.",
     epilog=_EPILOG,
     no_args_is_help=True,
@@ -30,76 +32,79 @@ parked = typer.Typer(
 
 def register(app: typer.Typer) -> None:
     """Add the commands."""
-    app.add_typer(parked, name="parked", rich_help_panel="Programs")
+    app.add_typer(dead_letters, name="parked", rich_help_panel="Programs")
 
 
-@parked.command("list")
-def list_parked(
+@dead_letters.command("list")
+def list_dead_letters(
     *,
     limit: Annotated[int, typer.Option(min=1, max=1000)] = 50,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """List parked messages, newest first."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import ago, say, say_json, show_table
+    from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_table
 
     with Client() as client:
-        found = client.parked(limit=limit)
+        found = client.list_dead_letters(limit=limit)
     if as_json:
-        say_json(found)
+        print_json(found)
     elif not found:
-        say("Nothing is parked.")
+        print_line("Nothing is parked.")
     else:
-        show_table(
+        print_table(
             ("NUMBER", "KIND", "CAME FROM", "PARKED", "WHY"),
-            [(str(one.id), one.kind, f"{one.exchange} {one.routing_key}", ago(one.at), one.reason) for one in found],
+            [
+                (str(item.id), item.kind, f"{item.exchange} {item.routing_key}", format_age(item.at), item.reason)
+                for item in found
+            ],
             right=("NUMBER",),
         )
 
 
-@parked.command()
-def show(number: TheNumber, *, as_json: AsJson = False) -> None:
+@dead_letters.command()
+def show(number: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
     """Show a parked message with its body."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import ago, one_line, say, say_json
+    from warrener_services.cli.formatting.terminal import format_age, format_one_line, print_json, print_line
 
     with Client() as client:
-        message = client.parked_message(number)
+        message = client.get_dead_letter(number)
     if as_json:
-        say_json(message)
+        print_json(message)
         return
-    say(f"message  {message.id}, {message.kind}, {message.size_bytes} bytes, parked {ago(message.at)}")
-    say(f"why      {one_line(message.reason, 1000)}")
-    say(f"from     {message.exchange} {message.routing_key}")
+    print_line(f"message  {message.id}, {message.kind}, {message.size_bytes} bytes, parked {format_age(message.at)}")
+    print_line(f"why      {format_one_line(message.reason, 1000)}")
+    print_line(f"from     {message.exchange} {message.routing_key}")
     for name, value in message.headers.items():
-        say(f"header   {one_line(name)}: {one_line(value)}")
-    say()
-    say(message.body)
+        print_line(f"header   {format_one_line(name)}: {format_one_line(value)}")
+    print_line()
+    print_line(message.body)
 
 
-@parked.command()
-def replay(number: TheNumber, *, as_json: AsJson = False) -> None:
+@dead_letters.command()
+def replay(number: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
     """Publish a parked message again to where it came from."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        message = client.replay(number)
+        message = client.replay_dead_letter(number)
     if as_json:
-        say_json(message)
+        print_json(message)
         return
-    say(f"Message {message.id} was published again to {message.exchange} {message.routing_key}.")
+    print_line(f"Message {message.id} was published again to {message.exchange} {message.routing_key}.")
 
 
-@parked.command()
-def drop(number: TheNumber, *, as_json: AsJson = False) -> None:
+@dead_letters.command()
+def drop(number: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
     """Drop a parked message for good."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        message = client.drop(number)
+        message = client.delete_dead_letter(number)
     if as_json:
-        say_json(message)
+        print_json(message)
         return
-    say(f"Message {message.id} was dropped.")
+    print_line(f"Message {message.id} was dropped.")

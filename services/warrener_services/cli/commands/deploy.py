@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener_services.cli.options import AsJson, ForEnv, ItsProject, TheWorkflow, WithFolder
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, WorkflowArgument, WorkflowProjectOption
 
 if TYPE_CHECKING:
-    from warrener.api.schedules import Deployed
-    from warrener.client.endpoints.code_packages import Luggage
-    from warrener.fs.code_package import Pack
-    from warrener.workflow.planning.definition import Definition
+    from warrener.api.schedules import DeployResponse
+    from warrener.client.endpoints.code_packages import SubmitAttachments
+    from warrener.fs.code_package import CodePackage
+    from warrener.workflow.planning.definition import WorkflowDefinition
 
 _EPILOG = r"""
 [bold]A workflow with a schedule, nightly.yaml[/bold]
@@ -48,97 +48,108 @@ def deploy(
     files: Annotated[list[str], typer.Argument(metavar="FILE...", help="Workflows (YAML); - reads one from stdin.")],
     *,
     owner: Annotated[str | None, typer.Option(help="The owner of their runs; default: as before, else you.")] = None,
-    project: ItsProject = None,
-    folder: WithFolder = None,
-    env: ForEnv = None,
+    project: WorkflowProjectOption = None,
+    folder: CodeDirOption = None,
+    env: EnvOption = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Keep workflows under their names, and let their schedules fire; shows first what changes."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
-    definitions, pack = _with_code(files, folder, env)
+    definitions, package = _read_with_code(files, folder, env)
     problems, found = list[str](), {}
     with Client() as client:
-        for file, one in definitions.items():
-            with _collected(problems, f"{file}: "):
-                found[file] = client.deploy(one.definition, project=project, owner=owner, dry_run=True)
+        for file, definition in definitions.items():
+            with _collect_problems(problems, f"{file}: "):
+                found[file] = client.deploy(definition.definition, project=project, owner=owner, dry_run=True)
         if problems:
-            raise InvalidWorkflow(problems)
-        if pack is not None and not dry_run:
-            client.send_pack(pack)
+            raise InvalidWorkflowError(problems)
+        if package is not None and not dry_run:
+            client.upload_package(package)
         for file, view in found.items():
             if not as_json:
-                _show_changes(view)
+                _print_changes(view)
             if view.changes and not dry_run:
                 workflow = definitions[file].definition
                 found[file] = client.deploy(workflow, project=project, owner=owner, after=view.version - 1)
             if not as_json:
-                stands = "is unchanged at" if not view.changes else "would be" if dry_run else "is deployed as"
-                say(f"{view.workflow} {stands} version {view.version}. {_starts(definitions[file], found[file])}")
+                status = "is unchanged at" if not view.changes else "would be" if dry_run else "is deployed as"
+                print_line(
+                    f"{view.workflow} {status} version {view.version}. "
+                    f"{_describe_triggers(definitions[file], found[file])}"
+                )
     if as_json:
-        say_json([*found.values()])
+        print_json([*found.values()])
 
 
-def undeploy(workflow: TheWorkflow, *, project: ItsProject = None, as_json: AsJson = False) -> None:
+def undeploy(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
     """End the schedule and the backfills of a workflow; its runs go on, and its history stays."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         view = client.undeploy(workflow, project=project)
-    say_json(view) if as_json else say(f"{workflow} is not deployed any more.")
+    print_json(view) if as_json else print_line(f"{workflow} is not deployed any more.")
 
 
-def _starts(definition: Definition, view: Deployed) -> str:
-    from warrener.workflow.spec.base import listed
-    from warrener_services.cli.formatting.schedules import outlook
+def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> str:
+    from warrener.workflow.spec.base import ensure_list
+    from warrener_services.cli.formatting.schedules import describe_next_occurrence
 
     if not (trigger := definition.definition.get("on")):
-        return outlook(view)
-    by_data = f"Announcements of {', '.join(listed(trigger['datasets']))} start it."
-    return by_data if view.state == "unscheduled" else f"{by_data} {outlook(view)}"
+        return describe_next_occurrence(view)
+    by_data = f"Announcements of {', '.join(ensure_list(trigger['datasets']))} start it."
+    return by_data if view.state == "unscheduled" else f"{by_data} {describe_next_occurrence(view)}"
 
 
-def _with_code(files: Sequence[str], folder: Path | None, env: str | None) -> tuple[dict[str, Definition], Pack | None]:
-    from warrener.client.endpoints.code_packages import luggage_of
-    from warrener.fs.code_package import GIT
+def _read_with_code(
+    files: Sequence[str], directory: Path | None, env: str | None
+) -> tuple[dict[str, WorkflowDefinition], CodePackage | None]:
+    from warrener.client.endpoints.code_packages import prepare_attachments
+    from warrener.fs.code_package import GIT_PREFIX
 
-    sources: list[Path | str] = [one for one in files if one.startswith(GIT)]
-    sources += [] if folder is None else [folder]
+    sources: list[Path | str] = [path for path in files if path.startswith(GIT_PREFIX)]
+    sources += [] if directory is None else [directory]
     if len(sources) > 1:
-        raise Refused("code comes from one place: give one git+URL@COMMIT, or --folder")
-    with luggage_of(sources[0] if sources else None, env) as luggage:
-        return _read([one for one in files if not one.startswith(GIT)] or ["workflow.yaml"], luggage), luggage.pack
+        raise InvalidRequestError("code comes from one place: give one git+URL@COMMIT, or --folder")
+    with prepare_attachments(sources[0] if sources else None, env) as attachments:
+        return _read_definitions(
+            [path for path in files if not path.startswith(GIT_PREFIX)] or ["workflow.yaml"], attachments
+        ), attachments.package
 
 
-def _read(files: Sequence[str], luggage: Luggage) -> dict[str, Definition]:
+def _read_definitions(files: Sequence[str], attachments: SubmitAttachments) -> dict[str, WorkflowDefinition]:
     from warrener_services.cli.parsing import read_definition
 
     definitions, problems, first = {}, list[str](), dict[str, str]()
     for file in dict.fromkeys(files):
-        with _collected(problems):
-            one = definitions[file] = read_definition(file, lambda read: read.problems_of_every_run(), luggage)
-            if first.setdefault(one.name, file) != file:
-                problems.append(f"{file}: {first[one.name]} is the workflow {one.name} too; rename one of them")
+        with _collect_problems(problems):
+            definition = definitions[file] = read_definition(
+                file, lambda read: read.find_static_problems(), attachments
+            )
+            if first.setdefault(definition.name, file) != file:
+                problems.append(
+                    f"{file}: {first[definition.name]} is the workflow {definition.name} too; rename one of them"
+                )
     if problems:
-        raise InvalidWorkflow(problems)
+        raise InvalidWorkflowError(problems)
     return definitions
 
 
 @contextmanager
-def _collected(problems: list[str], place: str = "") -> Iterator[None]:
+def _collect_problems(problems: list[str], prefix: str = "") -> Iterator[None]:
     try:
         yield
-    except InvalidWorkflow as error:
-        problems += [place + problem for problem in error.problems]
+    except InvalidWorkflowError as error:
+        problems += [prefix + problem for problem in error.problems]
 
 
-def _show_changes(view: Deployed) -> None:
-    from warrener_services.cli.formatting.terminal import say, say_aside
+def _print_changes(view: DeployResponse) -> None:
+    from warrener_services.cli.formatting.terminal import print_line, print_stderr
 
     for line in view.changes:
-        say(line)
+        print_line(line)
     for warning in view.warnings:
-        say_aside(f"warning: {view.workflow}: {warning}")
+        print_stderr(f"warning: {view.workflow}: {warning}")

@@ -24,7 +24,7 @@ def register(app: typer.Typer) -> None:
 def doctor(*, as_json: Annotated[bool, typer.Option("--json", help="Print a line of JSON each.")] = False) -> None:
     """Look at everything that a program needs, and name each fault with its remedy."""
     from warrener.runtime.logs import configure_logs
-    from warrener_services.cli.doctor.runner import examine
+    from warrener_services.cli.doctor.runner import run_doctor
 
     configure_logs("error")  # the findings replace the logs of the examined parts
-    raise typer.Exit(1 if examine(as_json=as_json) else 0)
+    raise typer.Exit(1 if run_doctor(as_json=as_json) else 0)

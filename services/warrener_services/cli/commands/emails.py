@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import JsonOption
 
 _EPILOG = r"""
 [bold]At the top of a workflow[/bold]
@@ -30,58 +30,58 @@ def set_address(
     address: Annotated[str, typer.Argument(metavar="ADDRESS", help="As ada@example.org.")],
     *,
     owner: Annotated[str | None, typer.Option(help="The owner whose mails go there.")] = None,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Mail a code to the new address of an owner; an earlier address holds until it is confirmed. For admins."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         view = client.set_mailbox(address, owner=owner)
-    says = f"A code for `warrener notify confirm` goes to {address}; `warrener notify list` says how the mail went."
-    say_json(view) if as_json else say(says)
+    message = f"A code for `warrener notify confirm` goes to {address}; `warrener notify list` says how the mail went."
+    print_json(view) if as_json else print_line(message)
 
 
 @notify.command()
 def confirm(
-    code: Annotated[str, typer.Argument(metavar="CODE", help="The code in the mail.")], *, as_json: AsJson = False
+    code: Annotated[str, typer.Argument(metavar="CODE", help="The code in the mail.")], *, as_json: JsonOption = False
 ) -> None:
     """Agree to mails at the address that got this code."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         view = client.confirm_mailbox(code)
-    say_json(view) if as_json else say(f"Mails about the runs of {view.owner} go to {view.address} now.")
+    print_json(view) if as_json else print_line(f"Mails about the runs of {view.owner} go to {view.address} now.")
 
 
 @notify.command("list")
-def list_addresses(*, as_json: AsJson = False) -> None:
+def list_addresses(*, as_json: JsonOption = False) -> None:
     """List the addresses of owners, and those that wait for their code."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json, show_table
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
     with Client() as client:
-        found = client.mailboxes()
-        while found and (more := client.mailboxes(after=found[-1].owner)):
+        found = client.list_mailboxes()
+        while found and (more := client.list_mailboxes(after=found[-1].owner)):
             found += more
     if as_json:
-        say_json(found)
+        print_json(found)
     elif found:
-        rows = [(one.owner, one.address or "", one.wanted or "", one.outcome) for one in found]
-        show_table(("OWNER", "ADDRESS", "TO CONFIRM", "ITS CODE"), rows)
+        rows = [(mailbox.owner, mailbox.address or "", mailbox.wanted or "", mailbox.outcome) for mailbox in found]
+        print_table(("OWNER", "ADDRESS", "TO CONFIRM", "ITS CODE"), rows)
     else:
-        say("No owner has an address. An admin sets one: warrener notify set ADDRESS --owner NAME")
+        print_line("No owner has an address. An admin sets one: warrener notify set ADDRESS --owner NAME")
 
 
 @notify.command()
 def remove(
-    owner: Annotated[str, typer.Argument(metavar="OWNER", help="The owner's name.")], *, as_json: AsJson = False
+    owner: Annotated[str, typer.Argument(metavar="OWNER", help="The owner's name.")], *, as_json: JsonOption = False
 ) -> None:
     """Forget the addresses of an owner. For admins."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         view = client.remove_mailbox(owner)
-    say_json(view) if as_json else say(f"{owner} has no address any more.")
+    print_json(view) if as_json else print_line(f"{owner} has no address any more.")

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from warrener.runtime.health import Vitals
+    from warrener.runtime.health import HealthReport
 
 _TIMEOUT_S = 5.0
 
@@ -38,59 +38,59 @@ def health(
     ] = None,
     *,
     live: Annotated[bool, typer.Option("--live", help="Ask only whether it answers.")] = False,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Show the state of this host's programs; exit with 1 if one is unwell."""
-    from warrener_services.cli.formatting.terminal import say_json
+    from warrener_services.cli.formatting.terminal import print_json
 
-    asked = [(place, _ask(place, live=live)) for place in _places(where)]
-    if not asked:
+    results = [(endpoint, _fetch_health(endpoint, live=live)) for endpoint in _list_endpoints(where)]
+    if not results:
         from warrener.config.settings import Settings
-        from warrener.core.errors import Unavailable
+        from warrener.core.errors import UnavailableError
 
-        raise Unavailable(
-            f"no program tells of its health below {Settings.read().health_folder}; start one, or say where it listens"
+        raise UnavailableError(
+            f"no program tells of its health below {Settings.read().health_dir}; start one, or say where it listens"
         )
     if as_json:
-        say_json([_shown(place, found) for place, found in asked])
+        print_json([_to_json(endpoint, found) for endpoint, found in results])
     else:
-        _show(asked)
-    if not all(_is_well(found) for _, found in asked):
+        _print_health(results)
+    if not all(_is_healthy(found) for _, found in results):
         raise typer.Exit(1)
 
 
-def _places(where: str | None) -> list[str]:
+def _list_endpoints(where: str | None) -> list[str]:
     """Return the addresses to ask: the given ones, that of the settings, or every usual socket."""
     from warrener.config.settings import Settings
-    from warrener.core.errors import Refused
+    from warrener.core.errors import InvalidRequestError
 
     settings = Settings.read()
-    told = where or settings.health
-    if told == "off":
-        raise Refused("WARRENER_HEALTH is off: programs do not tell of their health")
-    if told:
-        if not told.startswith(("unix:", "http://", "https://")):
-            raise Refused(f"{told!r} is no place to ask; give unix:/path or http://host:port")
-        return [told]
-    return [f"unix:{path}" for path in sorted(settings.health_folder.absolute().glob("*.sock"))]
+    configured = where or settings.health
+    if configured == "off":
+        raise InvalidRequestError("WARRENER_HEALTH is off: programs do not tell of their health")
+    if configured:
+        if not configured.startswith(("unix:", "http://", "https://")):
+            raise InvalidRequestError(f"{configured!r} is no place to ask; give unix:/path or http://host:port")
+        return [configured]
+    return [f"unix:{path}" for path in sorted(settings.health_dir.absolute().glob("*.sock"))]
 
 
-def _ask(place: str, *, live: bool) -> Vitals | str:
+def _fetch_health(endpoint: str, *, live: bool) -> HealthReport | str:
     """Return the answer of the program, or the reason why there is none (with `live`: empty if it answers)."""
     import httpx
     from pydantic import ValidationError
 
-    from warrener.runtime.health import Vitals
+    from warrener.runtime.health import HealthReport
 
-    socket = place.removeprefix("unix:") if place.startswith("unix:") else None
-    base = "http://warrener" if socket else place.rstrip("/")
+    socket = endpoint.removeprefix("unix:") if endpoint.startswith("unix:") else None
+    base = "http://warrener" if socket else endpoint.rstrip("/")
     try:
         transport = httpx.HTTPTransport(verify=base.startswith("https://"), uds=socket)
         with httpx.Client(transport=transport, timeout=_TIMEOUT_S) as client:
-            answer = client.get(base + ("/live" if live else "/health"))
-        if live and answer.status_code == httpx.codes.OK:
+            response = client.get(base + ("/live" if live else "/health"))
+        if live and response.status_code == httpx.codes.OK:
             return ""
-        return Vitals.model_validate_json(answer.content)
+        return HealthReport.model_validate_json(response.content)
     except (httpx.ConnectError, FileNotFoundError):
         return "no program listens there: it was stopped or killed"
     except httpx.TimeoutException:
@@ -101,32 +101,34 @@ def _ask(place: str, *, live: bool) -> Vitals | str:
         return "another program than Warrener's answers there"
 
 
-def _shown(place: str, found: Vitals | str) -> Vitals | dict[str, object]:
-    return {"where": place, "well": not found, "trouble": found} if isinstance(found, str) else found
+def _to_json(endpoint: str, found: HealthReport | str) -> HealthReport | dict[str, object]:
+    return {"where": endpoint, "well": not found, "trouble": found} if isinstance(found, str) else found
 
 
-def _is_well(found: Vitals | str) -> bool:
+def _is_healthy(found: HealthReport | str) -> bool:
     return not found if isinstance(found, str) else found.well
 
 
-def _show(asked: Sequence[tuple[str, Vitals | str]]) -> None:
-    from warrener_services.cli.formatting.terminal import show_table, state_text
+def _print_health(results: Sequence[tuple[str, HealthReport | str]]) -> None:
+    from warrener_services.cli.formatting.terminal import print_table, render_state
 
     rows: list[tuple[str | Text, ...]] = []
-    for place, found in asked:
+    for endpoint, found in results:
         if isinstance(found, str):
-            name = Path(place.removeprefix("unix:")).stem if place.startswith("unix:") else place
-            rows.append((name, "", state_text("silent" if found else "up"), "", "", found))
+            name = Path(endpoint.removeprefix("unix:")).stem if endpoint.startswith("unix:") else endpoint
+            rows.append((name, "", render_state("silent" if found else "up"), "", "", found))
         else:
-            rows.append(_row(found))
-    show_table(("NAME", "PROGRAM", "STATE", "UP", "PROBE", "WHAT IS WRONG"), rows, right=("UP", "PROBE"))
+            rows.append(_format_health_row(found))
+    print_table(("NAME", "PROGRAM", "STATE", "UP", "PROBE", "WHAT IS WRONG"), rows, right=("UP", "PROBE"))
 
 
-def _row(vitals: Vitals) -> tuple[str | Text, ...]:
-    from warrener_services.cli.formatting.terminal import now, span, state_text
+def _format_health_row(report: HealthReport) -> tuple[str | Text, ...]:
+    from warrener_services.cli.formatting.terminal import format_duration, now, render_state
 
-    wrong = "; ".join(f"{name}: {part.trouble}" for name, part in vitals.parts.items() if part.trouble)
-    state = state_text("well" if vitals.well else "unwell")
-    probe = "" if vitals.probe_age_s is None else span(vitals.probe_age_s)
-    up = span((now() - vitals.up_since).total_seconds())
-    return vitals.name, vitals.program, state, up, probe, wrong
+    errors = "; ".join(
+        f"{name}: {dependency.trouble}" for name, dependency in report.parts.items() if dependency.trouble
+    )
+    state = render_state("well" if report.well else "unwell")
+    probe = "" if report.probe_age_s is None else format_duration(report.probe_age_s)
+    up = format_duration((now() - report.up_since).total_seconds())
+    return report.name, report.program, state, up, probe, errors

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple, Protocol
 
 import typer
 
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener_services.cli.options import AsJson
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.core.json_utils import Json
-    from warrener.workflow.planning.definition import Definition
+    from warrener.workflow.planning.definition import WorkflowDefinition
 
 _EPILOG = """\
 [bold]Workflows of HTCondor's DAGMan[/bold]
@@ -43,13 +43,13 @@ Each task says with expect how long it lasts. It waits in a slot of the app repl
 
 With --real each is a job, and sleeps as a process of its own.
 """
-_Properties = Annotated[
+_PropertiesOption = Annotated[
     list[str] | None,
     typer.Option("--property", "-D", metavar="NAME=VALUE", help="Set an Oozie property; it wins over those in files."),
 ]
 
 
-class ForeignSystem(StrEnum):
+class ImportFormat(StrEnum):
     """The systems whose files are read."""
 
     DAGMAN = "dagman"
@@ -57,16 +57,16 @@ class ForeignSystem(StrEnum):
     WFFORMAT = "wfformat"
 
 
-class Made(Protocol):
+class ImportReport(Protocol):
     """A workflow that was made of a file."""
 
     @property
     def definition(self) -> dict[str, Json]: ...
 
-    def notes(self) -> str:
+    def format_header_comments(self) -> str:
         """Return comments for the top of the written workflow."""
 
-    def tell(self, output: Path | None) -> None:
+    def print_summary(self, output: Path | None) -> None:
         """Say what was written, and what it needs."""
 
 
@@ -81,14 +81,14 @@ def import_(
     ],
     *,
     source: Annotated[
-        ForeignSystem | None,
+        ImportFormat | None,
         typer.Option("--from", help="Whose file it is; default: dagman for names with .dag, oozie for .xml."),
     ] = None,
     check: Annotated[bool, typer.Option("--check", help="Only say what becomes of each line.")] = False,
     folder: Annotated[
         Path | None, typer.Option(metavar="FOLDER", help="Where the files are that it names; default: its own.")
     ] = None,
-    properties: _Properties = None,
+    properties: _PropertiesOption = None,
     config: Annotated[
         Path | None, typer.Option(metavar="FILE", help="Read the Oozie properties from this file, not job.properties.")
     ] = None,
@@ -110,46 +110,52 @@ def import_(
     submit: Annotated[bool, typer.Option("--submit", help="Submit it instead of writing it.")] = False,
     key: Annotated[str | None, typer.Option(help="With --submit: the same key always gives the same run.")] = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="With --submit: watch the run until it ends.")] = False,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Make a workflow of a DAG of DAGMan, a workflow of Oozie, or an execution in WfFormat."""
-    from warrener_services.cli.importing import ForeignDag, read_dag, read_execution_file, read_oozie, rescue_file
+    from warrener_services.cli.importing import (
+        DagImportReport,
+        build_dagman_rescue_file,
+        import_dag_file,
+        import_execution_file,
+        import_oozie_file,
+    )
 
-    source, submission = source or _source_of(file), SubmitOptions(key, watch, as_json)
+    source, submission = source or _detect_format(file), SubmitOptions(key, watch, as_json)
     _check_destination(submission, output, submit=submit, check=check)
     _check_source(
-        source, has_properties=bool(properties or config), is_slowed=real or time_scale != 1,
-        is_of_dags=bool(rescue or rescue_of), is_read=check or folder,
+        source, has_properties=bool(properties or config), has_replay_options=real or time_scale != 1,
+        has_dag_options=bool(rescue or rescue_of), has_file_options=check or folder,
     )  # fmt: skip
-    if source is ForeignSystem.WFFORMAT:
-        made: Made = read_execution_file(file, time_scale, real=real, name=name)
+    if source is ImportFormat.WFFORMAT:
+        result: ImportReport = import_execution_file(file, time_scale, real=real, name=name)
     else:
-        is_oozie = source is ForeignSystem.OOZIE
+        is_oozie = source is ImportFormat.OOZIE
         foreign = (
-            read_oozie(file, folder, name, properties or [], config)
+            import_oozie_file(file, folder, name, properties or [], config)
             if is_oozie
-            else read_dag(file, folder, rescue, name)
+            else import_dag_file(file, folder, rescue, name)
         )
         if check:
-            _parse(foreign, file)
-            raise typer.Exit(foreign.show(as_json=as_json))
-        if isinstance(foreign, ForeignDag) and rescue_of is not None:
-            _write(rescue_file(foreign, rescue_of), output)
+            _validate_result(foreign, file)
+            raise typer.Exit(foreign.print_report(as_json=as_json))
+        if isinstance(foreign, DagImportReport) and rescue_of is not None:
+            _write_output(build_dagman_rescue_file(foreign, rescue_of), output)
             return
         if submit:
-            foreign.check_whole()
+            foreign.require_lossless()
         if foreign.imported.bundle:
             _write_bundle(foreign, foreign.imported.bundle, output)
             return
-        made = foreign
-    _hand_on(made, file, output, submission if submit else None)
+        result = foreign
+    _submit_or_write(result, file, output, submission if submit else None)
 
 
-def _source_of(file: str) -> ForeignSystem:
+def _detect_format(file: str) -> ImportFormat:
     name = Path(file).name
     if ".dag" in name:
-        return ForeignSystem.DAGMAN
-    return ForeignSystem.OOZIE if name.endswith(".xml") else ForeignSystem.WFFORMAT
+        return ImportFormat.DAGMAN
+    return ImportFormat.OOZIE if name.endswith(".xml") else ImportFormat.WFFORMAT
 
 
 def _check_destination(submission: SubmitOptions, output: Path | None, *, submit: bool, check: bool) -> None:
@@ -166,24 +172,35 @@ def _check_destination(submission: SubmitOptions, output: Path | None, *, submit
 
 
 def _check_source(
-    source: ForeignSystem, *, has_properties: bool, is_slowed: bool, is_of_dags: bool, is_read: object
+    source: ImportFormat,
+    *,
+    has_properties: bool,
+    has_replay_options: bool,
+    has_dag_options: bool,
+    has_file_options: object,
 ) -> None:
     """Refuse options that do not go with the file of a system."""
-    is_execution = source is ForeignSystem.WFFORMAT
-    says = "--check, --folder, --rescue and --rescue-of are for DAGs, and the first two for workflows of Oozie"
+    is_execution = source is ImportFormat.WFFORMAT
+    message = "--check, --folder, --rescue and --rescue-of are for DAGs, and the first two for workflows of Oozie"
     _check_options(
-        ("--property and --config are for files of Oozie", has_properties and source is not ForeignSystem.OOZIE),
-        ("--time-scale and --real are for executions: a workflow has no run times", is_slowed and not is_execution),
-        (f"{says}; write --from dagman or --from oozie if this is one", is_execution and bool(is_of_dags or is_read)),
-        ("--rescue and --rescue-of are for DAGs", source is ForeignSystem.OOZIE and is_of_dags),
+        ("--property and --config are for files of Oozie", has_properties and source is not ImportFormat.OOZIE),
+        (
+            "--time-scale and --real are for executions: a workflow has no run times",
+            has_replay_options and not is_execution,
+        ),
+        (
+            f"{message}; write --from dagman or --from oozie if this is one",
+            is_execution and bool(has_dag_options or has_file_options),
+        ),
+        ("--rescue and --rescue-of are for DAGs", source is ImportFormat.OOZIE and has_dag_options),
     )
 
 
-def _check_options(*wrong: tuple[str, bool]) -> None:
+def _check_options(*conflicts: tuple[str, bool]) -> None:
     """Raise Refused with the first sentence that is true."""
-    for says, is_wrong in wrong:
-        if is_wrong:
-            raise Refused(says)
+    for message, is_conflict in conflicts:
+        if is_conflict:
+            raise InvalidRequestError(message)
 
 
 class SubmitOptions(NamedTuple):
@@ -194,49 +211,51 @@ class SubmitOptions(NamedTuple):
     as_json: bool
 
 
-def _parse(made: Made, file: str) -> Definition:
+def _validate_result(result: ImportReport, file: str) -> WorkflowDefinition:
     """Check the result of an import as a submission would be checked; raises InvalidWorkflow."""
-    from warrener.core.validation import join
-    from warrener.workflow.planning.definition import Definition
+    from warrener.core.validation import format_path
+    from warrener.workflow.planning.definition import WorkflowDefinition
 
-    return Definition.parse(
-        made.definition, place=lambda path: "--name" if path == ("workflow",) else f"{file}: {join(path)}"
+    return WorkflowDefinition.parse(
+        result.definition, locate=lambda path: "--name" if path == ("workflow",) else f"{file}: {format_path(path)}"
     )
 
 
-def _hand_on(made: Made, file: str, output: Path | None, submission: SubmitOptions | None) -> None:
+def _submit_or_write(result: ImportReport, file: str, output: Path | None, submission: SubmitOptions | None) -> None:
     """Submit or write a workflow, once it is right."""
-    from warrener.workflow.builder import as_yaml
+    from warrener.workflow.builder import dump_yaml
     from warrener_services.cli.commands.submit import submit_definition
 
-    definition = _parse(made, file)
+    definition = _validate_result(result, file)
     if submission:
         submit_definition(definition, **submission._asdict())
         return
-    _write(made.notes() + as_yaml(made.definition), output)
-    made.tell(output)
+    _write_output(result.format_header_comments() + dump_yaml(result.definition), output)
+    result.print_summary(output)
 
 
-def _write_bundle(made: Made, definitions: tuple[dict[str, Json], ...], folder: Path | None) -> None:
-    from warrener.workflow.builder import as_yaml
+def _write_bundle(result: ImportReport, definitions: tuple[dict[str, Json], ...], directory: Path | None) -> None:
+    from warrener.workflow.builder import dump_yaml
 
-    if folder is None:
-        _write(made.notes() + "---\n".join(map(as_yaml, definitions)), None)
+    if directory is None:
+        _write_output(result.format_header_comments() + "---\n".join(map(dump_yaml, definitions)), None)
     else:
         try:
-            folder.mkdir(exist_ok=True)
+            directory.mkdir(exist_ok=True)
         except OSError as error:
-            raise Refused(f"--output {folder}: a bundle needs a folder: {error.strerror}") from error
-        for one in definitions:
-            _write(made.notes() + as_yaml(one), folder / f"{one['workflow']}.yaml")
-    made.tell(folder)
+            raise InvalidRequestError(f"--output {directory}: a bundle needs a folder: {error.strerror}") from error
+        for definition in definitions:
+            _write_output(
+                result.format_header_comments() + dump_yaml(definition), directory / f"{definition['workflow']}.yaml"
+            )
+    result.print_summary(directory)
 
 
-def _write(text: str, output: Path | None) -> None:
+def _write_output(text: str, output: Path | None) -> None:
     if output is None:
         sys.stdout.write(text)
         return
     try:
         output.write_text(text, encoding="utf-8")
     except OSError as error:
-        raise InvalidWorkflow([f"--output {output}: cannot be written: {error.strerror}"]) from error
+        raise InvalidWorkflowError([f"--output {output}: cannot be written: {error.strerror}"]) from error

@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from warrener.core.errors import Refused
-from warrener_services.cli.options import AsJson
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.options import JsonOption
 
 TEMPLATES = {
     "pipeline": "steps that follow one another, some side by side, and a clean-up",
@@ -17,7 +17,7 @@ TEMPLATES = {
     "calls": "functions of your own Python program",
 }
 """The templates, each a folder of `first_workflows`."""
-_FOLDER = Path(__file__).parents[1] / "first_workflows"
+_TEMPLATES_DIR = Path(__file__).parents[1] / "first_workflows"
 _EPILOG = """\
 [bold]Examples[/bold]
   warrener init              # lists the templates
@@ -37,46 +37,48 @@ def init(
     template: Annotated[str | None, typer.Argument(metavar="[TEMPLATE]", help="Which one; without it, a list.")] = None,
     folder: Annotated[Path, typer.Argument(metavar="[FOLDER]", help="Where the files go; default: here.")] = Path(),
     *,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Write the files of a first workflow."""
-    from warrener_services.cli.formatting.terminal import say, say_json, show_table
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
     if template is None:
         if as_json:
-            say_json([{"template": name, "shows": shows} for name, shows in TEMPLATES.items()])
+            print_json([{"template": name, "shows": shows} for name, shows in TEMPLATES.items()])
             return
-        show_table(("TEMPLATE", "WHAT IT SHOWS"), list(TEMPLATES.items()))
-        say("\nWrite one: warrener init pipeline")
+        print_table(("TEMPLATE", "WHAT IT SHOWS"), list(TEMPLATES.items()))
+        print_line("\nWrite one: warrener init pipeline")
         return
     if template not in TEMPLATES:
-        from warrener.core.validation import meant
+        from warrener.core.validation import suggest_name
 
-        raise Refused(f"there is no template {template!r}{meant(template, TEMPLATES)}; use {', '.join(TEMPLATES)}")
+        raise InvalidRequestError(
+            f"there is no template {template!r}{suggest_name(template, TEMPLATES)}; use {', '.join(TEMPLATES)}"
+        )
     written = write_template(template, folder)
     if as_json:
-        say_json({"written": [str(path) for path in written]})
+        print_json({"written": [str(path) for path in written]})
         return
     for path in written:
-        say(f"{path} is written.")
-    say(f"\nIts first lines say how to run it: {folder / template}.yaml")
+        print_line(f"{path} is written.")
+    print_line(f"\nIts first lines say how to run it: {folder / template}.yaml")
 
 
-def write_template(template: str, folder: Path) -> list[Path]:
+def write_template(template: str, directory: Path) -> list[Path]:
     """Write the files of a template into a folder, and return them; raises Refused if one of them is there."""
-    source = _FOLDER / template
+    source = _TEMPLATES_DIR / template
     texts = {
-        folder / path.relative_to(source): path.read_text(encoding="utf-8")
+        directory / path.relative_to(source): path.read_text(encoding="utf-8")
         for path in sorted(source.rglob("*"))
         if path.is_file() and "__pycache__" not in path.parts
     }
-    if there := next((path for path in texts if path.exists() or path.is_symlink()), None):
-        raise Refused(f"{there} is there already, and nothing was written; name another folder")
+    if existing := next((path for path in texts if path.exists() or path.is_symlink()), None):
+        raise InvalidRequestError(f"{existing} is there already, and nothing was written; name another folder")
     for path, text in texts.items():
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             with path.open("x", encoding="utf-8") as file:
                 file.write(text)
         except OSError as error:
-            raise Refused(f"{path} cannot be written: {error.strerror}") from error
+            raise InvalidRequestError(f"{path} cannot be written: {error.strerror}") from error
     return list(texts)

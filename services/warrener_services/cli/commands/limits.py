@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import Refused
-from warrener_services.cli.options import COURTESY, AsJson
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from warrener.api.admin import LimitTask
+    from warrener.api.admin import LimitTaskView
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -25,9 +25,9 @@ _EPILOG = """\
   warrener limits set api --rate 100/1m  # so many start in a minute
   warrener limits hold tape --for 2h     # take one for yourself
 """
-_WAITING_HOLD_S = 10.0
+_PENDING_HOLD_S = 10.0
 """A hold that is not granted yet lasts only so long, so that it ends with the command."""
-_LOOK_EVERY_S, _QUIET_LOOKS = 0.5, 4
+_POLL_INTERVAL_S, _QUIET_POLLS = 0.5, 4
 
 limits = typer.Typer(
     help="Limit how much work goes on at a time under one name, over all runs.",
@@ -36,7 +36,7 @@ limits = typer.Typer(
     rich_markup_mode="rich",
 )
 
-TheName = Annotated[str, typer.Argument(metavar="NAME", help="The name that tasks have in their limits.")]
+LimitArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name that tasks have in their limits.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -45,160 +45,162 @@ def register(app: typer.Typer) -> None:
 
 
 @limits.callback()
-def list_limits(context: typer.Context, *, as_json: AsJson = False) -> None:
+def list_limits(context: typer.Context, *, as_json: JsonOption = False) -> None:
     """Limit how much work goes on at a time under one name, over all runs."""
     if context.invoked_subcommand is not None:
         return
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json, show_table
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
     with Client() as client:
-        found = client.limits()
+        found = client.list_limits()
     if as_json:
-        say_json(found)
+        print_json(found)
     elif not found:
-        say("There are no limits. `warrener limits set licence 5` sets one.")
+        print_line("There are no limits. `warrener limits set licence 5` sets one.")
     else:
-        show_table(
+        print_table(
             ("NAME", "MOST", "RATE", "TAKEN", "WAITING", "BY", "REASON"),
             [
                 (
-                    one.name,
-                    _most(one.most),
-                    one.rate,
-                    str(one.used),
-                    str(one.waiting),
-                    one.by,
-                    one.reason,
+                    item.name,
+                    _format_maximum(item.most),
+                    item.rate,
+                    str(item.used),
+                    str(item.waiting),
+                    item.by,
+                    item.reason,
                 )
-                for one in found
+                for item in found
             ],
             right=("MOST", "RATE", "TAKEN", "WAITING"),
         )
-        if any(one.name.startswith("quota:") for one in found):
-            say(COURTESY)
+        if any(item.name.startswith("quota:") for item in found):
+            print_line(UNVERIFIED_OWNER_NOTE)
 
 
 @limits.command("set")
 def set_limit(
-    name: TheName,
+    name: LimitArgument,
     most: Annotated[int | None, typer.Argument(metavar="[MOST]", min=0, help="How much may go on at a time.")] = None,
     *,
     rate: Annotated[str | None, typer.Option(help="How many tasks may start in some time, as 100/1m.")] = None,
     burst: Annotated[int | None, typer.Option(min=1, help="How many at once; default: those of a second.")] = None,
     reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Set a limit; a lower one ends nothing that goes on."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         done = client.set_limit(name, most, rate=rate, burst=burst, reason=reason)
     if as_json:
-        say_json(done)
+        print_json(done)
         return
     if most is not None:
-        say(f"At most {most} of {name} go on at a time; {done.used} do now.")
+        print_line(f"At most {most} of {name} go on at a time; {done.used} do now.")
     if most and done.too_heavy:
-        say(f"That is too little for {done.too_heavy:,} of the ready tasks: they wait until it is raised.")
+        print_line(f"That is too little for {done.too_heavy:,} of the ready tasks: they wait until it is raised.")
     if rate is not None:
-        say(f"Tasks with {name} start at a rate of {done.rate}, and {done.burst} at once.")
+        print_line(f"Tasks with {name} start at a rate of {done.rate}, and {done.burst} at once.")
 
 
 @limits.command("hold")
 def hold_limit(
-    name: TheName,
+    name: LimitArgument,
     *,
     length: Annotated[str, typer.Option("--for", metavar="DURATION", help="For how long, as 2h.")],
     weight: Annotated[int, typer.Option(min=1, help="How much of it.")] = 1,
     reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Take a part of a limit for a time; returns once tasks have made room, and prints the id of the hold."""
     from warrener.client.sync_client import Client
-    from warrener.scheduling.retries import read_duration
-    from warrener_services.cli.formatting.terminal import say, say_aside, say_json
+    from warrener.scheduling.retries import parse_duration
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
     try:
-        seconds = read_duration(length).total_seconds()
+        seconds = parse_duration(length).total_seconds()
     except ValueError as error:
-        raise Refused(f"--for: {error}") from None
+        raise InvalidRequestError(f"--for: {error}") from None
     with Client() as client:
-        held = client.hold_limit(name, _WAITING_HOLD_S, weight=weight, reason=reason)
-        for look in itertools.count():
+        held = client.hold_limit(name, _PENDING_HOLD_S, weight=weight, reason=reason)
+        for poll_count in itertools.count():
             if (
                 held.granted
                 and (held := client.hold_limit(name, seconds, weight=weight, reason=reason, hold=held.id)).granted
             ):
                 break
-            if look == _QUIET_LOOKS:
-                say_aside(f"waiting for tasks to end; `warrener limits show {name}` names them")
-            time.sleep(_LOOK_EVERY_S)
-            held = client.hold_limit(name, _WAITING_HOLD_S, weight=weight, reason=reason, hold=held.id)
-    say_json(held) if as_json else say(held.id)
-    say_aside(f"You hold {weight} of {name} for {length}; `warrener limits release {name} {held.id}` ends that.")
+            if poll_count == _QUIET_POLLS:
+                print_stderr(f"waiting for tasks to end; `warrener limits show {name}` names them")
+            time.sleep(_POLL_INTERVAL_S)
+            held = client.hold_limit(name, _PENDING_HOLD_S, weight=weight, reason=reason, hold=held.id)
+    print_json(held) if as_json else print_line(held.id)
+    print_stderr(f"You hold {weight} of {name} for {length}; `warrener limits release {name} {held.id}` ends that.")
 
 
 @limits.command("release")
 def release_limit(
-    name: TheName,
+    name: LimitArgument,
     hold: Annotated[str, typer.Argument(metavar="HOLD", help="Its id, as `warrener limits show` has it.")],
     *,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """End a hold before its time."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         done = client.release_limit(name, hold)
-    say_json(done) if as_json else say(f"Tasks may have {done.weight} more of {name} again.")
+    print_json(done) if as_json else print_line(f"Tasks may have {done.weight} more of {name} again.")
 
 
 @limits.command("show")
-def show_limit(name: TheName, *, as_json: AsJson = False) -> None:
+def show_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
     """Show which tasks have a limit, and which are next."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        found = client.limit(name)
+        found = client.get_limit(name)
     if as_json:
-        say_json(found)
+        print_json(found)
         return
-    say(f"{found.name}: {found.used} of {_most(found.most)} taken, {found.waiting} waiting")
-    for one in found.holds:
-        has = f"holds {one.weight} until {one.until.astimezone():%Y-%m-%d %H:%M %Z}" if one.granted else "waits for it"
-        say(f"{one.by} {has} (hold {one.id})" + (f": {one.reason}" if one.reason else ""))
-    _show("TAKEN BY", found.held_by)
-    _show("NEXT", found.next)
+    print_line(f"{found.name}: {found.used} of {_format_maximum(found.most)} taken, {found.waiting} waiting")
+    for item in found.holds:
+        has = (
+            f"holds {item.weight} until {item.until.astimezone():%Y-%m-%d %H:%M %Z}" if item.granted else "waits for it"
+        )
+        print_line(f"{item.by} {has} (hold {item.id})" + (f": {item.reason}" if item.reason else ""))
+    _print_tasks("TAKEN BY", found.held_by)
+    _print_tasks("NEXT", found.next)
 
 
 @limits.command("remove")
-def remove_limit(name: TheName, *, as_json: AsJson = False) -> None:
+def remove_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
     """Remove a limit; tasks that name it wait until there is one again."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         done = client.remove_limit(name)
     if as_json:
-        say_json(done)
+        print_json(done)
     else:
         waiting = f" {done.waiting} tasks wait for it." if done.waiting else ""
-        say(f"There is no limit {name} any more.{waiting}")
+        print_line(f"There is no limit {name} any more.{waiting}")
 
 
-def _most(most: int | None) -> str:
-    from warrener.scheduling.limits import LARGEST
+def _format_maximum(maximum: int | None) -> str:
+    from warrener.scheduling.limits import MAX_LIMIT_VALUE
 
-    return "-" if most is None else "any" if most == LARGEST else str(most)
+    return "-" if maximum is None else "any" if maximum == MAX_LIMIT_VALUE else str(maximum)
 
 
-def _show(what: str, tasks: Sequence[LimitTask]) -> None:
-    from warrener_services.cli.formatting.terminal import ago, show_table
+def _print_tasks(heading: str, tasks: Sequence[LimitTaskView]) -> None:
+    from warrener_services.cli.formatting.terminal import format_age, print_table
 
     if tasks:
-        rows = [(str(n), f"{one.run}/{one.task}", ago(one.since)) for n, one in enumerate(tasks, 1)]
-        show_table(("#", what, "SINCE"), rows, right=("#",))
+        rows = [(str(n), f"{item.run}/{item.task}", format_age(item.since)) for n, item in enumerate(tasks, 1)]
+        print_table(("#", heading, "SINCE"), rows, right=("#",))

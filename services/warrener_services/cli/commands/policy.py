@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.options import COURTESY, AsJson
+from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption
 
 if TYPE_CHECKING:
-    from warrener.api.admin import SchedulingView
-    from warrener.workflow.scheduling_policy import ClassFields, Scheduling
+    from warrener.api.admin import SchedulingPolicyView
+    from warrener.workflow.scheduling_policy import SchedulingPolicy, TaskClassSpec
 
 _EPILOG = r"""
 [bold]A scheduling file[/bold]
@@ -27,7 +27,7 @@ _EPILOG = r"""
   warrener scheduling apply scheduling.yaml
   warrener scheduling show > scheduling.yaml
 """
-_SHOWN_SHARES = 30
+_MAX_LISTED_SHARES = 30
 
 scheduling = typer.Typer(
     help="Say who goes first: classes, rules, fair shares, quotas.",
@@ -43,16 +43,16 @@ def register(app: typer.Typer) -> None:
 
 
 @scheduling.callback()
-def overview(context: typer.Context, *, as_json: AsJson = False) -> None:
+def overview(context: typer.Context, *, as_json: JsonOption = False) -> None:
     """Say who goes first: classes, rules, fair shares, quotas."""
     if context.invoked_subcommand is not None:
         return
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say_json
+    from warrener_services.cli.formatting.terminal import print_json
 
     with Client() as client:
-        found = client.scheduling()
-    say_json(found) if as_json else _show(found)
+        found = client.get_scheduling_policy()
+    print_json(found) if as_json else _print_policy(found)
 
 
 @scheduling.command("apply")
@@ -60,82 +60,103 @@ def apply(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The scheduling file (YAML).")],
     *,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Let a scheduling file hold, in place of the present one; names every problem with its line."""
     from warrener.client.sync_client import Client
-    from warrener.workflow.loader import read_admin_file
-    from warrener.workflow.scheduling_policy import read_scheduling
-    from warrener_services.cli.admin_files import apply_file
+    from warrener.workflow.loader import load_config_file
+    from warrener.workflow.scheduling_policy import parse_scheduling_policy
+    from warrener_services.cli.admin_files import apply_admin_file
 
-    wanted = read_admin_file(file, read_scheduling)
+    desired = load_config_file(file, parse_scheduling_policy)
     with Client() as client:
-        apply_file(wanted, client.scheduling(), None if dry_run else client.apply_scheduling, as_json=as_json)
+        apply_admin_file(
+            desired,
+            client.get_scheduling_policy(),
+            None if dry_run else client.apply_scheduling_policy,
+            as_json=as_json,
+        )
 
 
 @scheduling.command("show")
-def show(*, as_json: AsJson = False) -> None:
+def show(*, as_json: JsonOption = False) -> None:
     """Print the scheduling file that holds now."""
     import yaml
 
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        file = client.scheduling().file
-    say_json(file) if as_json else say(yaml.safe_dump(file, sort_keys=False).rstrip())
+        file = client.get_scheduling_policy().file
+    print_json(file) if as_json else print_line(yaml.safe_dump(file, sort_keys=False).rstrip())
 
 
-def _show(found: SchedulingView) -> None:
-    from warrener.workflow.scheduling_policy import read_scheduling
-    from warrener_services.cli.commands.workers import during
-    from warrener_services.cli.formatting.terminal import ago, say, say_aside, show_table
+def _print_policy(found: SchedulingPolicyView) -> None:
+    from warrener.workflow.scheduling_policy import parse_scheduling_policy
+    from warrener_services.cli.commands.workers import format_drain_period
+    from warrener_services.cli.formatting.terminal import format_age, print_line, print_stderr, print_table
 
-    file = read_scheduling(found.file)
+    policy = parse_scheduling_policy(found.file)
     headings = ("CLASS", "PRIORITY", "AT MOST", "GRACE", "RETRIES", "RESERVED", "ALLOWED")
-    show_table(headings, [(name, *_cells(fields, file.max_priority(name))) for name, fields in file.classes.items()])
-    if lines := [*_settings(file)]:
-        say("\n".join(["", *lines]))
-    if found.shares and file.shares is not None:
-        numbers = ("SLOT-SECONDS", "USED", "SHARE")
-        rows = [(one.lane, one.key, f"{one.slot_s:,.0f}", f"{one.used:.0%}", f"{one.due:.0%}") for one in found.shares]
-        say()
-        show_table(("LANE", file.shares.by.upper(), *numbers), rows[:_SHOWN_SHARES], right=numbers)
-    for lane in found.broken_reserves:
-        say(f"The strict reserve of {lane} is broken: tasks of other classes fill some of its slots until they end.")
-    for one in found.paused:
-        say(f"{one.what} {one.name} is paused{during(one)} by {one.by}" + (f": {one.reason}" if one.reason else ""))
-    say_aside(
-        f"version {found.version}, by {found.by} {ago(found.at)}" if found.version else "No file was applied yet."
+    print_table(
+        headings,
+        [
+            (name, *_format_class_cells(fields, policy.get_max_priority(name)))
+            for name, fields in policy.classes.items()
+        ],
     )
-    if file.trusts_owners:
-        say_aside(COURTESY)
+    if lines := [*_format_policy_lines(policy)]:
+        print_line("\n".join(["", *lines]))
+    if found.shares and policy.shares is not None:
+        numbers = ("SLOT-SECONDS", "USED", "SHARE")
+        rows = [
+            (item.lane, item.key, f"{item.slot_s:,.0f}", f"{item.used:.0%}", f"{item.due:.0%}") for item in found.shares
+        ]
+        print_line()
+        print_table(("LANE", policy.shares.by.upper(), *numbers), rows[:_MAX_LISTED_SHARES], right=numbers)
+    for task_queue in found.broken_reserves:
+        print_line(
+            f"The strict reserve of {task_queue} is broken: "
+            "tasks of other classes fill some of its slots until they end."
+        )
+    for item in found.paused:
+        print_line(
+            f"{item.what} {item.name} is paused{format_drain_period(item)} by {item.by}"
+            + (f": {item.reason}" if item.reason else "")
+        )
+    print_stderr(
+        f"version {found.version}, by {found.by} {format_age(found.at)}"
+        if found.version
+        else "No file was applied yet."
+    )
+    if policy.trusts_owners:
+        print_stderr(UNVERIFIED_OWNER_NOTE)
 
 
-def _settings(file: Scheduling) -> Iterator[str]:
+def _format_policy_lines(policy: SchedulingPolicy) -> Iterator[str]:
     """Yield a line for each rule and quota, and one for the shares."""
-    for rule in file.rules:
-        yield f"rule: when {rule.when}: {_given({'class': rule.task_class or None, 'priority': rule.priority})}"
-    for owner, quota in file.quotas.items():
-        yield f"quota of {owner}: {_given(dict(quota))}"
-    if file.shares is not None:
-        yield f"shares by {file.shares.by}: {_given(file.shares.weights) or 'all alike'}"
+    for rule in policy.rules:
+        yield f"rule: when {rule.when}: {_format_fields({'class': rule.task_class or None, 'priority': rule.priority})}"
+    for owner, quota in policy.quotas.items():
+        yield f"quota of {owner}: {_format_fields(dict(quota))}"
+    if policy.shares is not None:
+        yield f"shares by {policy.shares.by}: {_format_fields(policy.shares.weights) or 'all alike'}"
 
 
-def _given(fields: Mapping[str, object]) -> str:
+def _format_fields(fields: Mapping[str, object]) -> str:
     return ", ".join(f"{name} {value}".removesuffix(".0") for name, value in fields.items() if value is not None)
 
 
-def _cells(fields: ClassFields, max_priority: int) -> tuple[str, ...]:
-    from warrener.scheduling.retries import duration_text
+def _format_class_cells(fields: TaskClassSpec, max_priority: int) -> tuple[str, ...]:
+    from warrener.scheduling.retries import format_duration
 
     reserve, allow = fields.reserve, fields.allow
-    slots = [] if reserve is None else [f"{number} {lane}" for lane, number in reserve.slots.items()]
+    slots = [] if reserve is None else [f"{number} {task_queue}" for task_queue, number in reserve.slots.items()]
     return (
         "" if fields.priority is None else str(fields.priority),
         str(max_priority),
-        "" if fields.grace is None else duration_text(fields.grace.total_seconds()),
+        "" if fields.grace is None else format_duration(fields.grace.total_seconds()),
         "" if fields.retry is None else str(fields.retry.count),
-        ", ".join([*slots, *(word for word in ("strict", "lend") if getattr(reserve, word, False))]),
+        ", ".join([*slots, *(flag for flag in ("strict", "lend") if getattr(reserve, flag, False))]),
         "all" if allow is None else ", ".join(sorted(allow.owners | allow.projects)) or "by rules only",
     )

@@ -10,8 +10,8 @@ from typing import Annotated, Any
 
 import typer
 
-from warrener.core.errors import Refused
-from warrener_services.cli.options import PANEL
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.options import DATA_PANEL
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -29,7 +29,7 @@ class ProvenanceFormat(StrEnum):
 
 def register(app: typer.Typer) -> None:
     """Add the command."""
-    app.command(epilog=_EPILOG, rich_help_panel=PANEL)(provenance)
+    app.command(epilog=_EPILOG, rich_help_panel=DATA_PANEL)(provenance)
 
 
 def provenance(
@@ -42,17 +42,17 @@ def provenance(
 ) -> None:
     """Export what a run did, where, and with which data."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say_aside
+    from warrener_services.cli.formatting.terminal import print_stderr
 
     with Client() as client:
-        document = client.provenance(run, form.value)
+        document = client.get_provenance(run, form.value)
     if output is None:
         sys.stdout.write(json.dumps(document, indent=2) + "\n")
     else:
         write_document(document, output)
-    for one in document.get("@graph") or document["activity"].values():
-        if gaps := one.get("creativeWorkStatus" if one.get("@id") == "./" else "warrener:incomplete"):
-            say_aside(gaps)
+    for entity in document.get("@graph") or document["activity"].values():
+        if gaps := entity.get("creativeWorkStatus" if entity.get("@id") == "./" else "warrener:incomplete"):
+            print_stderr(gaps)
 
 
 def write_document(document: dict[str, Any], output: Path) -> None:
@@ -60,9 +60,9 @@ def write_document(document: dict[str, Any], output: Path) -> None:
     try:
         if "@graph" in document:
             output.mkdir(exist_ok=True)
-            text = next(one["text"] for one in document["@graph"] if one["@id"] == "workflow.json")
+            text = next(entity["text"] for entity in document["@graph"] if entity["@id"] == "workflow.json")
             (output / "workflow.json").write_text(text, encoding="utf-8")
             output /= "ro-crate-metadata.json"
         output.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
     except OSError as error:
-        raise Refused(f"--output {output}: cannot be written: {error.strerror}") from error
+        raise InvalidRequestError(f"--output {output}: cannot be written: {error.strerror}") from error

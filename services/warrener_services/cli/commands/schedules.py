@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener_services.cli.commands.submit import Params
-from warrener_services.cli.options import AsJson, ItsProject, TheWorkflow
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.commands.submit import ParamOption
+from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from warrener.scheduling.timetables.schedule import Schedule
 
 
-EPILOG = """\
+PREVIEW_EPILOG = """\
 [bold]Examples[/bold]
   warrener schedules preview --cron "30 2 * * *" --zone Europe/Berlin
   warrener schedules preview --cron "0 10 1-7 * MON" --days both --json
@@ -29,7 +29,7 @@ EPILOG = """\
 
 The exit code is 2 when the schedule is refused.
 """
-_USUAL, _MOST = 10, 1_000_000
+_DEFAULT_PREVIEW_COUNT, _MAX_PREVIEW_COUNT = 10, 1_000_000
 
 
 def preview(
@@ -43,67 +43,74 @@ def preview(
     begins: Annotated[str | None, typer.Option("--from", metavar="MOMENT", help="Included; default: now.")] = None,
     ends: Annotated[str | None, typer.Option("--to", metavar="MOMENT", help="Not included; a date is.")] = None,
     count: Annotated[
-        int | None, typer.Option("--count", "-n", min=1, max=_MOST, help="How many; without --to: 10.")
+        int | None, typer.Option("--count", "-n", min=1, max=_MAX_PREVIEW_COUNT, help="How many; without --to: 10.")
     ] = None,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Show when a schedule would fire; needs no server."""
-    from warrener.core.timezones import stamp
-    from warrener_services.cli.formatting.schedules import wall
-    from warrener_services.cli.formatting.terminal import say, say_aside, say_json
+    from warrener.core.timezones import format_timestamp
+    from warrener_services.cli.formatting.schedules import format_local_time
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
     options = {"cron": cron or None, "every": every, "anchor": anchor, "zone": zone, "days": days}
     given = {name: value for name, value in options.items() if value is not None}
     if given if file else not given.keys() & {"cron", "every"}:
-        raise Refused("give either the FILE of a workflow, or a schedule by --cron or --every")
-    schedule = _of_file(file) if file else _of_options({**given, "from": begins})
-    times = _times(schedule, begins, ends, count or (_USUAL if ends is None else _MOST + 1))
+        raise InvalidRequestError("give either the FILE of a workflow, or a schedule by --cron or --every")
+    schedule = _read_schedule_file(file) if file else _parse_schedule_options({**given, "from": begins})
+    times = _list_preview_times(
+        schedule, begins, ends, count or (_DEFAULT_PREVIEW_COUNT if ends is None else _MAX_PREVIEW_COUNT + 1)
+    )
     for warning in schedule.warnings:
-        say_aside(f"warning: {warning}")
+        print_stderr(f"warning: {warning}")
     if as_json:
-        say_json({"fires": [stamp(one) for one in times]})
+        print_json({"fires": [format_timestamp(logical_time) for logical_time in times]})
     else:
-        say(
-            "\n".join(f"{stamp(one)}  {wall(one, schedule.zone.key)}" for one in times)
+        print_line(
+            "\n".join(
+                f"{format_timestamp(logical_time)}  {format_local_time(logical_time, schedule.zone.key)}"
+                for logical_time in times
+            )
             or "It has no fire in this time."
         )
 
 
-def _of_file(file: str) -> Schedule:
-    from warrener.workflow.spec.schedule import rule_text, schedule_of
+def _read_schedule_file(file: str) -> Schedule:
+    from warrener.workflow.spec.schedule import load_schedule, serialize_schedule
     from warrener_services.cli.parsing import read_definition
 
-    if (rule := rule_text(read_definition(file).definition)) is None:
-        raise Refused(f'{file} has no schedule; write one beside its tasks, as schedule: {{cron: "30 2 * * *"}}')
-    return schedule_of(rule)
+    if (rule := serialize_schedule(read_definition(file).definition)) is None:
+        raise InvalidRequestError(
+            f'{file} has no schedule; write one beside its tasks, as schedule: {{cron: "30 2 * * *"}}'
+        )
+    return load_schedule(rule)
 
 
-def _of_options(fields: Mapping[str, Any]) -> Schedule:
-    from warrener.core.validation import Problem, join, sentences
-    from warrener.workflow.spec.schedule import read_schedule
+def _parse_schedule_options(fields: Mapping[str, Any]) -> Schedule:
+    from warrener.core.validation import Problem, format_path, format_problems
+    from warrener.workflow.spec.schedule import parse_schedule
 
     problems: list[Problem] = []
-    if (schedule := read_schedule({"schedule": fields}, problems)) is None:
-        raise InvalidWorkflow(sentences(problems, lambda path: f"--{join(path[1:]) or 'cron'}"))
+    if (schedule := parse_schedule({"schedule": fields}, problems)) is None:
+        raise InvalidWorkflowError(format_problems(problems, lambda path: f"--{format_path(path[1:]) or 'cron'}"))
     return schedule
 
 
-def _times(schedule: Schedule, begins: str | None, ends: str | None, most: int) -> list[datetime]:
-    from warrener.core.field_types import LATEST
-    from warrener.core.timezones import moment_in
-    from warrener.scheduling.timetables.schedule import JUST
+def _list_preview_times(schedule: Schedule, begins: str | None, ends: str | None, maximum: int) -> list[datetime]:
+    from warrener.core.field_types import MAX_DATETIME
+    from warrener.core.timezones import parse_datetime
+    from warrener.scheduling.timetables.schedule import EPSILON
     from warrener_services.cli.formatting.terminal import now
 
     try:
-        begins_at = now() if begins is None else moment_in(begins, schedule.zone)
-        ends_at = LATEST if ends is None else moment_in(ends, schedule.zone, is_end=True)
+        begins_at = now() if begins is None else parse_datetime(begins, schedule.zone)
+        ends_at = MAX_DATETIME if ends is None else parse_datetime(ends, schedule.zone, is_end=True)
     except ValueError as error:
-        raise Refused(str(error)) from None
+        raise InvalidRequestError(str(error)) from None
     if ends_at < begins_at:
-        raise Refused("--to lies before --from, which is now unless it is given")
-    times = [*islice(takewhile(ends_at.__gt__, schedule.timetable.times(begins_at - JUST)), most)]
-    if len(times) > _MOST:
-        raise Refused(f"there are more than {_MOST:,} fires; give an earlier --to, or --count")
+        raise InvalidRequestError("--to lies before --from, which is now unless it is given")
+    times = [*islice(takewhile(ends_at.__gt__, schedule.timetable.iter_times(begins_at - EPSILON)), maximum)]
+    if len(times) > _MAX_PREVIEW_COUNT:
+        raise InvalidRequestError(f"there are more than {_MAX_PREVIEW_COUNT:,} fires; give an earlier --to, or --count")
     return times
 
 
@@ -121,10 +128,10 @@ schedules = typer.Typer(
     invoke_without_command=True,
     rich_markup_mode="rich",
 )
-schedules.command(epilog=EPILOG)(preview)
+schedules.command(epilog=PREVIEW_EPILOG)(preview)
 
-_IsLabel = Annotated[bool, typer.Option("--label", help="The name is a label: take all schedules that have it.")]
-_Count = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many.")]
+_LabelOption = Annotated[bool, typer.Option("--label", help="The name is a label: take all schedules that have it.")]
+_CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -133,7 +140,7 @@ def register(app: typer.Typer) -> None:
 
 
 @schedules.callback()
-def overview(context: typer.Context, *, project: ItsProject = None, as_json: AsJson = False) -> None:
+def overview(context: typer.Context, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
     """Show, pause and trigger deployed workflows."""
     if context.invoked_subcommand is None:
         list_schedules(project=project, as_json=as_json)
@@ -142,143 +149,163 @@ def overview(context: typer.Context, *, project: ItsProject = None, as_json: AsJ
 
 
 @schedules.command("list")
-def list_schedules(*, project: ItsProject = None, as_json: AsJson = False) -> None:
+def list_schedules(*, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
     """List the deployed workflows, each with its next fire."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.schedules import show_schedules
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.schedules import print_schedules
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        found = client.schedules(project=project)
-        while found and (more := client.schedules(project=project, after=found[-1].workflow)):
+        found = client.list_schedules(project=project)
+        while found and (more := client.list_schedules(project=project, after=found[-1].workflow)):
             found += more
     if as_json:
-        say_json(found)
+        print_json(found)
     else:
-        show_schedules(found) if found else say("No workflow is deployed. `warrener deploy FILE` deploys one.")
+        print_schedules(found) if found else print_line("No workflow is deployed. `warrener deploy FILE` deploys one.")
 
 
 @schedules.command()
-def show(workflow: TheWorkflow, *, project: ItsProject = None, as_json: AsJson = False) -> None:
+def show(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
     """Show a deployed workflow: its schedule, runs, backfills and versions."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.schedules import show_schedule
-    from warrener_services.cli.formatting.terminal import say_json
+    from warrener_services.cli.formatting.schedules import print_schedule
+    from warrener_services.cli.formatting.terminal import print_json
 
     with Client() as client:
-        view = client.schedule(workflow, project=project)
-    say_json(view) if as_json else show_schedule(view)
+        view = client.get_schedule(workflow, project=project)
+    print_json(view) if as_json else print_schedule(view)
 
 
 @schedules.command("next")
-def next_fires(
-    workflow: TheWorkflow, *, count: _Count = 5, project: ItsProject = None, as_json: AsJson = False
+def next_occurrences(
+    workflow: WorkflowArgument,
+    *,
+    count: _CountOption = 5,
+    project: WorkflowProjectOption = None,
+    as_json: JsonOption = False,
 ) -> None:
     """Show the next fires, with their jitter."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.schedules import outlook, show_coming
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.schedules import describe_next_occurrence, print_upcoming
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        view = client.schedule(workflow, project=project, count=count)
+        view = client.get_schedule(workflow, project=project, count=count)
     if as_json:
-        say_json(view.next)
+        print_json(view.next)
         return
     if view.next:
-        show_coming(view.next, view.zone)
-    say(outlook(view))
+        print_upcoming(view.next, view.zone)
+    print_line(describe_next_occurrence(view))
 
 
 @schedules.command()
 def history(
-    workflow: TheWorkflow,
+    workflow: WorkflowArgument,
     *,
-    count: _Count = 30,
+    count: _CountOption = 30,
     before: Annotated[str | None, typer.Option(metavar="MOMENT", help="Only earlier logical times.")] = None,
-    project: ItsProject = None,
-    as_json: AsJson = False,
+    project: WorkflowProjectOption = None,
+    as_json: JsonOption = False,
 ) -> None:
     """Show the latest fires: each with its run, or why it has none."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.schedules import show_history
-    from warrener_services.cli.formatting.terminal import say_json
-    from warrener_services.cli.parsing import read_moment
+    from warrener_services.cli.formatting.schedules import print_history
+    from warrener_services.cli.formatting.terminal import print_json
+    from warrener_services.cli.parsing import parse_datetime
 
     with Client() as client:
-        page = client.fires(workflow, project=project, before=read_moment(before) if before else None, limit=count)
-    say_json(page) if as_json else show_history(page)
+        page = client.list_occurrences(
+            workflow, project=project, before=parse_datetime(before) if before else None, limit=count
+        )
+    print_json(page) if as_json else print_history(page)
 
 
 @schedules.command()
 def pause(
-    workflow: TheWorkflow,
+    workflow: WorkflowArgument,
     *,
-    label: _IsLabel = False,
+    label: _LabelOption = False,
     reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
-    project: ItsProject = None,
-    as_json: AsJson = False,
+    project: WorkflowProjectOption = None,
+    as_json: JsonOption = False,
 ) -> None:
     """Let a schedule start no runs; its runs and backfills go on."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     if label:
-        _steer(workflow, "pause", project, reason, as_json=as_json)
+        _send_label_action(workflow, "pause", project, reason, as_json=as_json)
         return
     with Client() as client:
         view = client.pause_schedule(workflow, project=project, reason=reason)
-    say_json(view) if as_json else say(f"{workflow} starts no runs until `warrener schedules resume {workflow}`.")
+    print_json(view) if as_json else print_line(
+        f"{workflow} starts no runs until `warrener schedules resume {workflow}`."
+    )
 
 
 @schedules.command()
 def resume(
-    workflow: TheWorkflow, *, label: _IsLabel = False, project: ItsProject = None, as_json: AsJson = False
+    workflow: WorkflowArgument,
+    *,
+    label: _LabelOption = False,
+    project: WorkflowProjectOption = None,
+    as_json: JsonOption = False,
 ) -> None:
     """End a pause; `misfire` decides on the fires that it has missed."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.schedules import outlook
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.schedules import describe_next_occurrence
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     if label:
-        _steer(workflow, "resume", project, "", as_json=as_json)
+        _send_label_action(workflow, "resume", project, "", as_json=as_json)
         return
     with Client() as client:
         view = client.resume_schedule(workflow, project=project)
-    say_json(view) if as_json else say(f"{workflow} is not paused. {outlook(view)}")
+    print_json(view) if as_json else print_line(f"{workflow} is not paused. {describe_next_occurrence(view)}")
 
 
 @schedules.command()
 def trigger(
-    workflow: TheWorkflow,
+    workflow: WorkflowArgument,
     *,
-    param: Params = None,
+    param: ParamOption = None,
     key: Annotated[str | None, typer.Option(help="The same key always gives the same run.")] = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")] = False,
-    project: ItsProject = None,
-    as_json: AsJson = False,
+    project: WorkflowProjectOption = None,
+    as_json: JsonOption = False,
 ) -> None:
     """Start a run now, even during a pause. It waits if the schedule's overlap has no room."""
     from warrener.client.sync_client import Client
-    from warrener.core.json_utils import compact
-    from warrener.workflow.planning.definition import Definition
+    from warrener.core.json_utils import dump_json
+    from warrener.workflow.planning.definition import WorkflowDefinition
     from warrener_services.cli.formatting.live_view import watch_run
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
     from warrener_services.cli.parsing import read_params
 
     with Client() as client:
-        written = client.schedule(workflow, project=project).definition if param else None
-        values = read_params(Definition.accepted(compact(written)), param, None) if param and written else {}
+        definition = client.get_schedule(workflow, project=project).definition if param else None
+        values = (
+            read_params(WorkflowDefinition.load_stored(dump_json(definition)), param, None)
+            if param and definition
+            else {}
+        )
         run = client.trigger(workflow, values, project=project, key=key)
         if watch:
             raise typer.Exit(watch_run(client, run.id, as_json=as_json))
-    say_json(run) if as_json else say(run.id + " (this key was used before: it is the same run)" * (not run.new))
+    print_json(run) if as_json else print_line(
+        run.id + " (this key was used before: it is the same run)" * (not run.new)
+    )
 
 
-def _steer(label: str, what: Literal["pause", "resume"], project: str | None, reason: str, *, as_json: bool) -> None:
+def _send_label_action(
+    label: str, action: Literal["pause", "resume"], project: str | None, reason: str, *, as_json: bool
+) -> None:
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.schedules import show_schedules
-    from warrener_services.cli.formatting.terminal import say_json
+    from warrener_services.cli.formatting.schedules import print_schedules
+    from warrener_services.cli.formatting.terminal import print_json
 
     with Client() as client:
-        found = client.steer_schedules(label, what, project=project, reason=reason)
-    say_json(found) if as_json else show_schedules(found)
+        found = client.control_schedules(label, action, project=project, reason=reason)
+    print_json(found) if as_json else print_schedules(found)

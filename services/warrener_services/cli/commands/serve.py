@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -27,11 +27,11 @@ class Service(StrEnum):
     GATEWAY = "gateway"
     AGENT = "agent"
     WORKER = "worker"
-    ELASTIC = "elastic"
-    FRAMEWORKS = "frameworks"
+    AUTOSCALER = "elastic"
+    EXTERNAL = "frameworks"
 
 
-_UP = """\
+_UP_EPILOG = """\
 [bold]Examples[/bold]
   warrener up
   warrener up --app images --slots 4     # with the functions of images.py
@@ -39,7 +39,7 @@ _UP = """\
 
 A module for --app has a worker: worker = warrener.Worker("images"), and functions marked @worker.function.
 """
-_SERVE = """\
+_SERVE_EPILOG = """\
 [bold]Examples[/bold]
   export WARRENER_BROKER=amqp://user:password@host/vhost
   export WARRENER_STORE=postgresql://user@host/warrener
@@ -54,7 +54,7 @@ _SERVE = """\
 
 Start as many of each as you like, in any order. SIGTERM or Ctrl-C stops one as planned; a second one at once.
 """
-_KEYS = """\
+_KEYS_EPILOG = """\
 [bold]Example[/bold]
   warrener keys /etc/warrener/keys
 
@@ -67,9 +67,9 @@ submit by message only submit.key.
 
 def register(app: typer.Typer) -> None:
     """Add the commands."""
-    app.command(epilog=_UP, rich_help_panel=_PANEL)(up)
-    app.command(epilog=_SERVE, rich_help_panel=_PANEL)(serve)
-    app.command(epilog=_KEYS, rich_help_panel=_PANEL)(keys)
+    app.command(epilog=_UP_EPILOG, rich_help_panel=_PANEL)(up)
+    app.command(epilog=_SERVE_EPILOG, rich_help_panel=_PANEL)(serve)
+    app.command(epilog=_KEYS_EPILOG, rich_help_panel=_PANEL)(keys)
 
 
 def up(
@@ -85,9 +85,9 @@ def up(
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Show what the programs log.")] = False,
 ) -> None:
     """Run everything on this machine, in one process; no server is needed."""
-    from warrener_services.cli.launch.up import run_together
+    from warrener_services.cli.launch.up import run_all_in_one
 
-    raise typer.Exit(run_together(app or [], slots=slots, state=state, verbose=verbose))
+    raise typer.Exit(run_all_in_one(app or [], slots=slots, state=state, verbose=verbose))
 
 
 def serve(
@@ -108,62 +108,64 @@ def serve(
     from importlib import import_module
 
     from warrener.config.settings import Settings
-    from warrener.core.errors import InvalidSettings
-    from warrener.runtime.service import serve_program
+    from warrener.core.errors import InvalidSettingsError
+    from warrener.runtime.service import run_service
 
     settings = Settings.read()
     if settings.broker.startswith("memory:") and service is not Service.AGENT and not settings.join:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             "WARRENER_BROKER is not set, and programs of a fleet meet at a broker: set it to"
             " amqp://user:password@host/vhost; `warrener up` runs everything in one process without one"
         )
     name = f"warrener serve {service}"
     if service is Service.WORKER:
-        raise typer.Exit(_serve_several(kinds, app or [], settle, settings, name))
+        raise typer.Exit(_serve_multi_kind_worker(kinds, app or [], settle, settings, name))
     if kinds is not None or app or settle is not None:
-        raise InvalidSettings(f"--kinds, --app and --settle are for `warrener serve worker`, not for {service}")
-    program = import_module(f"warrener_services.{service}.__main__")
+        raise InvalidSettingsError(f"--kinds, --app and --settle are for `warrener serve worker`, not for {service}")
+    module = import_module(f"warrener_services.{service}.__main__")
     if service is Service.AGENT:
-        settings = program.prepared(settings)
-    raise typer.Exit(serve_program(program.run, name=name, settings=settings))
+        settings = module.prepared(settings)
+    raise typer.Exit(run_service(module.run, name=name, settings=settings))
 
 
-def _serve_several(kinds: str | None, app: list[str], settle: str | None, settings: Settings, name: str) -> int:
-    from warrener.core.errors import InvalidSettings
-    from warrener.runtime.service import serve_program
-    from warrener.scheduling.retries import read_duration
-    from warrener.worker.multi_kind import SETTLE
-    from warrener_services.cli.launch.multi_kind_worker import DEFAULT, make_worker
+def _serve_multi_kind_worker(
+    kinds: str | None, app: list[str], settle: str | None, settings: Settings, name: str
+) -> int:
+    from warrener.core.errors import InvalidSettingsError
+    from warrener.runtime.service import run_service
+    from warrener.scheduling.retries import parse_duration
+    from warrener.worker.multi_kind import REBALANCE_COOLDOWN
+    from warrener_services.cli.launch.multi_kind_worker import DEFAULT_KINDS, create_multi_kind_worker
 
     try:
-        pause = SETTLE if settle is None else read_duration(settle)
+        interval = REBALANCE_COOLDOWN if settle is None else parse_duration(settle)
     except ValueError as error:
-        raise InvalidSettings(f"--settle: {error}") from error
-    run = make_worker(kinds or DEFAULT, app, pause, settings)
-    return serve_program(lambda _: run(), name=name, settings=settings)
+        raise InvalidSettingsError(f"--settle: {error}") from error
+    run = create_multi_kind_worker(kinds or DEFAULT_KINDS, app, interval, settings)
+    return run_service(lambda _: run(), name=name, settings=settings)
 
 
 def keys(
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="The folder to make them in.", file_okay=False)],
     *,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Make the keys of a new deployment."""
-    from warrener.core.errors import Refused
-    from warrener.messages.signing import make_keys
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener.core.errors import InvalidRequestError
+    from warrener.messages.signing import create_keys
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     try:
-        make_keys(folder)
+        create_keys(folder)
     except OSError as error:
-        raise Refused(f"cannot make keys in {folder}: {error.strerror}") from error
+        raise InvalidRequestError(f"cannot make keys in {folder}: {error.strerror}") from error
     if as_json:
-        say_json({"folder": str(folder), "files": dict(_KEY_FILES)})
+        print_json({"folder": str(folder), "files": dict(_KEY_FILES)})
         return
-    say(f"The keys of this deployment are in {folder}:")
-    for name, what in _KEY_FILES:
-        say(f"  {name:<11} {what}")
-    say("Keep all but orders.pub secret; none of them can be made again.")
+    print_line(f"The keys of this deployment are in {folder}:")
+    for name, purpose in _KEY_FILES:
+        print_line(f"  {name:<11} {purpose}")
+    print_line("Keep all but orders.pub secret; none of them can be made again.")
 
 
 _KEY_FILES = (

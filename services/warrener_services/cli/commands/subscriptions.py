@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson, InProject, add_group, tell
+from warrener_services.cli.options import JsonOption, ProjectOption, add_command_group, print_result
 
 _EPILOG = """\
 A subscription keeps its events for a day, in one order. Without one, none is stored.
@@ -17,7 +17,7 @@ A subscription keeps its events for a day, in one order. Without one, none is st
   warrener subscriptions events portal --after 1207 --follow
   warrener subscriptions add ops --state failed --webhook https://example.org/hook --secret secret://ops
 """
-_Name = Annotated[str, typer.Argument(metavar="NAME", help="The subscription.")]
+_SubscriptionArgument = Annotated[str, typer.Argument(metavar="NAME", help="The subscription.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -28,31 +28,35 @@ def register(app: typer.Typer) -> None:
         "remove": remove,
         "events": events,
     }
-    add_group(app, "subscriptions", "Keep events for watchers, and push them.", _EPILOG, commands)
+    add_command_group(app, "subscriptions", "Keep events for watchers, and push them.", _EPILOG, commands)
 
 
-def list_subscriptions(*, project: InProject = None, as_json: AsJson = False) -> None:
+def list_subscriptions(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """List the subscriptions."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import one_line, say, say_json, show_table
+    from warrener_services.cli.formatting.terminal import format_one_line, print_json, print_line, print_table
 
     with Client() as client:
-        found = client.subscriptions(project=project)
+        found = client.list_subscriptions(project=project)
     if as_json or not found:
-        say_json(found) if as_json else say("There is no subscription. `warrener subscriptions add NAME` makes one.")
+        print_json(found) if as_json else print_line(
+            "There is no subscription. `warrener subscriptions add NAME` makes one."
+        )
         return
     rows = [
         (
-            one.name, "; ".join(", ".join(some) for some in one.rule.values() if isinstance(some, list)) or "all",
-            one_line(one.rule.get("webhook", "AMQP" * ("amqp" in one.rule))), one_line(one.trouble),
+            subscription.name,
+            "; ".join(", ".join(values) for values in subscription.rule.values() if isinstance(values, list)) or "all",
+            format_one_line(subscription.rule.get("webhook", "AMQP" * ("amqp" in subscription.rule))),
+            format_one_line(subscription.trouble),
         )
-        for one in found
-    ]  # fmt: skip
-    show_table(("SUBSCRIPTION", "EVENTS", "PUSHED TO", "TROUBLE"), rows)
+        for subscription in found
+    ]
+    print_table(("SUBSCRIPTION", "EVENTS", "PUSHED TO", "TROUBLE"), rows)
 
 
 def add(
-    name: _Name,
+    name: _SubscriptionArgument,
     *,
     about: Annotated[list[str] | None, typer.Option(help="runs, tasks or data; default: all.")] = None,
     workflow: Annotated[list[str] | None, typer.Option(help="Only runs and tasks of this workflow.")] = None,
@@ -62,8 +66,8 @@ def add(
     webhook: Annotated[str | None, typer.Option(metavar="URL", help="Post the events there.")] = None,
     secret: Annotated[str | None, typer.Option(help="secret://NAME of the gateway, which signs them.")] = None,
     amqp: Annotated[bool, typer.Option("--amqp", help="Publish them to the queue watch.PROJECT.NAME.")] = False,
-    project: InProject = None,
-    as_json: AsJson = False,
+    project: ProjectOption = None,
+    as_json: JsonOption = False,
 ) -> None:
     """Keep events from now on. For a subscription that is there, these options take the place of its own."""
     from warrener.client.sync_client import Client
@@ -76,34 +80,36 @@ def add(
             webhook=webhook,
             secret=secret,
             amqp=amqp,
-            **{at: some or [] for at, some in lists.items()},
+            **{field: values or [] for field, values in lists.items()},
         )
-    tell(done, f"{name} keeps its events; `warrener subscriptions events {name} --follow` shows them.", as_json=as_json)
+    print_result(
+        done, f"{name} keeps its events; `warrener subscriptions events {name} --follow` shows them.", as_json=as_json
+    )
 
 
-def remove(name: _Name, *, project: InProject = None, as_json: AsJson = False) -> None:
+def remove(name: _SubscriptionArgument, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """End a subscription."""
     from warrener.client.sync_client import Client
 
     with Client() as client:
         done = client.unsubscribe(name, project=project)
-    tell(done, f"{name} is removed.", as_json=as_json)
+    print_result(done, f"{name} is removed.", as_json=as_json)
 
 
 def events(
-    name: _Name,
+    name: _SubscriptionArgument,
     *,
     after: Annotated[int | None, typer.Option(help="The offset of the last event that you have.")] = None,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for more.")] = False,
-    project: InProject = None,
+    project: ProjectOption = None,
 ) -> None:
     """Print events in their order, each as a line of JSON."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import as_json as json_line
-    from warrener_services.cli.formatting.terminal import say
+    from warrener_services.cli.formatting.terminal import format_json as json_line
+    from warrener_services.cli.formatting.terminal import print_line
 
     with Client() as client:
-        while (page := client.events(name, after=after, wait_s=10 * follow, project=project)).events or follow:
+        while (page := client.poll_events(name, after=after, wait_s=10 * follow, project=project)).events or follow:
             after = page.offset
             for event in page.events:
-                say(json_line(event))
+                print_line(json_line(event))

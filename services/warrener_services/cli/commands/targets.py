@@ -8,15 +8,23 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.commands.clean import Age, DryRun, Free, Most, Yes, clean_site, read_keeping
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.commands.clean import (
+    DryRunOption,
+    KeepFreeOption,
+    MaxSizeOption,
+    OlderThanOption,
+    YesOption,
+    clean_site,
+    parse_retention,
+)
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from warrener.config.settings import Settings
     from warrener.core.json_utils import Json
-    from warrener.workflow.targets_config import Described
+    from warrener.workflow.targets_config import TargetsConfig
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -42,8 +50,8 @@ targets = typer.Typer(
 )
 
 
-TheTarget = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `here` for jobs that name none.")]
-OwnTarget = Annotated[
+TargetArgument = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `here` for jobs that name none.")]
+OwnTargetArgument = Annotated[
     str | None, typer.Argument(metavar="[NAME]", help="The target of this worker's settings; may be left out.")
 ]
 
@@ -58,104 +66,113 @@ def apply(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The targets file (YAML).")],
     *,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Let a targets file hold, in place of the present one; names every problem with its line."""
     from warrener.client.sync_client import Client
-    from warrener.workflow.loader import read_admin_file
-    from warrener.workflow.targets_config import read_described
-    from warrener_services.cli.admin_files import apply_file
+    from warrener.workflow.loader import load_config_file
+    from warrener.workflow.targets_config import parse_targets_config
+    from warrener_services.cli.admin_files import apply_admin_file
 
-    wanted = read_admin_file(file, read_described)
+    desired = load_config_file(file, parse_targets_config)
     with Client() as client:
-        apply_file(wanted, client.targets(), None if dry_run else client.apply_targets, as_json=as_json)
+        apply_admin_file(desired, client.get_targets(), None if dry_run else client.apply_targets, as_json=as_json)
 
 
 @targets.command("list")
-def list_targets(*, as_json: AsJson = False) -> None:
+def list_targets(*, as_json: JsonOption = False) -> None:
     """List the targets, with what a job may have there."""
     from warrener.client.sync_client import Client
-    from warrener.workflow.targets_config import read_described
-    from warrener_services.cli.formatting.terminal import ago, say, say_aside, say_json, show_table
+    from warrener.workflow.targets_config import parse_targets_config
+    from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_stderr, print_table
 
     with Client() as client:
-        found = client.targets()
-    described = read_described(found.file)
+        found = client.get_targets()
+    targets_config = parse_targets_config(found.file)
     if as_json:
-        say_json(found)
+        print_json(found)
         return
-    if not described:
-        say("No targets are described, so jobs may name any. `warrener targets apply` describes them.")
+    if not targets_config:
+        print_line("No targets are described, so jobs may name any. `warrener targets apply` describes them.")
     else:
-        rows = [(name, _most(found.file, name), _options(described, name), _programs(described, name))
-                for name in _names(described)]  # fmt: skip
-        show_table(("TARGET", "AT MOST", "OPTIONS", "PROGRAMS"), rows)
-        say_aside(f"version {found.version}, by {found.by} {ago(found.at)}")
-    for name in (name for name, target in described.targets.items() if target.accounts):
-        say(f"{name} has an account for each owner; `warrener targets show {name}` lists them")
-    for name, why in found.paused.items():
-        say(f"{name} is paused {why}")
+        rows = [
+            (
+                name,
+                _format_maximums(found.file, name),
+                _format_options(targets_config, name),
+                _format_applications(targets_config, name),
+            )
+            for name in _list_target_names(targets_config)
+        ]
+        print_table(("TARGET", "AT MOST", "OPTIONS", "PROGRAMS"), rows)
+        print_stderr(f"version {found.version}, by {found.by} {format_age(found.at)}")
+    for name in (name for name, target in targets_config.targets.items() if target.accounts):
+        print_line(f"{name} has an account for each owner; `warrener targets show {name}` lists them")
+    for name, reason in found.paused.items():
+        print_line(f"{name} is paused {reason}")
 
 
 @targets.command("show")
 def show(
-    name: TheTarget,
+    name: TargetArgument,
     *,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Show what the file says of a target, and of its programs."""
     import yaml
 
     from warrener.client.sync_client import Client
-    from warrener.core.errors import NotFound
-    from warrener.core.validation import meant, printable
-    from warrener.workflow.targets_config import read_described
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener.core.errors import NotFoundError
+    from warrener.core.validation import format_name, suggest_name
+    from warrener.workflow.targets_config import parse_targets_config
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        file = client.targets().file
-    names = _names(read_described(file))
+        file = client.get_targets().file
+    names = _list_target_names(parse_targets_config(file))
     if name not in names:
-        raise NotFound(f"no target {printable(name)!r} is described{meant(name, names)}")
-    programs = {program: places[name] for program, places in file.get("programs", {}).items() if name in places}
-    said = {"target": name, **file.get("targets", {}).get(name, {}), "programs": programs}
+        raise NotFoundError(f"no target {format_name(name)!r} is described{suggest_name(name, names)}")
+    applications = {
+        application: places[name] for application, places in file.get("programs", {}).items() if name in places
+    }
+    description = {"target": name, **file.get("targets", {}).get(name, {}), "programs": applications}
     if as_json:
-        say_json(said)
+        print_json(description)
     else:
-        say(yaml.safe_dump(said, sort_keys=False, allow_unicode=True).rstrip())
+        print_line(yaml.safe_dump(description, sort_keys=False, allow_unicode=True).rstrip())
 
 
 @targets.command("pause")
 def pause(
-    name: TheTarget,
+    name: TargetArgument,
     *,
     reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Let no more jobs go to a target; running ones go on to their end."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         done = client.pause_target(name, reason=reason)
     if as_json:
-        say_json(done)
+        print_json(done)
     else:
-        say(f"Target {name} gets no more jobs. `warrener targets resume {name}` ends that.")
+        print_line(f"Target {name} gets no more jobs. `warrener targets resume {name}` ends that.")
 
 
 @targets.command("resume")
-def resume(name: TheTarget, *, as_json: AsJson = False) -> None:
+def resume(name: TargetArgument, *, as_json: JsonOption = False) -> None:
     """Let jobs go to a paused target again."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         done = client.resume_target(name)
     if as_json:
-        say_json(done)
+        print_json(done)
     else:
-        say(f"Target {name} gets jobs again.")
+        print_line(f"Target {name} gets jobs again.")
 
 
 @targets.command("trust")
@@ -163,80 +180,90 @@ def trust(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="Its target, another site, or any HOST[:PORT].")] = "",
     *,
     fingerprint: Annotated[str, typer.Option(metavar="SHA256:…", help="Pin it if it is this one; do not ask.")] = "",
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Show the key of an SSH host, and pin it for this worker once you have compared it."""
-    from warrener_services.cli.host_keys import compare_and_pin
+    from warrener_services.cli.host_keys import verify_and_pin_host_key
 
-    compare_and_pin(_settings_of(None), name, fingerprint, as_json=as_json)
+    verify_and_pin_host_key(_load_target_settings(None), name, fingerprint, as_json=as_json)
 
 
 @targets.command("check")
 def check(
-    name: OwnTarget = None,
+    name: OwnTargetArgument = None,
     *,
     job: Annotated[bool, typer.Option("--job", help="Run a short job there, too.")] = False,
     wait: Annotated[str, typer.Option(metavar="TIME", help="How long that job may wait in a queue.")] = "10m",
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Try a target with its worker's settings: login, folder, batch system, options, programs and other sites."""
-    from warrener.core.errors import Refused
-    from warrener.scheduling.retries import read_duration
-    from warrener_services.cli.doctor.runner import report
+    from warrener.core.errors import InvalidRequestError
+    from warrener.scheduling.retries import parse_duration
+    from warrener_services.cli.doctor.runner import report_findings
     from warrener_services.cli.doctor.targets import checks as looks
 
     try:
-        within_s = read_duration(wait).total_seconds()
+        within_s = parse_duration(wait).total_seconds()
     except ValueError as error:
-        raise Refused(f"--wait: {error}") from None
+        raise InvalidRequestError(f"--wait: {error}") from None
     for number in (signal.SIGHUP, signal.SIGTERM):  # like Ctrl-C, so that the job is taken back
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
-    found = looks.check(_settings_of(name), job_within_s=within_s if job else None)
-    raise typer.Exit(1 if report(found, as_json=as_json) else 0)
+    found = looks.check_target(_load_target_settings(name), job_timeout_s=within_s if job else None)
+    raise typer.Exit(1 if report_findings(found, as_json=as_json) else 0)
 
 
 @targets.command("clean")
 def clean(
-    name: OwnTarget = None, *, older_than: Age = None, keep_free: Free = None, most: Most = None,
-    dry_run: DryRun = False, as_json: AsJson = False, yes: Yes = False,
-) -> None:  # fmt: skip
+    name: OwnTargetArgument = None,
+    *,
+    older_than: OlderThanOption = None,
+    keep_free: KeepFreeOption = None,
+    most: MaxSizeOption = None,
+    dry_run: DryRunOption = False,
+    as_json: JsonOption = False,
+    yes: YesOption = False,
+) -> None:
     """Remove folders of finished runs, and cached files, from a target, with its worker's settings."""
-    keeping = read_keeping(older_than, keep_free, most)
-    clean_site(_settings_of(name), keeping, of_jobs=True, dry_run=dry_run, as_json=as_json, yes=yes)
+    retention = parse_retention(older_than, keep_free, most)
+    clean_site(_load_target_settings(name), retention, on_target=True, dry_run=dry_run, as_json=as_json, yes=yes)
 
 
-def _settings_of(name: str | None) -> Settings:
+def _load_target_settings(name: str | None) -> Settings:
     """Return the settings of a target's worker; raises Refused if those at hand lead to another target."""
     from warrener.config.settings import Settings
-    from warrener.core.errors import Refused
-    from warrener.core.task_queues import HERE
-    from warrener.core.validation import printable
+    from warrener.core.errors import InvalidRequestError
+    from warrener.core.task_queues import LOCAL_TARGET
+    from warrener.core.validation import format_name
     from warrener.runtime.logs import configure_logs
 
     configure_logs("error")
     settings = Settings.read()
-    if name not in (None, own := settings.target or HERE):
-        raise Refused(
-            f"these settings lead to the target {own}, and only a worker of {printable(name or '')} knows the way"
+    if name not in (None, own := settings.target or LOCAL_TARGET):
+        raise InvalidRequestError(
+            f"these settings lead to the target {own}, and only a worker of {format_name(name or '')} knows the way"
             " there: run this on its host, with its WARRENER_TARGET, WARRENER_JOBS_AT and WARRENER_BATCH_SYSTEM"
         )
     return settings
 
 
-def _names(described: Described) -> list[str]:
+def _list_target_names(targets_config: TargetsConfig) -> list[str]:
     """Return the targets, and `here` if a program is there."""
-    return list(dict.fromkeys([*described.targets, *(one for places in described.programs.values() for one in places)]))
+    return list(
+        dict.fromkeys(
+            [*targets_config.targets, *(name for places in targets_config.programs.values() for name in places)]
+        )
+    )
 
 
-def _most(file: Mapping[str, Json], name: str) -> str:
+def _format_maximums(file: Mapping[str, Json], name: str) -> str:
     largest = file.get("targets", {}).get(name, {}).get("largest", {})
-    return ", ".join(f"{what} {most}" for what, most in largest.items())
+    return ", ".join(f"{resource} {maximum}" for resource, maximum in largest.items())
 
 
-def _options(described: Described, name: str) -> str:
-    target = described.target(name)
+def _format_options(targets_config: TargetsConfig, name: str) -> str:
+    target = targets_config.get_target(name)
     return "; ".join(f"{option} {', '.join(values)}" for option, values in (target.options if target else {}).items())
 
 
-def _programs(described: Described, name: str) -> str:
-    return ", ".join(program for program, places in described.programs.items() if name in places)
+def _format_applications(targets_config: TargetsConfig, name: str) -> str:
+    return ", ".join(application for application, places in targets_config.programs.items() if name in places)

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import Refused
-from warrener_services.cli.options import AsJson
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from warrener.client.sync_client import Client
 
 
-_EXAMPLES = """\
+_WORKERS_EPILOG = """\
 [bold]Examples[/bold]
   warrener workers
   warrener workers --watch             # until Ctrl-C
@@ -35,134 +35,148 @@ _EXAMPLES = """\
 
 GOSSIP is what Serf thinks of the host: a hint. STATE is what the worker said itself, and counts.
 """
-_EVERY_S = 1.0
-_INTERRUPTED = 130
+_REFRESH_INTERVAL_S = 1.0
+_EXIT_INTERRUPTED = 130
 _HEADINGS = ("WORKER", "SERVES", "STATE", "SLOTS", "FREE", "LOAD", "SITE", "HOST", "GOSSIP", "HEARD", "")
 _MEMBER_HEADINGS = ("MEMBER", "GOSSIP", "SINCE", "ADDRESS", "WORKERS")
-_RIGHT = ("SLOTS", "FREE", "LOAD")
+_RIGHT_ALIGNED = ("SLOTS", "FREE", "LOAD")
 
 
 def register(app: typer.Typer) -> None:
     """Add the command."""
-    app.command(epilog=_EXAMPLES, rich_help_panel="Programs")(workers)
+    app.command(epilog=_WORKERS_EPILOG, rich_help_panel="Programs")(workers)
 
 
 def workers(
     name: Annotated[str | None, typer.Argument(help="Show this worker in full.")] = None,
     *,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
     members: Annotated[bool, typer.Option("--members", help="Show the members of the gossip pool instead.")] = False,
     watch: Annotated[bool, typer.Option("--watch", help="Show it live, until Ctrl-C.")] = False,
 ) -> None:
     """List the workers, and how busy they are."""
     from warrener.client.sync_client import Client
-    from warrener.core.errors import Refused
-    from warrener_services.cli.formatting.terminal import say_json
+    from warrener.core.errors import InvalidRequestError
+    from warrener_services.cli.formatting.terminal import print_json
 
     if sum((name is not None, members, watch)) > 1 or (watch and as_json):
-        raise Refused("give one of NAME, --members and --watch; --json goes with the first two, or alone")
+        raise InvalidRequestError("give one of NAME, --members and --watch; --json goes with the first two, or alone")
     with Client() as client:
         if watch:
-            raise typer.Exit(_watch(client))
+            raise typer.Exit(_watch_workers(client))
         if members:
-            _show_members(client.members(), as_json=as_json)
+            _print_members(client.list_members(), as_json=as_json)
         elif name is not None:
-            _show_one(_named(client.workers(), name), client.members(), as_json=as_json)
+            _print_worker(_find_worker(client.list_workers(), name), client.list_members(), as_json=as_json)
         elif as_json:
-            say_json(client.workers())
+            print_json(client.list_workers())
         else:
-            _show_all(client.workers(), client.members())
+            _print_workers(client.list_workers(), client.list_members())
 
 
 # ── all of them ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _show_all(found: Sequence[WorkerView], members: Sequence[MemberView]) -> None:
-    from warrener_services.cli.formatting.terminal import say, show_table
+def _print_workers(found: Sequence[WorkerView], members: Sequence[MemberView]) -> None:
+    from warrener_services.cli.formatting.terminal import print_line, print_table
 
     if found:
-        show_table(_HEADINGS, [_row(worker) for worker in found], right=_RIGHT)
+        print_table(_HEADINGS, [_format_worker_row(worker) for worker in found], right=_RIGHT_ALIGNED)
     else:
-        say("No worker was heard. Start one with `warrener up`, or `warrener serve job_submission` in a fleet.")
-    if others := _others(found, members):
-        say()
-        show_table(_MEMBER_HEADINGS, [_member_row(member) for member in others])
+        print_line("No worker was heard. Start one with `warrener up`, or `warrener serve job_submission` in a fleet.")
+    if others := _list_problem_members(found, members):
+        print_line()
+        print_table(_MEMBER_HEADINGS, [_format_member_row(member) for member in others])
 
 
-def _show_members(members: Sequence[MemberView], *, as_json: bool) -> None:
-    from warrener_services.cli.formatting.terminal import say, say_json, show_table
+def _print_members(members: Sequence[MemberView], *, as_json: bool) -> None:
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
     if as_json:
-        say_json(members)
+        print_json(members)
     elif not members:
-        say("Gossip knows no members: is `warrener serve gossip` running, with WARRENER_GOSSIP or WARRENER_AGENT?")
+        print_line(
+            "Gossip knows no members: is `warrener serve gossip` running, with WARRENER_GOSSIP or WARRENER_AGENT?"
+        )
     else:
-        show_table(_MEMBER_HEADINGS, [_member_row(member) for member in members])
+        print_table(_MEMBER_HEADINGS, [_format_member_row(member) for member in members])
 
 
-def _others(found: Sequence[WorkerView], members: Sequence[MemberView]) -> list[MemberView]:
+def _list_problem_members(found: Sequence[WorkerView], members: Sequence[MemberView]) -> list[MemberView]:
     """Return the members that the workers' rows leave out: those in trouble, or with unheard workers."""
-    heard = {worker.name for worker in found}
+    registered = {worker.name for worker in found}
     hosts = (member for member in members if not member.asks)
-    return [member for member in hosts if member.status != "alive" or set(member.workers) - heard]
+    return [member for member in hosts if member.status != "alive" or set(member.workers) - registered]
 
 
-def _row(worker: WorkerView) -> tuple[str | Text, ...]:
-    from warrener_services.cli.formatting.terminal import ago, one_line, state_text
+def _format_worker_row(worker: WorkerView) -> tuple[str | Text, ...]:
+    from warrener_services.cli.formatting.terminal import format_age, format_one_line, render_state
 
     return (
-        worker.name, " ".join([worker.kind, *worker.apps]), state_text(worker.state), str(worker.slots),
-        str(worker.free), f"{worker.load:.2f}", worker.site, worker.host, _gossip(worker), ago(worker.heard_at),
-        one_line(worker.note, 100),
-    )  # fmt: skip
+        worker.name,
+        " ".join([worker.kind, *worker.apps]),
+        render_state(worker.state),
+        str(worker.slots),
+        str(worker.free),
+        f"{worker.load:.2f}",
+        worker.site,
+        worker.host,
+        _format_member_status(worker),
+        format_age(worker.heard_at),
+        format_one_line(worker.note, 100),
+    )
 
 
-def _gossip(worker: WorkerView) -> str | Text:
-    from warrener_services.cli.formatting.terminal import ago, state_text
+def _format_member_status(worker: WorkerView) -> str | Text:
+    from warrener_services.cli.formatting.terminal import format_age, render_state
 
     if worker.gossip is None:
         return ""
-    return state_text(worker.gossip) if worker.gossip == "alive" else f"{worker.gossip} {ago(worker.gossip_since)}"
+    return (
+        render_state(worker.gossip)
+        if worker.gossip == "alive"
+        else f"{worker.gossip} {format_age(worker.gossip_since)}"
+    )
 
 
-def _member_row(member: MemberView) -> tuple[str | Text, ...]:
-    from warrener_services.cli.formatting.terminal import ago, state_text
+def _format_member_row(member: MemberView) -> tuple[str | Text, ...]:
+    from warrener_services.cli.formatting.terminal import format_age, render_state
 
-    what = "no host: it only asks" if member.asks else " ".join(member.workers)
-    return member.name, state_text(member.status), ago(member.since), member.address, what
+    description = "no host: it only asks" if member.asks else " ".join(member.workers)
+    return member.name, render_state(member.status), format_age(member.since), member.address, description
 
 
 # ── one in full ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _named(found: Sequence[WorkerView], name: str) -> WorkerView:
-    from warrener.core.errors import NotFound
-    from warrener.core.validation import meant
+def _find_worker(found: Sequence[WorkerView], name: str) -> WorkerView:
+    from warrener.core.errors import NotFoundError
+    from warrener.core.validation import suggest_name
 
     for worker in found:
         if worker.name == name:
             return worker
-    raise NotFound(f"no worker {name} was heard{meant(name, [worker.name for worker in found])}")
+    raise NotFoundError(f"no worker {name} was heard{suggest_name(name, [worker.name for worker in found])}")
 
 
-def _show_one(worker: WorkerView, members: Sequence[MemberView], *, as_json: bool) -> None:
-    from warrener_services.cli.formatting.terminal import say, say_json
+def _print_worker(worker: WorkerView, members: Sequence[MemberView], *, as_json: bool) -> None:
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     if as_json:
-        say_json(worker)
+        print_json(worker)
         return
-    member = next((one for one in members if one.name == worker.member), None)
-    for name, value in _facts(worker, member):
+    member = next((item for item in members if item.name == worker.member), None)
+    for name, value in _list_worker_fields(worker, member):
         if value:
-            say(f"{name:<10} {value}")
+            print_line(f"{name:<10} {value}")
 
 
-def _facts(worker: WorkerView, member: MemberView | None) -> Iterable[tuple[str, str]]:
-    from warrener_services.cli.formatting.terminal import ago, lasted
+def _list_worker_fields(worker: WorkerView, member: MemberView | None) -> Iterable[tuple[str, str]]:
+    from warrener_services.cli.formatting.terminal import format_age, format_elapsed
 
     yield "worker", worker.name
     yield "serves", " ".join([worker.kind, *worker.apps])
-    yield "state", f"{worker.state}, heard {ago(worker.heard_at)}"
+    yield "state", f"{worker.state}, heard {format_age(worker.heard_at)}"
     yield "note", worker.note
     yield "slots", f"{worker.free} free of {worker.slots}, {worker.attempts} attempts held"
     yield "withheld", f"{worker.withheld} of its slots, for the load of its host" if worker.withheld else ""
@@ -173,40 +187,47 @@ def _facts(worker: WorkerView, member: MemberView | None) -> Iterable[tuple[str,
     yield "beside", f"{', '.join(worker.beside)}: stands by, to take over its jobs" if worker.beside else ""
     if worker.member is not None:
         address = f" at {member.address}" if member is not None and member.address else ""
-        since = f"{worker.gossip} for {lasted(worker.gossip_since, None)}" if worker.gossip else "not in gossip's sight"
+        since = (
+            f"{worker.gossip} for {format_elapsed(worker.gossip_since, None)}"
+            if worker.gossip
+            else "not in gossip's sight"
+        )
         yield "member", f"{worker.member}{address}, {since}"
     if (tag := worker.tag) is not None:
         load = "" if tag.load is None else f", load {tag.load:.1f}"
         yield "tag", f"{tag.state}, {tag.free} free of {tag.slots}{load}"
-    if (has := worker.attributes) is not None:
-        system, _, arch = has.platform.partition(" ")  # all by the names that requirements use
-        yield from (("os", system.lower()), ("arch", arch), ("cpus", str(has.cores)))
-        yield "memory", f"{has.memory_mib / 1024:.1f} GiB"
-        yield from (("gpu.count", str(has.gpus)), ("gpu.model", has.gpu_model))
-        yield "gpu.memory", f"{has.gpu_memory_mib / 1024:.0f} GiB" if has.gpu_memory_mib else ""
-        yield "disk", f"{has.disk_mib / 1024:,.0f} GiB" if has.disk_mib else ""
-        yield from (("warrener", has.warrener), ("build", has.build), ("python", has.python))
-        yield "software", " ".join(has.software)
-        yield "labels", " ".join(f"{name}={value}" if value else name for name, value in sorted(has.labels.items()))
-        yield "targets", " ".join(has.targets)
+    if (attributes := worker.attributes) is not None:
+        system, _, arch = attributes.platform.partition(" ")  # all by the names that requirements use
+        yield from (("os", system.lower()), ("arch", arch), ("cpus", str(attributes.cores)))
+        yield "memory", f"{attributes.memory_mib / 1024:.1f} GiB"
+        yield from (("gpu.count", str(attributes.gpus)), ("gpu.model", attributes.gpu_model))
+        yield "gpu.memory", f"{attributes.gpu_memory_mib / 1024:.0f} GiB" if attributes.gpu_memory_mib else ""
+        yield "disk", f"{attributes.disk_mib / 1024:,.0f} GiB" if attributes.disk_mib else ""
+        yield from (("warrener", attributes.warrener), ("build", attributes.build), ("python", attributes.python))
+        yield "software", " ".join(attributes.software)
+        yield (
+            "labels",
+            " ".join(f"{name}={value}" if value else name for name, value in sorted(attributes.labels.items())),
+        )
+        yield "targets", " ".join(attributes.targets)
 
 
 # ── live ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _watch(client: Client) -> int:
+def _watch_workers(client: Client) -> int:
     import sys
 
-    from warrener_services.cli.formatting.terminal import say_aside
+    from warrener_services.cli.formatting.terminal import print_stderr
 
     try:
-        _live(client) if sys.stdout.isatty() else _plain(client)
+        _watch_as_table(client) if sys.stdout.isatty() else _watch_as_lines(client)
     except KeyboardInterrupt:
-        say_aside("")
-    return _INTERRUPTED
+        print_stderr("")
+    return _EXIT_INTERRUPTED
 
 
-def _live(client: Client) -> None:
+def _watch_as_table(client: Client) -> None:
     """Draw the table again every second."""
     import time
 
@@ -214,59 +235,59 @@ def _live(client: Client) -> None:
     from rich.live import Live
     from rich.text import Text
 
-    from warrener.core.errors import GatewayUnavailable
-    from warrener_services.cli.formatting.terminal import console, table_of
+    from warrener.core.errors import GatewayUnavailableError
+    from warrener_services.cli.formatting.terminal import build_table, create_console
 
-    with Live(console=console(), auto_refresh=False, screen=False) as live:
+    with Live(console=create_console(), auto_refresh=False, screen=False) as live:
         while True:
             try:
-                found, members = client.workers(), client.members()
-            except GatewayUnavailable:
+                found, members = client.list_workers(), client.list_members()
+            except GatewayUnavailableError:
                 live.update(Text("the gateway is away; waiting for it", style="yellow"), refresh=True)
             else:
-                parts = [table_of(_HEADINGS, [_row(worker) for worker in found], right=_RIGHT)]
-                if others := _others(found, members):
-                    parts.append(table_of(_MEMBER_HEADINGS, [_member_row(member) for member in others]))
+                parts = [build_table(_HEADINGS, [_format_worker_row(worker) for worker in found], right=_RIGHT_ALIGNED)]
+                if others := _list_problem_members(found, members):
+                    parts.append(build_table(_MEMBER_HEADINGS, [_format_member_row(member) for member in others]))
                 live.update(Group(*parts, Text("Ctrl-C stops watching", style="dim")), refresh=True)
-            time.sleep(_EVERY_S)
+            time.sleep(_REFRESH_INTERVAL_S)
 
 
-def _plain(client: Client) -> None:
+def _watch_as_lines(client: Client) -> None:
     """Write a line for each change of a state: for pipes and logs."""
     import time
 
-    from warrener.core.errors import GatewayUnavailable
-    from warrener_services.cli.formatting.terminal import say, say_aside
+    from warrener.core.errors import GatewayUnavailableError
+    from warrener_services.cli.formatting.terminal import print_line, print_stderr
 
     before: dict[str, str] = {}
-    away = False
+    is_unavailable = False
     while True:
         try:
-            states: dict[str, str] = {f"worker {one.name}": one.state for one in client.workers()}
-            states.update((f"member {one.name}", one.status) for one in client.members())
-        except GatewayUnavailable:
-            if not away:
-                say_aside("the gateway is away; waiting for it")
-            away = True
+            states: dict[str, str] = {f"worker {item.name}": item.state for item in client.list_workers()}
+            states.update((f"member {item.name}", item.status) for item in client.list_members())
+        except GatewayUnavailableError:
+            if not is_unavailable:
+                print_stderr("the gateway is away; waiting for it")
+            is_unavailable = True
         else:
-            away = False
-            for who, state in states.items():
-                if before.get(who) != state:
-                    say(f"{who} {state}")
-            for who in sorted(before.keys() - states.keys()):
-                say(f"{who} forgotten")
+            is_unavailable = False
+            for subject, state in states.items():
+                if before.get(subject) != state:
+                    print_line(f"{subject} {state}")
+            for subject in sorted(before.keys() - states.keys()):
+                print_line(f"{subject} forgotten")
             before = states
-        time.sleep(_EVERY_S)
+        time.sleep(_REFRESH_INTERVAL_S)
 
 
 _PANEL = "Programs"
-_LOOK_EVERY_S = 0.5
-_OVER = ("drained", "gone")
+_DRAIN_POLL_S = 0.5
+_IDLE_STATES = ("drained", "gone")
 
-TheName = Annotated[str, typer.Argument(metavar="NAME", help="A worker's name, as `warrener workers` shows it.")]
-OfHost = Annotated[bool, typer.Option("--host", help="NAME is a host: all its workers, also those to come.")]
+WorkerArgument = Annotated[str, typer.Argument(metavar="NAME", help="A worker's name, as `warrener workers` shows it.")]
+HostOption = Annotated[bool, typer.Option("--host", help="NAME is a host: all its workers, also those to come.")]
 
-_DRAIN = """\
+_DRAIN_EPILOG = """\
 [bold]Examples[/bold]
   warrener drain job-submission-3 --reason "new disk"
   warrener drain --host node7 --wait && ssh node7 reboot
@@ -277,55 +298,58 @@ Before --from, nothing begins there that would probably still run then.
 """
 
 
-def register_drain(app: typer.Typer) -> None:
+def register_drain_commands(app: typer.Typer) -> None:
     """Add the commands."""
-    app.command(epilog=_DRAIN, rich_help_panel=_PANEL)(drain)
+    app.command(epilog=_DRAIN_EPILOG, rich_help_panel=_PANEL)(drain)
     app.command(rich_help_panel=_PANEL)(undrain)
 
 
 def drain(
-    name: TheName,
+    name: WorkerArgument,
     *,
-    host: OfHost = False,
+    host: HostOption = False,
     reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
     begin: Annotated[str | None, typer.Option("--from", metavar="TIME", help="The next 22:00, or a moment.")] = None,
     until: Annotated[str | None, typer.Option(metavar="TIME", help="When it gets work again by itself.")] = None,
     wait: Annotated[bool, typer.Option("--wait", help="Return after the last attempt there.")] = False,
-    as_json: AsJson = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Give a worker or a host no more work."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     now = datetime.now().astimezone()
-    begins_at = None if begin is None else next_moment(begin, now, "--from")
-    ends_at = None if until is None else next_moment(until, begins_at or now, "--until")
+    begins_at = None if begin is None else parse_next_time(begin, now, "--from")
+    ends_at = None if until is None else parse_next_time(until, begins_at or now, "--until")
     with Client() as client:
         done = client.drain(name, host=host, reason=reason, begins_at=begins_at, ends_at=ends_at)
         if wait:
-            _wait(client, name, host=host)
+            _wait_until_drained(client, name, host=host)
     if as_json:
-        say_json(done)
+        print_json(done)
     elif wait:
-        say(f"{_called(name, host=host)} is drained: nothing runs there.")
+        print_line(f"{_format_drain_subject(name, host=host)} is drained: nothing runs there.")
     else:
-        say(f"{_called(name, host=host)} gets no more work{during(done)}; running attempts go on to their end.")
+        print_line(
+            f"{_format_drain_subject(name, host=host)} gets no more work{format_drain_period(done)}; "
+            "running attempts go on to their end."
+        )
 
 
-def undrain(name: TheName, *, host: OfHost = False, as_json: AsJson = False) -> None:
+def undrain(name: WorkerArgument, *, host: HostOption = False, as_json: JsonOption = False) -> None:
     """Let a drained worker or host work again."""
     from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import say, say_json
+    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         done = client.undrain(name, host=host)
     if as_json:
-        say_json(done)
+        print_json(done)
     else:
-        say(f"{_called(name, host=host)} gets work again.")
+        print_line(f"{_format_drain_subject(name, host=host)} gets work again.")
 
 
-def next_moment(text: str, after: datetime, option: str) -> datetime:
+def parse_next_time(text: str, after: datetime, option: str) -> datetime:
     """Read a moment, or a time of day of this host: the first one after another moment. Raises Refused."""
     try:
         if not re.fullmatch(r"[0-9]{1,2}:[0-9:]+", text):
@@ -333,37 +357,37 @@ def next_moment(text: str, after: datetime, option: str) -> datetime:
         day = datetime.fromisoformat(f"{after.astimezone():%Y-%m-%d}T{'0' * (text[1] == ':')}{text}")
         return (day if day.astimezone() > after else day + timedelta(days=1)).astimezone()
     except (ValueError, OverflowError):
-        raise Refused(f"{option} {text[:40]!r} is no time; write 22:00, or 2026-12-23T22:00Z") from None
+        raise InvalidRequestError(f"{option} {text[:40]!r} is no time; write 22:00, or 2026-12-23T22:00Z") from None
 
 
-def during(drain: DrainView) -> str:
+def format_drain_period(drain: DrainView) -> str:
     """Write the times of a drain, as the end of a sentence."""
     times = (("from", drain.begins_at), ("until", drain.ends_at))
-    return "".join(f" {word} {at.astimezone():%Y-%m-%d %H:%M %Z}" for word, at in times if at is not None)
+    return "".join(f" {label} {at.astimezone():%Y-%m-%d %H:%M %Z}" for label, at in times if at is not None)
 
 
-def _called(name: str, *, host: bool) -> str:
+def _format_drain_subject(name: str, *, host: bool) -> str:
     return f"Host {name}" if host else f"Worker {name}"
 
 
-def _wait(client: Client, name: str, *, host: bool) -> None:
+def _wait_until_drained(client: Client, name: str, *, host: bool) -> None:
     """Wait until no worker there has an attempt in hand; Ctrl-C leaves the drain in force."""
-    from warrener_services.cli.formatting.terminal import say_aside
+    from warrener_services.cli.formatting.terminal import print_stderr
 
-    told = ""
+    last_message = ""
     while True:
-        there = [one for one in client.workers() if (one.host if host else one.name) == name]
-        busy = [one for one in there if one.state not in _OVER]
+        matching = [worker for worker in client.list_workers() if (worker.host if host else worker.name) == name]
+        busy = [worker for worker in matching if worker.state not in _IDLE_STATES]
         if not busy:
             return
-        says = ", ".join(map(_says, busy))
-        if says != told:
-            say_aside(f"waiting: {says}")
-            told = says
-        time.sleep(_LOOK_EVERY_S)
+        message = ", ".join(map(_format_busy_worker, busy))
+        if message != last_message:
+            print_stderr(f"waiting: {message}")
+            last_message = message
+        time.sleep(_DRAIN_POLL_S)
 
 
-def _says(worker: WorkerView) -> str:
+def _format_busy_worker(worker: WorkerView) -> str:
     if worker.state == "silent":
         return f"{worker.name} is silent; its attempts are not known"
     return f"{worker.name} has {worker.attempts or 'something'} in hand"

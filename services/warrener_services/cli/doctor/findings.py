@@ -10,44 +10,44 @@ from typing import Any
 from warrener.config.settings import Settings
 
 
-class Condition(StrEnum):
+class CheckStatus(StrEnum):
     """The condition of a thing."""
 
-    WELL = "well"
+    OK = "well"
     WARNING = "warning"
     FAULT = "fault"
-    UNUSED = "unused"
+    SKIPPED = "unused"
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
     """The condition of a thing, and its remedy; `do` is empty if there is nothing to do."""
 
-    about: str
-    health: Condition
-    says: str
-    do: str = ""
+    subject: str
+    status: CheckStatus
+    message: str
+    remedy: str = ""
 
 
-Look = Callable[[Settings], Coroutine[Any, Any, list[Finding]]]
+DoctorCheck = Callable[[Settings], Coroutine[Any, Any, list[Finding]]]
 """Looks at one thing."""
 
 
-def well(about: str, says: str) -> Finding:
+def ok(subject: str, message: str) -> Finding:
     """The thing is as it should be."""
-    return Finding(about, Condition.WELL, says)
+    return Finding(subject, CheckStatus.OK, message)
 
 
-def warning(about: str, says: str, do: str) -> Finding:
+def warning(subject: str, message: str, remedy: str) -> Finding:
     """The thing works, and a person should look at it."""
-    return Finding(about, Condition.WARNING, says, do)
+    return Finding(subject, CheckStatus.WARNING, message, remedy)
 
 
-def fault(about: str, says: str, do: str) -> Finding:
+def fault(subject: str, message: str, remedy: str) -> Finding:
     """The thing does not work before this is mended."""
-    return Finding(about, Condition.FAULT, says, do)
+    return Finding(subject, CheckStatus.FAULT, message, remedy)
 
 
-def unused(about: str, says: str) -> Finding:
+def skipped(subject: str, message: str) -> Finding:
     """The thing plays no part here."""
-    return Finding(about, Condition.UNUSED, says)
+    return Finding(subject, CheckStatus.SKIPPED, message)

@@ -17,74 +17,74 @@ from functools import partial
 from pathlib import Path
 
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
-from warrener.core.sizes import size_text
-from warrener.fs.removal import Measured, measure
-from warrener.maintenance.site_cleanup import Stopped
+from warrener.core.errors import InvalidSettingsError
+from warrener.core.sizes import format_size
+from warrener.fs.removal import DiskUsage, measure_disk_usage
+from warrener.maintenance.site_cleanup import CleanupStoppedError
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
-from warrener.targets.cgroups import ControlGroups, find_groups
-from warrener_services.cli.doctor.findings import Finding, Look, fault, unused, warning, well
+from warrener.targets.cgroups import CgroupManager, find_cgroups
+from warrener_services.cli.doctor.findings import DoctorCheck, Finding, fault, ok, skipped, warning
 
-_FULL_BYTES = 100 * 1024**2
-_SHORT_BYTES = 1024**3
-_FEW_INODES = 10_000
+_DISK_FULL_BYTES = 100 * 1024**2
+_DISK_LOW_BYTES = 1024**3
+_MIN_FREE_INODES = 10_000
 _SLOW_FSYNC_S = 0.1
-_IN_MEMORY = ("tmpfs", "ramfs")
+_MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 
 @dataclass(frozen=True, slots=True)
-class FolderSeen:
+class DirectoryDiagnostics:
     """A folder, or the nearest existing one above it."""
 
     path: Path
-    what: str
+    purpose: str
     free_bytes: int
     free_inodes: int | None
     """None if the file system does not count them."""
     file_system: str
     fsync_s: float | None
     """How long it took to write a little to the disk."""
-    trouble: str
+    error: str
     """The reason why nothing can be written; empty if writing works."""
     used_bytes: int = 0
     """The size of an archive's files."""
 
 
-async def look_at_keys(settings: Settings) -> list[Finding]:
+async def check_keys(settings: Settings) -> list[Finding]:
     """Look at the deployment's keys on this host."""
-    return list(_keys(settings.keys_folder))
+    return list(_evaluate_keys(settings.keys_dir))
 
 
-async def look_at_secrets(settings: Settings) -> list[Finding]:
+async def check_secrets(settings: Settings) -> list[Finding]:
     """Look for others who can read the secrets of jobs."""
-    return list(_secrets(settings.secrets_folder))
+    return list(_evaluate_secrets(settings.secrets_dir))
 
 
-async def look_at_folder(what: str, settings: Settings) -> list[Finding]:
+async def check_directory(purpose: str, settings: Settings) -> list[Finding]:
     """Look at a folder; there is no finding if it was examined under another name."""
-    paths = _named(settings)
-    first = next(name for name, path in paths.items() if path == paths[what])
-    return list(judge_folder(_seen(what, paths[what]))) if first == what else []
+    paths = _get_directories(settings)
+    first = next(name for name, path in paths.items() if path == paths[purpose])
+    return list(evaluate_directory(_inspect_directory(purpose, paths[purpose]))) if first == purpose else []
 
 
-async def look_at_programs(settings: Settings) -> list[Finding]:
+async def check_executables(settings: Settings) -> list[Finding]:
     """Look for the programs that others need."""
-    return list(_programs(settings))
+    return list(_evaluate_executables(settings))
 
 
-async def look_at_resources(settings: Settings) -> list[Finding]:
+async def check_resource_limits(settings: Settings) -> list[Finding]:
     """Find out how far jobs can be held to the resources that they ask for."""
     if settings.batch_system:
-        return [unused("resources", "the batch system holds jobs to them")]
-    return [await asyncio.to_thread(_resources, settings.cgroup)]
+        return [skipped("resources", "the batch system holds jobs to them")]
+    return [await asyncio.to_thread(_inspect_cgroups, settings.cgroup)]
 
 
-LOOKS: Sequence[tuple[str, Look]] = (
-    ("keys", look_at_keys),
-    ("secrets", look_at_secrets),
-    *((f"{what} folder", partial(look_at_folder, what)) for what in ("state", "site", "archive")),
-    ("programs", look_at_programs),
-    ("resources", look_at_resources),
+HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
+    ("keys", check_keys),
+    ("secrets", check_secrets),
+    *((f"{what} folder", partial(check_directory, what)) for what in ("state", "site", "archive")),
+    ("programs", check_executables),
+    ("resources", check_resource_limits),
 )
 """The examinations, by name, so that a hanging one can be named."""
 
@@ -92,43 +92,43 @@ LOOKS: Sequence[tuple[str, Look]] = (
 # ── folders ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _named(settings: Settings) -> Mapping[str, Path]:
-    return {"state": settings.state, "site": settings.site_folder, "archive": settings.archive_folder}
+def _get_directories(settings: Settings) -> Mapping[str, Path]:
+    return {"state": settings.state, "site": settings.site_dir, "archive": settings.archive_dir}
 
 
-def _seen(what: str, path: Path) -> FolderSeen:
-    place = next((one for one in (path, *path.parents) if one.is_dir()), Path("/"))
-    numbers = os.statvfs(place)
-    fsync_s, trouble = _try_to_write(place)
-    return FolderSeen(
+def _inspect_directory(purpose: str, path: Path) -> DirectoryDiagnostics:
+    existing_dir = next((candidate for candidate in (path, *path.parents) if candidate.is_dir()), Path("/"))
+    stats = os.statvfs(existing_dir)
+    fsync_s, error = _measure_fsync(existing_dir)
+    return DirectoryDiagnostics(
         path=path,
-        what=what,
-        free_bytes=numbers.f_bavail * numbers.f_frsize,
-        free_inodes=numbers.f_favail if numbers.f_files else None,
-        file_system=_file_system(place),
+        purpose=purpose,
+        free_bytes=stats.f_bavail * stats.f_frsize,
+        free_inodes=stats.f_favail if stats.f_files else None,
+        file_system=_get_file_system_type(existing_dir),
         fsync_s=fsync_s,
-        trouble=trouble,
-        used_bytes=_archive_bytes(path) if what == "archive" else 0,
+        error=error,
+        used_bytes=_measure_archive_bytes(path) if purpose == "archive" else 0,
     )
 
 
-def _archive_bytes(folder: Path) -> int:
-    return sum(path.stat().st_size for path in folder.glob("*.gz")) if folder.is_dir() else 0
+def _measure_archive_bytes(directory: Path) -> int:
+    return sum(path.stat().st_size for path in directory.glob("*.gz")) if directory.is_dir() else 0
 
 
-def _try_to_write(place: Path) -> tuple[float | None, str]:
-    begun_s = time.monotonic()
+def _measure_fsync(existing_dir: Path) -> tuple[float | None, str]:
+    started_s = time.monotonic()
     try:
-        with tempfile.NamedTemporaryFile(prefix=".doctor-", dir=place) as file:
+        with tempfile.NamedTemporaryFile(prefix=".doctor-", dir=existing_dir) as file:
             file.write(b"doctor" * 100)
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
-        return None, f"nothing can be written to {place}: {error.strerror or error}"
-    return time.monotonic() - begun_s, ""
+        return None, f"nothing can be written to {existing_dir}: {error.strerror or error}"
+    return time.monotonic() - started_s, ""
 
 
-def _file_system(place: Path) -> str:
+def _get_file_system_type(existing_dir: Path) -> str:
     """Return the type of a folder's file system, in the words of the kernel."""
     try:
         mounts = [
@@ -137,91 +137,101 @@ def _file_system(place: Path) -> str:
         ]
     except OSError:
         return ""
-    above = [(point, kind) for point, kind in mounts if place.resolve().is_relative_to(point)]
+    above = [(point, kind) for point, kind in mounts if existing_dir.resolve().is_relative_to(point)]
     return max(above, key=lambda mount: len(mount[0]), default=("", ""))[1]
 
 
-def judge_folder(seen: FolderSeen) -> Iterator[Finding]:
+def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[Finding]:
     """Return the finding about a folder."""
-    about = f"{seen.what} folder"
-    room = f"{seen.free_bytes / 1024**3:.1f} GiB free"
-    if seen.used_bytes:
-        room = f"{seen.used_bytes / 1024**2:,.1f} MiB of files, {room}"
-    if seen.trouble:
-        yield fault(about, f"{seen.path}: {seen.trouble}", f"let this user write there, or set {_setting(seen.what)}")
+    subject = f"{diagnostics.purpose} folder"
+    space = f"{diagnostics.free_bytes / 1024**3:.1f} GiB free"
+    if diagnostics.used_bytes:
+        space = f"{diagnostics.used_bytes / 1024**2:,.1f} MiB of files, {space}"
+    if diagnostics.error:
+        yield fault(
+            subject,
+            f"{diagnostics.path}: {diagnostics.error}",
+            f"let this user write there, or set {_get_setting_variable(diagnostics.purpose)}",
+        )
         return
-    if seen.free_bytes < _FULL_BYTES:
-        yield fault(about, f"{seen.path}: {room}", "make room: reports and results cannot be kept without")
-    elif seen.free_bytes < _SHORT_BYTES:
-        yield warning(about, f"{seen.path}: {room}", "make room soon")
-    elif seen.free_inodes is not None and seen.free_inodes < _FEW_INODES:
+    if diagnostics.free_bytes < _DISK_FULL_BYTES:
+        yield fault(subject, f"{diagnostics.path}: {space}", "make room: reports and results cannot be kept without")
+    elif diagnostics.free_bytes < _DISK_LOW_BYTES:
+        yield warning(subject, f"{diagnostics.path}: {space}", "make room soon")
+    elif diagnostics.free_inodes is not None and diagnostics.free_inodes < _MIN_FREE_INODES:
         yield warning(
-            about, f"{seen.path}: only {seen.free_inodes} more files fit", "remove files, or make a larger disk"
+            subject,
+            f"{diagnostics.path}: only {diagnostics.free_inodes} more files fit",
+            "remove files, or make a larger disk",
         )
     else:
-        yield well(about, f"{seen.path}: {room}, and it can be written to")
-    if seen.file_system in _IN_MEMORY:
+        yield ok(subject, f"{diagnostics.path}: {space}, and it can be written to")
+    if diagnostics.file_system in _MEMORY_FILE_SYSTEMS:
         yield warning(
-            about, f"{seen.path} is in memory ({seen.file_system}): its files are gone after a restart of this host",
-            f"set {_setting(seen.what)} to a folder on a disk",
-        )  # fmt: skip
-    if seen.fsync_s is not None and seen.fsync_s > _SLOW_FSYNC_S:
+            subject,
+            f"{diagnostics.path} is in memory ({diagnostics.file_system}): "
+            "its files are gone after a restart of this host",
+            f"set {_get_setting_variable(diagnostics.purpose)} to a folder on a disk",
+        )
+    if diagnostics.fsync_s is not None and diagnostics.fsync_s > _SLOW_FSYNC_S:
         yield warning(
-            about, f"{seen.path}: to have a little on the disk took {seen.fsync_s * 1000:.0f} ms",
+            subject, f"{diagnostics.path}: to have a little on the disk took {diagnostics.fsync_s * 1000:.0f} ms",
             "look for other programs that write to this disk: each finished job waits that long",
         )  # fmt: skip
 
 
-def _setting(what: str) -> str:
-    return {"state": "WARRENER_STATE", "site": "WARRENER_SITE_ROOT", "archive": "WARRENER_ARCHIVE"}[what]
+def _get_setting_variable(purpose: str) -> str:
+    return {"state": "WARRENER_STATE", "site": "WARRENER_SITE_ROOT", "archive": "WARRENER_ARCHIVE"}[purpose]
 
 
 # ── keys and secrets ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _keys(folder: Path) -> Iterator[Finding]:
+def _evaluate_keys(directory: Path) -> Iterator[Finding]:
     """Name the programs that could start with the keys on this host."""
     readers = {"schedulers": read_keys, "workers": read_verifier, "clients that submit by message": read_submit_key}
-    if not folder.is_dir():
-        yield unused("keys", f"there is no {folder} yet; `warrener keys {folder}` makes the keys of a new deployment")
+    if not directory.is_dir():
+        yield skipped(
+            "keys", f"there is no {directory} yet; `warrener keys {directory}` makes the keys of a new deployment"
+        )
         return
-    able, wrong = [], []
-    for who, read in readers.items():
+    roles, problems = [], []
+    for role, read in readers.items():
         try:
-            read(folder)
+            read(directory)
         except PermissionError as error:
-            wrong.append(f"{folder} cannot be read: {error.strerror}")
-        except InvalidSettings as error:
+            problems.append(f"{directory} cannot be read: {error.strerror}")
+        except InvalidSettingsError as error:
             if "there is no" not in str(error):
-                wrong.append(str(error))
+                problems.append(str(error))
         else:
-            able.append(who)
-    for sentence in dict.fromkeys(wrong):
-        yield fault("keys", sentence, "then run this again")
-    if able:
-        yield well("keys", f"{folder} has the keys of {', '.join(able)}")
-    elif not wrong:
-        yield fault("keys", f"{folder} has no key of a deployment", "copy them from the host where they were made")
+            roles.append(role)
+    for problem in dict.fromkeys(problems):
+        yield fault("keys", problem, "then run this again")
+    if roles:
+        yield ok("keys", f"{directory} has the keys of {', '.join(roles)}")
+    elif not problems:
+        yield fault("keys", f"{directory} has no key of a deployment", "copy them from the host where they were made")
 
 
-def _secrets(folder: Path) -> Iterator[Finding]:
-    if not folder.is_dir():
+def _evaluate_secrets(directory: Path) -> Iterator[Finding]:
+    if not directory.is_dir():
         return
     try:
-        loose = sorted(one.name for one in folder.iterdir() if one.is_file() and one.stat().st_mode & 0o077)
+        exposed = sorted(path.name for path in directory.iterdir() if path.is_file() and path.stat().st_mode & 0o077)
     except OSError as error:
-        yield fault("secrets", f"{folder} cannot be read: {error.strerror}", "let only this user read it")
+        yield fault("secrets", f"{directory} cannot be read: {error.strerror}", "let only this user read it")
         return
-    if loose:
-        yield fault("secrets", f"others can read {', '.join(loose)} in {folder}", f"run: chmod 600 {folder}/*")
+    if exposed:
+        yield fault("secrets", f"others can read {', '.join(exposed)} in {directory}", f"run: chmod 600 {directory}/*")
     else:
-        yield well("secrets", f"{folder}: no other user can read them")
+        yield ok("secrets", f"{directory}: no other user can read them")
 
 
 # ── programs ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _programs(settings: Settings) -> Iterator[Finding]:
+def _evaluate_executables(settings: Settings) -> Iterator[Finding]:
     path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
     uv = shutil.which("uv", path=path)
     if uv is None and settings.env_builder == "uv":
@@ -229,15 +239,15 @@ def _programs(settings: Settings) -> Iterator[Finding]:
     elif uv is None and settings.env_builder == "auto":
         yield warning("programs", "there is no uv: environments are built by pip, which is slower", "install uv")
     else:
-        yield well("programs", f"Python {sys.version.split()[0]}{', uv' if uv else ''}")
+        yield ok("programs", f"Python {sys.version.split()[0]}{', uv' if uv else ''}")
 
 
 # ── resources of jobs ───────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _resources(cgroup: str) -> Finding:
+def _inspect_cgroups(cgroup: str) -> Finding:
     try:
-        return judge_groups(find_groups(cgroup))
+        return evaluate_cgroups(find_cgroups(cgroup))
     except OSError as error:
         return fault(
             "resources",
@@ -246,49 +256,51 @@ def _resources(cgroup: str) -> Finding:
         )
 
 
-def judge_groups(groups: ControlGroups | None) -> Finding:
+def evaluate_cgroups(groups: CgroupManager | None) -> Finding:
     """Return the finding about the control groups for jobs."""
     if groups is None:
-        says = (
+        message = (
             "no control group: `memory` bounds each process of a job by itself, `disk` each file; `cpus` and `gpus` are"
             " counted, but not enforced. docs/operating/resources.md says how to change that"
         )
-        return unused("resources", says)
-    held, counted = ("memory and cores", "`gpus`") if "cpu" in groups.folders else ("memory", "`cpus` and `gpus`")
-    says = f"control groups (version {groups.version}) hold jobs to their {held}, and `disk` bounds each file"
-    return well("resources", f"{says}; counted, but not enforced: {counted}")
+        return skipped("resources", message)
+    enforced, counted = (
+        ("memory and cores", "`gpus`") if "cpu" in groups.directories else ("memory", "`cpus` and `gpus`")
+    )
+    message = f"control groups (version {groups.version}) hold jobs to their {enforced}, and `disk` bounds each file"
+    return ok("resources", f"{message}; counted, but not enforced: {counted}")
 
 
-_MEASURED_FOR_S = 2.0
+_MEASURE_TIMEOUT_S = 2.0
 
 
-async def look(settings: Settings) -> list[Finding]:
+async def check_site_usage(settings: Settings) -> list[Finding]:
     """Look at the folders that grow."""
-    root = settings.site_folder
+    root = settings.site_dir
     if not root.is_dir():
-        return [unused("site's use", f"no worker has been at {root} yet")]
-    taken = f"{_taken(root, 'runs', 'run')}, {_taken(root, 'envs', 'environment')}"
-    return [well("site's use", f"{taken}; {_kept(settings)}")]
+        return [skipped("site's use", f"no worker has been at {root} yet")]
+    usage = f"{_format_disk_usage(root, 'runs', 'run')}, {_format_disk_usage(root, 'envs', 'environment')}"
+    return [ok("site's use", f"{usage}; {_format_retention(settings)}")]
 
 
-def _taken(root: Path, folder: str, what: str) -> str:
+def _format_disk_usage(root: Path, directory: str, noun: str) -> str:
     """Measure a folder, for two seconds at most."""
-    until_s, taken = time.monotonic() + _MEASURED_FOR_S, Measured()
+    deadline_s, usage = time.monotonic() + _MEASURE_TIMEOUT_S, DiskUsage()
 
     def step() -> None:
-        if time.monotonic() > until_s:
-            raise Stopped
+        if time.monotonic() > deadline_s:
+            raise CleanupStoppedError
 
     try:
-        number = sum(not path.name.startswith(".") for path in (root / folder).iterdir())
-        measure(root, folder, taken, step)
+        number = sum(not path.name.startswith(".") for path in (root / directory).iterdir())
+        measure_disk_usage(root, directory, usage, step)
     except FileNotFoundError:
         number = 0
-    except Stopped:
-        return f"more than {size_text(taken.size_bytes)} in {number:,} {what}s"
-    return f"{size_text(taken.size_bytes)} in {number:,} {what}{'s' * (number != 1)}"
+    except CleanupStoppedError:
+        return f"more than {format_size(usage.size_bytes)} in {number:,} {noun}s"
+    return f"{format_size(usage.size_bytes)} in {number:,} {noun}{'s' * (number != 1)}"
 
 
-def _kept(settings: Settings) -> str:
+def _format_retention(settings: Settings) -> str:
     when = settings.keep_folders or "30 days, once the disk is nearly full"
     return f"unneeded folders go after {when} (WARRENER_KEEP_FOLDERS, unless `warrener config list` has it)"

@@ -9,117 +9,136 @@ import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 
 from warrener.config.settings import Settings
-from warrener.core.errors import GossipUnavailable, InvalidSettings
-from warrener.membership.base import Member, Status
-from warrener.membership.factory import open_gossip
-from warrener.membership.serf.agent import serf_program
-from warrener.membership.serf.agent_config import plan_of
-from warrener.membership.serf.discovery import found_by
-from warrener.membership.serf.membership import SerfGossip
-from warrener.membership.tags import ASKS
-from warrener_services.cli.doctor.findings import Finding, fault, unused, warning, well
+from warrener.core.errors import InvalidSettingsError, MembershipUnavailableError
+from warrener.membership.base import Member, MemberStatus
+from warrener.membership.factory import open_membership
+from warrener.membership.serf.agent import find_serf_binary
+from warrener.membership.serf.agent_config import build_agent_config
+from warrener.membership.serf.discovery import discover_settings
+from warrener.membership.serf.membership import SerfMembership
+from warrener.membership.tags import QUERY_ONLY_TAG
+from warrener_services.cli.doctor.findings import Finding, fault, ok, skipped, warning
 
-_ABOUT = "gossip"
-_SHOWN = 5
+_GOSSIP_SUBJECT = "gossip"
+_MAX_LISTED_MEMBERS = 5
 
 
-async def look(settings: Settings) -> list[Finding]:
+async def check_membership(settings: Settings) -> list[Finding]:
     """Look at the agent of the settings."""
     if settings.agent or settings.join:
-        return await _look_at_own(settings)
-    return await _look_by(settings.gossip)
+        return await _check_embedded_agent(settings)
+    return await _check_agent_at(settings.gossip)
 
 
-async def _look_at_own(settings: Settings) -> list[Finding]:
+async def _check_embedded_agent(settings: Settings) -> list[Finding]:
     """Look at the requirements of an agent within a program, and at the one that runs in the folder of the settings."""
     try:
-        serf_program()
-        plan = await plan_of(settings)
-    except InvalidSettings as error:
-        return [fault(_ABOUT, str(error), "a program with these settings does not start")]
-    if not (plan.folder / "name").exists():
-        return [warning(_ABOUT, f"no program has run its agent in {plan.folder} yet", "start one with these settings")]
-    return await _look_by(f"agent://{plan.folder}")
+        find_serf_binary()
+        plan = await build_agent_config(settings)
+    except InvalidSettingsError as error:
+        return [fault(_GOSSIP_SUBJECT, str(error), "a program with these settings does not start")]
+    if not (plan.directory / "name").exists():
+        return [
+            warning(
+                _GOSSIP_SUBJECT,
+                f"no program has run its agent in {plan.directory} yet",
+                "start one with these settings",
+            )
+        ]
+    return await _check_agent_at(f"agent://{plan.directory}")
 
 
-async def _look_by(url: str) -> list[Finding]:
+async def _check_agent_at(url: str) -> list[Finding]:
     try:
-        gossip = open_gossip(url)
-    except InvalidSettings as error:
-        return [fault(_ABOUT, str(error), "correct WARRENER_GOSSIP")]
-    async with gossip:
-        if not isinstance(gossip, SerfGossip):
+        membership = open_membership(url)
+    except InvalidSettingsError as error:
+        return [fault(_GOSSIP_SUBJECT, str(error), "correct WARRENER_GOSSIP")]
+    async with membership:
+        if not isinstance(membership, SerfMembership):
             return [
-                unused(
-                    _ABOUT,
+                skipped(
+                    _GOSSIP_SUBJECT,
                     "no WARRENER_GOSSIP or WARRENER_AGENT is set: a dead host is noticed after 15 s of silence, and its"
                     " work starts elsewhere after 35 s",
                 )
             ]
         try:
-            return list(judge(await gossip.members(), await gossip.stats()))
-        except GossipUnavailable as error:
-            return [fault(_ABOUT, str(error), "start an agent beside this program, or correct WARRENER_GOSSIP")]
+            return list(evaluate_membership(await membership.list_members(), await membership.get_stats()))
+        except MembershipUnavailableError as error:
+            return [
+                fault(_GOSSIP_SUBJECT, str(error), "start an agent beside this program, or correct WARRENER_GOSSIP")
+            ]
 
 
-def judge(members: Sequence[Member], stats: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
+def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
     """Return the findings about an agent that accepts us."""
-    here = [member for member in members if member.status is Status.ALIVE]
-    failed = [member.name for member in members if member.status is Status.FAILED and ASKS not in member.tags]
-    own = stats.get("agent", {}).get("name", "an agent")
+    alive = [member for member in members if member.status is MemberStatus.ALIVE]
+    failed = [
+        member.name for member in members if member.status is MemberStatus.FAILED and QUERY_ONLY_TAG not in member.tags
+    ]
+    agent_name = stats.get("agent", {}).get("name", "an agent")
     serf = stats.get("serf", {})
-    yield well(_ABOUT, f"the Serf agent {own} sees {len(here)} of {len(members)} members alive")
-    if len(here) < 2:  # noqa: PLR2004 - itself alone
+    yield ok(_GOSSIP_SUBJECT, f"the Serf agent {agent_name} sees {len(alive)} of {len(members)} members alive")
+    if len(alive) < 2:  # noqa: PLR2004 - itself alone
         yield warning(
-            _ABOUT,
-            f"{own} is alone in its pool",
+            _GOSSIP_SUBJECT,
+            f"{agent_name} is alone in its pool",
             "let it join another member: is the seed's address right, and its key?",
         )
     if serf.get("encrypted") == "false":
         yield warning(
-            _ABOUT, "the pool is not encrypted: any program that reaches its port can join, and speak for others",
+            _GOSSIP_SUBJECT,
+            "the pool is not encrypted: any program that reaches its port can join, and speak for others",
             "give every agent the same encrypt_key (`serf keygen`)",
-        )  # fmt: skip
+        )
     if failed:
-        shown = ", ".join(failed[:_SHOWN]) + (f" and {len(failed) - _SHOWN} more" if len(failed) > _SHOWN else "")
+        names = ", ".join(failed[:_MAX_LISTED_MEMBERS]) + (
+            f" and {len(failed) - _MAX_LISTED_MEMBERS} more" if len(failed) > _MAX_LISTED_MEMBERS else ""
+        )
         yield warning(
-            _ABOUT, f"thought dead: {shown}", "look at those hosts; `serf force-leave NAME` forgets one for good"
+            _GOSSIP_SUBJECT,
+            f"thought dead: {names}",
+            "look at those hosts; `serf force-leave NAME` forgets one for good",
         )
     if serf.get("health_score", "0") not in ("", "0"):
         yield warning(
-            _ABOUT, f"{own} is slow to answer the others (health score {serf['health_score']})",
+            _GOSSIP_SUBJECT, f"{agent_name} is slow to answer the others (health score {serf['health_score']})",
             "its host is overloaded, or packets get lost: 7946 must be open for TCP and UDP",
         )  # fmt: skip
 
 
-_ABOUT_DEPLOYMENT = "deployment"
-_PATIENCE_S = 6.0
+_DISCOVERY_SUBJECT = "deployment"
+_DISCOVERY_TIMEOUT_S = 6.0
 """Two questions, of 2 s each and with a pause between them."""
 
 
-async def found(settings: Settings) -> tuple[Settings, list[Finding]]:
+async def check_discovery(settings: Settings) -> tuple[Settings, list[Finding]]:
     """Return the settings with addresses from gossip; unchanged without them.
 
     Raises InvalidSettings, as programs do.
     """
     if not settings.join:
         return settings, []
-    if not (settings.agent_folder / "url").exists():
-        return settings, [_untold(settings, f"no program runs its agent in {settings.agent_folder}")]
-    beside = settings.model_copy(update={"gossip": f"agent://{settings.agent_folder}"})
+    if not (settings.agent_dir / "url").exists():
+        return settings, [_build_discovery_warning(settings, f"no program runs its agent in {settings.agent_dir}")]
+    with_agent = settings.model_copy(update={"gossip": f"agent://{settings.agent_dir}"})
     try:
-        async with asyncio.timeout(_PATIENCE_S):
-            given = await found_by(beside)
+        async with asyncio.timeout(_DISCOVERY_TIMEOUT_S):
+            discovered = await discover_settings(with_agent)
     except TimeoutError:
-        return settings, [_untold(settings, f"no program answered within {_PATIENCE_S:g} s")]
-    told = [name for name in ("broker", "store", "gateway") if getattr(given, name) != getattr(settings, name)]
-    return given, [well(_ABOUT_DEPLOYMENT, f"gossip gave the address of: {', '.join(told) or 'no unset part'}")]
+        return settings, [_build_discovery_warning(settings, f"no program answered within {_DISCOVERY_TIMEOUT_S:g} s")]
+    discovered_names = [
+        name for name in ("broker", "store", "gateway") if getattr(discovered, name) != getattr(settings, name)
+    ]
+    return discovered, [
+        ok(_DISCOVERY_SUBJECT, f"gossip gave the address of: {', '.join(discovered_names) or 'no unset part'}")
+    ]
 
 
-def _untold(settings: Settings, why: str) -> Finding:
+def _build_discovery_warning(settings: Settings, reason: str) -> Finding:
     return warning(
-        _ABOUT_DEPLOYMENT,
-        f"WARRENER_JOIN leaves it to gossip where broker, store and gateway are, and {why}: unset parts were not"
+        _DISCOVERY_SUBJECT,
+        f"WARRENER_JOIN leaves it to gossip where broker, store and gateway are, and {reason}: unset parts were not"
         " looked at",
         f"`warrener find {settings.join}` shows where they are",
     )

@@ -19,52 +19,52 @@ from rich.text import Text
 
 from warrener.config.settings import Settings
 from warrener.core.errors import WarrenerError
-from warrener.scheduling.alerts import clean, one_line, redacted
+from warrener.scheduling.alerts import redact_secrets, strip_control_characters, to_single_line
 from warrener_services.cli.doctor import backends, host, membership, services
-from warrener_services.cli.doctor.findings import Condition, Finding, Look, fault
+from warrener_services.cli.doctor.findings import CheckStatus, DoctorCheck, Finding, fault
 from warrener_services.cli.doctor.targets import checks as jobs
-from warrener_services.cli.formatting.terminal import say, show
+from warrener_services.cli.formatting.terminal import print_line, print_rendered_table
 
-_LIMIT_S = 30.0
-_SAID = 300
-_ABOUT = len("broker time-outs")
-_HANGS = "it is there, and hangs: look at its log and its load, or at where its file system is mounted from"
-_SIGNS = {
-    Condition.WELL: ("✓", "green"),
-    Condition.WARNING: ("!", "yellow"),
-    Condition.FAULT: ("✗", "bold red"),
-    Condition.UNUSED: ("–", "dim"),
+_CHECK_TIMEOUT_S = 30.0
+_MAX_MESSAGE_CHARS = 300
+_SUBJECT_WIDTH = len("broker time-outs")
+_TIMEOUT_REMEDY = "it is there, and hangs: look at its log and its load, or at where its file system is mounted from"
+_STATUS_SYMBOLS = {
+    CheckStatus.OK: ("✓", "green"),
+    CheckStatus.WARNING: ("!", "yellow"),
+    CheckStatus.FAULT: ("✗", "bold red"),
+    CheckStatus.SKIPPED: ("–", "dim"),
 }
 
 T = TypeVar("T")
 
-_LOOKS: Sequence[tuple[str, Look]] = (
-    *host.LOOKS,  # things that others rest on come first
-    (jobs.ABOUT, jobs.look),
-    ("accounts", jobs.look_at_accounts),
-    ("site's use", host.look),
-    ("broker", backends.look),
-    ("store", backends.look_store),
-    ("gossip", membership.look),
-    ("mail", services.look_mail),
-    ("gateway", services.look),
+_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
+    *host.HOST_CHECKS,  # things that others rest on come first
+    (jobs.TARGET_SUBJECT, jobs.check_target_host),
+    ("accounts", jobs.check_accounts),
+    ("site's use", host.check_site_usage),
+    ("broker", backends.check_broker),
+    ("store", backends.check_store),
+    ("gossip", membership.check_membership),
+    ("mail", services.check_mail),
+    ("gateway", services.check_gateway),
 )
 
 
-def examine(*, as_json: bool) -> bool:
+def run_doctor(*, as_json: bool) -> bool:
     """Look, and show the findings; return whether there is a fault. Raises InvalidSettings."""
-    return report(_found(Settings.read()), as_json=as_json)
+    return report_findings(_run_checks(Settings.read()), as_json=as_json)
 
 
-def report(found: AsyncIterator[Finding], *, as_json: bool) -> bool:
+def report_findings(found: AsyncIterator[Finding], *, as_json: bool) -> bool:
     """Show findings as they come; return whether there is a fault."""
-    findings = asyncio.run(_shown(found, _print_json if as_json else _print_text))
+    findings = asyncio.run(_collect_findings(found, _print_json if as_json else _print_text))
     if not as_json:
-        _print_sum(findings)
-    return any(finding.health is Condition.FAULT for finding in findings)
+        _print_summary(findings)
+    return any(finding.status is CheckStatus.FAULT for finding in findings)
 
 
-async def _shown(found: AsyncIterator[Finding], show: Callable[[Finding], None]) -> list[Finding]:
+async def _collect_findings(found: AsyncIterator[Finding], show: Callable[[Finding], None]) -> list[Finding]:
     findings = []
     async for finding in found:
         show(finding)
@@ -72,45 +72,45 @@ async def _shown(found: AsyncIterator[Finding], show: Callable[[Finding], None])
     return findings
 
 
-async def _found(settings: Settings) -> AsyncIterator[Finding]:
+async def _run_checks(settings: Settings) -> AsyncIterator[Finding]:
     """Run all looks at once; yield their findings in order, each as soon as it is there."""
-    settings, named = await _named(settings)
-    for finding in named:
+    settings, discovery_findings = await _resolve_settings(settings)
+    for finding in discovery_findings:
         yield finding
     async with asyncio.TaskGroup() as group:
-        looking = [group.create_task(_looked(name, look, settings)) for name, look in _LOOKS]
-        for one in looking:
-            for finding in await one:
+        pending = [group.create_task(_run_check(name, check, settings)) for name, check in _CHECKS]
+        for task in pending:
+            for finding in await task:
                 yield finding
 
 
-async def _named(settings: Settings) -> tuple[Settings, list[Finding]]:
+async def _resolve_settings(settings: Settings) -> tuple[Settings, list[Finding]]:
     """Return the settings for the looks, with addresses from gossip."""
     try:
-        return await _within_limit(membership.found, settings)
+        return await _run_with_timeout(membership.check_discovery, settings)
     except Exception as error:  # noqa: BLE001 - what is set is looked at all the same
-        return settings, [_stumbled("deployment", error)]
+        return settings, [_build_error_finding("deployment", error)]
 
 
-async def _looked(name: str, look: Look, settings: Settings) -> list[Finding]:
+async def _run_check(name: str, check: DoctorCheck, settings: Settings) -> list[Finding]:
     try:
-        return await _within_limit(look, settings)
+        return await _run_with_timeout(check, settings)
     except Exception as error:  # noqa: BLE001 - whatever is wrong with one thing, the others are looked at
-        return [_stumbled(name, error)]
+        return [_build_error_finding(name, error)]
 
 
-async def _within_limit(look: Callable[[Settings], Coroutine[Any, Any, T]], settings: Settings) -> T:
-    async with asyncio.timeout(_LIMIT_S):
-        return await asyncio.wrap_future(_in_thread(look, settings))
+async def _run_with_timeout(check: Callable[[Settings], Coroutine[Any, Any, T]], settings: Settings) -> T:
+    async with asyncio.timeout(_CHECK_TIMEOUT_S):
+        return await asyncio.wrap_future(_run_in_thread(check, settings))
 
 
-def _in_thread(look: Callable[[Settings], Coroutine[Any, Any, T]], settings: Settings) -> Future[T]:
+def _run_in_thread(check: Callable[[Settings], Coroutine[Any, Any, T]], settings: Settings) -> Future[T]:
     done: Future[T] = Future()
     done.set_running_or_notify_cancel()
 
     def run() -> None:
         try:
-            done.set_result(asyncio.run(look(settings)))
+            done.set_result(asyncio.run(check(settings)))
         except BaseException as error:  # noqa: BLE001 - whoever waits for it has it
             done.set_exception(error)
 
@@ -118,37 +118,40 @@ def _in_thread(look: Callable[[Settings], Coroutine[Any, Any, T]], settings: Set
     return done
 
 
-def _stumbled(name: str, error: Exception) -> Finding:
+def _build_error_finding(name: str, error: Exception) -> Finding:
     match error:
         case TimeoutError():
-            return fault(name, f"no answer within {_LIMIT_S:g} s", _HANGS)
+            return fault(name, f"no answer within {_CHECK_TIMEOUT_S:g} s", _TIMEOUT_REMEDY)
         case WarrenerError() | OSError():
             return fault(name, str(error), "mend this, then run the doctor again")
-    told = one_line(redacted(f"{type(error).__name__}: {error}"), _SAID)
-    return fault(name, f"the doctor stumbled: {told}", "please report it; the other findings hold all the same")
+    message = to_single_line(redact_secrets(f"{type(error).__name__}: {error}"), _MAX_MESSAGE_CHARS)
+    return fault(name, f"the doctor stumbled: {message}", "please report it; the other findings hold all the same")
 
 
 def _print_json(finding: Finding) -> None:
-    say(json.dumps(asdict(finding)))
+    print_line(json.dumps(asdict(finding)))
 
 
 def _print_text(finding: Finding) -> None:
-    sign, style = _SIGNS[finding.health]
+    sign, style = _STATUS_SYMBOLS[finding.status]
     row = Table.grid(padding=(0, 2, 0, 0))
-    row.add_column(width=_ABOUT + 2)
+    row.add_column(width=_SUBJECT_WIDTH + 2)
     row.add_column(overflow="fold")
-    about = Text.assemble((sign, style), " ", (finding.about, "bold"))
-    row.add_row(about, Text(clean(finding.says), style="dim" if finding.health is Condition.UNUSED else ""))
-    if finding.do:
-        row.add_row("", Text(f"→ {clean(finding.do)}", style=style))
-    show(row)
+    about = Text.assemble((sign, style), " ", (finding.subject, "bold"))
+    row.add_row(
+        about,
+        Text(strip_control_characters(finding.message), style="dim" if finding.status is CheckStatus.SKIPPED else ""),
+    )
+    if finding.remedy:
+        row.add_row("", Text(f"→ {strip_control_characters(finding.remedy)}", style=style))
+    print_rendered_table(row)
 
 
-def _print_sum(findings: Sequence[Finding]) -> None:
-    faults = sum(finding.health is Condition.FAULT for finding in findings)
-    warnings = sum(finding.health is Condition.WARNING for finding in findings)
-    say()
+def _print_summary(findings: Sequence[Finding]) -> None:
+    faults = sum(finding.status is CheckStatus.FAULT for finding in findings)
+    warnings = sum(finding.status is CheckStatus.WARNING for finding in findings)
+    print_line()
     if not faults and not warnings:
-        say("Everything that was looked at is well.")
+        print_line("Everything that was looked at is well.")
     else:
-        say(f"{faults} at fault, {warnings} to look at.")
+        print_line(f"{faults} at fault, {warnings} to look at.")

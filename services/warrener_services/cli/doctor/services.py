@@ -9,114 +9,134 @@ from collections.abc import Iterator, Sequence
 from importlib.metadata import version
 from typing import TYPE_CHECKING
 
-from warrener.api.admin import Health
+from warrener.api.admin import GatewayHealthView
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings, WarrenerError
-from warrener.scheduling.alerts import redacted
-from warrener.workflow.scheduling_policy import read_scheduling
-from warrener_services.cli.doctor.findings import Finding, fault, unused, warning, well
-from warrener_services.cli.options import COURTESY
+from warrener.core.errors import InvalidSettingsError, WarrenerError
+from warrener.scheduling.alerts import redact_secrets
+from warrener.workflow.scheduling_policy import parse_scheduling_policy
+from warrener_services.cli.doctor.findings import Finding, fault, ok, skipped, warning
+from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE
 
 if TYPE_CHECKING:
-    from warrener_services.gossip.alerting.routes import Routes
-    from warrener_services.gossip.alerting.smtp import HandedOver
+    from warrener_services.gossip.alerting.routes import AlertRouter
+    from warrener_services.gossip.alerting.smtp import SendResult
 
 
-_ABOUT = "gateway"
+_GATEWAY_SUBJECT = "gateway"
 
 
-async def look(settings: Settings) -> list[Finding]:
+async def check_gateway(settings: Settings) -> list[Finding]:
     """Ask the gateway of the settings."""
     try:
         async with AsyncClient(settings.gateway_url, token=settings.token) as client:
-            health = await client.health()
-            workers = len(await client.workers()) if health.store else 0
-            is_ours = health.store and health.version == version("warrener")
-            trusts = is_ours and read_scheduling((await client.scheduling()).file).trusts_owners
+            health = await client.get_health()
+            workers = len(await client.list_workers()) if health.store else 0
+            is_same_version = health.store and health.version == version("warrener")
+            trusts = (
+                is_same_version and parse_scheduling_policy((await client.get_scheduling_policy()).file).trusts_owners
+            )
     except WarrenerError as error:
         if settings.gateway or settings.listen:
-            return [fault(_ABOUT, str(error), "start it, or correct WARRENER_GATEWAY (or _LISTEN) and WARRENER_TOKEN")]
+            return [
+                fault(
+                    _GATEWAY_SUBJECT,
+                    str(error),
+                    "start it, or correct WARRENER_GATEWAY (or _LISTEN) and WARRENER_TOKEN",
+                )
+            ]
         if settings.join or not settings.broker.startswith("memory:"):
-            return [unused(_ABOUT, str(error))]
+            return [skipped(_GATEWAY_SUBJECT, str(error))]
         return [
             fault(
-                _ABOUT,
-                f"nothing runs here: nobody answers at {redacted(settings.gateway_url)}",
+                _GATEWAY_SUBJECT,
+                f"nothing runs here: nobody answers at {redact_secrets(settings.gateway_url)}",
                 "start `warrener up`; set WARRENER_STATE for one in another folder, WARRENER_BROKER for a fleet",
             )
         ]
-    found = judge(health, workers, where=redacted(settings.gateway_url), own=version("warrener"))
-    return [*found, *([unused("scheduling", COURTESY)] if trusts else [])]
+    found = evaluate_gateway(
+        health, workers, where=redact_secrets(settings.gateway_url), own_version=version("warrener")
+    )
+    return [*found, *([skipped("scheduling", UNVERIFIED_OWNER_NOTE)] if trusts else [])]
 
 
-def judge(health: Health, workers: int, *, where: str, own: str) -> Iterator[Finding]:
+def evaluate_gateway(health: GatewayHealthView, workers: int, *, where: str, own_version: str) -> Iterator[Finding]:
     """Return the finding about a gateway that answers."""
     if not health.store:
-        yield fault(_ABOUT, f"the gateway at {where} cannot reach its database", "look for the store in its log")
+        yield fault(
+            _GATEWAY_SUBJECT, f"the gateway at {where} cannot reach its database", "look for the store in its log"
+        )
     if not health.broker:
         yield fault(
-            _ABOUT, f"the gateway at {where} cannot use its broker: {health.broker_trouble or 'it is away'}",
+            _GATEWAY_SUBJECT, f"the gateway at {where} cannot use its broker: {health.broker_trouble or 'it is away'}",
             "accepted runs are safe, and are taken up when the broker is back",
         )  # fmt: skip
-    if health.version and health.version != own:
-        yield warning(_ABOUT, f"the gateway is version {health.version}, this is {own}", "upgrade the older one")
+    if health.version and health.version != own_version:
+        yield warning(
+            _GATEWAY_SUBJECT, f"the gateway is version {health.version}, this is {own_version}", "upgrade the older one"
+        )
     if health.store and health.broker:
-        heard = f"{workers} worker{'' if workers == 1 else 's'} heard"
+        worker_summary = f"{workers} worker{'' if workers == 1 else 's'} heard"
         yield (
-            well(_ABOUT, f"it answers at {where}; {heard}")
+            ok(_GATEWAY_SUBJECT, f"it answers at {where}; {worker_summary}")
             if workers
             else warning(
-                _ABOUT, f"it answers at {where}, and has heard no worker", "start some: `warrener serve job_submission`"
+                _GATEWAY_SUBJECT,
+                f"it answers at {where}, and has heard no worker",
+                "start some: `warrener serve job_submission`",
             )
         )
 
 
-_ABOUT_MAIL = "mail"
+_MAIL_SUBJECT = "mail"
 
 
-async def look_mail(settings: Settings) -> list[Finding]:
+async def check_mail(settings: Settings) -> list[Finding]:
     """Try each mail server of the settings as far as that goes without a mail."""
-    from warrener_services.gossip.alerting.routes import read_routes
-    from warrener_services.gossip.alerting.smtp import MailServers
+    from warrener_services.gossip.alerting.routes import load_alert_router
+    from warrener_services.gossip.alerting.smtp import SmtpSender
 
     if not (settings.mail_servers or settings.mail_to or settings.alert_routes or settings.webhook):
         return [
-            unused(
-                _ABOUT_MAIL, "WARRENER_MAIL_TO is not set: nobody is mailed alerts; `warrener up` and `gossip` take it"
+            skipped(
+                _MAIL_SUBJECT,
+                "WARRENER_MAIL_TO is not set: nobody is mailed alerts; `warrener up` and `gossip` take it",
             )
         ]
     try:
-        routes = read_routes(settings)
-        seen = await MailServers(settings).look()
-    except InvalidSettings as error:
-        return [fault(_ABOUT_MAIL, str(error), "correct it; `gossip` does not start before")]
-    return [*judge_mail(seen), *_judge_routes(routes, served=bool(settings.mail_servers))]
+        routes = load_alert_router(settings)
+        results = await SmtpSender(settings).check_servers()
+    except InvalidSettingsError as error:
+        return [fault(_MAIL_SUBJECT, str(error), "correct it; `gossip` does not start before")]
+    return [
+        *evaluate_mail_servers(results),
+        *_evaluate_alert_routes(routes, has_mail_server=bool(settings.mail_servers)),
+    ]
 
 
-def judge_mail(seen: Sequence[HandedOver]) -> Iterator[Finding]:
+def evaluate_mail_servers(results: Sequence[SendResult]) -> Iterator[Finding]:
     """Return the finding about the servers; one that takes mails is enough."""
-    works = any(one.verdict == "sent" for one in seen)
-    for one in seen:
-        if one.verdict == "sent":
-            yield well(_ABOUT_MAIL, one.outcome)
+    works = any(result.status == "sent" for result in results)
+    for result in results:
+        if result.status == "sent":
+            yield ok(_MAIL_SUBJECT, result.detail)
         elif works:
-            yield warning(_ABOUT_MAIL, one.outcome, "another server takes its place meanwhile")
+            yield warning(_MAIL_SUBJECT, result.detail, "another server takes its place meanwhile")
         else:
-            yield fault(_ABOUT_MAIL, one.outcome, "correct it; alerts wait in the database until then")
+            yield fault(_MAIL_SUBJECT, result.detail, "correct it; alerts wait in the database until then")
 
 
-def _judge_routes(routes: Routes, *, served: bool) -> Iterator[Finding]:
-    mails = [one for one in routes.destinations if one.startswith("mail:")]
-    if served and not mails:
+def _evaluate_alert_routes(routes: AlertRouter, *, has_mail_server: bool) -> Iterator[Finding]:
+    mails = [destination for destination in routes.destinations if destination.startswith("mail:")]
+    if has_mail_server and not mails:
         yield warning(
-            _ABOUT_MAIL, "alerts have no address: WARRENER_MAIL_TO is not set", "set it, then `warrener alerts test`"
+            _MAIL_SUBJECT, "alerts have no address: WARRENER_MAIL_TO is not set", "set it, then `warrener alerts test`"
         )
-    if mails and not served:
+    if mails and not has_mail_server:
         yield fault(
-            _ABOUT_MAIL,
+            _MAIL_SUBJECT,
             "alerts have an address but no mail server: WARRENER_MAIL_SERVERS is not set",
             "set it to smtp://host:587",
         )
     for name in routes.webhooks:
-        yield well(_ABOUT_MAIL, f"alerts go to the webhook {name}, which was not tried: `warrener alerts test` does")
+        yield ok(_MAIL_SUBJECT, f"alerts go to the webhook {name}, which was not tried: `warrener alerts test` does")

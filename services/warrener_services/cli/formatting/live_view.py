@@ -12,35 +12,50 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from warrener.api.runs import RunDetail
+from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
 from warrener.client import requests
 from warrener.client.sync_client import Client
-from warrener.core.errors import GatewayUnavailable
-from warrener.core.run_states import FINAL, RunState
-from warrener.core.task_states import FINAL as FINAL_TASKS
-from warrener.core.task_states import State
-from warrener_services.cli.formatting.runs import SHOWN_TASKS, counts, remark, show_end
+from warrener.core.errors import GatewayUnavailableError
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener_services.cli.formatting.runs import (
+    MAX_LISTED_TASKS,
+    format_state_counts,
+    format_task_note,
+    print_run_result,
+)
 from warrener_services.cli.formatting.terminal import (
-    STYLES,
-    console,
-    lasted,
-    one_line,
-    say,
-    say_aside,
-    say_json,
-    state_text,
+    STATE_STYLES,
+    create_console,
+    format_elapsed,
+    format_one_line,
+    print_json,
+    print_line,
+    print_stderr,
+    render_state,
 )
 
-NO_SUCCESS, INTERRUPTED = 1, 130
+EXIT_RUN_FAILED, EXIT_INTERRUPTED = 1, 130
 """The exit codes of a run that did not succeed, and of whoever stopped watching."""
-_ROWS = 12
-_BAR = 30
-_FIRST_TO_SHOW = (
-    State.RUNNING, State.DEFERRED, State.UNREACHABLE, State.CANCELLING, State.FAILED, State.ORDERED, State.READY,
-    State.EXPIRED, State.WAITING, State.CANCELLED, State.UPSTREAM_FAILED, State.SKIPPED, State.SUCCEEDED,
-)  # fmt: skip
-_PAUSE_S = 0.1
+_MAX_ROWS = 12
+_BAR_WIDTH = 30
+_STATE_DISPLAY_ORDER = (
+    TaskState.RUNNING,
+    TaskState.DEFERRED,
+    TaskState.UNREACHABLE,
+    TaskState.CANCELLING,
+    TaskState.FAILED,
+    TaskState.DISPATCHED,
+    TaskState.READY,
+    TaskState.EXPIRED,
+    TaskState.WAITING,
+    TaskState.CANCELLED,
+    TaskState.UPSTREAM_FAILED,
+    TaskState.SKIPPED,
+    TaskState.SUCCEEDED,
+)
+_MIN_POLL_INTERVAL_S = 0.1
 _TASKS_PER_S = 5000
 
 
@@ -50,47 +65,47 @@ def watch_run(client: Client, run: str, *, as_json: bool = False) -> int:
     With `as_json` the end alone is shown.
     """
     try:
-        follow = _silent if as_json else _live if sys.stdout.isatty() else _plain
+        follow = _watch_silently if as_json else _watch_as_table if sys.stdout.isatty() else _watch_as_lines
         last = follow(client, run)
     except KeyboardInterrupt:
-        say_aside(f"\n{run} goes on. Watch it again: warrener status {run} --watch; stop it: warrener cancel {run}")
-        return INTERRUPTED
-    outputs = client.outputs(run) if last.state == RunState.SUCCEEDED else {}
+        print_stderr(f"\n{run} goes on. Watch it again: warrener status {run} --watch; stop it: warrener cancel {run}")
+        return EXIT_INTERRUPTED
+    outputs = client.get_outputs(run) if last.state == RunState.SUCCEEDED else {}
     if as_json:
-        say_json(last.model_dump(mode="json") | {"outputs": outputs})
+        print_json(last.model_dump(mode="json") | {"outputs": outputs})
     else:
-        show_end(last, outputs)
-    return 0 if last.state == RunState.SUCCEEDED else NO_SUCCESS
+        print_run_result(last, outputs)
+    return 0 if last.state == RunState.SUCCEEDED else EXIT_RUN_FAILED
 
 
-def _pictures(client: Client, run: str, most: int | None = None) -> Iterator[RunDetail | None]:
+def _poll_run(client: Client, run: str, max_tasks: int | None = None) -> Iterator[RunDetailView | None]:
     """Yield the run after each change, until it ends; None while the gateway is away."""
-    seen = ""
-    away = False
+    etag = ""
+    is_unavailable = False
     while True:
         try:
-            detail = client.status(run, wait_s=requests.LONG_POLL_S if seen else 0, seen=seen, most=most)
-        except GatewayUnavailable:
-            if not seen:
+            detail = client.get_status(run, wait_s=requests.LONG_POLL_S if etag else 0, etag=etag, max_tasks=max_tasks)
+        except GatewayUnavailableError:
+            if not etag:
                 raise
-            if not away:
+            if not is_unavailable:
                 yield None
-            away = True
+            is_unavailable = True
             time.sleep(1)
             continue
-        away = False
-        if detail.seen != seen:
+        is_unavailable = False
+        if detail.seen != etag:
             yield detail
-            seen = detail.seen
-        if detail.is_over:
+            etag = detail.seen
+        if detail.is_finished:
             return
         # A large run changes all the time. People read no faster than this, and each picture is work for the gateway.
-        time.sleep(_PAUSE_S + len(detail.tasks) / _TASKS_PER_S)
+        time.sleep(_MIN_POLL_INTERVAL_S + len(detail.tasks) / _TASKS_PER_S)
 
 
-def _silent(client: Client, run: str) -> RunDetail:
-    last: RunDetail | None = None
-    for detail in _pictures(client, run):
+def _watch_silently(client: Client, run: str) -> RunDetailView:
+    last: RunDetailView | None = None
+    for detail in _poll_run(client, run):
         last = detail or last
     assert last is not None
     return last
@@ -99,20 +114,20 @@ def _silent(client: Client, run: str) -> RunDetail:
 # ── without a terminal ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _plain(client: Client, run: str) -> RunDetail:
-    before: dict[str, State] = {}
+def _watch_as_lines(client: Client, run: str) -> RunDetailView:
+    before: dict[str, TaskState] = {}
     state = ""
-    last: RunDetail | None = None
-    for detail in _pictures(client, run):
+    last: RunDetailView | None = None
+    for detail in _poll_run(client, run):
         if detail is None:
-            say_aside("the gateway is away; waiting for it")
+            print_stderr("the gateway is away; waiting for it")
             continue
-        if detail.state != state and detail.state not in FINAL:
-            say(f"{detail.id} {detail.state}")
+        if detail.state != state and detail.state not in FINAL_RUN_STATES:
+            print_line(f"{detail.id} {detail.state}")
         for task in detail.tasks:
-            if before.get(task.name) != task.state and task.state is not State.WAITING:
-                said = remark(task)
-                say(f"{detail.id}/{task.name} {task.state}{f': {said}' if said else ''}")
+            if before.get(task.name) != task.state and task.state is not TaskState.WAITING:
+                note = format_task_note(task)
+                print_line(f"{detail.id}/{task.name} {task.state}{f': {note}' if note else ''}")
         before = {task.name: task.state for task in detail.tasks}
         state, last = detail.state, detail
     assert last is not None
@@ -122,80 +137,80 @@ def _plain(client: Client, run: str) -> RunDetail:
 # ── on a terminal ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class _LiveView:
+class _LiveRunView:
     """The picture on the screen, drawn several times a second, so that times move."""
 
     def __init__(self) -> None:
-        self.detail: RunDetail | None = None
-        self.away = False
+        self.detail: RunDetailView | None = None
+        self.is_unavailable = False
 
-    def draw(self) -> RenderableType:
+    def render(self) -> RenderableType:
         run = self.detail
         if run is None:
             return Text("")
-        lines: list[RenderableType] = [_headline(run), _progress(run)]
+        lines: list[RenderableType] = [_render_headline(run), _render_progress(run)]
         if run.tasks:
-            lines.append(_tasks(run))
+            lines.append(_render_tasks(run))
         else:
             lines.append(Text("waiting for a scheduler to take it up", style="dim"))
-        if self.away:
+        if self.is_unavailable:
             lines.append(Text("the gateway is away; waiting for it", style="yellow"))
         lines.append(Text("Ctrl-C stops watching; the run goes on", style="dim"))
         return Group(*lines)
 
 
-def _live(client: Client, run: str) -> RunDetail:
-    picture = _LiveView()
-    with Live(get_renderable=picture.draw, console=console(), refresh_per_second=5, transient=True):
-        for detail in _pictures(client, run, SHOWN_TASKS):
-            picture.away = detail is None
-            picture.detail = detail or picture.detail
-    assert picture.detail is not None
-    return picture.detail
+def _watch_as_table(client: Client, run: str) -> RunDetailView:
+    view = _LiveRunView()
+    with Live(get_renderable=view.render, console=create_console(), refresh_per_second=5, transient=True):
+        for detail in _poll_run(client, run, MAX_LISTED_TASKS):
+            view.is_unavailable = detail is None
+            view.detail = detail or view.detail
+    assert view.detail is not None
+    return view.detail
 
 
-def _headline(run: RunDetail) -> Text:
-    took = lasted(run.accepted_at, run.finished_at)
-    return Text.assemble((run.id, "bold"), f"  {run.workflow}  ", state_text(run.state), f"  {took}")
+def _render_headline(run: RunDetailView) -> Text:
+    took = format_elapsed(run.accepted_at, run.finished_at)
+    return Text.assemble((run.id, "bold"), f"  {run.workflow}  ", render_state(run.state), f"  {took}")
 
 
-def _progress(run: RunDetail) -> RenderableType:
-    done, total = sum(run.counts.get(state, 0) for state in FINAL_TASKS), sum(run.counts.values())
+def _render_progress(run: RunDetailView) -> RenderableType:
+    done, total = sum(run.counts.get(state, 0) for state in FINAL_TASK_STATES), sum(run.counts.values())
     grid = Table.grid(padding=(0, 1))
     grid.add_row(
         ProgressBar(
             total=max(total, 1),
             completed=done,
-            width=_BAR,
+            width=_BAR_WIDTH,
             complete_style="blue",
-            finished_style=STYLES.get(run.state, "green"),
+            finished_style=STATE_STYLES.get(run.state, "green"),
         ),
-        Text(f"{done}/{total}  {counts(run)}"),
+        Text(f"{done}/{total}  {format_state_counts(run)}"),
     )
     return grid
 
 
-def _tasks(run: RunDetail) -> RenderableType:
-    rank = {state: n for n, state in enumerate(_FIRST_TO_SHOW)}
-    first = sorted(run.tasks, key=lambda task: rank[task.state])[:_ROWS]
-    shown = sorted(first, key=lambda task: task.n)
+def _render_tasks(run: RunDetailView) -> RenderableType:
+    rank = {state: n for n, state in enumerate(_STATE_DISPLAY_ORDER)}
+    first = sorted(run.tasks, key=lambda task: rank[task.state])[:_MAX_ROWS]
+    visible = sorted(first, key=lambda task: task.n)
     grid = Table.grid(padding=(0, 2))
-    for task in shown:
-        grid.add_row(*_row(task))
-    if more := len(run.tasks) + run.left_out - len(shown):
+    for task in visible:
+        grid.add_row(*_render_task_row(task))
+    if more := len(run.tasks) + run.left_out - len(visible):
         grid.add_row(Text(f"… and {more:,} more", style="dim"))
     return grid
 
 
-def _row(task: TaskView) -> tuple[Text, ...]:
+def _render_task_row(task: TaskView) -> tuple[Text, ...]:
     return (
-        Text(f"  {one_line(task.name, 40)}"),
-        state_text(task.state, sign=True),
-        Text(lasted(task.started_at, task.finished_at), justify="right"),
+        Text(f"  {format_one_line(task.name, 40)}"),
+        render_state(task.state, sign=True),
+        Text(format_elapsed(task.started_at, task.finished_at), justify="right"),
         Text(
             f"on {task.worker}"
-            if task.worker and task.state is State.RUNNING and task.progress is None
-            else remark(task),
+            if task.worker and task.state is TaskState.RUNNING and task.progress is None
+            else format_task_note(task),
             style="dim",
         ),
     )

@@ -9,106 +9,108 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Literal, cast
 
-from warrener.api.tasks import LogPieceView, TaskDetail, WholeLogPiece
+from warrener.api.tasks import FullLogChunkView, LogChunkView, TaskDetailView
 from warrener.client.sync_client import Client
-from warrener.core.kinds import Kind
-from warrener.scheduling.alerts import clean
-from warrener_services.cli.formatting.terminal import as_json as json_of
-from warrener_services.cli.formatting.terminal import one_line, say_aside
+from warrener.core.kinds import TaskKind
+from warrener.scheduling.alerts import strip_control_characters
+from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_stderr
 
-_AGAIN_S = 0.5
-_PATIENCE = 10
+_POLL_INTERVAL_S = 0.5
+_MAX_REORDER_WAITS = 10
 """How often the view waits for a piece that should come before others; it may be lost."""
 
 
 @dataclass(slots=True)
-class _Flow:
+class _LogStreamReader:
     """One stream of an attempt: the pieces that were read and are not shown yet."""
 
     name: str
     as_json: bool = False
     next: int = 0
-    shown: int = 0
+    printed_offset: int = 0
     open: bool = True
-    pieces: deque[LogPieceView] = field(default_factory=deque)
+    chunks: deque[LogChunkView] = field(default_factory=deque)
 
     def read(self, client: Client, run: str, task: str, attempt: int | None) -> int:
         """Read the waiting pieces; return their attempt."""
         stream = cast("Literal['stdout', 'stderr']", self.name)
         while True:
-            page = client.log_page(run, task, stream=stream, attempt=attempt, start=self.next)
+            page = client.get_log_page(run, task, stream=stream, attempt=attempt, start=self.next)
             attempt, self.next, self.open = page.attempt, page.next, page.open
-            self.pieces += page.pieces
+            self.chunks += page.pieces
             if not page.pieces:
                 return attempt
 
-    def show(self) -> int | None:
+    def print_next(self) -> int | None:
         """Show the first piece; return its end in both streams together."""
-        piece = self.pieces.popleft()
-        if piece.start > self.shown and not self.as_json:
-            say_aside(f"\n[{piece.start - self.shown} characters of {self.name} are missing here]")
-        _write(self.name, piece, as_json=self.as_json)
-        self.shown = piece.start + len(piece.text)
-        return None if piece.at is None else piece.at + len(piece.text)
+        chunk = self.chunks.popleft()
+        if chunk.start > self.printed_offset and not self.as_json:
+            print_stderr(f"\n[{chunk.start - self.printed_offset} characters of {self.name} are missing here]")
+        _write_chunk(self.name, chunk, as_json=self.as_json)
+        self.printed_offset = chunk.start + len(chunk.text)
+        return None if chunk.at is None else chunk.at + len(chunk.text)
 
 
-def _write(stream: str, piece: LogPieceView | WholeLogPiece, *, as_json: bool) -> None:
+def _write_chunk(stream: str, chunk: LogChunkView | FullLogChunkView, *, as_json: bool) -> None:
     """Write a piece to its own stream, or as a line of JSON to stdout."""
     out = sys.stdout if stream == "stdout" or as_json else sys.stderr
     if as_json:
-        out.write(json_of({"stream": stream} | piece.model_dump(mode="json", exclude={"stream"})) + "\n")
+        out.write(format_json({"stream": stream} | chunk.model_dump(mode="json", exclude={"stream"})) + "\n")
     else:
-        out.write(clean(piece.text))
+        out.write(strip_control_characters(chunk.text))
     out.flush()  # the next piece may go to the other stream, and both to one screen
 
 
-def show_logs(
+def print_logs(
     client: Client, run: str, task: str, *, streams: Sequence[str], attempt: int | None, follow: bool, as_json: bool
 ) -> None:
     """Print streams of an attempt; with `follow`, until it can print no more."""
     chosen = attempt
-    flows = [_Flow(name, as_json) for name in streams]
+    readers = [_LogStreamReader(name, as_json) for name in streams]
     end = waited = 0
     while True:
-        for flow in flows:
-            chosen = flow.read(client, run, task, chosen)
-        more = follow and any(flow.open for flow in flows)
-        before, end = end, _show_in_order(flows, end, wait=more and len(flows) > 1 and waited < _PATIENCE)
-        waited = waited + 1 if end == before and any(flow.pieces for flow in flows) else 0
+        for reader in readers:
+            chosen = reader.read(client, run, task, chosen)
+        more = follow and any(reader.open for reader in readers)
+        before, end = (
+            end,
+            _print_interleaved(readers, end, wait=more and len(readers) > 1 and waited < _MAX_REORDER_WAITS),
+        )
+        waited = waited + 1 if end == before and any(reader.chunks for reader in readers) else 0
         if not more:
             break
-        time.sleep(_AGAIN_S)
-    if not any(flow.shown for flow in flows):
-        say_aside(_why_empty(client.task(run, task), attempt))
+        time.sleep(_POLL_INTERVAL_S)
+    if not any(reader.printed_offset for reader in readers):
+        print_stderr(_explain_empty_log(client.get_task(run, task), attempt))
 
 
-def _why_empty(task: TaskDetail, attempt: int | None) -> str:
-    name = one_line(task.name)
+def _explain_empty_log(task: TaskDetailView, attempt: int | None) -> str:
+    name = format_one_line(task.name)
     if task.items is not None:
         return f"{name} is a map: each item has its own log. `warrener tasks {task.run} --group {name}` lists them."
-    if task.kind == Kind.WORKFLOW:
+    if task.kind == TaskKind.WORKFLOW:
         return f"{name} runs a workflow: each task of that inner run has its own log."
     return f"{name} has printed nothing{'' if attempt is None else f' in attempt {attempt}'}."
 
 
-def _show_in_order(flows: Sequence[_Flow], end: int, *, wait: bool) -> int:
+def _print_interleaved(readers: Sequence[_LogStreamReader], end: int, *, wait: bool) -> int:
     """Show the pieces after the last one; with `wait`, hold back pieces whose predecessor is on its way."""
-    while some := [flow for flow in flows if flow.pieces]:
-        first = min(some, key=lambda flow: flow.pieces[0].at or 0)
-        if wait and (first.pieces[0].at or 0) > end:
+    while pending := [reader for reader in readers if reader.chunks]:
+        first = min(pending, key=lambda reader: reader.chunks[0].at or 0)
+        if wait and (first.chunks[0].at or 0) > end:
             break
-        end = first.show() or end
+        end = first.print_next() or end
     return end
 
 
-def show_whole_log(
+def print_full_log(
     client: Client, run: str, task: str, *, streams: Sequence[str], attempt: int | None, as_json: bool
 ) -> None:
     """Print the whole log of a job from its site."""
     start: int | None = 0
     while start is not None:
-        page = client.whole_log_page(run, task, attempt=attempt, start=start)
-        for piece in page.pieces:
-            if piece.stream in streams:
-                _write(piece.stream, piece, as_json=as_json)
+        page = client.get_full_log_page(run, task, attempt=attempt, start=start)
+        for chunk in page.pieces:
+            if chunk.stream in streams:
+                _write_chunk(chunk.stream, chunk, as_json=as_json)
         attempt, start = page.attempt, page.next

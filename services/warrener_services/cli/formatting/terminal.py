@@ -16,14 +16,14 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from warrener.core.errors import Overloaded
-from warrener.scheduling.alerts import clean
+from warrener.core.errors import OverloadedError
+from warrener.scheduling.alerts import strip_control_characters
 
-_ENDLESS = 1_000_000
+_UNBOUNDED_WIDTH = 1_000_000
 """The width of a pipe or a file: lines there are as long as they need to be."""
-_ROOM_FOR_REMARKS = 110
+_MIN_WIDTH_FOR_NOTES = 110
 
-STYLES = {
+STATE_STYLES = {
     "waiting": "dim",
     "ready": "cyan",
     "ordered": "cyan",
@@ -54,108 +54,110 @@ STYLES = {
     "leaving": "yellow",
     "left": "dim",
 }
-SIGNS = {
+STATE_SYMBOLS = {
     "waiting": "·", "ready": "○", "ordered": "○", "running": "●", "deferred": "◐", "unreachable": "?",
     "cancelling": "…",
     "succeeded": "✓", "failed": "✗", "cancelled": "–", "expired": "✗", "skipped": "–", "upstream_failed": "✗",
 }  # fmt: skip
 
 
-def fitting(most: int) -> int:
+def get_max_width(max_chars: int) -> int:
     """Return how long a text may be: `most` if lines have to fit, otherwise any length."""
-    return most if is_bounded() else _ENDLESS
+    return max_chars if is_width_limited() else _UNBOUNDED_WIDTH
 
 
-def one_line(text: str, most: int = 160) -> str:
+def format_one_line(text: str, max_chars: int = 160) -> str:
     """Squeeze a text to one clean line."""
-    lines = (" ".join(line.split()) for line in clean(text).splitlines())
+    lines = (" ".join(line.split()) for line in strip_control_characters(text).splitlines())
     line = " · ".join(line for line in lines if line)
-    return line if len(line) <= most else f"{line[: most - 1]}…"
+    return line if len(line) <= max_chars else f"{line[: max_chars - 1]}…"
 
 
-def failure_line(text: str, most: int = 160) -> str:
+def format_failure_line(text: str, max_chars: int = 160) -> str:
     """Squeeze a failure to one clean line: its beginning, and as much of its end as there is room for."""
-    line = one_line(text, len(text) + 1000)
-    if len(line) <= most:
+    line = format_one_line(text, len(text) + 1000)
+    if len(line) <= max_chars:
         return line
-    what, *printed = line.split(" · ")
-    kept: list[str] = []
-    room = most - len(what) - len(" · … ")
-    while printed and len(printed[-1]) + len(" · ") <= room:
-        kept.insert(0, printed.pop())
-        room -= len(kept[0]) + len(" · ")
-    return f"{what} · … {' · '.join(kept)}" if kept else one_line(text, most)
+    summary, *printed = line.split(" · ")
+    tail: list[str] = []
+    remaining = max_chars - len(summary) - len(" · … ")
+    while printed and len(printed[-1]) + len(" · ") <= remaining:
+        tail.insert(0, printed.pop())
+        remaining -= len(tail[0]) + len(" · ")
+    return f"{summary} · … {' · '.join(tail)}" if tail else format_one_line(text, max_chars)
 
 
-def is_bounded() -> bool:
+def is_width_limited() -> bool:
     """Tell whether lines have to fit: on a terminal, and if COLUMNS says how wide it is."""
     return sys.stdout.isatty() or os.environ.get("COLUMNS", "").isdecimal()
 
 
-def has_room() -> bool:
+def is_wide_terminal() -> bool:
     """Tell whether a remark fits at the end of a table's rows."""
-    return console().width >= _ROOM_FOR_REMARKS
+    return create_console().width >= _MIN_WIDTH_FOR_NOTES
 
 
-def console() -> Console:
+def create_console() -> Console:
     """Make the console: as wide as the terminal or COLUMNS, otherwise unbounded."""
-    width = None if is_bounded() else _ENDLESS
+    width = None if is_width_limited() else _UNBOUNDED_WIDTH
     return Console(width=width, highlight=False, markup=False, emoji=False, soft_wrap=False)
 
 
-def say(text: str = "") -> None:
+def print_line(text: str = "") -> None:
     """Write a line of text."""
-    print(clean(text))  # noqa: T201 - the screen is what this is for
+    print(strip_control_characters(text))  # noqa: T201 - the screen is what this is for
 
 
-def say_aside(text: str) -> None:
+def print_stderr(text: str) -> None:
     """Write a line to stderr: it is no result."""
-    print(clean(text), file=sys.stderr)  # noqa: T201
+    print(strip_control_characters(text), file=sys.stderr)  # noqa: T201
 
 
-def say_json(value: BaseModel | Mapping[str, object] | Sequence[BaseModel | Mapping[str, object]]) -> None:
+def print_json(value: BaseModel | Mapping[str, object] | Sequence[BaseModel | Mapping[str, object]]) -> None:
     """Write JSON: one object over several lines; a list with a line for each item."""
     if isinstance(value, (BaseModel, Mapping)):
-        print(as_json(value, indent=2))  # noqa: T201
+        print(format_json(value, indent=2))  # noqa: T201
     else:
-        print("[" + ",\n ".join(as_json(one) for one in value) + "]")  # noqa: T201
+        print("[" + ",\n ".join(format_json(item) for item in value) + "]")  # noqa: T201
 
 
-def as_json(value: BaseModel | Mapping[str, object], *, indent: int | None = None) -> str:
+def format_json(value: BaseModel | Mapping[str, object], *, indent: int | None = None) -> str:
     """Return the whole JSON of a value, without characters that steer a terminal."""
     plain = value.model_dump(mode="json") if isinstance(value, BaseModel) else value
     text = json.dumps(plain, ensure_ascii=False, indent=indent)
-    return text if clean(text) == text else json.dumps(plain, indent=indent)
+    return text if strip_control_characters(text) == text else json.dumps(plain, indent=indent)
 
 
-def state_text(state: str, *, sign: bool = False) -> Text:
+def render_state(state: str, *, sign: bool = False) -> Text:
     """Show a state in its colour."""
-    shown = state.replace("_", " ")
-    return Text(f"{SIGNS.get(state, ' ')} {shown}" if sign else shown, style=STYLES.get(state, ""))
+    label = state.replace("_", " ")
+    return Text(f"{STATE_SYMBOLS.get(state, ' ')} {label}" if sign else label, style=STATE_STYLES.get(state, ""))
 
 
-def show_table(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = ()) -> None:
+def print_table(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = ()) -> None:
     """Show rows beneath headings; `right` names the columns of numbers."""
-    show(table_of(headings, rows, right=right))
+    print_rendered_table(build_table(headings, rows, right=right))
 
 
-def show(table: Table) -> None:
+def print_rendered_table(table: Table) -> None:
     """Show a table without the blanks that fill its last column."""
-    out = console()
+    out = create_console()
     with out.capture() as drawn:
         out.print(table)
     for line in drawn.get().splitlines():
         print(line.rstrip())  # noqa: T201
 
 
-def table_of(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = ()) -> Table:
+def build_table(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = ()) -> Table:
     """Make a table of rows beneath headings."""
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     numbers = set(right)
     for heading in headings:
         table.add_column(heading, justify="right" if heading in numbers else "left", overflow="fold")
     for row in rows:
-        table.add_row(*(cell if isinstance(cell, Text) else Text(one_line(cell, fitting(160))) for cell in row))
+        table.add_row(
+            *(cell if isinstance(cell, Text) else Text(format_one_line(cell, get_max_width(160))) for cell in row)
+        )
     return table
 
 
@@ -167,7 +169,7 @@ def now() -> datetime:
     return datetime.now(UTC)
 
 
-def span(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Write a length of time: `0.4 s`, `12 s`, `3 min 5 s`, `2 h 10 min`, `3 d 4 h`."""
     if seconds < 10:  # noqa: PLR2004 - here tenths matter
         return f"{max(seconds, 0):.1f} s"
@@ -182,26 +184,26 @@ def span(seconds: float) -> str:
 _UNITS = ((86_400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s"))
 
 
-def ago(moment: datetime | None) -> str:
+def format_age(moment: datetime | None) -> str:
     """Say how long ago a moment was."""
-    return "" if moment is None else f"{span((now() - moment).total_seconds())} ago"
+    return "" if moment is None else f"{format_duration((now() - moment).total_seconds())} ago"
 
 
-def lasted(start: datetime | None, end: datetime | None) -> str:
+def format_elapsed(start: datetime | None, end: datetime | None) -> str:
     """Return how long something lasted, or has lasted until now."""
-    return "" if start is None else span(((end or now()) - start).total_seconds())
+    return "" if start is None else format_duration(((end or now()) - start).total_seconds())
 
 
-class Busy:
+class OverloadReporter:
     """Says once why the gateway takes no more runs, and how long each pause is."""
 
     def __init__(self) -> None:
-        self._said = False
+        self._has_reported = False
 
-    def __call__(self, error: Overloaded, pause_s: float) -> None:
-        if self._said:
-            say_aside(f"Still so; waiting {pause_s:.0f} s.")
+    def __call__(self, error: OverloadedError, pause_s: float) -> None:
+        if self._has_reported:
+            print_stderr(f"Still so; waiting {pause_s:.0f} s.")
             return
-        self._said = True
-        say_aside(f"warrener: {error}")
-        say_aside(f"Waiting {pause_s:.0f} s, then trying again; Ctrl-C gives up, and nothing was submitted.")
+        self._has_reported = True
+        print_stderr(f"warrener: {error}")
+        print_stderr(f"Waiting {pause_s:.0f} s, then trying again; Ctrl-C gives up, and nothing was submitted.")

@@ -12,97 +12,104 @@ from random import SystemRandom
 from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
-from warrener.core.kinds import PROGRAMS
-from warrener.core.task_queues import of_app
-from warrener.core.validation import meant
+from warrener.core.errors import InvalidSettingsError
+from warrener.core.kinds import SERVICE_BY_KIND
+from warrener.core.task_queues import get_app_queue
+from warrener.core.validation import suggest_name
 from warrener.runtime.health import OFF
 from warrener.scheduling.fleet.slot_shifting import SlotBounds
 from warrener.worker.functions.worker import Worker
-from warrener.worker.multi_kind import Several
+from warrener.worker.multi_kind import MultiKindWorker
 from warrener_services.cli.launch.apps import load_apps
 
-DEFAULT = "env,stage,job"
-_KIND = re.compile(r"(?P<kind>[a-z0-9-]+)(?::(?P<least>\d{1,6})(?:-(?P<most>\d{1,6}))?)?")
+DEFAULT_KINDS = "env,stage,job"
+_KIND_PATTERN = re.compile(r"(?P<kind>[a-z0-9-]+)(?::(?P<least>\d{1,6})(?:-(?P<most>\d{1,6}))?)?")
 
-Run = Callable[[Settings, Broker, Several], Awaitable[None]]
+WorkerEntryPoint = Callable[[Settings, Broker, MultiKindWorker], Awaitable[None]]
 
 
-def read_kinds(text: str, apps: Sequence[str]) -> dict[str, SlotBounds]:
+def parse_kinds(text: str, apps: Sequence[str]) -> dict[str, SlotBounds]:
     """Read `env,stage:1-4,job:2` and the lanes of apps; raises InvalidSettings."""
-    lanes: dict[str, SlotBounds] = {}
-    for part in filter(None, (word.strip() for word in text.split(","))):
-        match = _KIND.fullmatch(part)
+    task_queues: dict[str, SlotBounds] = {}
+    for part in filter(None, (entry.strip() for entry in text.split(","))):
+        match = _KIND_PATTERN.fullmatch(part)
         if match is None:
-            raise InvalidSettings(
+            raise InvalidSettingsError(
                 f"--kinds: {part!r} is no kind; write a kind, with its least and most slots if wanted:"
                 " job, job:2, job:2-8"
             )
         kind = match["kind"]
-        lane = of_app(kind) if kind in apps else kind
-        if lane not in PROGRAMS and kind not in apps:
-            raise InvalidSettings(
-                f"--kinds: there is no kind {kind!r}, only {', '.join([*PROGRAMS, *apps])}, and the apps of modules"
-                f" given with --app{meant(kind, [*PROGRAMS, *apps])}"
+        task_queue = get_app_queue(kind) if kind in apps else kind
+        if task_queue not in SERVICE_BY_KIND and kind not in apps:
+            raise InvalidSettingsError(
+                f"--kinds: there is no kind {kind!r}, only {', '.join([*SERVICE_BY_KIND, *apps])}, "
+                "and the apps of modules"
+                f" given with --app{suggest_name(kind, [*SERVICE_BY_KIND, *apps])}"
             )
-        if lane in lanes:
-            raise InvalidSettings(f"--kinds: {kind} is there twice")
-        lanes[lane] = _bounds(match["least"], match["most"])
-    lanes |= {of_app(app): SlotBounds() for app in apps if of_app(app) not in lanes}
-    if not lanes:
-        raise InvalidSettings(f"--kinds: name a kind at least, for example --kinds {DEFAULT}")
-    return lanes
+        if task_queue in task_queues:
+            raise InvalidSettingsError(f"--kinds: {kind} is there twice")
+        task_queues[task_queue] = _parse_bounds(match["least"], match["most"])
+    task_queues |= {get_app_queue(app): SlotBounds() for app in apps if get_app_queue(app) not in task_queues}
+    if not task_queues:
+        raise InvalidSettingsError(f"--kinds: name a kind at least, for example --kinds {DEFAULT_KINDS}")
+    return task_queues
 
 
-def _slots(settings: Settings, lanes: Mapping[str, SlotBounds]) -> int:
+def _count_total_slots(settings: Settings, task_queues: Mapping[str, SlotBounds]) -> int:
     """Return the slots of the whole process: the set number, or enough for every kind."""
-    least = sum(bounds.least for bounds in lanes.values())
-    return settings.slots if "slots" in settings.model_fields_set else max(settings.slots, least)
+    minimum = sum(bounds.minimum for bounds in task_queues.values())
+    return settings.slots if "slots" in settings.model_fields_set else max(settings.slots, minimum)
 
 
-def _bounds(least: str | None, most: str | None) -> SlotBounds:
-    usual = SlotBounds()
-    return SlotBounds(usual.least if least is None else int(least), usual.most if most is None else int(most))
+def _parse_bounds(minimum: str | None, maximum: str | None) -> SlotBounds:
+    defaults = SlotBounds()
+    return SlotBounds(
+        defaults.minimum if minimum is None else int(minimum), defaults.maximum if maximum is None else int(maximum)
+    )
 
 
-def make_worker(kinds: str, app: Sequence[str], settle: timedelta, settings: Settings) -> Callable[[], Awaitable[None]]:
+def create_multi_kind_worker(
+    kinds: str, app: Sequence[str], settle: timedelta, settings: Settings
+) -> Callable[[], Awaitable[None]]:
     """Check everything, and return the function that runs the kinds until cancelled. Raises InvalidSettings."""
     apps = load_apps(app)
-    lanes = read_kinds(kinds, [one.app for one in apps])
-    several = Several(lanes, _slots(settings, lanes), settle=settle, rng=SystemRandom())
-    runs = {lane: _run_of(lane, apps) for lane in lanes}
+    task_queues = parse_kinds(kinds, [worker.app for worker in apps])
+    multi_worker = MultiKindWorker(
+        task_queues, _count_total_slots(settings, task_queues), cooldown=settle, rng=SystemRandom()
+    )
+    entry_points = {task_queue: _get_entry_point(task_queue, apps) for task_queue in task_queues}
 
     async def run() -> None:
         async with (
             open_broker(settings.broker, name=f"worker-{settings.worker or settings.host}") as broker,
             asyncio.TaskGroup() as workers,
         ):
-            dividing = workers.create_task(several.run(broker))
-            async with asyncio.TaskGroup() as kinds_of_work:
-                for number, (lane, serve) in enumerate(runs.items()):
-                    own = _named(settings, lane, first=number == 0)
-                    kinds_of_work.create_task(_run(serve, own, broker, several), name=lane)
-            dividing.cancel()  # all have ended, because they were drained
+            rebalancer = workers.create_task(multi_worker.run(broker))
+            async with asyncio.TaskGroup() as kind_tasks:
+                for number, (task_queue, serve) in enumerate(entry_points.items()):
+                    kind_settings = _derive_kind_settings(settings, task_queue, first=number == 0)
+                    kind_tasks.create_task(_run_kind(serve, kind_settings, broker, multi_worker), name=task_queue)
+            rebalancer.cancel()  # all have ended, because they were drained
 
     return run
 
 
-async def _run(serve: Run, settings: Settings, broker: Broker, several: Several) -> None:
-    await serve(settings, broker, several)
+async def _run_kind(serve: WorkerEntryPoint, settings: Settings, broker: Broker, multi_worker: MultiKindWorker) -> None:
+    await serve(settings, broker, multi_worker)
 
 
-def _run_of(lane: str, apps: Sequence[Worker]) -> Run:
-    if lane in PROGRAMS:
-        run: Run = import_module(f"warrener_services.{PROGRAMS[lane]}.__main__").run
+def _get_entry_point(task_queue: str, apps: Sequence[Worker]) -> WorkerEntryPoint:
+    if task_queue in SERVICE_BY_KIND:
+        run: WorkerEntryPoint = import_module(f"warrener_services.{SERVICE_BY_KIND[task_queue]}.__main__").run
         return run
-    return next(app.serve for app in apps if lane == of_app(app.app))
+    return next(app.serve for app in apps if task_queue == get_app_queue(app.app))
 
 
-def _named(settings: Settings, lane: str, *, first: bool) -> Settings:
+def _derive_kind_settings(settings: Settings, task_queue: str, *, first: bool) -> Settings:
     """Give each kind a worker's name of its own; the address of the program's health belongs to the first."""
     changed: dict[str, object] = {}
     if settings.worker:
-        kind = lane.replace(".", "-")
+        kind = task_queue.replace(".", "-")
         changed["worker"] = f"{kind}-{settings.worker}"[:64].strip("-")
     if settings.health and not first:
         changed["health"] = OFF

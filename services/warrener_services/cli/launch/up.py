@@ -22,76 +22,79 @@ from warrener.broker.factory import open_broker
 from warrener.client.address import UP_LOCK
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings, Unavailable
-from warrener.core.kinds import PROGRAMS
-from warrener.fs.safe_io import owned
-from warrener.fs.site import Site
-from warrener.messages.signing import make_keys
+from warrener.core.errors import InvalidSettingsError, UnavailableError
+from warrener.core.kinds import SERVICE_BY_KIND
+from warrener.fs.safe_io import close_on_fork
+from warrener.fs.site import SiteLayout
+from warrener.messages.signing import create_keys
 from warrener.runtime.health import OFF
-from warrener.runtime.service import serve
-from warrener.runtime.watchdog import watched
+from warrener.runtime.service import run_until_stopped
+from warrener.runtime.watchdog import monitor_service
 from warrener.worker.functions.worker import Worker
-from warrener.worker.persistence.journal import left_in
-from warrener.worker.startup import run_worker, site_of
-from warrener_services.cli.formatting.terminal import say, say_aside
+from warrener.worker.persistence.journal import read_interrupted_attempts
+from warrener.worker.startup import get_site, run_worker
+from warrener_services.cli.formatting.terminal import print_line, print_stderr
 from warrener_services.cli.launch.apps import load_apps
-from warrener_services.external.executor import FrameworkPerformer, load_frameworks
+from warrener_services.external.executor import ExternalJobExecutor, load_external_executors
 
-_SHOWN = 5
+_MAX_LISTED_ATTEMPTS = 5
 
 
-def without_goodbye(site: Site) -> list[str]:
+def describe_unclean_shutdown(site: SiteLayout) -> list[str]:
     """Return the sentence about an `up` that was ended by force, or by one of its tasks."""
-    tasks = _in_hand(site)
+    tasks = _list_interrupted_attempts(site)
     if not tasks:
         return ["The last `warrener up` here ended without a goodbye; it had nothing in hand."]
-    more = f" and {len(tasks) - _SHOWN} more" if len(tasks) > _SHOWN else ""
+    more = f" and {len(tasks) - _MAX_LISTED_ATTEMPTS} more" if len(tasks) > _MAX_LISTED_ATTEMPTS else ""
     return [
-        f"The last `warrener up` here ended without a goodbye. In hand were {', '.join(tasks[:_SHOWN])}{more}.",
+        "The last `warrener up` here ended without a goodbye. "
+        f"In hand were {', '.join(tasks[:_MAX_LISTED_ATTEMPTS])}{more}.",
         "Jobs that still run go on, and all else is done again.",
         "A task that ends this process three times has failed, with the cause poison.",
     ]
 
 
-def _in_hand(site: Site) -> list[str]:
+def _list_interrupted_attempts(site: SiteLayout) -> list[str]:
     """Name the attempts that the last life of each worker left; its notes may still have those of earlier deaths."""
     names: dict[str, None] = {}
-    for folder in sorted((site.root / "spool").glob("*/")):
-        found = left_in(folder)
-        last = max((left.life.boot for left in found), default=None)
-        names.update((f"{left.life.run}/{left.what}", None) for left in found if left.life.boot == last)
+    for directory in sorted((site.root / "spool").glob("*/")):
+        found = read_interrupted_attempts(directory)
+        last = max((record.instance.boot for record in found), default=None)
+        names.update(
+            (f"{record.instance.run}/{record.task_name}", None) for record in found if record.instance.boot == last
+        )
     return list(names)
 
 
 BROKER = "memory://"
 _SERVICES = ("scheduler", "gossip", "gateway")
-_WORKERS = tuple(PROGRAMS.values())
-_LOOK_EVERY_S = 0.05
-_GREETING_WAITS_S = 15.0
+_WORKERS = tuple(SERVICE_BY_KIND.values())
+_READY_POLL_S = 0.05
+_READY_TIMEOUT_S = 15.0
 
 
-def run_together(app: Sequence[str], *, slots: int | None, state: Path | None, verbose: bool) -> int:
+def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None, verbose: bool) -> int:
     """Run everything until Ctrl-C; return the exit code. Raises InvalidSettings."""
-    settings = _settings(slots, state, verbose=verbose)
-    apps, frameworks = load_apps(app), load_frameworks(settings)
-    for name in {one.app for one in apps} & {one.name for one in frameworks}:
-        raise InvalidSettings(f"WARRENER_FRAMEWORKS: {name} is also the name of an app; rename one of the two")
-    with _alone(settings.state) as said_goodbye:
-        if not said_goodbye:
-            for line in without_goodbye(site_of(settings)):
-                say_aside(line)
-        make_keys(settings.keys_folder)
-        return serve(
-            lambda: _together(settings, apps, frameworks),
+    settings = _load_local_settings(slots, state, verbose=verbose)
+    apps, external_systems = load_apps(app), load_external_executors(settings)
+    for name in {item.app for item in apps} & {item.name for item in external_systems}:
+        raise InvalidSettingsError(f"WARRENER_FRAMEWORKS: {name} is also the name of an app; rename one of the two")
+    with _lock_state_dir(settings.state) as was_clean_shutdown:
+        if not was_clean_shutdown:
+            for line in describe_unclean_shutdown(get_site(settings)):
+                print_stderr(line)
+        create_keys(settings.keys_dir)
+        return run_until_stopped(
+            lambda: _run_services(settings, apps, external_systems),
             name="warrener up",
             stop_timeout=settings.stop_timeout,
             level=settings.log,
         )
 
 
-def _settings(slots: int | None, state: Path | None, *, verbose: bool = False) -> Settings:
+def _load_local_settings(slots: int | None, state: Path | None, *, verbose: bool = False) -> Settings:
     """Read the environment, and overrule the settings that would need servers."""
-    given: dict[str, object] = {
+    overrides: dict[str, object] = {
         "broker": BROKER,
         "gossip": "static://",
         "agent": "",
@@ -100,13 +103,13 @@ def _settings(slots: int | None, state: Path | None, *, verbose: bool = False) -
         "worker": "",
     }
     if slots is not None:
-        given["slots"] = slots
+        overrides["slots"] = slots
     if state is not None:
-        given["state"] = state.absolute()
+        overrides["state"] = state.absolute()
     for variable in ("WARRENER_BROKER", "WARRENER_STORE", "WARRENER_GOSSIP", "WARRENER_AGENT"):
         if os.environ.get(variable):
-            say_aside(f"{variable} is not used here: `up` needs no servers; for a fleet there is `warrener serve`.")
-    settings = Settings.read(**given)
+            print_stderr(f"{variable} is not used here: `up` needs no servers; for a fleet there is `warrener serve`.")
+    settings = Settings.read(**overrides)
     if verbose or "log" not in settings.model_fields_set:
         settings = settings.model_copy(update={"log": "info" if verbose else "warning"})
     if not settings.stage_roots and Path.cwd() != Path("/"):
@@ -115,7 +118,7 @@ def _settings(slots: int | None, state: Path | None, *, verbose: bool = False) -
 
 
 @contextmanager
-def _alone(state: Path) -> Iterator[bool]:
+def _lock_state_dir(state: Path) -> Iterator[bool]:
     """Hold the folder of state, and return whether the last `up` there ended as planned.
 
     Raises InvalidSettings if another one works there.
@@ -125,56 +128,62 @@ def _alone(state: Path) -> Iterator[bool]:
         state.mkdir(parents=True, exist_ok=True, mode=0o700)
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             f"cannot write to {state}: {error.strerror}; choose another folder with --state"
         ) from error
-    with owned(descriptor), os.fdopen(descriptor, "r+", closefd=False) as file:
+    with close_on_fork(descriptor), os.fdopen(descriptor, "r+", closefd=False) as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             holder = file.read().strip()
-            who = f" (process {holder})" if holder.isdigit() else ""
-            raise InvalidSettings(
-                f"another `warrener up`{who} already works in {state}; use it, stop it with Ctrl-C, or choose another"
+            holder_note = f" (process {holder})" if holder.isdigit() else ""
+            raise InvalidSettingsError(
+                f"another `warrener up`{holder_note} already works in {state}; use it, stop it with Ctrl-C, "
+                "or choose another"
                 " folder with --state"
             ) from None
-        said_goodbye = not file.read().strip()
-        _write(file, f"{os.getpid()}\n")
-        yield said_goodbye
-        _write(file, "")
+        was_clean_shutdown = not file.read().strip()
+        _overwrite(file, f"{os.getpid()}\n")
+        yield was_clean_shutdown
+        _overwrite(file, "")
 
 
-def _write(file: TextIO, text: str) -> None:
+def _overwrite(file: TextIO, text: str) -> None:
     file.seek(0)
     file.truncate()
     file.write(text)
     file.flush()
 
 
-async def _together(settings: Settings, apps: Sequence[Worker], frameworks: Sequence[FrameworkPerformer]) -> None:
+async def _run_services(
+    settings: Settings, apps: Sequence[Worker], external_systems: Sequence[ExternalJobExecutor]
+) -> None:
     """Run the programs. At the end the workers stop first, so that schedulers hear their last reports."""
-    quiet = settings.model_copy(update={"health": OFF})  # all programs of a process share its health
-    check_ready = partial(_check_ready, settings, len(_WORKERS) + len(apps) + len(frameworks))
+    without_health = settings.model_copy(update={"health": OFF})  # all programs of a process share its health
+    check_ready = partial(_check_ready, settings, len(_WORKERS) + len(apps) + len(external_systems))
     async with (
         open_broker(BROKER, name="up") as broker,  # the broker lives while programs come and go
-        watched(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
+        monitor_service(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
         asyncio.TaskGroup() as services,
     ):
-        programs = [services.create_task(_run(name, quiet), name=name) for name in _SERVICES]
-        services.create_task(_greet(settings, apps, [one.name for one in frameworks]))
+        tasks = [services.create_task(_run_service(name, without_health), name=name) for name in _SERVICES]
+        services.create_task(_print_banner_when_ready(settings, apps, [item.name for item in external_systems]))
         async with asyncio.TaskGroup() as workers:
-            programs += [workers.create_task(_run(name, quiet), name=name) for name in _WORKERS]
-            programs += [workers.create_task(app.serve(quiet), name=app.app) for app in apps]
-            programs += [workers.create_task(run_worker(quiet, None, one, apps=(one.name,))) for one in frameworks]
+            tasks += [workers.create_task(_run_service(name, without_health), name=name) for name in _WORKERS]
+            tasks += [workers.create_task(app.serve(without_health), name=app.app) for app in apps]
+            tasks += [
+                workers.create_task(run_worker(without_health, None, item, apps=(item.name,)))
+                for item in external_systems
+            ]
             try:
                 await asyncio.get_running_loop().create_future()
             except asyncio.CancelledError:
-                if not any(program.done() for program in programs):  # otherwise one has failed, and its error is told
-                    say("\nStopping; running tasks have a moment to end. Ctrl-C again ends it at once.")
+                if not any(task.done() for task in tasks):  # otherwise one has failed, and its error is told
+                    print_line("\nStopping; running tasks have a moment to end. Ctrl-C again ends it at once.")
                 raise
 
 
-async def _run(service: str, settings: Settings) -> None:
+async def _run_service(service: str, settings: Settings) -> None:
     """Run a program; each has a connection of its own to the one broker of this process."""
     await import_module(f"warrener_services.{service}.__main__").run(settings)
 
@@ -182,51 +191,51 @@ async def _run(service: str, settings: Settings) -> None:
 # ── the greeting ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def _greet(settings: Settings, apps: Sequence[Worker], frameworks: Sequence[str]) -> None:
+async def _print_banner_when_ready(settings: Settings, apps: Sequence[Worker], external_systems: Sequence[str]) -> None:
     """Say where the gateway listens and what to type next, once it works."""
-    expected = len(_WORKERS) + len(apps) + len(frameworks)
+    expected = len(_WORKERS) + len(apps) + len(external_systems)
     try:
-        async with asyncio.timeout(_GREETING_WAITS_S), AsyncClient(settings.listen_url, token=settings.token) as client:
-            while not await _works(client, expected):  # noqa: ASYNC110 - what is waited for lives behind a socket
-                await asyncio.sleep(_LOOK_EVERY_S)
+        async with asyncio.timeout(_READY_TIMEOUT_S), AsyncClient(settings.listen_url, token=settings.token) as client:
+            while not await _is_ready(client, expected):  # noqa: ASYNC110 - what is waited for lives behind a socket
+                await asyncio.sleep(_READY_POLL_S)
     except TimeoutError:
-        say_aside("Not everything has started yet; --verbose shows what the programs say.")
-    for line in greeting(settings, apps, frameworks):
-        say(line)
+        print_stderr("Not everything has started yet; --verbose shows what the programs say.")
+    for line in format_banner(settings, apps, external_systems):
+        print_line(line)
     sys.stdout.flush()
 
 
 async def _check_ready(settings: Settings, expected_workers: int) -> str:
     """Return what is not ready, or an empty string once runs can be submitted and executed."""
     async with AsyncClient(settings.listen_url, token=settings.token) as client:
-        return "" if await _works(client, expected_workers) else "the gateway or a worker is not ready yet"
+        return "" if await _is_ready(client, expected_workers) else "the gateway or a worker is not ready yet"
 
 
-async def _works(client: AsyncClient, expected: int) -> bool:
+async def _is_ready(client: AsyncClient, expected: int) -> bool:
     try:
-        health = await client.health()
-        return health.store and len(await client.workers()) >= expected
-    except Unavailable:
+        health = await client.get_health()
+        return health.store and len(await client.list_workers()) >= expected
+    except UnavailableError:
         return False
 
 
-def greeting(settings: Settings, apps: Sequence[Worker], frameworks: Sequence[str] = ()) -> list[str]:
+def format_banner(settings: Settings, apps: Sequence[Worker], external_systems: Sequence[str] = ()) -> list[str]:
     """Write the screen of a started `up`."""
     slots = "1 slot" if settings.slots == 1 else f"{settings.slots} slots"
     default = Settings.model_fields["state"].get_default(call_default_factory=True)
-    elsewhere = settings.state not in (default, Path(os.environ.get("WARRENER_STATE", default)))
+    is_custom_dir = settings.state not in (default, Path(os.environ.get("WARRENER_STATE", default)))
     return [
         f"Warrener {version('warrener')} is up, with {slots} for each kind of task.",
         "",
         f"  listens on  {settings.listen_url}",
         f"  keeps       {settings.state}",
         f"  stages      {' '.join(str(root) for root in settings.stage_roots) or 'no files of this host'}",
-        *(f"  serves      {app.app}: {_functions(app)}" for app in apps),
-        *(f"  serves      the framework {name}" for name in frameworks),
+        *(f"  serves      {app.app}: {_format_functions(app)}" for app in apps),
+        *(f"  serves      the framework {name}" for name in external_systems),
         "",
         "In another terminal:",
         "",
-        *([f"  export WARRENER_STATE={shlex.quote(str(settings.state))}"] if elsewhere else []),
+        *([f"  export WARRENER_STATE={shlex.quote(str(settings.state))}"] if is_custom_dir else []),
         "  warrener submit FILE --watch     run a workflow",
         "  warrener runs                    see what there is",
         "  warrener --help                  and what else you can do",
@@ -235,6 +244,6 @@ def greeting(settings: Settings, apps: Sequence[Worker], frameworks: Sequence[st
     ]
 
 
-def _functions(app: Worker) -> str:
+def _format_functions(app: Worker) -> str:
     names = [name.partition(".")[2] for name in app.functions]
     return ", ".join(names) or "no functions yet; mark some with @worker.function"

@@ -6,63 +6,65 @@ import json
 import re
 from functools import partial
 
-from warrener.api.data import CallbackAsked, CallbackView
-from warrener.core.errors import NotFound, Refused
+from warrener.api.data import CallbackRequest, CallbackResponse
+from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, compact
-from warrener.core.task_states import FINAL
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.task_states import FINAL_TASK_STATES
 from warrener.db.base import Transaction
-from warrener.db.rows.diagnostics import Stray
+from warrener.db.rows.diagnostics import StaleReportRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.journal import Journal
-from warrener.events.topics import ANSWER, answers_topic, short_digest, task_name
-from warrener.external.base import check_output
-from warrener.messages.signing import same_token
-from warrener_services.gateway.context import Gateway
+from warrener.events.journal import EventJournal
+from warrener.events.topics import DEFERRED_WAIT, compute_short_digest, format_deferred_topic, format_task_key
+from warrener.external.base import validate_output
+from warrener.messages.signing import is_same_token
+from warrener_services.gateway.context import GatewayContext
 
 DEFER_TOKEN = re.compile(r"([0-9a-z]{16})\.([0-9]{1,9})\.[0-9a-f]{32}")
 
 
-def checked_json(value: Json, what: str) -> Json:
+def validate_output_json(value: Json, label: str) -> Json:
     """Return a value that can be the output of a task; raises Refused."""
     try:
-        return check_output(value)
+        return validate_output(value)
     except ValueError as error:
-        raise Refused(f"{what}: {error}") from None
+        raise InvalidRequestError(f"{label}: {error}") from None
 
 
-async def check_token(gateway: Gateway, token: str) -> None:
+async def check_token(gateway: GatewayContext, token: str) -> None:
     """Raise NotFound for the token of a stranger, who never waits for the lock."""
-    await gateway.read(lambda tx: _task_of(tx, token))
+    await gateway.read(lambda tx: _find_task_by_token(tx, token))
 
 
-async def answer(gateway: Gateway, token: str, asked: CallbackAsked) -> CallbackView:
+async def handle_callback(gateway: GatewayContext, token: str, request: CallbackRequest) -> CallbackResponse:
     """Keep the first answer for a token; raises NotFound."""
-    body = compact({"output": checked_json(asked.output, "output"), "error": asked.error})
-    return await gateway.turn(partial(_keep, token, body))
+    body = dump_json({"output": validate_output_json(request.output, "output"), "error": request.error})
+    return await gateway.write_journal(partial(_store_callback, token, body))
 
 
-def _task_of(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
+def _find_task_by_token(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
     """Return the task of a token, and whether the try of that token goes on."""
     found = DEFER_TOKEN.fullmatch(token)
     for row in tx.tasks.load([TaskRef(RunId(found[1]), int(found[2]))] if found else []).values():
         passed = json.loads(row.section).get("passed", {}) if row.templated else {}
-        if any(same_token(token, one) for one in passed.get("tokens", ())):
-            return row, token == passed["tokens"][-1] and passed["tries"] == row.tries and row.state not in FINAL
-    raise NotFound("no task has this token; give it whole, as `warrener defer` has printed it")
+        if any(is_same_token(token, known_token) for known_token in passed.get("tokens", ())):
+            return row, token == passed["tokens"][-1] and passed[
+                "tries"
+            ] == row.tries and row.state not in FINAL_TASK_STATES
+    raise NotFoundError("no task has this token; give it whole, as `warrener defer` has printed it")
 
 
-def _keep(token: str, body: str, journal: Journal) -> CallbackView:
-    row, goes_on = _task_of(journal.tx, token)
-    name, key = answers_topic(row.ref), short_digest(token)
+def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackResponse:
+    row, is_current = _find_task_by_token(journal.tx, token)
+    name, key = format_deferred_topic(row.ref), compute_short_digest(token)
     if journal.rows.entries.count(1, topic=name, key=key):
-        return CallbackView(fate="double")
+        return CallbackResponse(fate="double")
     journal.append(name, key, body)
-    journal.news.add((name, key))
-    wait = journal.rows.waits.one(f"{task_name(row.ref)}/{ANSWER}")
-    if goes_on and (wait is None or key not in wait.conditions or (wait.is_open and '"ends"' not in wait.progress)):
-        return CallbackView(fate="taken")
-    journal.changes.strays.append(
-        Stray(row.run, row.n, row.attempt, "callback", "its answer came too late", body[:16_384], journal.now)
+    journal.changed_keys.add((name, key))
+    wait = journal.rows.waits.get_one(f"{format_task_key(row.ref)}/{DEFERRED_WAIT}")
+    if is_current and (wait is None or key not in wait.conditions or (wait.is_open and '"ends"' not in wait.progress)):
+        return CallbackResponse(fate="taken")
+    journal.changes.stale_reports.append(
+        StaleReportRow(row.run, row.n, row.attempt, "callback", "its answer came too late", body[:16_384], journal.now)
     )
-    return CallbackView(fate="late")
+    return CallbackResponse(fate="late")

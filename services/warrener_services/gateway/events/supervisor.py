@@ -7,43 +7,43 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from warrener.core.errors import Unavailable
+from warrener.core.errors import UnavailableError
 from warrener.db.base import Transaction
-from warrener.events.journal import MOST_SUBSCRIPTIONS
-from warrener.events.topics import name_in
-from warrener.runtime.supervision import lasting
-from warrener.workflow.spec.triggers import MOST_SOURCES
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.events.ingestion import listen_to
-from warrener_services.gateway.events.subscriptions import push
+from warrener.events.journal import MAX_SUBSCRIPTIONS
+from warrener.events.topics import get_display_name
+from warrener.runtime.supervision import run_with_restarts
+from warrener.workflow.spec.triggers import MAX_SOURCES
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.events.ingestion import consume_source
+from warrener_services.gateway.events.subscriptions import push_forever
 
-_EVERY_S = 2.0
+_REFRESH_INTERVAL_S = 2.0
 
 
-async def keep_flowing(gateway: Gateway) -> None:
+async def supervise_event_streams(gateway: GatewayContext) -> None:
     """Start and stop listeners and pushers, until cancelled."""
     running: dict[str, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as tasks:
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_EVERY_S):
-                    await gateway.flows.changed.wait()
-            gateway.flows.changed.clear()
-            with suppress(Unavailable):
-                wanted = await gateway.read(partial(_wanted, gateway))
-                for name in running.keys() - wanted.keys():
+                async with asyncio.timeout(_REFRESH_INTERVAL_S):
+                    await gateway.streams.changed.wait()
+            gateway.streams.changed.clear()
+            with suppress(UnavailableError):
+                desired = await gateway.read(partial(_list_stream_tasks, gateway))
+                for name in running.keys() - desired.keys():
                     running.pop(name).cancel()
-                for name in sorted(wanted.keys() - running.keys()):
-                    running[name] = tasks.create_task(lasting(name, wanted[name]))
+                for name in sorted(desired.keys() - running.keys()):
+                    running[name] = tasks.create_task(run_with_restarts(name, desired[name]))
 
 
-def _wanted(gateway: Gateway, tx: Transaction) -> dict[str, Callable[[], Awaitable[None]]]:
+def _list_stream_tasks(gateway: GatewayContext, tx: Transaction) -> dict[str, Callable[[], Awaitable[None]]]:
     sources, subscriptions = (
-        tx.dispatch.consumers.find(MOST_SOURCES, sort="source"),
-        tx.dispatch.subscriptions.find(MOST_SUBSCRIPTIONS),
+        tx.events.consumers.find(MAX_SOURCES, sort="source"),
+        tx.events.subscriptions.find(MAX_SUBSCRIPTIONS),
     )
-    pushed = (one for one in subscriptions if '"webhook":' in one.rule or '"amqp":' in one.rule)
+    pushed = (row for row in subscriptions if '"webhook":' in row.rule or '"amqp":' in row.rule)
     return {
-        **{one.name: partial(listen_to, gateway, name_in(one.name)) for one in sources},
-        **{one.name: partial(push, gateway, one.name) for one in pushed},
+        **{row.name: partial(consume_source, gateway, get_display_name(row.name)) for row in sources},
+        **{row.name: partial(push_forever, gateway, row.name) for row in pushed},
     }

@@ -16,72 +16,76 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
 
-from warrener.core.errors import Refused, TaskFailed
-from warrener.fs.secrets import fetch
-from warrener.messages.signing import same_token
-from warrener_services.gateway.context import Gateway
+from warrener.core.errors import InvalidRequestError, TaskFailedError
+from warrener.fs.secrets import read_secret
+from warrener.messages.signing import is_same_token
+from warrener_services.gateway.context import GatewayContext
 
-_OF_BODY = ("x-warrener-signature", "x-hub-signature-256")
-_ID, _TIME, _TIMED = "webhook-id", "webhook-timestamp", "webhook-signature"
-HEADERS = (*_OF_BODY, _TIMED)
+_BODY_SIGNATURE_HEADERS = ("x-warrener-signature", "x-hub-signature-256")
+_ID_HEADER, _TIMESTAMP_HEADER, _SIGNATURE_HEADER = "webhook-id", "webhook-timestamp", "webhook-signature"
+SIGNATURE_HEADERS = (*_BODY_SIGNATURE_HEADERS, _SIGNATURE_HEADER)
 _PREFIX = "whsec_"
-_LEAST_KEY_BYTES = 16
-_CLOCKS_APART_S = 300
+_MIN_KEY_BYTES = 16
+_MAX_CLOCK_SKEW_S = 300
 _SECONDS = re.compile(r"[0-9]{1,12}")
 
 
-class BodyKey:
+class BodyHmacSigner:
     """Signs the body alone: for the other sides that know no time."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
 
-    def headers(self, body: bytes, _now: datetime) -> dict[str, str]:
-        return {_OF_BODY[0]: self._sign(body)}
+    def build_headers(self, body: bytes, _now: datetime) -> dict[str, str]:
+        return {_BODY_SIGNATURE_HEADERS[0]: self._sign(body)}
 
-    def proved_id(self, body: bytes, headers: Mapping[str, str], _now: datetime) -> str | None:
+    def verify(self, body: bytes, headers: Mapping[str, str], _now: datetime) -> str | None:
         """Return the id by which a webhook counts once; None for a forged one."""
-        given = next(filter(None, map(headers.get, _OF_BODY)), "")
-        return given if same_token(self._sign(body), given) else None
+        given = next(filter(None, map(headers.get, _BODY_SIGNATURE_HEADERS)), "")
+        return given if is_same_token(self._sign(body), given) else None
 
     def _sign(self, body: bytes) -> str:
         return f"sha256={hmac.digest(self._key, body, 'sha256').hex()}"
 
 
-class TimedKey:
+class StandardWebhookSigner:
     """Signs an id and a time with the body."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
 
-    def headers(self, body: bytes, now: datetime) -> dict[str, str]:
+    def build_headers(self, body: bytes, now: datetime) -> dict[str, str]:
         name, time = hashlib.sha256(body).hexdigest()[:32], str(int(now.timestamp()))
-        return {_ID: name, _TIME: time, _TIMED: self._sign(name, time, body)}
+        return {_ID_HEADER: name, _TIMESTAMP_HEADER: time, _SIGNATURE_HEADER: self._sign(name, time, body)}
 
-    def proved_id(self, body: bytes, headers: Mapping[str, str], now: datetime) -> str | None:
+    def verify(self, body: bytes, headers: Mapping[str, str], now: datetime) -> str | None:
         """Return the id by which a webhook counts once; None for a forged or an old one."""
-        name, time = headers.get(_ID, ""), headers.get(_TIME, "")
+        name, time = headers.get(_ID_HEADER, ""), headers.get(_TIMESTAMP_HEADER, "")
         if not name or "." in name:  # with a dot, a part of a signed body could pass for the id and the time
             return None
-        if not _SECONDS.fullmatch(time) or abs(int(time) - now.timestamp()) > _CLOCKS_APART_S:
+        if not _SECONDS.fullmatch(time) or abs(int(time) - now.timestamp()) > _MAX_CLOCK_SKEW_S:
             return None
         signature = self._sign(name, time, body)
-        return name if any(same_token(signature, one) for one in headers.get(_TIMED, "").split()) else None
+        return (
+            name
+            if any(is_same_token(signature, candidate) for candidate in headers.get(_SIGNATURE_HEADER, "").split())
+            else None
+        )
 
     def _sign(self, name: str, time: str, body: bytes) -> str:
         digest = hmac.digest(self._key, f"{name}.{time}.".encode() + body, "sha256")
         return f"v1,{b64encode(digest).decode()}"
 
 
-async def webhook_key(gateway: Gateway, secret: str) -> BodyKey | TimedKey:
+async def load_webhook_signer(gateway: GatewayContext, secret: str) -> BodyHmacSigner | StandardWebhookSigner:
     """Return the key of a secret; raises Refused if this gateway cannot read it."""
     try:
-        value = await asyncio.to_thread(fetch, secret, gateway.secrets, "gateway")
-    except TaskFailed as error:
-        raise Refused(str(error)) from error
+        value = await asyncio.to_thread(read_secret, secret, gateway.secrets, "gateway")
+    except TaskFailedError as error:
+        raise InvalidRequestError(str(error)) from error
     if not value.startswith(_PREFIX):
-        return BodyKey(os.fsencode(value))
+        return BodyHmacSigner(os.fsencode(value))
     with suppress(ValueError):
-        if len(key := b64decode(f"{value.removeprefix(_PREFIX)}==")) >= _LEAST_KEY_BYTES:
-            return TimedKey(key)
-    raise Refused(f"{secret}: expected at least {_LEAST_KEY_BYTES} bytes in base64 behind {_PREFIX}")
+        if len(key := b64decode(f"{value.removeprefix(_PREFIX)}==")) >= _MIN_KEY_BYTES:
+            return StandardWebhookSigner(key)
+    raise InvalidRequestError(f"{secret}: expected at least {_MIN_KEY_BYTES} bytes in base64 behind {_PREFIX}")

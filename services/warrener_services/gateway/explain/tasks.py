@@ -9,26 +9,38 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
 from warrener.api.admin import LimitView, WorkerView
-from warrener.core.kinds import PROGRAMS, SITE_BOUND, Kind
-from warrener.core.run_states import RunState, site_name
-from warrener.core.task_queues import BOUND, OF_ACCOUNT, target_of
-from warrener.core.task_states import State
+from warrener.core.kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
+from warrener.core.run_states import RunState, parse_site_name
+from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
+from warrener.core.task_states import TaskState
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptRow, TaskRow, failed_tries
-from warrener.messages.heartbeats import MISSED_AFTER
-from warrener.messages.usage import KnownProgress
+from warrener.db.rows.tasks import AttemptRow, TaskRow, list_failed_tries
+from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
+from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
-from warrener.workflow.planning.submission import fullness
-from warrener.workflow.spec.policy import policy_of
-from warrener.workflow.worker_matching import names_of_task
-from warrener_services.gateway.explain.blocked_tasks import Around, why_blocked, why_deferred, why_waiting
-from warrener_services.gateway.explain.formatting import NAMED, clock, listed, short, since, span
-from warrener_services.gateway.explain.placement import Outlook
-from warrener_services.gateway.queries.limits import full, rated
-from warrener_services.gateway.queries.workers import PAUSED
+from warrener.workflow.planning.submission import format_concurrency_full
+from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.worker_matching import list_pause_selectors
+from warrener_services.gateway.explain.blocked_tasks import (
+    RunContext,
+    explain_deferred,
+    explain_event_wait,
+    explain_waiting,
+)
+from warrener_services.gateway.explain.formatting import (
+    MAX_LISTED_NAMES,
+    format_duration,
+    format_list,
+    format_one_line,
+    format_since,
+    format_time,
+)
+from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.queries.limits import describe_full_limit, describe_rate_limits
+from warrener_services.gateway.queries.workers import TARGET_PAUSED_NOTE
 
 
-def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
+def explain_task_state(  # noqa: PLR0911, PLR0917 - a sentence for each state
     task: TaskRow,
     run: RunRow,
     upstream: Sequence[TaskRow],
@@ -36,11 +48,11 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
     workers: Sequence[WorkerView],
     now: datetime,
     *,
-    deaths: int = 0,
+    crash_count: int = 0,
     limits: Mapping[str, LimitView] | None = None,
-    says: KnownProgress | None = None,
-    around: Around | None = None,
-    outlook: Outlook | None = None,
+    progress: ProgressSnapshot | None = None,
+    context: RunContext | None = None,
+    explainer: PlacementExplainer | None = None,
 ) -> str:
     """Explain why a task waits, and what would release it.
 
@@ -48,82 +60,88 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
     ended with it, `limits` all limits by name, and `says` the last words on its progress: a job that waits at its
     target says there for what.
     """
-    around = around or Around()
+    context = context or RunContext()
     match task.state:
-        case State.WAITING:
-            return why_waiting(task, run, upstream, attempts, around, now)
-        case State.DEFERRED:
-            return why_blocked(task, around, now) or why_deferred(task, run, around, now)
-        case State.READY:
-            if paused := (outlook and outlook.paused(names_of_task(task))) or around.blockage(task):
-                return f"It is ready{_since_ready(task, now)}, but {paused}."
-            taken, rates = full(limits or {}, task), rated(limits or {}, task)
-            placement = None if outlook is None or taken else outlook.placement(task, run)
-            if not (taken or placement) and any(_serves(one, task.lane) and one.free for one in workers):
+        case TaskState.WAITING:
+            return explain_waiting(task, run, upstream, attempts, context, now)
+        case TaskState.DEFERRED:
+            return explain_event_wait(task, context, now) or explain_deferred(task, run, context, now)
+        case TaskState.READY:
+            if paused := (
+                explainer and explainer.describe_pause(list_pause_selectors(task))
+            ) or context.describe_open_circuit(task):
+                return f"It is ready{_format_ready_since(task, now)}, but {paused}."
+            taken, rates = describe_full_limit(limits or {}, task), describe_rate_limits(limits or {}, task)
+            placement = None if explainer is None or taken else explainer.explain_placement(task, run)
+            if not (taken or placement) and any(_can_serve_queue(item, task.lane) and item.free for item in workers):
                 taken, rates = rates, ""
             ready = (
-                _limited(task, taken, now) if taken else _ready(task, run, upstream, workers, now, deaths, placement)
+                _explain_limited(task, taken, now)
+                if taken
+                else _explain_ready(task, run, upstream, workers, now, crash_count, placement)
             )
             ready += f" Besides, {rates}." if rates else ""
-            ready += "" if outlook is None else outlook.standing(task, run)
-            return ready + _stranded(task, run, workers)
-        case State.ORDERED:
-            return _ordered(task, now)
-        case State.RUNNING:
-            return _running(task, attempts, workers, now, says) + around.waited(task)
-        case State.UNREACHABLE:
-            return _unreachable(task, workers, now)
-        case State.CANCELLING:
-            return _cancelling(task, now)
+            ready += "" if explainer is None else explainer.describe_queue_position(task, run)
+            return ready + _explain_site_unavailable(task, run, workers)
+        case TaskState.DISPATCHED:
+            return _explain_dispatched(task, now)
+        case TaskState.RUNNING:
+            return _explain_running(task, attempts, workers, now, progress) + context.describe_past_waits(task)
+        case TaskState.UNREACHABLE:
+            return _explain_unreachable(task, workers, now)
+        case TaskState.CANCELLING:
+            return _explain_cancelling(task, now)
         case _:
-            return _finished(task, now) + around.waited(task)
+            return _explain_finished(task, now) + context.describe_past_waits(task)
 
 
-def why_run(
-    run: RunRow, open_tasks: int, now: datetime, *, goes_on: bool = False, others: Sequence[RunRow] = ()
+def explain_run_state(
+    run: RunRow, open_tasks: int, now: datetime, *, resume_pending: bool = False, others: Sequence[RunRow] = ()
 ) -> str:
     """Say why a run waits; `goes_on`: it has ended, but has an intent that lets it go on.
 
     `others`: the first runs that hold or want the slots which it waits for.
     """
     if run.state == RunState.ACCEPTED:
-        return _blocked(run, others, now) if run.blocked else _accepted(run, now)
-    if run.reopens:
+        return _explain_blocked_run(run, others, now) if run.blocked else _explain_accepted_run(run, now)
+    if run.is_reopening:
         return f"It is about to go on. It is large: those of its {run.tasks:,} tasks that run again are being opened."
-    if goes_on:
+    if resume_pending:
         return "It goes on once a scheduler has carried out the stored request; if that lasts, see `warrener doctor`."
     if run.finished_at is not None:
-        rest = f"`warrener status {run.id}` says why" if run.state == RunState.FAILED else "it waits for nothing"
-        return f"It {_ENDS.get(run.state, 'ended')} at {clock(run.finished_at, now)}; {rest}."
+        hint = f"`warrener status {run.id}` says why" if run.state == RunState.FAILED else "it waits for nothing"
+        return f"It {_FINAL_STATE_TEXT.get(run.state, 'ended')} at {format_time(run.finished_at, now)}; {hint}."
     if run.paused_at is not None:
-        return f"It is paused since {since(run.paused_at, now)}; `warrener resume {run.id}` lets it go on."
-    one = open_tasks == 1
-    return f"It waits for {open_tasks} task{'' if one else 's'} that {'is' if one else 'are'} not finished."
+        return f"It is paused since {format_since(run.paused_at, now)}; `warrener resume {run.id}` lets it go on."
+    is_single = open_tasks == 1
+    return f"It waits for {open_tasks} task{'' if is_single else 's'} that {'is' if is_single else 'are'} not finished."
 
 
-def _blocked(run: RunRow, others: Sequence[RunRow], now: datetime) -> str:
+def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -> str:
     if run.not_before is not None:
         behind = "; if that lasts, see `warrener doctor`" * (run.not_before < now)
-        return f"It waits for its time, {clock(run.not_before, now)}{behind}."
+        return f"It waits for its time, {format_time(run.not_before, now)}{behind}."
     if run.waits_for == "quota":
         return f"It waits to restart until {run.owner} has fewer unfinished runs than the quota `max_queued` allows."
     if run.waits_for == "origin":
         bound = (
             f"its backfill or trigger allows {run.origin_max} at a time" if run.origin else "`overlap` of its schedule"
         )
-        active = ", ".join(sorted(one.id for one in others)[:3]) or "none"
+        active = ", ".join(sorted(item.id for item in others)[:3]) or "none"
         return f"It waits for its turn among the runs of {run.workflow} ({bound}). Active now: {active}."
-    ahead = sum(bool(one.blocked) and _queue_rank(one) < _queue_rank(run) for one in others)
-    going = [one for one in others if one.blocked is False]
-    return f"It waits for its turn: {fullness(run, going)}. Its place in the queue is {ahead + 1:,}."
+    ahead = sum(bool(item.blocked) and _get_queue_rank(item) < _get_queue_rank(run) for item in others)
+    active_runs = [item for item in others if item.blocked is False]
+    return (
+        f"It waits for its turn: {format_concurrency_full(run, active_runs)}. Its place in the queue is {ahead + 1:,}."
+    )
 
 
-def _queue_rank(run: RunRow) -> tuple[int, datetime, str]:
+def _get_queue_rank(run: RunRow) -> tuple[int, datetime, str]:
     return -(run.queue_priority or 0), run.accepted_at, run.id
 
 
-def _accepted(run: RunRow, now: datetime) -> str:
-    waited = span(now - run.accepted_at)
+def _explain_accepted_run(run: RunRow, now: datetime) -> str:
+    waited = format_duration(now - run.accepted_at)
     if run.previous_state is not None:
         return "It is about to restart; if that lasts, see `warrener doctor`."
     if run.tasks:
@@ -134,7 +152,7 @@ def _accepted(run: RunRow, now: datetime) -> str:
     )
 
 
-_ENDS: dict[str, str] = {
+_FINAL_STATE_TEXT: dict[str, str] = {
     RunState.SUCCEEDED: "succeeded",
     RunState.FAILED: "failed",
     RunState.CANCELLED: "was cancelled",
@@ -144,85 +162,109 @@ _ENDS: dict[str, str] = {
 # ── ready ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _ready(  # noqa: PLR0911, PLR0917 - as `why`
+def _explain_ready(  # noqa: PLR0911, PLR0917 - as `why`
     task: TaskRow,
     run: RunRow,
     upstream: Sequence[TaskRow],
     workers: Sequence[WorkerView],
     now: datetime,
-    deaths: int,
+    crash_count: int,
     placement: str | None,
 ) -> str:
-    able = [worker for worker in workers if _serves(worker, task.lane)]
-    alive = [worker for worker in able if worker.state == "up"]
-    paused = next((worker.note for worker in able if worker.note.startswith(PAUSED)), None)
+    eligible = [worker for worker in workers if _can_serve_queue(worker, task.lane)]
+    alive = [worker for worker in eligible if worker.state == "up"]
+    paused = next((worker.note for worker in eligible if worker.note.startswith(TARGET_PAUSED_NOTE)), None)
     if paused is not None:
-        resume = f"`warrener targets resume {target_of(task.lane)}` lets it go on"
-        return f"It is ready, but {paused}; {resume}{_grace(task, now)}."
+        resume = f"`warrener targets resume {get_queue_target(task.lane)}` lets it go on"
+        return f"It is ready, but {paused}; {resume}{_format_start_deadline(task, now)}."
     if not alive:
-        unheard = " If one runs, its log says why it is not heard." if task.kind == Kind.JOB and not able else ""
-        return f"It is ready, but {_nobody(task, able)}: {_start(task)}{_grace(task, now)}.{unheard}"
-    if site := task.site or (site_name(run.site) if task.lane in BOUND else ""):
-        there = [worker for worker in alive if worker.site == site]
-        if not there:
-            return _nobody_there(task, run, upstream, workers, now)
-        alive = there
-    if _waits_for_site(task, run, workers):
-        return f"It is ready, but site {site_name(run.site)} is silent, and has its files{_grace(task, now)}."
-    if deaths > 1 and task.weight <= max(worker.free for worker in alive):
+        hint = " If one runs, its log says why it is not heard." if task.kind == TaskKind.JOB and not eligible else ""
         return (
-            f"It is ready{_since_ready(task, now)}, but workers died {deaths} times while they did it, and a host gets"
-            f" one such task at a time; {_turn(task)}."
+            f"It is ready, but {_explain_no_worker(task, eligible)}: "
+            f"{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}"
+        )
+    if site := task.site or (parse_site_name(run.site) if task.lane in SITE_BOUND_QUEUES else ""):
+        at_site = [worker for worker in alive if worker.site == site]
+        if not at_site:
+            return _explain_no_worker_at_site(task, run, upstream, workers, now)
+        alive = at_site
+    if _is_waiting_for_site(task, run, workers):
+        return (
+            f"It is ready, but site {parse_site_name(run.site)} is silent, "
+            f"and has its files{_format_start_deadline(task, now)}."
+        )
+    if crash_count > 1 and task.weight <= max(worker.free for worker in alive):
+        return (
+            f"It is ready{_format_ready_since(task, now)}, "
+            f"but workers died {crash_count} times while they did it, and a host gets"
+            f" one such task at a time; {_explain_queue_position(task)}."
         )
     if placement is not None and task.weight <= max(worker.slots for worker in alive):
-        return f"It is ready{_since_ready(task, now)}{_grace(task, now)}; {placement}."
-    return f"It is ready{_since_ready(task, now)}, but {_crowded(task, alive)}{_grace(task, now)}."
-
-
-def _nobody_there(
-    task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime
-) -> str:
-    """Explain a task whose lane has workers, but not at its site."""
-    site, alive = task.site or site_name(run.site), [one for one in workers if one.state == "up"]
-    nobody = f"It is ready, but no worker of {_lane(task)} is alive at site {site}"
-    if not task.site:
-        return f"{nobody}, where its run works: {_start(task)} there{_grace(task, now)}.{_make_again(run, upstream)}"
-    others = listed(sorted({one.site for one in alive if _serves(one, task.lane)}))
-    targets = sorted({app for one in alive if (one.site, one.kind) == (site, task.kind) for app in one.apps})
-    instead = f" Jobs with the target {listed(targets)} can work there." if targets else ""
-    return f"{nobody}, only at {others}: {_start(task)} and WARRENER_SITE={site}{_grace(task, now)}.{instead}"
-
-
-def _limited(task: TaskRow, says: str, now: datetime) -> str:
-    return f"It is ready{_since_ready(task, now)}, but {says}{_grace(task, now)}."
-
-
-def _make_again(run: RunRow, upstream: Sequence[TaskRow]) -> str:
-    """Say how to go on if a site never comes back, with the tasks whose files are there."""
-    made = [row.name for row in upstream if row.lane in BOUND and row.state is State.SUCCEEDED]
-    if not made or any(row.site == site_name(run.site) for row in upstream):
-        return ""
-    again = " ".join(f"--from {name}" for name in made[:NAMED])
+        return f"It is ready{_format_ready_since(task, now)}{_format_start_deadline(task, now)}; {placement}."
     return (
-        f" The files of {listed(made)} are there; if they are lost, `warrener rerun {run.id} {again}` makes them anew."
+        f"It is ready{_format_ready_since(task, now)}, "
+        f"but {_explain_no_capacity(task, alive)}{_format_start_deadline(task, now)}."
     )
 
 
-def _waits_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> bool:
-    """Tell whether the site of a run is silent, and the task will fail if it stays silent."""
-    policy, site = policy_of(task.policy), site_name(run.site)
-    is_heard = any(one.site == site and one.kind in SITE_BOUND and one.state == "up" for one in workers)
-    return policy.on_site_lost != "wait" and bool(site) and (task.lane in BOUND or policy.portable) and not is_heard
+def _explain_no_worker_at_site(
+    task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime
+) -> str:
+    """Explain a task whose lane has workers, but not at its site."""
+    site, alive = task.site or parse_site_name(run.site), [item for item in workers if item.state == "up"]
+    prefix = f"It is ready, but no worker of {_describe_queue(task)} is alive at site {site}"
+    if not task.site:
+        return (
+            f"{prefix}, where its run works: {_suggest_worker_start(task)} "
+            f"there{_format_start_deadline(task, now)}.{_suggest_rerun(run, upstream)}"
+        )
+    others = format_list(sorted({item.site for item in alive if _can_serve_queue(item, task.lane)}))
+    targets = sorted({app for item in alive if (item.site, item.kind) == (site, task.kind) for app in item.apps})
+    instead = f" Jobs with the target {format_list(targets)} can work there." if targets else ""
+    return (
+        f"{prefix}, only at {others}: {_suggest_worker_start(task)} and "
+        f"WARRENER_SITE={site}{_format_start_deadline(task, now)}.{instead}"
+    )
 
 
-def _stranded(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> str:
-    """Explain what `on_site_lost: fail` will do about a silent site."""
-    if not _waits_for_site(task, run, workers):
+def _explain_limited(task: TaskRow, reason: str, now: datetime) -> str:
+    return f"It is ready{_format_ready_since(task, now)}, but {reason}{_format_start_deadline(task, now)}."
+
+
+def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
+    """Say how to go on if a site never comes back, with the tasks whose files are there."""
+    producers = [row.name for row in upstream if row.lane in SITE_BOUND_QUEUES and row.state is TaskState.SUCCEEDED]
+    if not producers or any(row.site == parse_site_name(run.site) for row in upstream):
         return ""
-    return f" If site {site_name(run.site)} is silent for WARRENER_SITE_LOST_AFTER, the task fails."
+    flags = " ".join(f"--from {name}" for name in producers[:MAX_LISTED_NAMES])
+    return (
+        f" The files of {format_list(producers)} are there; if they are lost, "
+        f"`warrener rerun {run.id} {flags}` makes them anew."
+    )
 
 
-def _crowded(task: TaskRow, alive: Sequence[WorkerView]) -> str:
+def _is_waiting_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> bool:
+    """Tell whether the site of a run is silent, and the task will fail if it stays silent."""
+    policy, site = parse_policy(task.policy), parse_site_name(run.site)
+    has_live_worker = any(
+        item.site == site and item.kind in SITE_BOUND_KINDS and item.state == "up" for item in workers
+    )
+    return (
+        policy.on_site_lost != "wait"
+        and bool(site)
+        and (task.lane in SITE_BOUND_QUEUES or policy.portable)
+        and not has_live_worker
+    )
+
+
+def _explain_site_unavailable(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> str:
+    """Explain what `on_site_lost: fail` will do about a silent site."""
+    if not _is_waiting_for_site(task, run, workers):
+        return ""
+    return f" If site {parse_site_name(run.site)} is silent for WARRENER_SITE_LOST_AFTER, the task fails."
+
+
+def _explain_no_capacity(task: TaskRow, alive: Sequence[WorkerView]) -> str:
     slots = sum(worker.slots for worker in alive)
     largest = max(alive, key=lambda worker: worker.slots)
     free = max(worker.free for worker in alive)
@@ -233,116 +275,132 @@ def _crowded(task: TaskRow, alive: Sequence[WorkerView]) -> str:
         )
     held_back = [worker for worker in alive if worker.note]
     if not free and held_back:
-        names = listed([f"{worker.name} has {worker.note}" for worker in held_back])
-        return f"no slot of {_lane(task)} may be filled now ({names}); it starts when that is over or others are free"
+        names = format_list([f"{worker.name} has {worker.note}" for worker in held_back])
+        return (
+            f"no slot of {_describe_queue(task)} may be filled now ({names}); "
+            "it starts when that is over or others are free"
+        )
     if not free:
         taken = "the only slot" if slots == 1 else f"all {slots} slots"
-        return f"{taken} of {_lane(task)} {'is' if slots == 1 else 'are'} taken; {_turn(task)}"
-    return f"others of {_lane(task)} go before it; {_turn(task)}"
+        return (
+            f"{taken} of {_describe_queue(task)} {'is' if slots == 1 else 'are'} taken; {_explain_queue_position(task)}"
+        )
+    return f"others of {_describe_queue(task)} go before it; {_explain_queue_position(task)}"
 
 
-def _turn(task: TaskRow) -> str:
+def _explain_queue_position(task: TaskRow) -> str:
     """Return the reasons for the turn of a ready task, in the order of their weight."""
-    by = [f"priority {task.priority}"]
+    factors = [f"priority {task.priority}"]
     if task.deadline_at != NEVER:
-        by.append("its deadline")
+        factors.append("its deadline")
     if task.minus_path_s:
-        by.append(f"its age, an expected {_roughly(-task.minus_path_s)} to the end of its longest path")
-    by += ["lent by those that wait for it"] * (policy_of(task.policy).own is not None)
-    return f"it starts when its turn comes ({', '.join(by)})"
+        factors.append(
+            f"its age, an expected {_format_rough_duration(-task.minus_path_s)} to the end of its longest path"
+        )
+    factors += ["lent by those that wait for it"] * (parse_policy(task.policy).own is not None)
+    return f"it starts when its turn comes ({', '.join(factors)})"
 
 
-def _roughly(seconds: float) -> str:
-    return span(timedelta(seconds=seconds)) if seconds >= 10 else f"{seconds:.2g} s"  # noqa: PLR2004 - two digits
+def _format_rough_duration(seconds: float) -> str:
+    return format_duration(timedelta(seconds=seconds)) if seconds >= 10 else f"{seconds:.2g} s"  # noqa: PLR2004 - two digits
 
 
-def _serves(worker: WorkerView, lane: str) -> bool:
-    kind, _, app = lane.partition(".")
+def _can_serve_queue(worker: WorkerView, task_queue: str) -> bool:
+    kind, _, app = task_queue.partition(".")
     return worker.kind == kind and (app in worker.apps if app else not worker.apps)
 
 
-def _lane(task: TaskRow) -> str:
+def _describe_queue(task: TaskRow) -> str:
     _, _, app = task.lane.partition(".")
-    if app and task.kind == Kind.JOB:
-        return f"target {app.replace(OF_ACCOUNT, ' with the account ', 1)}"
+    if app and task.kind == TaskKind.JOB:
+        return f"target {app.replace(ACCOUNT_SEPARATOR, ' with the account ', 1)}"
     return f"app {app}" if app else f"kind {task.kind}"
 
 
-def _nobody(task: TaskRow, able: Sequence[WorkerView]) -> str:
-    if not able:
-        return f"no worker of {_lane(task)} is alive"
-    names = listed([f"{worker.name} is {_stands(worker)}" for worker in able])
-    return f"no worker of {_lane(task)} takes orders ({names})"
+def _explain_no_worker(task: TaskRow, eligible: Sequence[WorkerView]) -> str:
+    if not eligible:
+        return f"no worker of {_describe_queue(task)} is alive"
+    names = format_list([f"{worker.name} is {_describe_worker_state(worker)}" for worker in eligible])
+    return f"no worker of {_describe_queue(task)} takes orders ({names})"
 
 
-def _stands(worker: WorkerView) -> str:
+def _describe_worker_state(worker: WorkerView) -> str:
     if worker.note.startswith(worker.state):
         return worker.note
     return f"{worker.state}: {worker.note}" if worker.note else worker.state
 
 
-def _start(task: TaskRow) -> str:
+def _suggest_worker_start(task: TaskRow) -> str:
     _, _, app = task.lane.partition(".")
-    if app and task.kind == Kind.JOB:
-        settings = f"WARRENER_TARGET={app.replace(OF_ACCOUNT, ' WARRENER_ACCOUNT=', 1)}"
-        return f"start `warrener serve {PROGRAMS[task.kind]}`, or `warrener up`, with {settings}"
+    if app and task.kind == TaskKind.JOB:
+        settings = f"WARRENER_TARGET={app.replace(ACCOUNT_SEPARATOR, ' WARRENER_ACCOUNT=', 1)}"
+        return f"start `warrener serve {SERVICE_BY_KIND[task.kind]}`, or `warrener up`, with {settings}"
     if app and f'"{app}.launch"' in task.section:
         return f"name {app} in the file WARRENER_FRAMEWORKS of `warrener serve frameworks`, or of `warrener up`"
     if app:
         return f"start the program that has `Worker({app!r})`, or `warrener up --app` with its module"
-    return f"start one with `warrener serve {PROGRAMS[task.kind]}`"
+    return f"start one with `warrener serve {SERVICE_BY_KIND[task.kind]}`"
 
 
-def _since_ready(task: TaskRow, now: datetime) -> str:
-    return f" since {clock(task.ready_at, now)}" if task.ready_at else ""
+def _format_ready_since(task: TaskRow, now: datetime) -> str:
+    return f" since {format_time(task.ready_at, now)}" if task.ready_at else ""
 
 
-def _grace(task: TaskRow, now: datetime) -> str:
-    has_grace = policy_of(task.policy).grace_s is not None and not task.attempt
-    return f" (it expires at {clock(task.due_at, now)})" if has_grace and task.due_at else ""
+def _format_start_deadline(task: TaskRow, now: datetime) -> str:
+    has_grace = parse_policy(task.policy).grace_s is not None and not task.attempt
+    return f" (it expires at {format_time(task.due_at, now)})" if has_grace and task.due_at else ""
 
 
 # ── in flight ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _ordered(task: TaskRow, now: datetime) -> str:
+def _explain_dispatched(task: TaskRow, now: datetime) -> str:
     to = f"to {task.worker} " if task.worker else ""
     then = "is ordered again" + (
-        "" if policy_of(task.policy).grace_s is None else ", or expires at the end of its grace"
+        "" if parse_policy(task.policy).grace_s is None else ", or expires at the end of its grace"
     )
-    anew = f"; if no worker starts it by {clock(task.due_at, now)}, it {then}" if task.due_at else ""
-    return f"It was ordered {to}at {since(task.ordered_at, now)} and waits for a worker to start it{anew}."
+    requeue_note = f"; if no worker starts it by {format_time(task.due_at, now)}, it {then}" if task.due_at else ""
+    return (
+        f"It was ordered {to}at {format_since(task.ordered_at, now)} and waits for a worker to start it{requeue_note}."
+    )
 
 
-def _running(
+def _explain_running(
     task: TaskRow,
     attempts: Sequence[AttemptRow],
     workers: Sequence[WorkerView],
     now: datetime,
-    says: KnownProgress | None,
+    progress: ProgressSnapshot | None,
 ) -> str:
     holder = next((worker for worker in workers if worker.name == task.worker), None)
-    if holder is not None and (holder.state == "gone" or now - holder.heard_at > MISSED_AFTER):
-        return _unreachable(task, workers, now)
-    held, words = f"{task.worker} since {since(task.started_at, now)}", says.words.rstrip(".") if says else ""
-    if says is not None and says.waits:
-        return f"It is with {held}, which says: {words}."
-    return f"It runs on {held}{_limit(task, attempts)}." + (f" It says: {words}." if words else "")
+    if holder is not None and (holder.state == "gone" or now - holder.heard_at > HEARTBEAT_OVERDUE_AFTER):
+        return _explain_unreachable(task, workers, now)
+    held, progress_text = (
+        f"{task.worker} since {format_since(task.started_at, now)}",
+        progress.words.rstrip(".") if progress else "",
+    )
+    if progress is not None and progress.waits:
+        return f"It is with {held}, which says: {progress_text}."
+    return f"It runs on {held}{_format_timeout(task, attempts)}." + (
+        f" It says: {progress_text}." if progress_text else ""
+    )
 
 
-def _limit(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
-    policy = policy_of(task.policy)
+def _format_timeout(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
+    policy = parse_policy(task.policy)
     if policy.timeout_s is None:
         return ""
-    timeout_s = policy.retry.amount("timeout", policy.timeout_s, failed_tries(task, attempts)) or policy.timeout_s
-    return f"; it may run for {span(timedelta(seconds=timeout_s))}"
+    timeout_s = (
+        policy.retry.compute_amount("timeout", policy.timeout_s, list_failed_tries(task, attempts)) or policy.timeout_s
+    )
+    return f"; it may run for {format_duration(timedelta(seconds=timeout_s))}"
 
 
-def _unreachable(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str:
-    policy = policy_of(task.policy)
+def _explain_unreachable(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str:
+    policy = parse_policy(task.policy)
     if policy.on_lost == "retry" and policy.outlives:
-        heard_at = next((worker.heard_at for worker in workers if worker.name == task.worker), None)
-        silence = f" since {since(heard_at, now)}" if heard_at else ""
+        last_heartbeat_at = next((worker.heard_at for worker in workers if worker.name == task.worker), None)
+        silence = f" since {format_since(last_heartbeat_at, now)}" if last_heartbeat_at else ""
         return (
             f"Its job goes on at its target, and nobody has looked after it{silence}. Start its worker {task.worker},"
             " there or on another host, or cancel the run to give it up."
@@ -353,42 +411,42 @@ def _unreachable(task: TaskRow, workers: Sequence[WorkerView], now: datetime) ->
             " worker comes back; cancel the run to give it up."
         )
     then = "it fails" if policy.on_lost == "fail" else "it is placed anew"
-    when = f"at {clock(task.due_at, now)}" if task.due_at else "when its lease has run out"
+    when = f"at {format_time(task.due_at, now)}" if task.due_at else "when its lease has run out"
     return f"Its worker {task.worker} does not answer; unless it comes back, {then} {when}."
 
 
-def _cancelling(task: TaskRow, now: datetime) -> str:
-    who = task.worker or "its worker"
-    latest = f", at {clock(task.due_at, now)} at the latest" if task.due_at else ""
-    return f"It is wanted gone and waits for {who} to stop it{latest}."
+def _explain_cancelling(task: TaskRow, now: datetime) -> str:
+    worker_name = task.worker or "its worker"
+    latest = f", at {format_time(task.due_at, now)} at the latest" if task.due_at else ""
+    return f"It is wanted gone and waits for {worker_name} to stop it{latest}."
 
 
 # ── final ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _finished(task: TaskRow, now: datetime) -> str:
-    at = f" at {clock(task.finished_at, now)}" if task.finished_at else ""
+def _explain_finished(task: TaskRow, now: datetime) -> str:
+    at = f" at {format_time(task.finished_at, now)}" if task.finished_at else ""
     match task.state:
-        case State.SUCCEEDED:
-            parts = f" ({short(task.message)})" if task.message else ""
+        case TaskState.SUCCEEDED:
+            parts = f" ({format_one_line(task.message)})" if task.message else ""
             return f"It succeeded{at}{parts}; it waits for nothing."
-        case State.FAILED:
-            return f"It failed{at}{_reason(task)}; `warrener retry {task.run}` gives it another go."
-        case State.UPSTREAM_FAILED:
+        case TaskState.FAILED:
+            return f"It failed{at}{_format_reason(task)}; `warrener retry {task.run}` gives it another go."
+        case TaskState.UPSTREAM_FAILED:
             cause = f", because {task.message}" if task.message else ""
             return f"It was never started{cause}; `warrener retry {task.run}` gives them another go."
-        case State.EXPIRED:
-            why = task.message or "no worker could start it within its grace"
-            return f"It expired{at}, as {why}; `warrener retry {task.run}` retries it."
-        case State.CANCELLED:
+        case TaskState.EXPIRED:
+            reason = task.message or "no worker could start it within its grace"
+            return f"It expired{at}, as {reason}; `warrener retry {task.run}` retries it."
+        case TaskState.CANCELLED:
             return f"It was cancelled{at}; `warrener retry {task.run}` gives it another go."
         case _:
-            return f"It was skipped{at}{_reason(task)}; it waits for nothing."
+            return f"It was skipped{at}{_format_reason(task)}; it waits for nothing."
 
 
-def _reason(task: TaskRow) -> str:
+def _format_reason(task: TaskRow) -> str:
     if task.message:
-        return f": {short(task.message)}"
+        return f": {format_one_line(task.message)}"
     if task.exit_code is not None:
         return f" with exit code {task.exit_code}"
     return f" ({task.cause})" if task.cause else ""

@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import DEFAULT_PROJECT
 
-SHORTEST = 32
-HOW_TO_MAKE_ONE = "make one with: openssl rand -hex 32"
+MIN_TOKEN_LENGTH = 32
+TOKEN_HINT = "make one with: openssl rand -hex 32"
 
 
-class Tokens:
+class TokenAuthenticator:
     """The tokens of WARRENER_TOKEN, separated by commas.
 
     Without a token, every client that can open the socket is let in.
@@ -27,14 +27,15 @@ class Tokens:
     def __init__(self, setting: str) -> None:
         """Raises InvalidSettings for a token that a stranger could guess."""
         given = [token.strip() for token in setting.split(",")] if setting else []
-        if any(len(token) < SHORTEST for token in given):
-            raise InvalidSettings(
-                f"WARRENER_TOKEN: a token of the gateway has at least {SHORTEST} characters, so that nobody guesses it;"
-                f" {HOW_TO_MAKE_ONE}"
+        if any(len(token) < MIN_TOKEN_LENGTH for token in given):
+            raise InvalidSettingsError(
+                f"WARRENER_TOKEN: a token of the gateway has at least {MIN_TOKEN_LENGTH} characters, "
+                "so that nobody guesses it;"
+                f" {TOKEN_HINT}"
             )
         self._expected = [f"Bearer {token}".encode() for token in given]
 
-    def let_in(self, scope: Mapping[str, Any]) -> bool:
+    def is_authenticated(self, scope: Mapping[str, Any]) -> bool:
         """Tell whether a request carries one of the tokens."""
         if not self._expected:
             return True
@@ -56,5 +57,5 @@ class Caller:
     roles: frozenset[Role]
 
 
-HOLDER = Caller(DEFAULT_PROJECT, frozenset({Role.ADMIN}))
+TOKEN_HOLDER = Caller(DEFAULT_PROJECT, frozenset({Role.ADMIN}))
 """The holder of the gateway's token. This version knows no other caller."""

@@ -13,75 +13,75 @@ from datetime import datetime
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
-from warrener.core.credentials import is_reference
-from warrener.core.errors import Conflict
-from warrener.core.json_utils import Json, compact
-from warrener.core.kinds import Kind
-from warrener.core.run_states import FINAL as RUN_ENDS
-from warrener.core.task_states import FINAL, Move, State
+from warrener.core.credentials import is_secret_reference
+from warrener.core.errors import ConflictError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition
 from warrener.db.base import Transaction
-from warrener.db.rows.events import VersionRow
+from warrener.db.rows.events import DatasetVersionRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskFilter, TaskRow
-from warrener.scheduling.alerts import redacted
+from warrener.scheduling.alerts import redact_secrets
 from warrener.workflow.templates.compiler import compile_template
 from warrener_services.gateway.events.callbacks import DEFER_TOKEN
 
-_HIDDEN = "***"
-_TELLING = re.compile(
+_REDACTED = "***"
+_SECRET_NAME_PATTERN = re.compile(
     r"(?i)(?:password|passwd|secret|token|authorization|credentials?|(?:api|access|private|secret).?key)\Z"
 )
-_QUERY = re.compile(r"""(://[^\s?"']{1,500}+\?)[^\s"']++""")
-_SHORTEST, _MOST_VALUES = 4, 1_000
-_NAME_ENDING = 20
-_DECLARING = ("tasks", "finally", "workflows", "params")
+_URL_QUERY_PATTERN = re.compile(r"""(://[^\s?"']{1,500}+\?)[^\s"']++""")
+_MIN_SECRET_CHARS, _MAX_SECRETS = 4, 1_000
+_NAME_SUFFIX_CHARS = 20
+_DECLARATION_KEYS = ("tasks", "finally", "workflows", "params")
 
 
-class Hider:
+class SecretRedactor:
     """Hides values with telling names, and remembers them: a parameter turns up again in commands and errors."""
 
     def __init__(self) -> None:
         self._values: list[str] = []
 
-    def text(self, text: str) -> str:
+    def redact_text(self, text: str) -> str:
         for value in self._values:
-            text = text.replace(value, _HIDDEN)
-        return redacted(_QUERY.sub(rf"\1{_HIDDEN}", DEFER_TOKEN.sub(_HIDDEN, text)))
+            text = text.replace(value, _REDACTED)
+        return redact_secrets(_URL_QUERY_PATTERN.sub(rf"\1{_REDACTED}", DEFER_TOKEN.sub(_REDACTED, text)))
 
-    def value(self, value: Json, name: str = "") -> Json:
+    def redact_value(self, value: Json, name: str = "") -> Json:
         """Hide in two passes, because a secret may turn up before its name."""
-        return _mapped(_mapped(value, name, self._by_name), name, self._by_text)
+        return _map_leaves(_map_leaves(value, name, self._redact_by_name), name, self._redact_by_content)
 
-    def _by_name(self, value: Json, name: str) -> Json:
-        if not _TELLING.search(name) or is_reference(text := str(value)) or text.startswith("{{"):
+    def _redact_by_name(self, value: Json, name: str) -> Json:
+        if not _SECRET_NAME_PATTERN.search(name) or is_secret_reference(text := str(value)) or text.startswith("{{"):
             return value
-        if len(text) >= _SHORTEST and len(self._values) < _MOST_VALUES and text not in self._values:
-            insort(self._values, text, key=lambda one: -len(one))  # a secret may be a part of another
-        return _HIDDEN
+        if len(text) >= _MIN_SECRET_CHARS and len(self._values) < _MAX_SECRETS and text not in self._values:
+            insort(self._values, text, key=lambda item: -len(item))  # a secret may be a part of another
+        return _REDACTED
 
-    def _by_text(self, value: Json, _name: str) -> Json:
-        return self.text(value) if isinstance(value, str) and not is_reference(value) else value
+    def _redact_by_content(self, value: Json, _name: str) -> Json:
+        return self.redact_text(value) if isinstance(value, str) and not is_secret_reference(value) else value
 
 
-def _mapped(value: Json, name: str, change: Callable[[Json, str], Json], above: str = "") -> Json:
+def _map_leaves(value: Json, name: str, transform: Callable[[Json, str], Json], parent_name: str = "") -> Json:
     """Change each plain value, by its name. A telling name holds for all within it, unless it names a declaration."""
-    name = name[-_NAME_ENDING:]
+    name = name[-_NAME_SUFFIX_CHARS:]
     if isinstance(value, dict):
-        is_secret = above not in _DECLARING and _TELLING.search(name)
+        is_secret = parent_name not in _DECLARATION_KEYS and _SECRET_NAME_PATTERN.search(name)
         return {
-            key: _mapped(one, name if is_secret or key == "default" else key, change, name)
-            for key, one in value.items()
+            key: _map_leaves(item, name if is_secret or key == "default" else key, transform, name)
+            for key, item in value.items()
         }
     if isinstance(value, list):  # an option names the word behind it
-        options = (one if isinstance(one, str) and one.startswith("-") else name for one in ["", *value])
-        return [_mapped(one, option, change) for one, option in zip(value, options, strict=False)]
-    return change(value, name)
+        options = (item if isinstance(item, str) and item.startswith("-") else name for item in ["", *value])
+        return [_map_leaves(item, option, transform) for item, option in zip(value, options, strict=False)]
+    return transform(value, name)
 
 
 T = TypeVar("T")
-MOST = {"runs": 200, "tasks": 5_000, "attempts": 10_000, "versions": 5_000, "derivations": 20_000}
-_LONGEST_TEXT, _LONGEST_SECTION, _LONGEST_DEFINITION = 2_000, 16 * 1024, 1024 * 1024
-_AT_ONCE = 50
+RECORD_LIMITS = {"runs": 200, "tasks": 5_000, "attempts": 10_000, "versions": 5_000, "derivations": 20_000}
+_MAX_TEXT_CHARS, _MAX_SPEC_CHARS, _MAX_DEFINITION_CHARS = 2_000, 16 * 1024, 1024 * 1024
+_BATCH_SIZE = 50
 
 
 class Activity(NamedTuple):
@@ -95,135 +95,147 @@ class Activity(NamedTuple):
     started_at: datetime | None
     ended_at: datetime | None
     error: str
-    says: str = ""
+    description: str = ""
     step: str = ""
     worker: str | None = None
     environment: str | None = None
 
 
-def maker_of(version: VersionRow) -> str:
+def get_producer_id(version: DatasetVersionRow) -> str:
     """Return the id of the activity that made a version."""
     return f"{version.run}/{version.task}/{version.attempt}"
 
 
-class ProvenanceFacts:
+class RunProvenance:
     """Reads the facts; raises Conflict if no task has begun. `left_out` names each bound that was reached."""
 
     def __init__(self, tx: Transaction, run: RunRow) -> None:
-        self._tx, self._hider, self._left = tx, Hider(), dict(MOST)
-        self.run, self.left_out = run, set[str]()
-        self.params: dict[str, Json] = self._hider.value(json.loads(run.params))
-        self.definition = self._definition()
+        self._tx, self._redactor, self._remaining = tx, SecretRedactor(), dict(RECORD_LIMITS)
+        self.run, self.omitted = run, set[str]()
+        self.params: dict[str, Json] = self._redactor.redact_value(json.loads(run.params))
+        self.definition = self._load_definition()
         self.attempts: list[Activity] = []
-        self.programs: dict[str, str] = {}
+        self.step_specs: dict[str, str] = {}
         """The program of each step. The items of a map share a step, and inner tasks are named `outer/inner`."""
         self.environments: dict[str, str] = {}
         """The sections that asked for environments, by the digests of these."""
-        self._runs = [*self._within("runs", [(run, "")])]
-        for one, prefix in self._runs:
-            self._read_run(one, prefix)
+        self._runs = [*self._apply_limit("runs", [(run, "")])]
+        for item, prefix in self._runs:
+            self._read_run(item, prefix)
         if not self.attempts:
-            raise Conflict(f"no task of run {run.id} has begun, so it has no provenance; see `warrener why {run.id}`")
-        error = run.state if run.state in RUN_ENDS and run.state != "succeeded" else ""
-        self.whole = Activity(run.id, f"Run {run.id} of {run.workflow}", run.accepted_at, run.finished_at, error)
+            raise ConflictError(
+                f"no task of run {run.id} has begun, so it has no provenance; see `warrener why {run.id}`"
+            )
+        error = run.state if run.state in FINAL_RUN_STATES and run.state != "succeeded" else ""
+        self.run_activity = Activity(run.id, f"Run {run.id} of {run.workflow}", run.accepted_at, run.finished_at, error)
         self._read_versions()
 
     @property
-    def gaps(self) -> str:
+    def omission_note(self) -> str:
         """A sentence about the facts that are left out; empty if there are none."""
-        return f"Incomplete: it leaves out {', '.join(sorted(self.left_out))}." if self.left_out else ""
+        return f"Incomplete: it leaves out {', '.join(sorted(self.omitted))}." if self.omitted else ""
 
-    def _within(self, what: str, found: Sequence[T]) -> Sequence[T]:
-        kept = found[: self._left[what]]
-        self._left[what] -= len(kept)
-        if len(kept) < len(found):
-            self.left_out.add(f"{what} beyond {MOST[what]:,}")
-        return kept
+    def _apply_limit(self, category: str, found: Sequence[T]) -> Sequence[T]:
+        allowed = found[: self._remaining[category]]
+        self._remaining[category] -= len(allowed)
+        if len(allowed) < len(found):
+            self.omitted.add(f"{category} beyond {RECORD_LIMITS[category]:,}")
+        return allowed
 
-    def _definition(self) -> dict[str, Json]:
-        text = self._tx.runs.definition(self.run.digest) or "{}"
-        written = json.loads(text)
-        if len(text) > _LONGEST_DEFINITION:
-            self.left_out.add("the text of its long definition")
-            written = {name: written[name] for name in ("workflow", "version", "code") if name in written}
-        return dict(self._hider.value(written))
+    def _load_definition(self) -> dict[str, Json]:
+        text = self._tx.runs.get_definition(self.run.digest) or "{}"
+        definition = json.loads(text)
+        if len(text) > _MAX_DEFINITION_CHARS:
+            self.omitted.add("the text of its long definition")
+            definition = {name: definition[name] for name in ("workflow", "version", "code") if name in definition}
+        return dict(self._redactor.redact_value(definition))
 
     def _read_run(self, run: RunRow, prefix: str) -> None:
-        self._hider.value(json.loads(run.params))
+        self._redactor.redact_value(json.loads(run.params))
         tasks, first = self._tx.tasks, len(self.attempts)
-        listed = self._within("tasks", tasks.page(run.id, TaskFilter(limit=self._left["tasks"] + 1))[0])
+        listed = self._apply_limit("tasks", tasks.list_page(run.id, TaskFilter(limit=self._remaining["tasks"] + 1))[0])
         names: dict[int | None, str] = {row.n: row.name for row in listed}
         built: dict[str, str] = {}
-        for start in range(0, len(listed), _AT_ONCE):  # sections and outputs may be long
-            for _, row in sorted(tasks.load([one.ref for one in listed[start : start + _AT_ONCE]]).items()):
-                step, section = prefix + names.get(row.parent, row.name), json.loads(row.section)
-                section = section.get("template", {}) if row.templated else section  # the rest has tokens
-                program = self._program(row, section)
-                if row.kind == Kind.ENV and isinstance(output := json.loads(row.output or "null"), dict):
+        for start in range(0, len(listed), _BATCH_SIZE):  # sections and outputs may be long
+            for _, row in sorted(tasks.load([item.ref for item in listed[start : start + _BATCH_SIZE]]).items()):
+                step, spec = prefix + names.get(row.parent, row.name), json.loads(row.section)
+                spec = spec.get("template", {}) if row.templated else spec  # the rest has tokens
+                spec_text = self._format_spec(row, spec)
+                if row.kind == TaskKind.ENV and isinstance(output := json.loads(row.output or "null"), dict):
                     built[row.name] = str(output.get("digest"))
-                    self.environments[built[row.name]] = program
-                if row.kind == Kind.WORKFLOW and (child := self._tx.runs.child_of(row.ref)):
-                    self._runs += self._within("runs", [(child, f"{step}/")])
-                for one in self._within("attempts", [*self._attempts(row)]):
-                    self.programs.setdefault(step, program)
-                    says = one.says or (program if program != self.programs[step] else "")
-                    self.attempts.append(one._replace(step=step, says=says, environment=_environment(section)))
+                    self.environments[built[row.name]] = spec_text
+                if row.kind == TaskKind.WORKFLOW and (child := self._tx.runs.get_child(row.ref)):
+                    self._runs += self._apply_limit("runs", [(child, f"{step}/")])
+                for item in self._apply_limit("attempts", [*self._list_attempts(row)]):
+                    self.step_specs.setdefault(step, spec_text)
+                    description = item.description or (spec_text if spec_text != self.step_specs[step] else "")
+                    self.attempts.append(
+                        item._replace(step=step, description=description, environment=_get_environment_digest(spec))
+                    )
         self.attempts[first:] = [
-            one._replace(environment=built.get(one.environment, one.environment)) if one.environment else one
-            for one in self.attempts[first:]
+            item._replace(environment=built.get(item.environment, item.environment)) if item.environment else item
+            for item in self.attempts[first:]
         ]
 
-    def _program(self, row: TaskRow, section: Json) -> str:
-        if len(compact(section)) > _LONGEST_SECTION:
+    def _format_spec(self, row: TaskRow, spec: Json) -> str:
+        if len(dump_json(spec)) > _MAX_SPEC_CHARS:
             return f"{row.kind}: see the definition"
-        return _cut(f"{row.kind}: {compact(self._hider.value(section))}")
+        return _truncate(f"{row.kind}: {dump_json(self._redactor.redact_value(spec))}")
 
-    def _attempts(self, row: TaskRow) -> Iterator[Activity]:
-        def named(number: int) -> tuple[str, str]:
+    def _list_attempts(self, row: TaskRow) -> Iterator[Activity]:
+        def get_names(number: int) -> tuple[str, str]:
             return f"{row.run}/{row.name}/{number}", f"{row.name}, attempt {number}" if number else row.name
 
-        earlier = {one.attempt: one for one in self._tx.tasks.attempts(row.ref)} if row.attempt else {}
-        is_done = row.state in (State.SUCCEEDED, State.FAILED)
+        earlier = {item.attempt: item for item in self._tx.tasks.list_attempts(row.ref)} if row.attempt else {}
+        is_done = row.state in (TaskState.SUCCEEDED, TaskState.FAILED)
         if is_done:
             earlier.pop(row.attempt, None)
-        for one in earlier.values():
-            is_good = one.ended in (Move.REPEAT, Move.SUCCEED)
-            error = "" if is_good else self._said(one.cause or one.ended, one.exit_code, one.message)
-            says = self._said(one.message) if is_good else ""
-            yield Activity(*named(one.attempt), one.started_at, one.ended_at, error, says, worker=one.worker)
+        for item in earlier.values():
+            is_good = item.ended in (Transition.REPEAT, Transition.SUCCEED)
+            error = "" if is_good else self._format_message(item.cause or item.ended, item.exit_code, item.message)
+            description = self._format_message(item.message) if is_good else ""
+            yield Activity(
+                *get_names(item.attempt), item.started_at, item.ended_at, error, description, worker=item.worker
+            )
         if is_done or (row.attempt and row.attempt not in earlier):
-            is_bad = row.state in FINAL and row.state is not State.SUCCEEDED
-            error = self._said(row.cause or row.state, row.exit_code, row.message) if is_bad else ""
-            says = "" if is_bad else self._said(row.message)
-            yield Activity(*named(row.attempt), row.started_at, row.finished_at, error, says, worker=row.worker)
+            is_bad = row.state in FINAL_TASK_STATES and row.state is not TaskState.SUCCEEDED
+            error = self._format_message(row.cause or row.state, row.exit_code, row.message) if is_bad else ""
+            description = "" if is_bad else self._format_message(row.message)
+            yield Activity(
+                *get_names(row.attempt), row.started_at, row.finished_at, error, description, worker=row.worker
+            )
 
-    def _said(self, *parts: object) -> str:
-        return _cut(self._hider.text(": ".join(str(part) for part in parts if part)))
+    def _format_message(self, *parts: object) -> str:
+        return _truncate(self._redactor.redact_text(": ".join(str(part) for part in parts if part)))
 
     def _read_versions(self) -> None:
         """Read the versions. Reads are known only of the outermost run."""
-        rows, root, runs = self._tx.dispatch, self.run, {one.id for one, _ in self._runs}
+        rows, root, runs = self._tx.events, self.run, {item.id for item, _ in self._runs}
         while root.parent and (parent := self._tx.runs.load([root.parent]).get(root.parent)):
             root = parent
-        made = self._within("versions", rows.versions.find(MOST["versions"] + 1, root=root.id))
-        reads = self._within("versions", rows.reads.find(MOST["versions"] + 1, run=root.id))
-        self.made = [self._version(one) for one in made if root is self.run or one.run in runs]
-        self.read = [*map(self._version, sorted(rows.versions.among("offset", (one.offset for one in reads))))]
-        pairs = ((one.offset, read.offset) for one in self.made for read in reads if read.since < one.offset)
-        self.derivations = self._within("derivations", [*islice(pairs, MOST["derivations"] + 1)])
+        produced = self._apply_limit("versions", rows.versions.find(RECORD_LIMITS["versions"] + 1, root=root.id))
+        reads = self._apply_limit("versions", rows.reads.find(RECORD_LIMITS["versions"] + 1, run=root.id))
+        self.produced = [self._redact_version(item) for item in produced if root is self.run or item.run in runs]
+        self.consumed = [
+            *map(self._redact_version, sorted(rows.versions.list_where_in("offset", (item.offset for item in reads))))
+        ]
+        pairs = ((item.offset, read.offset) for item in self.produced for read in reads if read.since < item.offset)
+        self.derivations = self._apply_limit("derivations", [*islice(pairs, RECORD_LIMITS["derivations"] + 1)])
         """The offset of a version, and that of one from which it was made."""
 
-    def _version(self, row: VersionRow) -> VersionRow:
-        return row._replace(**{name: self._hider.value(getattr(row, name)) for name in ("partition", "digest", "uri")})
+    def _redact_version(self, row: DatasetVersionRow) -> DatasetVersionRow:
+        return row._replace(
+            **{name: self._redactor.redact_value(getattr(row, name)) for name in ("partition", "digest", "uri")}
+        )
 
 
-def _environment(section: Json) -> str | None:
+def _get_environment_digest(spec: Json) -> str | None:
     """Return the digest of a job's environment, or the name of its task while that is a template."""
-    asked = section.get("environment")
-    if isinstance(asked, str):
-        return min(compile_template(asked).asks.tasks, default=None)
-    return asked["digest"] if asked else None
+    environment = spec.get("environment")
+    if isinstance(environment, str):
+        return min(compile_template(environment).references.tasks, default=None)
+    return environment["digest"] if environment else None
 
 
-def _cut(text: str) -> str:
-    return text if len(text) <= _LONGEST_TEXT else f"{text[:_LONGEST_TEXT]}…"
+def _truncate(text: str) -> str:
+    return text if len(text) <= _MAX_TEXT_CHARS else f"{text[:_MAX_TEXT_CHARS]}…"

@@ -5,75 +5,91 @@ from __future__ import annotations
 from collections import defaultdict
 from urllib.parse import quote
 
-from warrener.core.json_utils import Json, compact
-from warrener.events.datasets import path_of
-from warrener_services.gateway.provenance.collector import Activity, ProvenanceFacts, maker_of
+from warrener.core.json_utils import Json, dump_json
+from warrener.events.datasets import get_version_path
+from warrener_services.gateway.provenance.collector import Activity, RunProvenance, get_producer_id
 
-_OF_PROV = ("label", "startTime", "endTime", "location", "value")
+_PROV_FIELDS = ("label", "startTime", "endTime", "location", "value")
 
 
-def as_prov(facts: ProvenanceFacts) -> dict[str, Json]:
+def build_prov_json(facts: RunProvenance) -> dict[str, Json]:
     """Return the document."""
-    prov, row = _Document(), facts.run
-    run = prov.activity(
-        facts.whole, incomplete=facts.gaps, logicalTime=row.logical_time and row.logical_time.isoformat()
+    prov, row = _ProvDocument(), facts.run
+    run = prov.add_activity(
+        facts.run_activity,
+        incomplete=facts.omission_note,
+        logicalTime=row.logical_time and row.logical_time.isoformat(),
     )
-    plan = prov.add("entity", f"workflow/{row.digest}", "Plan", label=row.workflow, value=compact(facts.definition))
+    plan = prov.add("entity", f"workflow/{row.digest}", "Plan", label=row.workflow, value=dump_json(facts.definition))
     owner = prov.add("agent", f"owner/{row.owner}", "Person", label=row.owner)
     prov.relate("wasAssociatedWith", activity=run, agent=owner, plan=plan)
     used = [
-        prov.add("entity", f"parameter/{row.id}/{name}", label=name, value=compact(value))
+        prov.add("entity", f"parameter/{row.id}/{name}", label=name, value=dump_json(value))
         for name, value in facts.params.items()
     ]
     if code := facts.definition.get("code"):
         used.append(prov.add("entity", f"code/{code['digest']}", label=code.get("source"), digest=code["digest"]))
-    attempts = {one.id: _attempt(prov, facts, one, run) for one in facts.attempts}
+    attempts = {item.id: _add_attempt(prov, facts, item, run) for item in facts.attempts}
     versions = {
-        one.offset: prov.add(
-            "entity", f"version/{one.offset}", label=path_of(one), version=one.version, state=one.state,
-            digest=one.digest, location=one.uri,
+        item.offset: prov.add(
+            "entity", f"version/{item.offset}", label=get_version_path(item), version=item.version, state=item.state,
+            digest=item.digest, location=item.uri,
         )
-        for one in (*facts.read, *facts.made)
+        for item in (*facts.consumed, *facts.produced)
     }  # fmt: skip
-    for entity in (*used, *(versions[one.offset] for one in facts.read)):
+    for entity in (*used, *(versions[item.offset] for item in facts.consumed)):
         prov.relate("used", activity=run, entity=entity)
-    for one in facts.made:
-        prov.relate("wasGeneratedBy", entity=versions[one.offset], activity=attempts.get(maker_of(one), run))
-    for made, read in facts.derivations:
-        prov.relate("wasDerivedFrom", generatedEntity=versions[made], usedEntity=versions[read])
+    for item in facts.produced:
+        prov.relate("wasGeneratedBy", entity=versions[item.offset], activity=attempts.get(get_producer_id(item), run))
+    for produced, read in facts.derivations:
+        prov.relate("wasDerivedFrom", generatedEntity=versions[produced], usedEntity=versions[read])
     return {"prefix": {"warrener": "urn:warrener:"}, **prov.records}
 
 
-def _attempt(prov: _Document, facts: ProvenanceFacts, one: Activity, run: str) -> str:
-    attempt = prov.activity(one)
-    step = prov.add("entity", f"step/{facts.run.id}/{one.step}", "Plan", label=one.step, value=facts.programs[one.step])
-    worker = one.worker and prov.add("agent", f"worker/{one.worker}", "SoftwareAgent", label=one.worker)
+def _add_attempt(prov: _ProvDocument, facts: RunProvenance, activity: Activity, run: str) -> str:
+    attempt = prov.add_activity(activity)
+    step = prov.add(
+        "entity",
+        f"step/{facts.run.id}/{activity.step}",
+        "Plan",
+        label=activity.step,
+        value=facts.step_specs[activity.step],
+    )
+    worker = activity.worker and prov.add("agent", f"worker/{activity.worker}", "SoftwareAgent", label=activity.worker)
     prov.relate("wasStartedBy", activity=attempt, starter=run)
     prov.relate("wasAssociatedWith", activity=attempt, agent=worker, plan=step)
-    if digest := one.environment:
+    if digest := activity.environment:
         environment = prov.add("entity", f"environment/{digest}", digest=digest, value=facts.environments.get(digest))
         prov.relate("used", activity=attempt, entity=environment)
     return attempt
 
 
-class _Document:
+class _ProvDocument:
     def __init__(self) -> None:
         self.records: dict[str, dict[str, Json]] = defaultdict(dict)
 
-    def add(self, sort: str, name: str, subtype: str = "", **fields: Json) -> str:
+    def add(self, record_type: str, name: str, subtype: str = "", **fields: Json) -> str:
         """Add an element, without its empty fields; return its id."""
         key = f"warrener:{quote(name)}"
-        record = {f"{'prov' if field in _OF_PROV else 'warrener'}:{field}": one for field, one in fields.items() if one}
+        record = {
+            f"{'prov' if field in _PROV_FIELDS else 'warrener'}:{field}": item for field, item in fields.items() if item
+        }
         if subtype:
             record["prov:type"] = {"$": f"prov:{subtype}", "type": "xsd:QName"}
-        self.records[sort][key] = record
+        self.records[record_type][key] = record
         return key
 
-    def activity(self, one: Activity, **more: Json) -> str:
-        start, end = (time and time.isoformat() for time in (one.started_at, one.ended_at))
-        fields = {"label": one.name, "startTime": start, "endTime": end, "error": one.error, "note": one.says}
-        return self.add("activity", f"run/{one.id}", "", **fields, **more)
+    def add_activity(self, activity: Activity, **extra: Json) -> str:
+        start, end = (time and time.isoformat() for time in (activity.started_at, activity.ended_at))
+        fields = {
+            "label": activity.name,
+            "startTime": start,
+            "endTime": end,
+            "error": activity.error,
+            "note": activity.description,
+        }
+        return self.add("activity", f"run/{activity.id}", "", **fields, **extra)
 
-    def relate(self, sort: str, **ends: str | None) -> None:
-        records = self.records[sort]
-        records[f"_:{sort}{len(records)}"] = {f"prov:{role}": key for role, key in ends.items() if key}
+    def relate(self, record_type: str, **ends: str | None) -> None:
+        records = self.records[record_type]
+        records[f"_:{record_type}{len(records)}"] = {f"prov:{role}": key for role, key in ends.items() if key}

@@ -8,10 +8,10 @@ from datetime import datetime
 from importlib.metadata import version
 from urllib.parse import quote
 
-from warrener.core.json_utils import Json, compact
-from warrener.db.rows.events import VersionRow
-from warrener.events.datasets import path_of
-from warrener_services.gateway.provenance.collector import Activity, ProvenanceFacts, maker_of
+from warrener.core.json_utils import Json, dump_json
+from warrener.db.rows.events import DatasetVersionRow
+from warrener.events.datasets import get_version_path
+from warrener_services.gateway.provenance.collector import Activity, RunProvenance, get_producer_id
 
 _RO_CRATE = "https://w3id.org/ro/crate/1.3"
 _PROFILES = {
@@ -20,51 +20,59 @@ _PROFILES = {
     "https://w3id.org/ro/wfrun/provenance/0.6": "Provenance Run Crate",
     "https://w3id.org/workflowhub/workflow-ro-crate/1.1": "Workflow RO-Crate",
 }
-_FILE = "workflow.json"
+_WORKFLOW_FILE = "workflow.json"
 _TYPES = {bool: "Boolean", int: "Integer", float: "Float"}
 
 
-def as_crate(facts: ProvenanceFacts, now: datetime) -> dict[str, Json]:
+def build_ro_crate(facts: RunProvenance, now: datetime) -> dict[str, Json]:
     """Return `ro-crate-metadata.json`. The only other file of the crate is the `text` of its workflow."""
-    crate = _Crate(facts)
+    crate = _CrateBuilder(facts)
     crate.add("ro-crate-metadata.json", "CreativeWork", about={"@id": "./"}, conformsTo={"@id": _RO_CRATE})
     profiles = [
         crate.add(url, ["CreativeWork", "Profile"], name=name, version=url.rpartition("/")[2])
         for url, name in _PROFILES.items()
     ]
     crate.add(
-        "./", "Dataset", name=facts.whole.name, conformsTo=profiles, datePublished=_time(now), license="not specified",
-        description=f"The provenance of run {facts.run.id} ({facts.run.state}). {facts.gaps}".strip(),
-        creativeWorkStatus=facts.gaps, mainEntity={"@id": _FILE}, hasPart={"@id": _FILE}, mentions=crate.actions(),
-    )  # fmt: skip
+        "./",
+        "Dataset",
+        name=facts.run_activity.name,
+        conformsTo=profiles,
+        datePublished=_format_time(now),
+        license="not specified",
+        description=f"The provenance of run {facts.run.id} ({facts.run.state}). {facts.omission_note}".strip(),
+        creativeWorkStatus=facts.omission_note,
+        mainEntity={"@id": _WORKFLOW_FILE},
+        hasPart={"@id": _WORKFLOW_FILE},
+        mentions=crate.add_actions(),
+    )
     return {"@context": f"{_RO_CRATE}/context", "@graph": [*crate.entities.values()]}
 
 
-class _Crate:
-    def __init__(self, facts: ProvenanceFacts) -> None:
+class _CrateBuilder:
+    def __init__(self, facts: RunProvenance) -> None:
         self._facts, self._release = facts, version("warrener")
         self.entities: dict[str, Json] = {}
         self._sources: dict[int, list[Json]] = defaultdict(list)
-        for made, read in facts.derivations:
-            self._sources[made].append({"@id": f"#version/{read}"})
+        for produced, read in facts.derivations:
+            self._sources[produced].append({"@id": f"#version/{read}"})
 
-    def add(self, key: str, sort: Json, /, **fields: Json) -> Json:
+    def add(self, key: str, entity_type: Json, /, **fields: Json) -> Json:
         """Add an entity, without its empty fields; return a reference to it."""
         key = f"#{quote(key[1:])}" if key.startswith("#") else key
-        given = {name: one for name, one in fields.items() if one not in (None, [], "") or name == "value"}
-        self.entities[key] = {"@id": key, "@type": sort, **given}
+        given = {name: item for name, item in fields.items() if item not in (None, [], "") or name == "value"}
+        self.entities[key] = {"@id": key, "@type": entity_type, **given}
         return {"@id": key}
 
-    def actions(self) -> list[Json]:
+    def add_actions(self) -> list[Json]:
         """Add the run with all that it names; return its actions."""
         facts, add = self._facts, self.add
-        written = {"url": _FILE, "version": facts.run.digest}
+        source = {"url": _WORKFLOW_FILE, "version": facts.run.digest}
         tools = {
-            name: add(f"#program/{name}", "SoftwareApplication", name=name, description=says, **written)
-            for name, says in facts.programs.items()
+            name: add(f"#program/{name}", "SoftwareApplication", name=name, description=description, **source)
+            for name, description in facts.step_specs.items()
         }
         steps = {name: add(f"#step/{name}", "HowToStep", name=name, workExample=tool) for name, tool in tools.items()}
-        attempts = self._attempts(tools)
+        attempts = self._add_attempts(tools)
         controls = [
             add(f"#control/{name}", "ControlAction", name=name, instrument=step, object=attempts[name])
             for name, step in steps.items()
@@ -76,68 +84,89 @@ class _Crate:
             for name, value in facts.params.items()
         }
         values = [
-            add(f"#value/{name}", "PropertyValue", name=name, value=_plain(value), exampleOfWork=formal[name])
+            add(f"#value/{name}", "PropertyValue", name=name, value=_to_scalar(value), exampleOfWork=formal[name])
             for name, value in facts.params.items()
         ]
-        workflow = self._workflow(hasPart=[*tools.values()], step=[*steps.values()], input=[*formal.values()])
-        run = self._action(
-            facts.whole, instrument=workflow, agent=add("#owner", "Person", name=facts.run.owner),
-            object=[*values, *map(self._version, facts.read)], result=[*map(self._version, facts.made)],
-            scheduledTime=_time(facts.run.logical_time),
+        workflow = self._add_workflow(hasPart=[*tools.values()], step=[*steps.values()], input=[*formal.values()])
+        run = self._add_action(
+            facts.run_activity, instrument=workflow, agent=add("#owner", "Person", name=facts.run.owner),
+            object=[*values, *map(self._add_version, facts.consumed)], result=[*map(self._add_version, facts.produced)],
+            scheduledTime=_format_time(facts.run.logical_time),
         )  # fmt: skip
-        engine = add("#warrener", "SoftwareApplication", **self._ours())
+        engine = add("#warrener", "SoftwareApplication", **self._describe_engine())
         organize = add("#engine", "OrganizeAction", name="Scheduling", instrument=engine, object=controls, result=run)
-        return [run, organize, *(one for some in attempts.values() for one in some)]
+        return [run, organize, *(item for group in attempts.values() for item in group)]
 
-    def _ours(self) -> dict[str, str]:
+    def _describe_engine(self) -> dict[str, str]:
         return {"name": "Warrener", "version": self._release, "url": f"pkg:generic/warrener@{self._release}"}
 
-    def _workflow(self, **parts: Json) -> Json:
+    def _add_workflow(self, **parts: Json) -> Json:
         run, definition = self._facts.run, self._facts.definition
         if code := definition.get("code"):
             parts["isBasedOn"] = self.add(
                 "#code", "CreativeWork", name=code.get("source") or "code", identifier=code["digest"]
             )
         return self.add(
-            _FILE, ["File", "SoftwareSourceCode", "ComputationalWorkflow", "HowTo"], name=run.workflow,
+            _WORKFLOW_FILE, ["File", "SoftwareSourceCode", "ComputationalWorkflow", "HowTo"], name=run.workflow,
             identifier=run.digest, version=definition.get("version"), encodingFormat="application/json",
-            programmingLanguage=self.add("#language", "ComputerLanguage", **self._ours()),
+            programmingLanguage=self.add("#language", "ComputerLanguage", **self._describe_engine()),
             text=json.dumps(definition), **parts,
         )  # fmt: skip
 
-    def _attempts(self, tools: dict[str, Json]) -> dict[str, list[Json]]:
-        made, found = defaultdict(list), defaultdict(list)
-        for row in self._facts.made:
-            made[maker_of(row)].append(self._version(row))
-        for one in self._facts.attempts:
-            worker = one.worker and self.add(f"#worker/{one.worker}", "Place", name=one.worker)
-            environment = one.environment and self.add(
-                f"#environment/{one.environment}", "CreativeWork", name="environment", identifier=one.environment,
-                description=self._facts.environments.get(one.environment),
-            )  # fmt: skip
-            fields = {"instrument": tools[one.step], "location": worker, "object": environment, "result": made[one.id]}
-            found[one.step].append(self._action(one, **fields))
+    def _add_attempts(self, tools: dict[str, Json]) -> dict[str, list[Json]]:
+        produced, found = defaultdict(list), defaultdict(list)
+        for row in self._facts.produced:
+            produced[get_producer_id(row)].append(self._add_version(row))
+        for attempt in self._facts.attempts:
+            worker = attempt.worker and self.add(f"#worker/{attempt.worker}", "Place", name=attempt.worker)
+            environment = attempt.environment and self.add(
+                f"#environment/{attempt.environment}",
+                "CreativeWork",
+                name="environment",
+                identifier=attempt.environment,
+                description=self._facts.environments.get(attempt.environment),
+            )
+            fields = {
+                "instrument": tools[attempt.step],
+                "location": worker,
+                "object": environment,
+                "result": produced[attempt.id],
+            }
+            found[attempt.step].append(self._add_action(attempt, **fields))
         return found
 
-    def _action(self, one: Activity, **fields: Json) -> Json:
-        status = "Failed" if one.error else "Completed" if one.ended_at else "Active"
+    def _add_action(self, activity: Activity, **fields: Json) -> Json:
+        status = "Failed" if activity.error else "Completed" if activity.ended_at else "Active"
         return self.add(
-            f"#{one.id}", "CreateAction", name=one.name, description=one.says, startTime=_time(one.started_at),
-            endTime=_time(one.ended_at), actionStatus=f"http://schema.org/{status}ActionStatus", error=one.error,
+            f"#{activity.id}",
+            "CreateAction",
+            name=activity.name,
+            description=activity.description,
+            startTime=_format_time(activity.started_at),
+            endTime=_format_time(activity.ended_at),
+            actionStatus=f"http://schema.org/{status}ActionStatus",
+            error=activity.error,
             **fields,
-        )  # fmt: skip
+        )
 
-    def _version(self, row: VersionRow) -> Json:
+    def _add_version(self, row: DatasetVersionRow) -> Json:
         """Add a version. It is no data entity, as Warrener has its facts and not its files."""
         return self.add(
-            f"#version/{row.offset}", "CreativeWork", name=path_of(row), version=row.version, identifier=row.digest,
-            url=row.uri, dateCreated=_time(row.at), creativeWorkStatus=row.state, isBasedOn=self._sources[row.offset],
-        )  # fmt: skip
+            f"#version/{row.offset}",
+            "CreativeWork",
+            name=get_version_path(row),
+            version=row.version,
+            identifier=row.digest,
+            url=row.uri,
+            dateCreated=_format_time(row.at),
+            creativeWorkStatus=row.state,
+            isBasedOn=self._sources[row.offset],
+        )
 
 
-def _plain(value: Json) -> Json:
-    return value if isinstance(value, (str, int, float)) else compact(value)
+def _to_scalar(value: Json) -> Json:
+    return value if isinstance(value, (str, int, float)) else dump_json(value)
 
 
-def _time(moment: datetime | None) -> str | None:
+def _format_time(moment: datetime | None) -> str | None:
     return moment.isoformat(timespec="milliseconds") if moment else None

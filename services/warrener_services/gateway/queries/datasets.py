@@ -6,88 +6,107 @@ import json
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 
-from warrener.api.base import LIMIT
-from warrener.api.data import DatasetDetail, DatasetView, Lineage, PartitionView
-from warrener.core.errors import NotFound
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.data import DatasetDetailView, DatasetView, LineageDirection, PartitionView
+from warrener.core.errors import NotFoundError
 from warrener.core.json_utils import Json
-from warrener.core.validation import meant
-from warrener.db.rows.events import DatasetRow, DispatchRows, VersionRow
-from warrener.events.datasets import path_of
-from warrener.events.topics import name_in, place_of
-from warrener.scheduling.partitions import fits
+from warrener.core.validation import suggest_name
+from warrener.db.rows.events import DatasetRow, DatasetVersionRow, EventQueries
+from warrener.events.datasets import get_version_path
+from warrener.events.topics import get_display_name, split_data_path
+from warrener.scheduling.partitions import matches_partition
 
-MOST_LINEAGE = 500
-_RUNS_SHOWN = 20
+MAX_LINEAGE_VERSIONS = 500
+_MAX_LISTED_RUNS = 20
 
 
-def version_view(row: VersionRow, **more: Json) -> PartitionView:
+def build_version_view(row: DatasetVersionRow, **extra: Json) -> PartitionView:
     """Return a version for clients."""
-    return PartitionView(**{**row._asdict(), "dataset": path_of(row), "checks": json.loads(row.checks), **more})
+    return PartitionView(
+        **{**row._asdict(), "dataset": get_version_path(row), "checks": json.loads(row.checks), **extra}
+    )
 
 
-def dataset_view(row: DatasetRow, now: datetime) -> DatasetView:
+def build_dataset_view(row: DatasetRow, now: datetime) -> DatasetView:
     """Return a data set for clients."""
     is_stale = row.fresh_s is not None and (row.due_at is None or row.due_at <= now)
-    return DatasetView(**row._asdict(), dataset=name_in(row.topic), is_stale=is_stale)
+    return DatasetView(**row._asdict(), dataset=get_display_name(row.topic), is_stale=is_stale)
 
 
-def known_version(rows: DispatchRows, project: str, path: str, version: int | None) -> VersionRow:
+def get_version(rows: EventQueries, project: str, path: str, version: int | None) -> DatasetVersionRow:
     """Return a version of a partition, by default the newest; raises NotFound."""
-    name, partition = place_of(project, path)
+    name, partition = split_data_path(project, path)
     for row in rows.versions.find(
         1, backwards=True, topic=name, partition=partition, **({} if version is None else {"version": version})
     ):
         return row
-    which = "" if version is None else f" {version}"
-    raise NotFound(f"{path} has no version{which}; `warrener datasets show {name_in(name)}` lists those that there are")
-
-
-def detail(rows: DispatchRows, project: str, path: str, versions: Sequence[VersionRow], now: datetime) -> DatasetDetail:
-    """Return a data set with some versions; raises NotFound if nothing has ever named it."""
-    name, partition = place_of(project, path)
-    row, links = rows.datasets.one(name), rows.links.find(LIMIT, topic=name)
-    if row is None and not links:
-        near = meant(name_in(name), [name_in(one.topic) for one in rows.datasets.find(300, project=project)])
-        raise NotFound(
-            f"the project {project} has no data set {name_in(name)}{near or '; `warrener datasets` lists them'}"
-        )
-    triggers = rows.consumers.among("name", (one.name for one in links if one.role == "consumes"))
-    fitting = (
-        one for one in triggers if not partition or any(fits(its, path) for its in json.loads(one.rule)["datasets"])
+    suffix = "" if version is None else f" {version}"
+    raise NotFoundError(
+        f"{path} has no version{suffix}; `warrener datasets show {get_display_name(name)}` lists those that there are"
     )
-    return DatasetDetail(
-        **dict(dataset_view(row or DatasetRow(name, project), now)),
+
+
+def build_dataset_detail(
+    rows: EventQueries, project: str, path: str, versions: Sequence[DatasetVersionRow], now: datetime
+) -> DatasetDetailView:
+    """Return a data set with some versions; raises NotFound if nothing has ever named it."""
+    name, partition = split_data_path(project, path)
+    row, links = rows.datasets.get_one(name), rows.links.find(MAX_PAGE_SIZE, topic=name)
+    if row is None and not links:
+        hint = suggest_name(
+            get_display_name(name), [get_display_name(item.topic) for item in rows.datasets.find(300, project=project)]
+        )
+        raise NotFoundError(
+            f"the project {project} has no data set "
+            f"{get_display_name(name)}{hint or '; `warrener datasets` lists them'}"
+        )
+    triggers = rows.consumers.list_where_in("name", (item.name for item in links if item.role == "consumes"))
+    fitting = (
+        item
+        for item in triggers
+        if not partition or any(matches_partition(related, path) for related in json.loads(item.rule)["datasets"])
+    )
+    return DatasetDetailView(
+        **dict(build_dataset_view(row or DatasetRow(name, project), now)),
         newest=[
-            version_view(one, taken_by=[its.run for its in rows.reads.find(_RUNS_SHOWN, offset=one.offset)])
-            for one in versions
+            build_version_view(
+                item, taken_by=[related.run for related in rows.reads.find(_MAX_LISTED_RUNS, offset=item.offset)]
+            )
+            for item in versions
         ],
         produced_by=[
-            "source " * one.name.startswith("source:") + name_in(one.name) for one in links if one.role == "produces"
+            "source " * item.name.startswith("source:") + get_display_name(item.name)
+            for item in links
+            if item.role == "produces"
         ],
-        starts=[name_in(one.name) for one in fitting],
-        awaited_by=[name_in(one.name) for one in links if one.role == "awaits"],
+        starts=[get_display_name(item.name) for item in fitting],
+        awaited_by=[get_display_name(item.name) for item in links if item.role == "awaits"],
     )
 
 
-def lineage(rows: DispatchRows, start: VersionRow, direction: Lineage) -> tuple[list[PartitionView], bool]:
+def get_lineage(
+    rows: EventQueries, start: DatasetVersionRow, direction: LineageDirection
+) -> tuple[list[PartitionView], bool]:
     """Return a version and those before or behind it, the nearest first; and whether there are more."""
     found, sources = [start], {start.offset: list[int]()}
     for version in found:
-        for other in (_made_from if direction == "upstream" else _made_of)(rows, version):
+        for other in (_list_upstream_versions if direction == "upstream" else _list_downstream_versions)(rows, version):
             if other.offset not in sources:
-                if len(found) == MOST_LINEAGE:
-                    return [version_view(one, sources=sources[one.offset]) for one in found], True
+                if len(found) == MAX_LINEAGE_VERSIONS:
+                    return [build_version_view(item, sources=sources[item.offset]) for item in found], True
                 found.append(other)
             sources.setdefault(other.offset, [])
             sources[max(version.offset, other.offset)].append(min(version.offset, other.offset))
-    return [version_view(one, sources=sources[one.offset]) for one in found], False
+    return [build_version_view(item, sources=sources[item.offset]) for item in found], False
 
 
-def _made_from(rows: DispatchRows, version: VersionRow) -> Sequence[VersionRow]:
-    reads = rows.reads.find(MOST_LINEAGE, run=version.root) if version.root else ()
-    return rows.versions.among("offset", (one.offset for one in reads if one.since < version.offset))
+def _list_upstream_versions(rows: EventQueries, version: DatasetVersionRow) -> Sequence[DatasetVersionRow]:
+    reads = rows.reads.find(MAX_LINEAGE_VERSIONS, run=version.root) if version.root else ()
+    return rows.versions.list_where_in("offset", (item.offset for item in reads if item.since < version.offset))
 
 
-def _made_of(rows: DispatchRows, version: VersionRow) -> Iterable[VersionRow]:
-    reads = rows.reads.find(MOST_LINEAGE, offset=version.offset)
-    return (one for read in reads for one in rows.versions.find(MOST_LINEAGE, after=read.since, root=read.run))
+def _list_downstream_versions(rows: EventQueries, version: DatasetVersionRow) -> Iterable[DatasetVersionRow]:
+    reads = rows.reads.find(MAX_LINEAGE_VERSIONS, offset=version.offset)
+    return (
+        item for read in reads for item in rows.versions.find(MAX_LINEAGE_VERSIONS, after=read.since, root=read.run)
+    )

@@ -6,89 +6,98 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from warrener.api.admin import HoldView, LimitDetail, LimitTask, LimitView
+from warrener.api.admin import HoldView, LimitDetailView, LimitTaskView, LimitView
 from warrener.core.ids import TaskRef
-from warrener.core.task_queues import limits_in
-from warrener.core.task_states import State
+from warrener.core.task_queues import parse_queue_limits
+from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
-from warrener.db.rows.limits import Holder, bounds_in, taken
+from warrener.db.rows.limits import LimitHolder, compute_limit_usage, load_limit_maximums
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.limits import ATTEMPT, bound_of, entry_of, uses_of
-from warrener.scheduling.scheduling_key import read_profile
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_limit_maximum, parse_limit_uses
+from warrener.scheduling.scheduling_key import parse_scheduling_key
 
-_FIRST = 20
+_MAX_LISTED_TASKS = 20
 """How many tasks are named that have a limit or wait for it."""
 
 
-def limit_views(tx: Transaction) -> list[LimitView]:
+def list_limit_views(tx: Transaction) -> list[LimitView]:
     """Read every limit that was set or is named by a task, by name."""
-    rows = {limit.name: limit for limit in tx.limits.all()}
+    rows = {limit.name: limit for limit in tx.limits.list_all()}
     bounds = {name: limit.most for name, limit in rows.items()}
-    standing = tx.limits.standing()
-    used = taken((one for one in standing if one.in_flight), tx.limits.kept())
-    for hold in tx.limits.holds():
+    demand = tx.limits.count_limited_tasks()
+    used = compute_limit_usage((item for item in demand if item.in_flight), tx.limits.list_retained())
+    for hold in tx.limits.list_holds():
         used[hold.name] += hold.weight
-    waiting, too_heavy = Counter[str](), Counter[str]()
-    for one in standing:
-        for name, weight, _ in () if one.in_flight else uses_of(limits_in(one.line)):
-            waiting[name] += one.tasks
-            too_heavy[name] += one.tasks * (weight > (bound_of(name, bounds) or 0))
+    waiting, oversized = Counter[str](), Counter[str]()
+    for item in demand:
+        for name, weight, _ in () if item.in_flight else parse_limit_uses(parse_queue_limits(item.line)):
+            waiting[name] += item.tasks
+            oversized[name] += item.tasks * (weight > (get_limit_maximum(name, bounds) or 0))
     found = []
     for name in sorted(rows.keys() | used.keys() | waiting.keys()):
         row = rows.get(name)
-        about: dict[str, Any] = {} if row is None else {"by": row.by, "reason": row.reason, "at": row.at}
-        if (its := entry_of(name, rows)) is not None and its.rate is not None:
-            about |= {"rate": str(its.rate), "burst": its.rate.burst}
-        about |= {"used": used[name], "waiting": waiting[name], "too_heavy": too_heavy[name]}
-        found.append(LimitView(name=name, most=bound_of(name, bounds), **about))
+        fields: dict[str, Any] = {} if row is None else {"by": row.by, "reason": row.reason, "at": row.at}
+        if (entry := find_limit_entry(name, rows)) is not None and entry.rate is not None:
+            fields |= {"rate": str(entry.rate), "burst": entry.rate.burst}
+        fields |= {"used": used[name], "waiting": waiting[name], "too_heavy": oversized[name]}
+        found.append(LimitView(name=name, most=get_limit_maximum(name, bounds), **fields))
     return found
 
 
-def limits_of(tx: Transaction, tasks: Iterable[TaskRow]) -> dict[str, LimitView]:
+def get_limits_for_tasks(tx: Transaction, tasks: Iterable[TaskRow]) -> dict[str, LimitView]:
     """Read the limits by name, if any of these tasks waits for one."""
-    if not any(task.limits and task.state is State.READY for task in tasks):
+    if not any(task.limits and task.state is TaskState.READY for task in tasks):
         return {}
-    return {view.name: view for view in limit_views(tx)}
+    return {view.name: view for view in list_limit_views(tx)}
 
 
-def limit_detail(tx: Transaction, view: LimitView) -> LimitDetail:
+def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     """Add the tasks that have a limit, and the first ones that wait for it."""
     uses = {
-        one.line: use for one in tx.limits.standing() for use in uses_of(limits_in(one.line)) if use.name == view.name
+        item.line: use
+        for item in tx.limits.count_limited_tasks()
+        for use in parse_limit_uses(parse_queue_limits(item.line))
+        if use.name == view.name
     }
-    kept = [one for one in tx.limits.kept() if one.name == view.name][:_FIRST]
-    names = {ref: row.name for ref, row in tx.tasks.load([TaskRef(one.run, one.n) for one in kept]).items()}
-    holders = [Holder(one.run, names.get(TaskRef(one.run, one.n), ""), one.at) for one in kept]
-    holders += tx.limits.tasks([line for line, use in uses.items() if use.keep == ATTEMPT], _FIRST, in_flight=True)
-    return LimitDetail(
+    retained = [item for item in tx.limits.list_retained() if item.name == view.name][:_MAX_LISTED_TASKS]
+    names = {ref: row.name for ref, row in tx.tasks.load([TaskRef(item.run, item.n) for item in retained]).items()}
+    holders = [LimitHolder(item.run, names.get(TaskRef(item.run, item.n), ""), item.at) for item in retained]
+    holders += tx.limits.list_tasks(
+        [ready_queue for ready_queue, use in uses.items() if use.keep == KEEP_FOR_ATTEMPT],
+        _MAX_LISTED_TASKS,
+        in_flight=True,
+    )
+    return LimitDetailView(
         **dict(view),
-        held_by=[_task(one) for one in holders],
-        holds=hold_views(tx, view.name),
-        next=[_task(one) for one in tx.limits.tasks(uses, _FIRST, in_flight=False)],
+        held_by=[_build_limit_task_view(item) for item in holders],
+        holds=list_hold_views(tx, view.name),
+        next=[_build_limit_task_view(item) for item in tx.limits.list_tasks(uses, _MAX_LISTED_TASKS, in_flight=False)],
     )
 
 
-def hold_views(tx: Transaction, name: str) -> list[HoldView]:
+def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
     """Read the holds of a limit. One is granted once the schedulers have given back so much of their portions."""
-    free = bound_of(name, bounds_in(tx.limits)) or 0
-    free -= sum(one.size for one in tx.limits.portions([name]).get(name, {}).values())
+    free = get_limit_maximum(name, load_limit_maximums(tx.limits)) or 0
+    free -= sum(item.size for item in tx.limits.get_allocations([name]).get(name, {}).values())
     return [
-        HoldView(**one._asdict(), granted=(free := free - one.weight) >= 0)
-        for one in tx.limits.holds()
-        if one.name == name
+        HoldView(**item._asdict(), granted=(free := free - item.weight) >= 0)
+        for item in tx.limits.list_holds()
+        if item.name == name
     ]
 
 
-def rated(views: Mapping[str, LimitView], task: TaskRow) -> str:
+def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
     """Name the rates of a task; empty without any."""
-    known = (views[use.name] for use in uses_of(task.limits) if use.name in views)
-    return " and ".join(f"its limit {one.name} lets tasks start at a rate of {one.rate}" for one in known if one.rate)
+    known = (views[use.name] for use in parse_limit_uses(task.limits) if use.name in views)
+    return " and ".join(
+        f"its limit {item.name} lets tasks start at a rate of {item.rate}" for item in known if item.rate
+    )
 
 
-def full(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
+def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
     """Say which limit of a task has no room, and why; None if all have."""
-    for name, weight, keep in uses_of(task.limits):
-        if keep != ATTEMPT and keep[0] in read_profile(task.profile).marks:
+    for name, weight, keep in parse_limit_uses(task.limits):
+        if keep != KEEP_FOR_ATTEMPT and keep[0] in parse_scheduling_key(task.profile).flags:
             continue  # it has this one already
         view = views.get(name)
         if view is None or view.most is None:
@@ -96,11 +105,11 @@ def full(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
         if weight > view.most:
             return f"it takes {weight} of its limit {name}, which is {view.most}: `warrener limits set {name} {weight}`"
         if view.used + weight > view.most:
-            says = f"{view.used} of {view.most} of its limit {name} are taken"
-            says += f", and it needs {weight}" if weight > 1 else ""
-            return f"{says}: `warrener limits show {name}` names who has them"
+            message = f"{view.used} of {view.most} of its limit {name} are taken"
+            message += f", and it needs {weight}" if weight > 1 else ""
+            return f"{message}: `warrener limits show {name}` names who has them"
     return None
 
 
-def _task(one: Holder) -> LimitTask:
-    return LimitTask(run=one.run, task=one.task, since=one.since)
+def _build_limit_task_view(holder: LimitHolder) -> LimitTaskView:
+    return LimitTaskView(run=holder.run, task=holder.task, since=holder.since)

@@ -12,88 +12,95 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
-from warrener.api.base import LIMIT
-from warrener.api.tasks import GroupPage, GroupView, TaskPage
-from warrener.core.errors import Conflict, NotFound, Refused, TaskFailed
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.tasks import TaskGroupPage, TaskGroupView, TaskPage
+from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
-from warrener.core.task_states import Move
+from warrener.core.task_states import Transition
 from warrener.db.base import Transaction
-from warrener.db.rows.tasks import Count, TaskFilter, TaskRow, failed_tries
-from warrener.workflow.planning.task_results import ends_of
-from warrener.workflow.planning.unresolved_spec import rendered, with_memory
-from warrener.workflow.spec.policy import policy_of
-from warrener.workflow.templates.filters import Effort
-from warrener_services.gateway.queries.runs import shown, task_views
+from warrener.db.rows.tasks import TaskFilter, TaskRow, TaskStateCount, list_failed_tries
+from warrener.workflow.planning.task_results import load_task_results
+from warrener.workflow.planning.unresolved_spec import apply_memory_growth, resolve_spec
+from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.templates.filters import EvaluationBudget
+from warrener_services.gateway.queries.runs import build_task_views, build_views
 
-_CHANGED = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
+_CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
 """A change number as readers get it: with a digest of its era."""
 
 
-def task_page(tx: Transaction, run: RunId, which: TaskFilter, since: str | None) -> TaskPage:
+def build_task_page(tx: Transaction, run: RunId, filters: TaskFilter, since: str | None) -> TaskPage:
     """Show a page of tasks; raises Refused, and Conflict if the changes since then cannot be told.
 
     Only a first page has `changed`: with that of a later one, a reader would miss changes on the pages before it.
     """
-    number, era = (None, None) if since is None else _read(since)
+    number, era = (None, None) if since is None else _parse_change_cursor(since)
     changed = None
-    if which.after is None:
-        last = tx.tasks.last_change(run)
-        present = hashlib.blake2b(last.era.encode(), digest_size=4).hexdigest()
-        if number is not None and (era != present or number > last.number):
-            raise Conflict(
+    if filters.after is None:
+        last = tx.tasks.get_change_cursor(run)
+        current_era = hashlib.blake2b(last.era.encode(), digest_size=4).hexdigest()
+        if number is not None and (era != current_era or number > last.number):
+            raise ConflictError(
                 f"the changes of run {run} since {since} are unknown, as after a map's new list or a restore;"
                 " read its tasks anew, without `since`"
             )
-        changed = f"{last.number}-{present}"
-    rows, following = tx.tasks.page(run, replace(which, since=number))
+        changed = f"{last.number}-{current_era}"
+    rows, next_cursor = tx.tasks.list_page(run, replace(filters, since=number))
     has_maps = tx.maps.load([row.ref for row in rows if row.parent is None])
-    views = task_views(tx, rows, tx.maps.progress(run) if has_maps else {})
-    return TaskPage(tasks=views, next=following, changed=changed)
+    views = build_task_views(tx, rows, tx.maps.get_progress(run) if has_maps else {})
+    return TaskPage(tasks=views, next=next_cursor, changed=changed)
 
 
-def _read(since: str) -> tuple[int, str]:
-    found = _CHANGED.fullmatch(since)
+def _parse_change_cursor(since: str) -> tuple[int, str]:
+    found = _CHANGE_CURSOR.fullmatch(since)
     if found is None:
-        raise Refused(f"since: {since[:40]!r} is no change number; give `changed` of a first page as it is")
+        raise InvalidRequestError(f"since: {since[:40]!r} is no change number; give `changed` of a first page as it is")
     return int(found[1]), found[2]
 
 
-def group_page(tx: Transaction, run: RunId) -> GroupPage:
+def build_group_page(tx: Transaction, run: RunId) -> TaskGroupPage:
     """Show the first groups of a run."""
-    groups = list(tx.tasks.groups(run).items())
-    return GroupPage(groups=shown(groups[:LIMIT], lambda one: _group_view(*one)), left_out=len(groups[LIMIT:]))
-
-
-def _group_view(name: str, counts: Sequence[Count]) -> GroupView:
-    by_state = Counter[str]()
-    for one in counts:
-        by_state[one.state] += one.number
-    return GroupView(
-        name=name,
-        counts=by_state,
-        first_start=min((one.first_start for one in counts if one.first_start), default=None),
-        last_end=max((one.last_end for one in counts if one.last_end), default=None),
+    groups = list(tx.tasks.count_by_group(run).items())
+    return TaskGroupPage(
+        groups=build_views(groups[:MAX_PAGE_SIZE], lambda entry: _build_group_view(*entry)),
+        left_out=len(groups[MAX_PAGE_SIZE:]),
     )
 
 
-def section_of(tx: Transaction, task: TaskRow, attempt: int) -> Json:
+def _build_group_view(name: str, counts: Sequence[TaskStateCount]) -> TaskGroupView:
+    by_state = Counter[str]()
+    for count in counts:
+        by_state[count.state] += count.number
+    return TaskGroupView(
+        name=name,
+        counts=by_state,
+        first_start=min((count.first_start for count in counts if count.first_start), default=None),
+        last_end=max((count.last_end for count in counts if count.last_end), default=None),
+    )
+
+
+def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
     """Return the section of an attempt; raises NotFound if there was none."""
     if attempt > task.attempt:
-        there = f"has had {task.attempt}" if task.attempt else "has had none yet"
-        raise NotFound(f"task {task.name} has no attempt {attempt}: it {there}")
-    attempts = tx.tasks.attempts(task.ref)
-    later = sum(one.ended == Move.RETRY and one.attempt >= attempt for one in attempts)
-    if any(one.ended == Move.REPEAT and one.attempt >= attempt for one in attempts):
-        raise NotFound(f"what attempt {attempt} was told is not known any more: it had the output of the one before")
-    failed = failed_tries(task, attempts)
+        detail = f"has had {task.attempt}" if task.attempt else "has had none yet"
+        raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
+    attempts = tx.tasks.list_attempts(task.ref)
+    later = sum(row.ended == Transition.RETRY and row.attempt >= attempt for row in attempts)
+    if any(row.ended == Transition.REPEAT and row.attempt >= attempt for row in attempts):
+        raise NotFoundError(
+            f"what attempt {attempt} was told is not known any more: it had the output of the one before"
+        )
+    failed = list_failed_tries(task, attempts)
     failed = failed[: max(0, len(failed) - later)]
-    section, retry = json.loads(task.section), policy_of(task.policy).retry
+    spec, retry = json.loads(task.section), parse_policy(task.policy).retry
     if task.templated:
         try:
-            work = Effort()
-            ends = ends_of(tx, task.run, section, work=work)
-            section = rendered(section, ends, attempt=attempt, changed=retry.changed(failed), work=work)
-        except TaskFailed as error:  # the outputs are others by now
-            raise NotFound(f"what attempt {attempt} was told is not known any more: {error}") from error
-    return with_memory(section, retry, failed)
+            budget = EvaluationBudget()
+            ends = load_task_results(tx, task.run, spec, eval_budget=budget)
+            spec = resolve_spec(
+                spec, ends, attempt=attempt, param_overrides=retry.get_param_overrides(failed), eval_budget=budget
+            )
+        except TaskFailedError as error:  # the outputs are others by now
+            raise NotFoundError(f"what attempt {attempt} was told is not known any more: {error}") from error
+    return apply_memory_growth(spec, retry, failed)

@@ -7,75 +7,99 @@ from dataclasses import asdict
 from datetime import datetime
 
 from warrener.api.admin import DrainView, WorkerView
-from warrener.core.kinds import Kind
-from warrener.core.task_queues import of_kind
+from warrener.core.kinds import TaskKind
+from warrener.core.task_queues import get_kind_queues
 from warrener.db.base import Transaction
-from warrener.db.rows.host_restrictions import Drain, names_of_worker
-from warrener.scheduling.fleet.quarantine import QUARANTINE_FROM, Penalty, slots_left
-from warrener_services.gateway.explain.formatting import clock
+from warrener.db.rows.host_restrictions import DrainRow, list_worker_drain_keys
+from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
+from warrener_services.gateway.explain.formatting import format_time
 
-PAUSED = "its target was paused"
-PLANNED = "a drain from"
-_DRAINED = {"worker": "drained", "host": "its host was drained", "target": PAUSED, "site": "its site was paused"}
+TARGET_PAUSED_NOTE = "its target was paused"
+PLANNED_DRAIN_NOTE = "a drain from"
+_DRAIN_NOTES = {
+    "worker": "drained",
+    "host": "its host was drained",
+    "target": TARGET_PAUSED_NOTE,
+    "site": "its site was paused",
+}
 
 
-def standing(workers: Sequence[WorkerView], tx: Transaction, now: datetime) -> list[WorkerView]:
+def apply_host_restrictions(workers: Sequence[WorkerView], tx: Transaction, now: datetime) -> list[WorkerView]:
     """Return the workers with the states by drains and penalties, and a note with the reason."""
-    drains: dict[tuple[str, str], Drain] = {(drain.what, drain.name): drain for drain in tx.restraints.drains()}
-    penalties = {one.host: one for one in tx.restraints.penalties() if not one.lapsed(now)}
-    return [_judged(worker, drains, penalties, now) for worker in workers]
+    drains: dict[tuple[str, str], DrainRow] = {
+        (drain.what, drain.name): drain for drain in tx.host_restrictions.list_drains()
+    }
+    quarantines = {item.host: item for item in tx.host_restrictions.list_quarantines() if not item.is_expired(now)}
+    return [_apply_restrictions(worker, drains, quarantines, now) for worker in workers]
 
 
-def drain_view(drain: Drain) -> DrainView:
+def build_drain_view(drain: DrainRow) -> DrainView:
     """Show a drain."""
     return DrainView(**asdict(drain))
 
 
-def open_drains(tx: Transaction, now: datetime) -> list[Drain]:
+def list_open_drains(tx: Transaction, now: datetime) -> list[DrainRow]:
     """Read the drains and pauses that hold, or are still to come."""
-    return [one for one in tx.restraints.drains() if one.holds(now) or one.is_planned(now)]
+    return [item for item in tx.host_restrictions.list_drains() if item.is_active(now) or item.is_planned(now)]
 
 
-def names_of(worker: WorkerView) -> list[tuple[str, str]]:
+def list_drain_scopes(worker: WorkerView) -> list[tuple[str, str]]:
     """Return the names by which a worker can be drained."""
-    return names_of_worker(worker.name, worker.host, worker.site, of_kind(Kind(worker.kind), worker.apps))
+    return list_worker_drain_keys(
+        worker.name, worker.host, worker.site, get_kind_queues(TaskKind(worker.kind), worker.apps)
+    )
 
 
-def _judged(
-    worker: WorkerView, drains: Mapping[tuple[str, str], Drain], penalties: Mapping[str, Penalty], now: datetime
+def _apply_restrictions(
+    worker: WorkerView,
+    drains: Mapping[tuple[str, str], DrainRow],
+    quarantines: Mapping[str, HostQuarantine],
+    now: datetime,
 ) -> WorkerView:
-    its = [drains[one] for one in names_of(worker) if one in drains]
-    drain = next((one for one in its if one.holds(now)), None)
+    matching = [drains[item] for item in list_drain_scopes(worker) if item in drains]
+    drain = next((item for item in matching if item.is_active(now)), None)
     if drain is not None:
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state
-        whole = _DRAINED[drain.what]
-        why = f": {drain.reason}" if drain.reason else ""
-        return worker.model_copy(update={"state": state, "note": f"{whole} by {drain.by}{_until(drain, now)}{why}"})
-    penalty = penalties.get(worker.host)
-    if penalty is not None and worker.state == "up":
-        return _penalised(worker, penalty, now)
-    for one in its:
-        if one.begins_at is not None and one.is_planned(now):
-            return worker.model_copy(update={"note": f"{PLANNED} {clock(one.begins_at, now)}{_until(one, now)}"})
+        label = _DRAIN_NOTES[drain.what]
+        reason = f": {drain.reason}" if drain.reason else ""
+        return worker.model_copy(
+            update={"state": state, "note": f"{label} by {drain.by}{_format_drain_end(drain, now)}{reason}"}
+        )
+    quarantine = quarantines.get(worker.host)
+    if quarantine is not None and worker.state == "up":
+        return _apply_quarantine(worker, quarantine, now)
+    for item in matching:
+        if item.begins_at is not None and item.is_planned(now):
+            return worker.model_copy(
+                update={
+                    "note": f"{PLANNED_DRAIN_NOTE} {format_time(item.begins_at, now)}{_format_drain_end(item, now)}"
+                }
+            )
     if worker.withheld:
-        kept = "1 slot" if worker.withheld == 1 else f"{worker.withheld} slots"
-        return worker.model_copy(update={"note": f"{kept} kept empty for the load of its host (WARRENER_HONOUR_LOAD)"})
+        withheld = "1 slot" if worker.withheld == 1 else f"{worker.withheld} slots"
+        return worker.model_copy(
+            update={"note": f"{withheld} kept empty for the load of its host (WARRENER_HONOUR_LOAD)"}
+        )
     return worker
 
 
-def _penalised(worker: WorkerView, penalty: Penalty, now: datetime) -> WorkerView:
-    left = slots_left(penalty, worker.slots, now, alone=worker.limit != 0)
-    if left is None:
+def _apply_quarantine(worker: WorkerView, quarantine: HostQuarantine, now: datetime) -> WorkerView:
+    allowed_slots = get_allowed_slots(quarantine, worker.slots, now, is_only_host=worker.limit != 0)
+    if allowed_slots is None:
         return worker
-    if penalty.quarantined(now):
-        until = f"quarantined until {penalty.until:%H:%M:%S} UTC"
-        how = until if left == 0 else f"{until}, but alone with its work: one task at a time"
-        state = "quarantined" if left == 0 else worker.state
-        return worker.model_copy(update={"state": state, "note": f"{how}: {penalty.reason}"})
-    what = "one task at a time, as a test" if penalty.strikes >= QUARANTINE_FROM else f"{left} of {worker.slots} slots"
-    return worker.model_copy(update={"note": f"{what}, after trouble: {penalty.reason}"})
+    if quarantine.is_quarantined(now):
+        until = f"quarantined until {quarantine.until:%H:%M:%S} UTC"
+        status = until if allowed_slots == 0 else f"{until}, but alone with its work: one task at a time"
+        state = "quarantined" if allowed_slots == 0 else worker.state
+        return worker.model_copy(update={"state": state, "note": f"{status}: {quarantine.reason}"})
+    capacity = (
+        "one task at a time, as a test"
+        if quarantine.failure_count >= QUARANTINE_THRESHOLD
+        else f"{allowed_slots} of {worker.slots} slots"
+    )
+    return worker.model_copy(update={"note": f"{capacity}, after trouble: {quarantine.reason}"})
 
 
-def _until(drain: Drain, now: datetime) -> str:
-    return "" if drain.ends_at is None else f" until {clock(drain.ends_at, now)}"
+def _format_drain_end(drain: DrainRow, now: datetime) -> str:
+    return "" if drain.ends_at is None else f" until {format_time(drain.ends_at, now)}"

@@ -8,33 +8,41 @@ from typing import Literal
 
 from fastapi import APIRouter
 
-from warrener.api.base import LIMIT
-from warrener.api.data import Affected, CircuitAsked, CircuitView
-from warrener.core.errors import Refused
-from warrener.core.validation import printable
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.data import AffectedCountResponse, CircuitActionRequest, CircuitView
+from warrener.core.errors import InvalidRequestError
+from warrener.core.validation import format_name
 from warrener.events.circuits import close_circuit, open_circuit
-from warrener.scheduling.circuits import NAME
-from warrener_services.gateway.context import HEEDED_WITHIN_S
-from warrener_services.gateway.routes.dependencies import TheGateway
+from warrener.scheduling.circuits import CIRCUIT_NAME_PATTERN
+from warrener_services.gateway.context import PROPAGATION_DELAY_S
+from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(tags=["circuits"])
 
 
 @router.get("/circuits", summary="List circuits")
-async def circuits(gateway: TheGateway) -> list[CircuitView]:
+async def list_circuits(gateway: GatewayDep) -> list[CircuitView]:
     """List those that are open, or have had faults; all others are closed."""
-    return [CircuitView(**one._asdict()) for one in await gateway.read(lambda tx: tx.dispatch.circuits.find(LIMIT))]
+    return [
+        CircuitView(**row._asdict()) for row in await gateway.read(lambda tx: tx.events.circuits.find(MAX_PAGE_SIZE))
+    ]
 
 
 @router.post("/circuits/{name}/{what}", summary="Open or close a circuit")
-async def steer_circuit(
-    name: str, what: Literal["open", "close"], asked: CircuitAsked, gateway: TheGateway
-) -> Affected:
+async def control_circuit(
+    name: str, what: Literal["open", "close"], asked: CircuitActionRequest, gateway: GatewayDep
+) -> AffectedCountResponse:
     """Answer once schedulers heed it. A circuit that a person has opened gets no probes."""
-    if not re.fullmatch(NAME, name):
-        raise Refused(f"'{printable(name)}' is no circuit; write target:NAME, framework:NAME or host:NAME")
+    if not re.fullmatch(CIRCUIT_NAME_PATTERN, name):
+        raise InvalidRequestError(
+            f"'{format_name(name)}' is no circuit; write target:NAME, framework:NAME or host:NAME"
+        )
     if what == "close":
-        return Affected(number=int(await gateway.turn(lambda journal: close_circuit(journal, name, asked.by))))
-    await gateway.turn(lambda journal: open_circuit(journal, name, f"{asked.by}: {asked.reason or 'opened by hand'}"))
-    await asyncio.sleep(HEEDED_WITHIN_S)
-    return Affected(number=1)
+        return AffectedCountResponse(
+            number=int(await gateway.write_journal(lambda journal: close_circuit(journal, name, asked.by)))
+        )
+    await gateway.write_journal(
+        lambda journal: open_circuit(journal, name, f"{asked.by}: {asked.reason or 'opened by hand'}")
+    )
+    await asyncio.sleep(PROPAGATION_DELAY_S)
+    return AffectedCountResponse(number=1)

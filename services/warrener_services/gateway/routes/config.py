@@ -8,59 +8,65 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 from pydantic import ValidationError
 
-from warrener.api.admin import ConfiguredAsked, ConfiguredView
-from warrener.config.dynamic import LIVE
+from warrener.api.admin import ConfigValueView, SetConfigRequest
+from warrener.config.dynamic import DYNAMIC_SETTINGS
 from warrener.config.settings import Settings
-from warrener.core.errors import Refused
-from warrener.core.validation import in_words, meant
-from warrener.db.rows.configuration import ConfiguredRow
-from warrener_services.gateway.routes.dependencies import TheGateway
+from warrener.core.errors import InvalidRequestError
+from warrener.core.validation import format_error_detail, suggest_name
+from warrener.db.rows.configuration import SettingRow
+from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/configuration", tags=["deployment"])
 
-TheName = Annotated[str, Path(description="The name of a setting, such as `log`.", max_length=100)]
+SettingNameParam = Annotated[str, Path(description="The name of a setting, such as `log`.", max_length=100)]
 
 
 @router.get("", operation_id="configuration", summary="List the configured settings")
-async def listed(gateway: TheGateway) -> Sequence[ConfiguredView]:
+async def list_config(gateway: GatewayDep) -> Sequence[ConfigValueView]:
     """List the configured settings. For any other setting, each program's own value holds."""
-    return [_view(row) for row in await gateway.read(lambda tx: tx.configuration.all()) if row.value is not None]
+    return [
+        _build_config_view(row)
+        for row in await gateway.read(lambda tx: tx.configuration.list_all())
+        if row.value is not None
+    ]
 
 
 @router.put("/{name}", summary="Configure a setting for all programs")
-async def configure(name: TheName, asked: ConfiguredAsked, gateway: TheGateway) -> ConfiguredView:
+async def set_config(name: SettingNameParam, asked: SetConfigRequest, gateway: GatewayDep) -> ConfigValueView:
     """Set a value. Programs with an agent hear of it within seconds."""
-    _check(name, asked.value)
+    _validate_setting(name, asked.value)
     now = gateway.clock.now()
     version = await gateway.write(lambda tx: tx.configuration.set(name, asked.value, now))
-    await gateway.heed_configuration()
-    return ConfiguredView(name=name, value=asked.value, version=version, at=now)
+    await gateway.reload_config()
+    return ConfigValueView(name=name, value=asked.value, version=version, at=now)
 
 
 @router.delete("/{name}", operation_id="unconfigure", summary="Let each program's own setting hold again")
-async def forget(name: TheName, gateway: TheGateway) -> ConfiguredView:
+async def unset_config(name: SettingNameParam, gateway: GatewayDep) -> ConfigValueView:
     """Unset a setting. The answer has the version of this change, and an empty value."""
-    _check(name, None)
+    _validate_setting(name, None)
     now = gateway.clock.now()
     version = await gateway.write(lambda tx: tx.configuration.set(name, None, now))
-    await gateway.heed_configuration()
-    return ConfiguredView(name=name, value="", version=version, at=now)
+    await gateway.reload_config()
+    return ConfigValueView(name=name, value="", version=version, at=now)
 
 
-def _check(name: str, value: str | None) -> None:
-    if name not in LIVE:
+def _validate_setting(name: str, value: str | None) -> None:
+    if name not in DYNAMIC_SETTINGS:
         if name in Settings.model_fields:
-            raise Refused(
+            raise InvalidRequestError(
                 f"{name} is read once, when a program starts: set WARRENER_{name.upper()} for it and restart it;"
-                f" while programs run, only these can change: {', '.join(sorted(LIVE))}"
+                f" while programs run, only these can change: {', '.join(sorted(DYNAMIC_SETTINGS))}"
             )
-        raise Refused(f"there is no setting {name!r} that can change while programs run{meant(name, LIVE)}")
+        raise InvalidRequestError(
+            f"there is no setting {name!r} that can change while programs run{suggest_name(name, DYNAMIC_SETTINGS)}"
+        )
     if value is not None:
         try:
             Settings.model_validate({name: value})
         except ValidationError as error:
-            raise Refused(f"{name}: {in_words(error.errors(include_url=False)[0])}") from error
+            raise InvalidRequestError(f"{name}: {format_error_detail(error.errors(include_url=False)[0])}") from error
 
 
-def _view(row: ConfiguredRow) -> ConfiguredView:
-    return ConfiguredView(name=row.name, value=row.value or "", version=row.version, at=row.at)
+def _build_config_view(row: SettingRow) -> ConfigValueView:
+    return ConfigValueView(name=row.name, value=row.value or "", version=row.version, at=row.at)

@@ -7,89 +7,102 @@ from typing import Annotated
 
 from fastapi import APIRouter, Query
 
-from warrener.api.base import LIMIT
+from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.data import (
-    AnnouncementsAsked,
-    ChecksAsked,
-    DatasetDetail,
+    AnnouncementBatchRequest,
+    DatasetChecksRequest,
+    DatasetDetailView,
     DatasetView,
-    Lineage,
+    LineageDirection,
     PartitionView,
     PathText,
-    RetractionAsked,
+    RetractionRequest,
 )
-from warrener.core.errors import Conflict
-from warrener.core.field_types import Count, Serial, Storable
+from warrener.core.errors import ConflictError
+from warrener.core.field_types import Count, SanitizeForStorage, SequenceNumber
 from warrener.db.base import Transaction
-from warrener.db.rows.events import VersionRow
+from warrener.db.rows.events import DatasetVersionRow
 from warrener.events import datasets as versions
-from warrener.events.journal import Journal
-from warrener.events.topics import place_of, topic
+from warrener.events.journal import EventJournal
+from warrener.events.topics import format_topic, split_data_path
 from warrener.scheduling.partitions import VersionState
-from warrener.workflow.spec.data import MOST_CHECKS
+from warrener.workflow.spec.data import MAX_CHECKS
 from warrener_services.gateway.queries import datasets as shown
-from warrener_services.gateway.routes.dependencies import TheGateway, TheProject
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 
 router = APIRouter(tags=["data"])
 
 
 @router.post("/announcements", summary="Announce versions of data sets")
-async def announce(asked: AnnouncementsAsked, project: TheProject, gateway: TheGateway) -> list[PartitionView]:
+async def announce(asked: AnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep) -> list[PartitionView]:
     """Answer once they are committed."""
-    wanted = [versions.Announcement(by=asked.by, **dict(one)) for one in asked.announcements]
-    return [*map(shown.version_view, await gateway.turn(lambda journal: versions.announce(journal, project, wanted)))]
+    announcements = [versions.Announcement(by=asked.by, **dict(item)) for item in asked.announcements]
+    return [
+        *map(
+            shown.build_version_view,
+            await gateway.write_journal(lambda journal: versions.announce(journal, project, announcements)),
+        )
+    ]
 
 
 @router.post("/retractions", summary="Retract a version")
-async def retract(asked: RetractionAsked, project: TheProject, gateway: TheGateway) -> PartitionView:
+async def retract(asked: RetractionRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
     """Let it start no run and meet no wait any more. The runs that have taken it go on, and leave the cache."""
 
-    def write(journal: Journal) -> VersionRow:
-        version = shown.known_version(journal.rows, project, asked.dataset, asked.version)
-        return versions.retract(journal, project, version, asked.by, asked.reason)
+    def write(journal: EventJournal) -> DatasetVersionRow:
+        version = shown.get_version(journal.rows, project, asked.dataset, asked.version)
+        return versions.retract_version(journal, project, version, asked.by, asked.reason)
 
-    return shown.version_view(await gateway.turn(write))
+    return shown.build_version_view(await gateway.write_journal(write))
 
 
 @router.post("/checks", summary="Add the results of checks to a version")
-async def check_dataset(asked: ChecksAsked, project: TheProject, gateway: TheGateway) -> PartitionView:
+async def check_dataset(asked: DatasetChecksRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
     """Block it while one has failed; otherwise it is checked."""
 
-    def write(journal: Journal) -> VersionRow:
-        version = shown.known_version(journal.rows, project, asked.dataset, asked.version)
+    def write(journal: EventJournal) -> DatasetVersionRow:
+        version = shown.get_version(journal.rows, project, asked.dataset, asked.version)
         if version.state == VersionState.RETRACTED:
-            raise Conflict(f"version {version.version} of {asked.dataset} is retracted; announce a new one")
-        if len({*json.loads(version.checks), *asked.checks}) > MOST_CHECKS:
-            raise Conflict(f"a version has at most {MOST_CHECKS} checks")
-        return versions.check(journal, project, version, asked.checks, asked.by)
+            raise ConflictError(f"version {version.version} of {asked.dataset} is retracted; announce a new one")
+        if len({*json.loads(version.checks), *asked.checks}) > MAX_CHECKS:
+            raise ConflictError(f"a version has at most {MAX_CHECKS} checks")
+        return versions.record_checks(journal, project, version, asked.checks, asked.by)
 
-    return shown.version_view(await gateway.turn(write))
+    return shown.build_version_view(await gateway.write_journal(write))
 
 
 @router.get("/datasets", summary="List data sets")
-async def datasets(project: TheProject, gateway: TheGateway, after: Annotated[str, Storable] = "") -> list[DatasetView]:
+async def list_datasets(
+    project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
+) -> list[DatasetView]:
     """List them by their names, behind the name `after`."""
     rows = await gateway.read(
-        lambda tx: tx.dispatch.datasets.find(LIMIT, after=topic("data", project, after), project=project)
+        lambda tx: tx.events.datasets.find(MAX_PAGE_SIZE, after=format_topic("data", project, after), project=project)
     )
-    return [shown.dataset_view(row, gateway.clock.now()) for row in rows]
+    return [shown.build_dataset_view(row, gateway.clock.now()) for row in rows]
 
 
 @router.get("/dataset", summary="Show a data set, or a partition")
-async def dataset(
-    path: PathText, project: TheProject, gateway: TheGateway, *, version: Count | None = None,
-    lineage: Lineage | None = None, before: Serial | None = None, limit: Annotated[int, Query(ge=1, le=LIMIT)] = 20,
-) -> DatasetDetail:  # fmt: skip
+async def get_dataset(
+    path: PathText,
+    project: ProjectDep,
+    gateway: GatewayDep,
+    *,
+    version: Count | None = None,
+    lineage: LineageDirection | None = None,
+    before: SequenceNumber | None = None,
+    limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 20,
+) -> DatasetDetailView:
     """Show its newest versions before an offset, and the workflows that a version would start."""
 
-    def read(tx: Transaction) -> DatasetDetail:
-        rows, (name, partition) = tx.dispatch, place_of(project, path)
+    def read(tx: Transaction) -> DatasetDetailView:
+        rows, (name, partition) = tx.events, split_data_path(project, path)
         found = rows.versions.find(
             limit, after=before, backwards=True, topic=name, **({"partition": partition} if partition else {})
         )
-        found = found if version is None else [shown.known_version(rows, project, path, version)]
-        related, is_cut = shown.lineage(rows, found[0], lineage) if lineage and found else ([], False)
-        view = shown.detail(rows, project, path, found, gateway.clock.now())
-        return view.model_copy(update={"lineage": related, "is_cut": is_cut})
+        found = found if version is None else [shown.get_version(rows, project, path, version)]
+        related, truncated = shown.get_lineage(rows, found[0], lineage) if lineage and found else ([], False)
+        view = shown.build_dataset_detail(rows, project, path, found, gateway.clock.now())
+        return view.model_copy(update={"lineage": related, "is_cut": truncated})
 
     return await gateway.read(read)

@@ -12,98 +12,102 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Query
 
-from warrener.api.alerts import ParkedDetail, ParkedView
-from warrener.api.base import LIMIT
+from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
+from warrener.api.base import MAX_PAGE_SIZE
 from warrener.broker.base import Message
-from warrener.core.errors import Conflict, NotFound
+from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import new_token
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.diagnostics import ParkedMessage
-from warrener.messages.topology import CONTROL, PARKED, REPORTS
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.messages.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.queries.runs import parked_detail, parked_view, shown
-from warrener_services.gateway.routes.dependencies import TheGateway
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.runs import build_dead_letter_detail, build_dead_letter_view, build_views
+from warrener_services.gateway.routes.dependencies import GatewayDep
 
-_SUBMITTED = frozenset({"submit", "cancel"})
-_TO_OWNERS = frozenset({"claims", "reports", "logs"})
-_HINTS = {"heartbeat": "heartbeat", "members": "member", "wake": "wake"}
+_SUBMISSION_KINDS = frozenset({"submit", "cancel"})
+_SHARD_KINDS = frozenset({"claims", "reports", "logs"})
+_CONTROL_ROUTING_KEYS = {"heartbeat": "heartbeat", "members": "member", "wake": "wake"}
 
 
-def again(parked: ParkedMessage, message_id: str) -> Message:
+def build_replay_message(dead_letter: DeadLetterRow, message_id: str) -> Message:
     """Return the message to publish; raises Conflict for one that must not be published."""
-    if parked.exchange == PARKED:
-        raise Conflict(
-            f"message {parked.id} was parked by another program, so its origin is not proved; it is not"
+    if dead_letter.exchange == DEAD_LETTER_EXCHANGE:
+        raise ConflictError(
+            f"message {dead_letter.id} was parked by another program, so its origin is not proved; it is not"
             " published again. Look at it with `warrener parked show`, and have its sender send it once more"
         )
-    exchange, key = _home(parked)
-    return Message(exchange, key, parked.kind, parked.body, message_id, headers=parked.headers)
+    exchange, key = _get_replay_route(dead_letter)
+    return Message(exchange, key, dead_letter.kind, dead_letter.body, message_id, headers=dead_letter.headers)
 
 
-def _home(parked: ParkedMessage) -> tuple[str, str]:
-    name = parked.kind.partition("/")[0]
-    if name in _SUBMITTED:
-        return REPORTS, "submissions"
-    if name in _TO_OWNERS and parked.routing_key.isascii() and parked.routing_key.isdecimal():
-        return REPORTS, parked.routing_key
-    if name in _HINTS:
-        return CONTROL, _HINTS[name]
-    raise Conflict(f"message {parked.id} is of a kind that no scheduler takes; it is not published again")
+def _get_replay_route(dead_letter: DeadLetterRow) -> tuple[str, str]:
+    name = dead_letter.kind.partition("/")[0]
+    if name in _SUBMISSION_KINDS:
+        return REPORTS_EXCHANGE, "submissions"
+    if name in _SHARD_KINDS and dead_letter.routing_key.isascii() and dead_letter.routing_key.isdecimal():
+        return REPORTS_EXCHANGE, dead_letter.routing_key
+    if name in _CONTROL_ROUTING_KEYS:
+        return CONTROL_EXCHANGE, _CONTROL_ROUTING_KEYS[name]
+    raise ConflictError(f"message {dead_letter.id} is of a kind that no scheduler takes; it is not published again")
 
 
 router = APIRouter(prefix="/parked", tags=["parked messages"])
 
-TheNumber = Annotated[int, Path(ge=1, le=2**62, description="The number of a parked message.")]
+DeadLetterIdParam = Annotated[int, Path(ge=1, le=2**62, description="The number of a parked message.")]
 
 
 @router.get("", summary="List parked messages, newest first")
-async def parked(gateway: TheGateway, limit: Annotated[int, Query(ge=1, le=LIMIT)] = 100) -> list[ParkedView]:
+async def list_dead_letters(
+    gateway: GatewayDep, limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 100
+) -> list[DeadLetterView]:
     """List parked messages."""
-    return shown(await gateway.read(lambda tx: tx.evidence.parked(limit)), parked_view)
+    return build_views(await gateway.read(lambda tx: tx.diagnostics.list_dead_letters(limit)), build_dead_letter_view)
 
 
 @router.get("/{number}", operation_id="parked_message", summary="Look at a parked message")
-async def show(number: TheNumber, gateway: TheGateway) -> ParkedDetail:
+async def get_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterDetailView:
     """Return the message with its body as text, up to 64 KiB, and its headers without signatures."""
-    return parked_detail(await _one(gateway, number))
+    return build_dead_letter_detail(await _load_dead_letter(gateway, number))
 
 
 @router.post("/{number}/replay", operation_id="replay", summary="Publish a parked message again")
-async def replay(number: TheNumber, gateway: TheGateway) -> ParkedView:
+async def replay_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
     """Publish the message by its kind, and forget it once the broker has it.
 
     Receivers know duplicates. Only messages that a scheduler parked itself are published again, because the origin of
     others is unproved.
     """
-    parked = await _one(gateway, number)
-    await gateway.broker.publish(again(parked, new_token(gateway.rng)))
-    await _unpark(gateway, parked, "was published again")
-    return parked_view(parked)
+    dead_letter = await _load_dead_letter(gateway, number)
+    await gateway.broker.publish(build_replay_message(dead_letter, new_token(gateway.rng)))
+    await _remove_dead_letter(gateway, dead_letter, "was published again")
+    return build_dead_letter_view(dead_letter)
 
 
 @router.delete("/{number}", summary="Drop a parked message for good")
-async def drop(number: TheNumber, gateway: TheGateway) -> ParkedView:
+async def delete_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
     """Forget the message; there is no way back."""
-    message = await _one(gateway, number)
-    await _unpark(gateway, message, "was dropped")
-    return parked_view(message)
+    message = await _load_dead_letter(gateway, number)
+    await _remove_dead_letter(gateway, message, "was dropped")
+    return build_dead_letter_view(message)
 
 
-async def _unpark(gateway: Gateway, message: ParkedMessage, what: str) -> None:
-    over = Alert(AlertKind.MESSAGE_PARKED, "parked", f"The last parked message, {message.id}, {what}.", over=True)
+async def _remove_dead_letter(gateway: GatewayContext, message: DeadLetterRow, outcome: str) -> None:
+    resolution = Alert(
+        AlertKind.MESSAGE_DEAD_LETTERED, "parked", f"The last parked message, {message.id}, {outcome}.", resolved=True
+    )
     now = gateway.clock.now()
 
     def work(tx: Transaction) -> None:
-        tx.evidence.unpark(message.id)
-        if not tx.evidence.parked(1):
-            tx.write(Changes(alerts=[(over, now)]))
+        tx.diagnostics.delete_dead_letter(message.id)
+        if not tx.diagnostics.list_dead_letters(1):
+            tx.write(ChangeSet(alerts=[(resolution, now)]))
 
     await gateway.write(work)
 
 
-async def _one(gateway: Gateway, number: int) -> ParkedMessage:
-    message = await gateway.read(lambda tx: tx.evidence.parked_one(number))
+async def _load_dead_letter(gateway: GatewayContext, number: int) -> DeadLetterRow:
+    message = await gateway.read(lambda tx: tx.diagnostics.get_dead_letter(number))
     if message is None:
-        raise NotFound(f"there is no parked message {number}; `warrener parked list` lists them")
+        raise NotFoundError(f"there is no parked message {number}; `warrener parked list` lists them")
     return message

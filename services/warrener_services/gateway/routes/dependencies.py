@@ -7,30 +7,30 @@ from typing import Annotated
 from fastapi import Depends, Path, Request
 
 from warrener.messages.base import ProjectText
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.middleware.auth import HOLDER, Caller
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.auth import TOKEN_HOLDER, Caller
 
 
-async def _gateway(request: Request) -> Gateway:
+async def _get_gateway(request: Request) -> GatewayContext:
     # FastAPI would call a plain function in a thread, for each request.
-    gateway: Gateway = request.app.state.gateway
+    gateway: GatewayContext = request.app.state.gateway
     return gateway
 
 
-async def caller_of(request: Request) -> Caller:
+async def get_caller(request: Request) -> Caller:
     """Return the sender of a request that the guard let in."""
     del request
-    return HOLDER
+    return TOKEN_HOLDER
 
 
-TheCaller = Annotated[Caller, Depends(caller_of)]
-TheGateway = Annotated[Gateway, Depends(_gateway)]
-TheRun = Annotated[str, Path(description="A run's id, or the beginning of one (at least 4 characters).")]
-TheTask = Annotated[str, Path(description="A task's name.")]
+CallerDep = Annotated[Caller, Depends(get_caller)]
+GatewayDep = Annotated[GatewayContext, Depends(_get_gateway)]
+RunIdParam = Annotated[str, Path(description="A run's id, or the beginning of one (at least 4 characters).")]
+TaskNameParam = Annotated[str, Path(description="A task's name.")]
 
 
-async def _project(caller: TheCaller, project: ProjectText | None = None) -> str:
+async def _get_project(caller: CallerDep, project: ProjectText | None = None) -> str:
     return project or caller.project
 
 
-TheProject = Annotated[str, Depends(_project)]
+ProjectDep = Annotated[str, Depends(_get_project)]

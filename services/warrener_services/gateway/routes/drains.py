@@ -8,87 +8,97 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path
 
-from warrener.api.admin import DrainAsked, DrainView
-from warrener.core.errors import InvalidWorkflow, NotFound
-from warrener.core.ids import is_name
-from warrener.core.kinds import WITHOUT_WORKERS, Kind
-from warrener.core.task_queues import HERE
-from warrener.core.validation import meant, printable
-from warrener.db.rows.host_restrictions import OF_WORKERS, Drain, Drained
-from warrener.db.rows.limits import bounds_in
-from warrener.scheduling.limits import NAME, bound_of
-from warrener_services.gateway.context import HEEDED_WITHIN_S, Gateway
-from warrener_services.gateway.queries.runs import shown
-from warrener_services.gateway.queries.workers import drain_view, names_of, open_drains
-from warrener_services.gateway.routes.dependencies import TheGateway
+from warrener.api.admin import DrainRequest, DrainView
+from warrener.core.errors import InvalidWorkflowError, NotFoundError
+from warrener.core.ids import is_valid_name
+from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.task_queues import LOCAL_TARGET
+from warrener.core.validation import format_name, suggest_name
+from warrener.db.rows.host_restrictions import WORKER_DRAIN_SCOPES, DrainRow, DrainScope
+from warrener.db.rows.limits import load_limit_maximums
+from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
+from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
+from warrener_services.gateway.queries.runs import build_views
+from warrener_services.gateway.queries.workers import build_drain_view, list_drain_scopes, list_open_drains
+from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/drains", tags=["deployment"])
 
-_LISTED_BY = {"target": "targets list", "class": "scheduling", "limit": "limits"}
-TheName = Annotated[str, Path(max_length=200, description="Its name.")]
+_LIST_COMMANDS = {"target": "targets list", "class": "scheduling", "limit": "limits"}
+DrainNameParam = Annotated[str, Path(max_length=200, description="Its name.")]
 
 
 @router.get("", summary="List drained workers, hosts and targets")
-async def drains(gateway: TheGateway) -> list[DrainView]:
+async def list_drains(gateway: GatewayDep) -> list[DrainView]:
     """List the workers, hosts and targets that get no more work, by the word of a person."""
-    return shown(await gateway.read(lambda tx: open_drains(tx, gateway.clock.now())), drain_view)
+    return build_views(await gateway.read(lambda tx: list_open_drains(tx, gateway.clock.now())), build_drain_view)
 
 
 @router.put("/{what}/{name}", summary="Drain workers, or pause tasks")
-async def drain(what: Drained, name: TheName, asked: DrainAsked, gateway: TheGateway) -> DrainView:
+async def drain(what: DrainScope, name: DrainNameParam, asked: DrainRequest, gateway: GatewayDep) -> DrainView:
     """Answer once the drain is committed: no more work goes there, and running attempts go on to their end.
 
     The drain outlasts restarts. Schedulers tell the workers within about a second.
     """
-    known = await _known(gateway, what, name)
+    known = await _list_drainable_names(gateway, what, name)
     if name not in known:
-        lists = _LISTED_BY.get(what, "workers")
-        raise NotFound(
-            f"no {what} {printable(name)!r} is known{meant(name, known)}; `warrener {lists}` shows what is there"
+        list_command = _LIST_COMMANDS.get(what, "workers")
+        raise NotFoundError(
+            f"no {what} {format_name(name)!r} is known{suggest_name(name, known)}; "
+            f"`warrener {list_command}` shows what is there"
         )
-    wanted = Drain(what, name, asked.by, asked.reason, gateway.clock.now(), asked.begins_at, asked.ends_at)
-    if asked.ends_at is not None and asked.ends_at <= max(wanted.at, asked.begins_at or wanted.at):
-        raise InvalidWorkflow(["it would end before it begins: give a later end"])
-    await gateway.write(lambda tx: tx.restraints.drain(wanted))
-    if what not in OF_WORKERS:
-        await asyncio.sleep(HEEDED_WITHIN_S)
-    return drain_view(wanted)
+    row = DrainRow(what, name, asked.by, asked.reason, gateway.clock.now(), asked.begins_at, asked.ends_at)
+    if asked.ends_at is not None and asked.ends_at <= max(row.at, asked.begins_at or row.at):
+        raise InvalidWorkflowError(["it would end before it begins: give a later end"])
+    await gateway.write(lambda tx: tx.host_restrictions.set_drain(row))
+    if what not in WORKER_DRAIN_SCOPES:
+        await asyncio.sleep(PROPAGATION_DELAY_S)
+    return build_drain_view(row)
 
 
 @router.delete("/{what}/{name}", summary="Let a worker, a host or a target work again")
-async def undrain(what: Drained, name: TheName, gateway: TheGateway) -> DrainView:
+async def undrain(what: DrainScope, name: DrainNameParam, gateway: GatewayDep) -> DrainView:
     """Answer once the end of the drain is committed; work comes within about a second."""
-    known = {(one.what, one.name): one for one in await gateway.read(lambda tx: tx.restraints.drains())}
-    one = known.get((what, name))
-    if one is None and what not in ("worker", "host", "target"):
-        raise NotFound(f"{what} {printable(name)!r} is not paused; `warrener scheduling` shows what is")
-    if one is None:
-        raise NotFound(f"{what} {printable(name)!r} is not drained{_instead(what, name, list(known))}")
-    await gateway.write(lambda tx: tx.restraints.undrain(what, name))
-    return drain_view(one)
+    known = {(row.what, row.name): row for row in await gateway.read(lambda tx: tx.host_restrictions.list_drains())}
+    row = known.get((what, name))
+    if row is None and what not in ("worker", "host", "target"):
+        raise NotFoundError(f"{what} {format_name(name)!r} is not paused; `warrener scheduling` shows what is")
+    if row is None:
+        raise NotFoundError(f"{what} {format_name(name)!r} is not drained{_suggest_drain(what, name, list(known))}")
+    await gateway.write(lambda tx: tx.host_restrictions.delete_drain(what, name))
+    return build_drain_view(row)
 
 
-async def _known(gateway: Gateway, what: Drained, name: str) -> list[str]:
+async def _list_drainable_names(gateway: GatewayContext, scope: DrainScope, name: str) -> list[str]:
     """Return the names that can be drained or paused. Workflows, owners and projects may be still to come."""
-    files = await gateway.files()
-    if what in OF_WORKERS:
-        heard = {its for one in gateway.roll.call(gateway.clock.now()) for sort, its in names_of(one) if sort == what}
-        return sorted(heard | ({HERE, *files.described.targets} if what == "target" else set()))
-    if what == "limit":
-        bounds = await gateway.read(lambda tx: bounds_in(tx.limits))
-        return [one for one in (*bounds, name) if NAME.fullmatch(one) and bound_of(one, bounds) is not None]
-    if not is_name(name):
-        raise NotFound(f"no {what} can be called {printable(name)!r}: a name has a-z, 0-9 and -")
-    kinds = [kind.value for kind in Kind if kind not in WITHOUT_WORKERS]
-    return {"class": [*files.scheduling.classes], "kind": kinds}.get(what, [name])
+    files = await gateway.get_admin_files()
+    if scope in WORKER_DRAIN_SCOPES:
+        registered = {
+            scope_name
+            for item in gateway.worker_registry.list_workers(gateway.clock.now())
+            for name_scope, scope_name in list_drain_scopes(item)
+            if name_scope == scope
+        }
+        return sorted(registered | ({LOCAL_TARGET, *files.targets.targets} if scope == "target" else set()))
+    if scope == "limit":
+        bounds = await gateway.read(lambda tx: load_limit_maximums(tx.limits))
+        return [
+            item
+            for item in (*bounds, name)
+            if LIMIT_NAME_PATTERN.fullmatch(item) and get_limit_maximum(item, bounds) is not None
+        ]
+    if not is_valid_name(name):
+        raise NotFoundError(f"no {scope} can be called {format_name(name)!r}: a name has a-z, 0-9 and -")
+    kinds = [kind.value for kind in TaskKind if kind not in WORKERLESS_KINDS]
+    return {"class": [*files.scheduling.classes], "kind": kinds}.get(scope, [name])
 
 
-def _instead(what: Drained, name: str, drained: Sequence[tuple[str, str]]) -> str:
+def _suggest_drain(scope: DrainScope, name: str, drained: Sequence[tuple[str, str]]) -> str:
     """Name a drain that may have been meant: the host of that name, or one with a similar name."""
-    if what == "target":
+    if scope == "target":
         return "; `warrener targets list` shows the others"
-    other = "host" if what == "worker" else "worker"
+    other = "host" if scope == "worker" else "worker"
     if (other, name) in drained:
         return f"; the {other} of that name is: {'add' if other == 'host' else 'leave out'} --host"
-    near = meant(name, [one for kind, one in drained if kind == what])
-    return near or ("; nothing is" if not drained else "; `warrener workers` shows the others")
+    hint = suggest_name(name, [drained_name for kind, drained_name in drained if kind == scope])
+    return hint or ("; nothing is" if not drained else "; `warrener workers` shows the others")

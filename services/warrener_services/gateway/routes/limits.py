@@ -7,119 +7,144 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path
 
-from warrener.api.admin import HoldAsked, HoldView, LimitAsked, LimitDetail, LimitView
-from warrener.core.errors import Conflict, InvalidWorkflow, NotFound
-from warrener.core.validation import meant, printable
+from warrener.api.admin import HoldRequest, HoldView, LimitDetailView, LimitView, SetLimitRequest
+from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
+from warrener.core.validation import format_name, suggest_name
 from warrener.db.base import Transaction
-from warrener.db.rows.limits import Hold, LimitRow, bounds_in
-from warrener.scheduling.limits import FAMILY, LARGEST, NAME, QUOTA, StartRate, bound_of, read_rate
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.explain.formatting import listed
-from warrener_services.gateway.queries.limits import hold_views, limit_detail, limit_views
-from warrener_services.gateway.routes.dependencies import TheGateway
+from warrener.db.rows.limits import LimitHoldRow, LimitRow, load_limit_maximums
+from warrener.scheduling.limits import (
+    LIMIT_FAMILY_PATTERN,
+    LIMIT_NAME_PATTERN,
+    MAX_LIMIT_VALUE,
+    QUOTA_PREFIX,
+    StartRate,
+    get_limit_maximum,
+    parse_rate,
+)
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.explain.formatting import format_list
+from warrener_services.gateway.queries.limits import build_limit_detail, list_hold_views, list_limit_views
+from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/limits", tags=["deployment"])
 
-TheName = Annotated[str, Path(max_length=200, description="Its name; `writer:*` is the limit of each such name.")]
-TheHold = Annotated[str, Path(pattern=r"^[a-z0-9-]{1,40}$", description="An id that the holder chooses.")]
+LimitNameParam = Annotated[
+    str, Path(max_length=200, description="Its name; `writer:*` is the limit of each such name.")
+]
+HoldIdParam = Annotated[str, Path(pattern=r"^[a-z0-9-]{1,40}$", description="An id that the holder chooses.")]
 
 
 @router.get("", summary="List limits")
-async def limits(gateway: TheGateway) -> list[LimitView]:
+async def list_limits(gateway: GatewayDep) -> list[LimitView]:
     """List every limit that was set, or that an open task names."""
-    return await gateway.read(limit_views)
+    return await gateway.read(list_limit_views)
 
 
 @router.get("/{name}", summary="Show a limit")
-async def limit(name: TheName, gateway: TheGateway) -> LimitDetail:
+async def get_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitDetailView:
     """Show a limit with the tasks that have it, and the next ones."""
-    return await gateway.read(lambda tx: limit_detail(tx, _known(tx, name)))
+    return await gateway.read(lambda tx: build_limit_detail(tx, _get_limit_view(tx, name)))
 
 
 @router.put("/{name}", summary="Set a limit")
-async def set_limit(name: TheName, asked: LimitAsked, gateway: TheGateway) -> LimitView:
+async def set_limit(name: LimitNameParam, asked: SetLimitRequest, gateway: GatewayDep) -> LimitView:
     """Answer once the limit is committed. A lower one ends nothing; a higher one lets more begin within a second."""
-    if not (NAME.fullmatch(name) or FAMILY.fullmatch(name)):
-        says = "a limit's name has letters, digits, and . _ : - between them; a star may follow its beginning"
-        raise InvalidWorkflow([f"{printable(name)!r} is no name: {says}"])
-    _refuse_quota(name)
-    most = LARGEST if asked.most is None else asked.most
-    row = LimitRow(name, most, asked.by, asked.reason, gateway.clock.now(), _rate(asked))
+    if not (LIMIT_NAME_PATTERN.fullmatch(name) or LIMIT_FAMILY_PATTERN.fullmatch(name)):
+        message = "a limit's name has letters, digits, and . _ : - between them; a star may follow its beginning"
+        raise InvalidWorkflowError([f"{format_name(name)!r} is no name: {message}"])
+    _reject_quota_name(name)
+    maximum = MAX_LIMIT_VALUE if asked.most is None else asked.most
+    row = LimitRow(name, maximum, asked.by, asked.reason, gateway.clock.now(), _parse_rate(asked))
     await gateway.write(lambda tx: tx.limits.set(row))
-    return await _view(gateway, name)
+    return await _read_limit_view(gateway, name)
 
 
 @router.delete("/{name}", summary="Remove a limit")
-async def remove_limit(name: TheName, gateway: TheGateway) -> LimitView:
+async def remove_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitView:
     """Answer once the limit is gone. Tasks that name it wait until there is one again."""
-    _refuse_quota(name)
-    view = await _view(gateway, name)
+    _reject_quota_name(name)
+    view = await _read_limit_view(gateway, name)
     await gateway.write(lambda tx: tx.limits.remove(name))
     return view
 
 
 @router.put("/{name}/holds/{hold}", summary="Hold a part of a limit")
-async def hold_limit(name: TheName, hold: TheHold, asked: HoldAsked, gateway: TheGateway) -> HoldView:
+async def hold_limit(name: LimitNameParam, hold: HoldIdParam, asked: HoldRequest, gateway: GatewayDep) -> HoldView:
     """Take a part of a limit from tasks for a time. Repeat the request until it is `granted`, and to renew it."""
     now = gateway.clock.now()
 
     def write(tx: Transaction) -> HoldView:
-        tx.limits.turn()
-        bounds, holds = bounds_in(tx.limits), [one for one in tx.limits.holds() if one.name == name or one.id == hold]
-        most = bound_of(name, bounds) if NAME.fullmatch(name) else None
-        if most is None:
-            raise NotFound(f"there is no single limit {printable(name)!r}{meant(name, bounds.keys() - {name})}")
-        others = [one for one in holds if one.id != hold and one.until > now]
-        if (held := sum(one.weight for one in others)) + asked.weight > most:
-            by = f", and {listed([one.by for one in others])} hold{'s' * (len(others) == 1)} {held}" if others else ""
-            raise Conflict(f"{asked.weight} of {name} cannot be held: the limit is {most}{by}")
-        if any(one.name != name for one in holds):
-            raise Conflict(f"the hold {hold} is of another limit; choose another id")
-        since = next((one.at for one in holds if one.id == hold), now)
-        tx.limits.release(hold)
-        tx.limits.hold(
-            Hold(hold, name, asked.weight, asked.by, asked.reason, since, now + timedelta(seconds=asked.seconds))
+        tx.limits.lock()
+        bounds, holds = (
+            load_limit_maximums(tx.limits),
+            [row for row in tx.limits.list_holds() if row.name == name or row.id == hold],
         )
-        return _hold(tx, name, hold)
+        maximum = get_limit_maximum(name, bounds) if LIMIT_NAME_PATTERN.fullmatch(name) else None
+        if maximum is None:
+            raise NotFoundError(
+                f"there is no single limit {format_name(name)!r}{suggest_name(name, bounds.keys() - {name})}"
+            )
+        others = [row for row in holds if row.id != hold and row.until > now]
+        if (held := sum(row.weight for row in others)) + asked.weight > maximum:
+            by = (
+                f", and {format_list([row.by for row in others])} hold{'s' * (len(others) == 1)} {held}"
+                if others
+                else ""
+            )
+            raise ConflictError(f"{asked.weight} of {name} cannot be held: the limit is {maximum}{by}")
+        if any(row.name != name for row in holds):
+            raise ConflictError(f"the hold {hold} is of another limit; choose another id")
+        since = next((row.at for row in holds if row.id == hold), now)
+        tx.limits.release_hold(hold)
+        tx.limits.add_hold(
+            LimitHoldRow(
+                hold, name, asked.weight, asked.by, asked.reason, since, now + timedelta(seconds=asked.seconds)
+            )
+        )
+        return _get_hold_view(tx, name, hold)
 
     return await gateway.write(write)
 
 
 @router.delete("/{name}/holds/{hold}", summary="End a hold")
-async def release_limit(name: TheName, hold: TheHold, gateway: TheGateway) -> HoldView:
+async def release_limit(name: LimitNameParam, hold: HoldIdParam, gateway: GatewayDep) -> HoldView:
     """Answer once the hold is gone; tasks have its part within a second."""
-    view = await gateway.read(lambda tx: _hold(tx, name, hold))
-    await gateway.write(lambda tx: tx.limits.release(hold))
+    view = await gateway.read(lambda tx: _get_hold_view(tx, name, hold))
+    await gateway.write(lambda tx: tx.limits.release_hold(hold))
     return view
 
 
-def _hold(tx: Transaction, name: str, hold: str) -> HoldView:
-    for view in hold_views(tx, name) if NAME.fullmatch(name) else ():
+def _get_hold_view(tx: Transaction, name: str, hold: str) -> HoldView:
+    for view in list_hold_views(tx, name) if LIMIT_NAME_PATTERN.fullmatch(name) else ():
         if view.id == hold:
             return view
-    raise NotFound(f"{printable(name)} has no hold {hold}; its time may be over")
+    raise NotFoundError(f"{format_name(name)} has no hold {hold}; its time may be over")
 
 
-def _rate(asked: LimitAsked) -> StartRate | None:
-    if asked.rate is None and (asked.most is None or asked.burst is not None):
-        raise InvalidWorkflow(["give the most that may go on at a time, or a rate, or both; a burst goes with a rate"])
+def _parse_rate(request: SetLimitRequest) -> StartRate | None:
+    if request.rate is None and (request.most is None or request.burst is not None):
+        raise InvalidWorkflowError(
+            ["give the most that may go on at a time, or a rate, or both; a burst goes with a rate"]
+        )
     try:
-        return None if asked.rate is None else read_rate(asked.rate, asked.burst)
+        return None if request.rate is None else parse_rate(request.rate, request.burst)
     except ValueError as error:
-        raise InvalidWorkflow([f"rate: {error}"]) from None
+        raise InvalidWorkflowError([f"rate: {error}"]) from None
 
 
-def _refuse_quota(name: str) -> None:
-    if name.startswith(QUOTA):
-        raise InvalidWorkflow([f"{printable(name)} is a quota: change it by `warrener scheduling apply`"])
+def _reject_quota_name(name: str) -> None:
+    if name.startswith(QUOTA_PREFIX):
+        raise InvalidWorkflowError([f"{format_name(name)} is a quota: change it by `warrener scheduling apply`"])
 
 
-async def _view(gateway: Gateway, name: str) -> LimitView:
-    return await gateway.read(lambda tx: _known(tx, name))
+async def _read_limit_view(gateway: GatewayContext, name: str) -> LimitView:
+    return await gateway.read(lambda tx: _get_limit_view(tx, name))
 
 
-def _known(tx: Transaction, name: str) -> LimitView:
-    views = {view.name: view for view in limit_views(tx)}
+def _get_limit_view(tx: Transaction, name: str) -> LimitView:
+    views = {view.name: view for view in list_limit_views(tx)}
     if name not in views:
-        raise NotFound(f"there is no limit {printable(name)!r}{meant(name, views)}; `warrener limits` lists them")
+        raise NotFoundError(
+            f"there is no limit {format_name(name)!r}{suggest_name(name, views)}; `warrener limits` lists them"
+        )
     return views[name]

@@ -10,99 +10,114 @@ from typing import Annotated
 
 from fastapi import APIRouter
 
-from warrener.api.alerts import ConfirmAsked, MailboxAsked, MailboxView
-from warrener.api.base import LIMIT
-from warrener.core.errors import NotFound, Refused
-from warrener.core.field_types import Storable, address
+from warrener.api.alerts import ConfirmMailboxRequest, MailboxView, SetMailboxRequest
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.core.errors import InvalidRequestError, NotFoundError
+from warrener.core.field_types import SanitizeForStorage, validate_email_address
 from warrener.core.ids import new_token
-from warrener.core.json_utils import compact
+from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
-from warrener.db.rows.alerts import CODE_FOLD, Letter, Mailbox
+from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, EmailAddressRow, NotificationRow
 from warrener.messages.base import NameText
 from warrener_services.gateway.middleware.auth import Role
-from warrener_services.gateway.routes.dependencies import TheCaller, TheGateway
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 
 router = APIRouter(prefix="/mailboxes", tags=["alerts"])
 
-_CODE_LASTS = timedelta(days=1)
-_BY_ADMINS = (
+_CODE_TTL = timedelta(days=1)
+_ADMIN_ONLY_MESSAGE = (
     "owners cannot change their own address yet, because the gateway has no proof of who calls; an admin runs"
     " `warrener notify set ADDRESS --owner NAME`"
 )
 
 
 @router.get("", summary="List the mailboxes of owners")
-async def mailboxes(gateway: TheGateway, after: Annotated[str, Storable] = "") -> list[MailboxView]:
+async def list_mailboxes(gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = "") -> list[MailboxView]:
     """List up to a thousand, behind the owner `after`."""
-    return await gateway.read(lambda tx: _views(tx, tx.mailboxes.page(after, LIMIT), gateway.clock.now()))
+    return await gateway.read(
+        lambda tx: _build_mailbox_views(tx, tx.email_addresses.list_page(after, MAX_PAGE_SIZE), gateway.clock.now())
+    )
 
 
 @router.post("", status_code=202, summary="Set the address of an owner")
-async def set_mailbox(asked: MailboxAsked, caller: TheCaller, gateway: TheGateway) -> MailboxView:
+async def set_mailbox(asked: SetMailboxRequest, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
     """Mail a code to the address. An earlier address holds until this one is confirmed; an earlier code is void."""
     if (owner := asked.owner) is None or Role.ADMIN not in caller.roles:
-        raise Refused(_BY_ADMINS)
+        raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
     try:
-        wanted = address(asked.address)
+        pending_address = validate_email_address(asked.address)
     except ValueError as error:
-        raise Refused(str(error)) from None
+        raise InvalidRequestError(str(error)) from None
     code, now = new_token(gateway.rng), gateway.clock.now()
 
     def write(tx: Transaction) -> MailboxView:
-        tx.letters.hold()
-        old = tx.mailboxes.of([owner]).get(owner)
-        new = Mailbox(owner, None if old is None else old.address, wanted, _digest(code), now)
-        tx.mailboxes.put(new)
-        tx.letters.add([Letter(new_token(gateway.rng), *_fold(new), compact({"code": code}), now, now, now, 0.0)])
-        return _views(tx, [new], now)[0]
+        tx.notifications.lock()
+        old = tx.email_addresses.get_by_owners([owner]).get(owner)
+        new = EmailAddressRow(owner, None if old is None else old.address, pending_address, _hash_code(code), now)
+        tx.email_addresses.put(new)
+        tx.notifications.add(
+            [
+                NotificationRow(
+                    new_token(gateway.rng), *_get_group_key(new), dump_json({"code": code}), now, now, now, 0.0
+                )
+            ]
+        )
+        return _build_mailbox_views(tx, [new], now)[0]
 
     return await gateway.write(write)
 
 
 @router.post("/confirm", summary="Confirm an address by its code")
-async def confirm_mailbox(asked: ConfirmAsked, gateway: TheGateway) -> MailboxView:
+async def confirm_mailbox(asked: ConfirmMailboxRequest, gateway: GatewayDep) -> MailboxView:
     """A code holds once, and for a day."""
 
     def write(tx: Transaction) -> MailboxView:
-        tx.letters.hold()
-        found = tx.mailboxes.with_code(_digest(asked.code))
-        if found is None or gateway.clock.now() > found.set_at + _CODE_LASTS:
-            raise NotFound("this code is wrong, used, or older than a day; `warrener notify set` mails a new one")
-        tx.mailboxes.put(replace(found, address=found.wanted, wanted=None, code_digest=None))
+        tx.notifications.lock()
+        found = tx.email_addresses.find_by_code(_hash_code(asked.code))
+        if found is None or gateway.clock.now() > found.set_at + _CODE_TTL:
+            raise NotFoundError("this code is wrong, used, or older than a day; `warrener notify set` mails a new one")
+        tx.email_addresses.put(replace(found, address=found.wanted, wanted=None, code_digest=None))
         return MailboxView(owner=found.owner, address=found.wanted)
 
     return await gateway.write(write)
 
 
 @router.delete("/{owner}", summary="Forget the addresses of an owner")
-async def remove_mailbox(owner: NameText, caller: TheCaller, gateway: TheGateway) -> MailboxView:
+async def remove_mailbox(owner: NameText, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
     """Letters that are written already still go out."""
     if Role.ADMIN not in caller.roles:
-        raise Refused(_BY_ADMINS)
+        raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
 
     def write(tx: Transaction) -> None:
-        tx.letters.hold()
-        if not tx.mailboxes.of([owner]):
-            raise NotFound(f"{owner} has no address; `warrener notify list` lists those who have one")
-        tx.mailboxes.remove(owner)
+        tx.notifications.lock()
+        if not tx.email_addresses.get_by_owners([owner]):
+            raise NotFoundError(f"{owner} has no address; `warrener notify list` lists those who have one")
+        tx.email_addresses.remove(owner)
 
     await gateway.write(write)
     return MailboxView(owner=owner)
 
 
-def _digest(code: str) -> str:
+def _hash_code(code: str) -> str:
     return hashlib.sha256(code.strip().lower().encode(errors="replace")).hexdigest()
 
 
-def _fold(mailbox: Mailbox) -> tuple[str, str]:
-    return f"mail:{mailbox.wanted}", f"{CODE_FOLD}{mailbox.owner}"
+def _get_group_key(mailbox: EmailAddressRow) -> tuple[str, str]:
+    return f"mail:{mailbox.wanted}", f"{CONFIRMATION_GROUP_PREFIX}{mailbox.owner}"
 
 
-def _views(tx: Transaction, found: Sequence[Mailbox], now: datetime) -> list[MailboxView]:
-    letters = tx.letters.latest([_fold(one) for one in found if one.wanted])
-    outcomes = {fold: letter.outcome or "waits" for fold, letter in letters.items()}
-    outcomes |= {_fold(one): "expired" for one in found if one.wanted and now > one.set_at + _CODE_LASTS}
+def _build_mailbox_views(tx: Transaction, found: Sequence[EmailAddressRow], now: datetime) -> list[MailboxView]:
+    notifications = tx.notifications.get_latest([_get_group_key(mailbox) for mailbox in found if mailbox.wanted])
+    outcomes = {group: notification.outcome or "waits" for group, notification in notifications.items()}
+    outcomes |= {
+        _get_group_key(mailbox): "expired" for mailbox in found if mailbox.wanted and now > mailbox.set_at + _CODE_TTL
+    }
     return [
-        MailboxView(owner=one.owner, address=one.address, wanted=one.wanted, outcome=outcomes.get(_fold(one), ""))
-        for one in found
+        MailboxView(
+            owner=mailbox.owner,
+            address=mailbox.address,
+            wanted=mailbox.wanted,
+            outcome=outcomes.get(_get_group_key(mailbox), ""),
+        )
+        for mailbox in found
     ]

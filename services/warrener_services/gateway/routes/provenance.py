@@ -8,18 +8,20 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 from fastapi.responses import JSONResponse
 
-from warrener_services.gateway.provenance.collector import ProvenanceFacts
-from warrener_services.gateway.provenance.prov_json import as_prov
-from warrener_services.gateway.provenance.ro_crate import as_crate
+from warrener_services.gateway.provenance.collector import RunProvenance
+from warrener_services.gateway.provenance.prov_json import build_prov_json
+from warrener_services.gateway.provenance.ro_crate import build_ro_crate
 from warrener_services.gateway.queries.runs import find_run
-from warrener_services.gateway.routes.dependencies import TheGateway, TheRun
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 
 router = APIRouter(tags=["runs"])
-_Form = Annotated[Literal["ro-crate", "prov-json"], Query(alias="format")]
+_FormatParam = Annotated[Literal["ro-crate", "prov-json"], Query(alias="format")]
 
 
 @router.get("/runs/{run}/provenance", summary="Export the provenance of a run")
-async def provenance(run: TheRun, gateway: TheGateway, form: _Form = "ro-crate") -> JSONResponse:
+async def get_provenance(run: RunIdParam, gateway: GatewayDep, form: _FormatParam = "ro-crate") -> JSONResponse:
     """Return `ro-crate-metadata.json`, or PROV-JSON. Of a large run it says what it leaves out."""
-    facts, now = await gateway.read(lambda tx: ProvenanceFacts(tx, find_run(tx, run))), gateway.clock.now()
-    return await asyncio.to_thread(lambda: JSONResponse(as_crate(facts, now) if form == "ro-crate" else as_prov(facts)))
+    facts, now = await gateway.read(lambda tx: RunProvenance(tx, find_run(tx, run))), gateway.clock.now()
+    return await asyncio.to_thread(
+        lambda: JSONResponse(build_ro_crate(facts, now) if form == "ro-crate" else build_prov_json(facts))
+    )

@@ -12,78 +12,77 @@ from typing import Annotated, Any, Literal
 from fastapi import APIRouter, Query, Response
 from pydantic import AfterValidator, Field, PlainValidator
 
-from warrener.api.base import LIMIT, Asked
+from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.runs import (
-    CancelAsked,
-    Intended,
-    Intervened,
-    InterventionAsked,
-    ResultsAsked,
-    RunDetail,
+    BulkCancelRequest,
+    BulkCommandResult,
+    BulkRunsRequest,
+    PollResultsRequest,
+    RunCommandRequest,
+    RunCommandResponse,
+    RunDetailView,
     RunPage,
     RunResult,
-    RunsNamed,
     RunView,
-    Submission,
-    Submitted,
+    SubmitRequest,
+    SubmitResponse,
 )
-from warrener.api.tasks import NeedsPage, NeedView, Waiting, WaitingPage
-from warrener.core.errors import Conflict
-from warrener.core.field_types import MANY, Storable
-from warrener.core.ids import RunId, is_run_id, new_token, shard_of
-from warrener.core.json_utils import Json, compact
-from warrener.core.run_states import FINAL, RunState
-from warrener.core.task_states import FINAL as FINAL_TASKS
-from warrener.core.task_states import State
-from warrener.core.validation import show as show_value
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.commands import TICKET, Wish, operator_cancel
+from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView, TaskExplanationView
+from warrener.core.errors import ConflictError
+from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage
+from warrener.core.ids import RunId, get_run_shard, is_run_id, new_token
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.validation import describe_value
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.commands import TICKET_FIELD, NewRunCommand, get_operator_cancel_detail
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.maintenance.run_status import ends_of
-from warrener.messages.base import MOST_TAGS, TagText
-from warrener.messages.control import RunEnd
-from warrener.scheduling.joins import SUCCEEDED
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.explain.blocked_tasks import around_of
-from warrener_services.gateway.explain.tasks import why, why_run
-from warrener_services.gateway.queries.limits import limits_of
+from warrener.maintenance.run_status import load_run_statuses
+from warrener.messages.base import MAX_TAGS, TagText
+from warrener.messages.control import RunCompletion
+from warrener.scheduling.joins import ON_SUCCEEDED
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.explain.blocked_tasks import load_run_context
+from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
+from warrener_services.gateway.queries.limits import get_limits_for_tasks
 from warrener_services.gateway.queries.runs import (
-    check_outputs,
+    build_run_detail,
+    build_run_view,
+    build_views,
+    check_output_size,
     find_run,
-    goes_on,
-    last_words,
-    output_of,
-    outputs_of_items,
-    results_of,
-    run_detail,
-    run_view,
-    shown,
+    get_latest_progress,
+    get_task_output,
+    is_resume_pending,
+    list_item_outputs,
+    list_run_results,
 )
-from warrener_services.gateway.routes.dependencies import TheCaller, TheGateway, TheRun
-from warrener_services.gateway.run_commands import await_outcomes, intend
-from warrener_services.gateway.submissions.admission import accept
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
+from warrener_services.gateway.run_commands import submit_run_command, wait_for_outcomes
+from warrener_services.gateway.submissions.admission import accept_submission
 
 router = APIRouter(tags=["runs"])
 
-_MANY_TASKS = 1_000
-_SETTLE_S = 0.05
+_MAX_INLINE_TASKS = 1_000
+_DEBOUNCE_S = 0.05
 """How long to wait for more news of a run after the first, so that one picture shows them all."""
-_SETTLE_EACH_S = 0.0001
+_DEBOUNCE_PER_RUN_S = 0.0001
 """The same for results, times the runs that are asked for: a single result comes at once, others come together."""
-_EXPLAINED = 100
+_MAX_EXPLAINED_TASKS = 100
 """For how many tasks of a run the waiting is explained."""
 
 
-def _pair(text: Any) -> tuple[str, str]:
+def _parse_name_value(text: Any) -> tuple[str, str]:
     name, equals, value = str(text).partition("=")
     if not name or not equals:
-        raise ValueError(f"expected NAME=VALUE, got {show_value(str(text))}")
+        raise ValueError(f"expected NAME=VALUE, got {describe_value(str(text))}")
     return name, value
 
 
 NamedValue = Annotated[
-    tuple[str, str], PlainValidator(_pair, json_schema_input_type=Annotated[str, Field(max_length=1_000)])
+    tuple[str, str], PlainValidator(_parse_name_value, json_schema_input_type=Annotated[str, Field(max_length=1_000)])
 ]
 
 
@@ -93,303 +92,335 @@ def _validate_cursor(text: str) -> str:
     return text
 
 
-class RunsAsked(Asked):
+class ListRunsRequest(RequestModel):
     """The runs to list."""
 
     state: list[RunState] = Field(default=[], description="Only runs in one of these states.")
-    owner: Annotated[str, Storable] | None = Field(default=None, description="Only runs of this owner.")
-    workflow: Annotated[str, Storable] | None = Field(default=None, description="Only runs of this workflow.")
-    tag: list[TagText] = Field(default=[], max_length=MOST_TAGS, description="Only runs with all of these tags.")
+    owner: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only runs of this owner.")
+    workflow: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only runs of this workflow.")
+    tag: list[TagText] = Field(default=[], max_length=MAX_TAGS, description="Only runs with all of these tags.")
     param: list[NamedValue] = Field(
-        default=[], max_length=MOST_TAGS, description="Only runs that were given this parameter, as NAME=VALUE."
+        default=[], max_length=MAX_TAGS, description="Only runs that were given this parameter, as NAME=VALUE."
     )
     output: list[NamedValue] = Field(
-        default=[], max_length=MOST_TAGS, description="Only runs with this in the output of a task, as NAME=VALUE."
+        default=[], max_length=MAX_TAGS, description="Only runs with this in the output of a task, as NAME=VALUE."
     )
     before: Annotated[str, AfterValidator(_validate_cursor)] | None = Field(
         default=None, description="Only runs older than the run with this full id: `next` of the previous page."
     )
-    limit: int = Field(default=50, ge=1, le=LIMIT)
+    limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)
 
 
 @router.post("/runs", status_code=202, summary="Submit runs of a workflow")
-async def submit(asked: Submission, caller: TheCaller, gateway: TheGateway) -> Submitted:
+async def submit(asked: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> SubmitResponse:
     """Answer once the runs are committed. The same owner and key always give the same run, so repeating is safe."""
-    return await accept(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
+    return await accept_submission(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
 
 
 @router.get("/runs", summary="List runs, newest first")
-async def runs(asked: Annotated[RunsAsked, Query()], gateway: TheGateway) -> RunPage:
+async def list_runs(asked: Annotated[ListRunsRequest, Query()], gateway: GatewayDep) -> RunPage:
     """Return a page of runs; give its `next` as `before` for the following one."""
     before = RunId(asked.before) if asked.before else None
-    which = RunFilter(
+    filters = RunFilter(
         tuple(asked.state), asked.owner, asked.workflow, before, asked.limit,
         tags=tuple(asked.tag), params=tuple(asked.param), outputs=tuple(asked.output),
     )  # fmt: skip
-    rows, following = await gateway.read(lambda tx: tx.runs.search(which))
-    return RunPage(runs=shown(rows, run_view), next=following)
+    rows, next_cursor = await gateway.read(lambda tx: tx.runs.search(filters))
+    return RunPage(runs=build_views(rows, build_run_view), next=next_cursor)
 
 
 @router.get(
-    "/runs/{run}", operation_id="run", response_model=RunDetail,
+    "/runs/{run}", operation_id="run", response_model=RunDetailView,
     summary="Look at a run and its tasks, or wait until they change",
 )  # fmt: skip
-async def show(  # noqa: PLR0917 - FastAPI passes them by name
-    run: TheRun,
-    gateway: TheGateway,
+async def get_run(  # noqa: PLR0917 - FastAPI passes them by name
+    run: RunIdParam,
+    gateway: GatewayDep,
     response: Response,
     wait: Annotated[
         float, Query(ge=0, le=60, allow_inf_nan=False, description="Wait up to so many seconds for a change.")
     ] = 0,
     seen: Annotated[str, Query(description="`seen` of the picture that you have; wait for another one.")] = "",
     most: Annotated[
-        int | None, Query(ge=0, le=MANY, description="Show at most so many tasks: the failed and the running first.")
+        int | None,
+        Query(ge=0, le=MAX_RESPONSE_ITEMS, description="Show at most so many tasks: the failed and the running first."),
     ] = None,
 ) -> Any:
     """Return the run; with `wait` and `seen`, once it has changed or the time is over."""
-    detail = await gateway.read(lambda tx: run_detail(tx, find_run(tx, run), most))
+    detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, run), most))
     if wait and detail.seen == seen:
-        detail = await _changed(gateway, detail, wait, most)
+        detail = await _wait_for_change(gateway, detail, wait, most)
     etag = f'"{detail.seen}"'
-    if len(detail.tasks) > _MANY_TASKS:  # writing them takes seconds, in which the gateway would answer nobody else
+    if (
+        len(detail.tasks) > _MAX_INLINE_TASKS
+    ):  # writing them takes seconds, in which the gateway would answer nobody else
         body = await asyncio.to_thread(detail.model_dump_json)
         return Response(body, media_type="application/json", headers={"ETag": etag})
     response.headers["ETag"] = etag
     return detail
 
 
-async def _changed(gateway: Gateway, seen: RunDetail, wait_s: float, most: int | None) -> RunDetail:
+async def _wait_for_change(
+    gateway: GatewayContext, previous: RunDetailView, wait_s: float, max_tasks: int | None
+) -> RunDetailView:
     clock = asyncio.get_running_loop().time
-    until = clock() + wait_s
-    with gateway.watch.of(seen.id) as watcher:
+    deadline_s = clock() + wait_s
+    with gateway.run_watchers.watch(previous.id) as watcher:
         while True:
-            detail = await gateway.read(lambda tx: run_detail(tx, find_run(tx, seen.id), most))
-            left_s = until - clock()
-            if detail.seen != seen.seen or left_s <= 0 or gateway.watch.closed:
+            detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, previous.id), max_tasks))
+            remaining_s = deadline_s - clock()
+            if detail.seen != previous.seen or remaining_s <= 0 or gateway.run_watchers.closed:
                 return detail
-            await watcher.next(left_s)
-            await asyncio.sleep(_SETTLE_S)
+            await watcher.wait(remaining_s)
+            await asyncio.sleep(_DEBOUNCE_S)
 
 
 @router.get("/runs/{run}/outputs", summary="Collect the outputs of a run's tasks")
-async def outputs(run: TheRun, gateway: TheGateway) -> dict[str, Json]:
+async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
     """Return the outputs of the succeeded tasks, by name; a task that ran for each item has a list."""
 
-    def look(tx: Transaction) -> dict[str, Json]:
+    def read(tx: Transaction) -> dict[str, Json]:
         row = find_run(tx, run)
-        check_outputs(tx, row)
-        maps = tx.maps.progress(row.id)
-        rows = [one for one in tx.tasks.of_run(row.id, folded=True) if one.state is State.SUCCEEDED]
-        return {one.name: outputs_of_items(tx, one) if one.n in maps else output_of(one) for one in rows}
+        check_output_size(tx, row)
+        maps = tx.maps.get_progress(row.id)
+        rows = [item for item in tx.tasks.list_by_run(row.id, collapse_maps=True) if item.state is TaskState.SUCCEEDED]
+        return {item.name: list_item_outputs(tx, item) if item.n in maps else get_task_output(item) for item in rows}
 
-    return await gateway.read(look)
+    return await gateway.read(read)
 
 
 @router.get("/runs/{run}/needs", operation_id="needs", summary="Say which tasks of a run need which")
-async def needs(run: TheRun, gateway: TheGateway) -> NeedsPage:
+async def list_dependencies(run: RunIdParam, gateway: GatewayDep) -> DependencyPage:
     """Return each need with its condition: the graph of the run. Items of maps are left out."""
 
-    def look(tx: Transaction) -> NeedsPage:
+    def read(tx: Transaction) -> DependencyPage:
         row = find_run(tx, run)
-        names = {task.n: task.name for task in tx.tasks.of_run(row.id, folded=True)}
-        edges = [edge for edge in tx.tasks.needs_of_run(row.id) if edge[0] in names and edge[1] in names]
+        names = {task.n: task.name for task in tx.tasks.list_by_run(row.id, collapse_maps=True)}
+        edges = [edge for edge in tx.tasks.list_run_needs(row.id) if edge[0] in names and edge[1] in names]
 
-        def view(edge: tuple[int, int, str | None]) -> NeedView:
+        def view(edge: tuple[int, int, str | None]) -> DependencyView:
             upstream, n, condition = edge
-            return NeedView(task=names[n], needs=names[upstream], condition=condition or SUCCEEDED)
+            return DependencyView(task=names[n], needs=names[upstream], condition=condition or ON_SUCCEEDED)
 
-        return NeedsPage(needs=shown(edges[:MANY], view))
+        return DependencyPage(needs=build_views(edges[:MAX_RESPONSE_ITEMS], view))
 
-    return await gateway.read(look)
+    return await gateway.read(read)
 
 
 @router.get("/runs/{run}/why", operation_id="why", summary="Explain why a run waits")
-async def why_of_run(run: TheRun, gateway: TheGateway) -> WaitingPage:
+async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationView:
     """Explain in one sentence each why the run and its unfinished tasks wait."""
     now = gateway.clock.now()
-    outlook_in = await gateway.outlook()
+    create_explainer = await gateway.get_explainer_factory()
 
-    def look(tx: Transaction) -> WaitingPage:
-        outlook = outlook_in(tx)
+    def read(tx: Transaction) -> RunExplanationView:
+        explainer = create_explainer(tx)
         row = find_run(tx, run)
-        tasks = tx.tasks.of_run(row.id)
+        tasks = tx.tasks.list_by_run(row.id)
         by_n = {task.n: task for task in tasks}
         upstream: dict[int, list[int]] = {}
-        for need, n, _ in tx.tasks.needs_of_run(row.id):
+        for need, n, _ in tx.tasks.list_run_needs(row.id):
             upstream.setdefault(n, []).append(need)
-        deaths = Counter(death.n for death in tx.restraints.deaths([row.shard]) if death.run == row.id)
-        unfinished = [task for task in tasks if task.state not in FINAL_TASKS]
-        limits, words = limits_of(tx, unfinished), last_words(tx, unfinished[:_EXPLAINED])
-        around = around_of(tx, row, unfinished[:_EXPLAINED])
+        crash_counts = Counter(
+            crash.n for crash in tx.host_restrictions.list_worker_crashes([row.shard]) if crash.run == row.id
+        )
+        unfinished = [task for task in tasks if task.state not in FINAL_TASK_STATES]
+        limits, progress = (
+            get_limits_for_tasks(tx, unfinished),
+            get_latest_progress(tx, unfinished[:_MAX_EXPLAINED_TASKS]),
+        )
+        context = load_run_context(tx, row, unfinished[:_MAX_EXPLAINED_TASKS])
 
-        def sentence_of(task: TaskRow) -> str:
-            needs, attempts = [by_n[n] for n in upstream.get(task.n, ())], tx.tasks.attempts(task.ref)
-            told: dict[str, Any] = {"deaths": deaths[task.n], "limits": limits, "says": words.get(task.n)}
-            return why(task, row, needs, attempts, outlook.workers, now, around=around, outlook=outlook, **told)
+        def explain(task: TaskRow) -> str:
+            needs, attempts = [by_n[n] for n in upstream.get(task.n, ())], tx.tasks.list_attempts(task.ref)
+            details: dict[str, Any] = {"deaths": crash_counts[task.n], "limits": limits, "says": progress.get(task.n)}
+            return explain_task_state(
+                task, row, needs, attempts, explainer.workers, now, context=context, explainer=explainer, **details
+            )
 
-        sentences = [
-            Waiting(task=task.name, state=task.state, why=sentence_of(task)) for task in unfinished[:_EXPLAINED]
+        explanations = [
+            TaskExplanationView(task=task.name, state=task.state, why=explain(task))
+            for task in unfinished[:_MAX_EXPLAINED_TASKS]
         ]
-        says = why_run(row, len(unfinished), now, goes_on=goes_on(tx, row), others=_competitors(tx, row))
+        explanation = explain_run_state(
+            row, len(unfinished), now, resume_pending=is_resume_pending(tx, row), others=_list_competing_runs(tx, row)
+        )
         if row.state == RunState.CANCELLED:
-            reasons = [one.reason for one in tx.intents.interventions(row.id) if one.what == "cancel" and one.reason]
-            says += f" The reason: {reasons[-1]}." if reasons else ""
-        return WaitingPage(run=row.id, state=row.state, why=says, tasks=sentences)
+            reasons = [
+                item.reason for item in tx.commands.list_audit_entries(row.id) if item.what == "cancel" and item.reason
+            ]
+            explanation += f" The reason: {reasons[-1]}." if reasons else ""
+        return RunExplanationView(run=row.id, state=row.state, why=explanation, tasks=explanations)
 
-    return await gateway.read(look)
+    return await gateway.read(read)
 
 
-def _competitors(tx: Transaction, run: RunRow) -> Sequence[RunRow]:
+def _list_competing_runs(tx: Transaction, run: RunRow) -> Sequence[RunRow]:
     """Return the first runs that hold or want the slots which a blocked run waits for."""
     if run.blocked and run.waits_for == "origin":
-        slots = tx.schedules.slots([run.origin_schedule])
-        holders = {one.run for one in slots if one.origin == run.origin and (one.is_granted or not one.waits_for)}
-        return [*tx.runs.load(sorted(holders - {run.id})[:LIMIT]).values()]
-    return tx.runs.concurrent(run.concurrency, LIMIT) if run.concurrency and run.blocked else ()
+        slots = tx.schedules.list_origin_slots([run.origin_schedule])
+        holders = {item.run for item in slots if item.origin == run.origin and (item.is_granted or not item.waits_for)}
+        return [*tx.runs.load(sorted(holders - {run.id})[:MAX_PAGE_SIZE]).values()]
+    return tx.runs.list_by_concurrency_key(run.concurrency, MAX_PAGE_SIZE) if run.concurrency and run.blocked else ()
 
 
-What = Literal["cancel", "retry"]
+BulkAction = Literal["cancel", "retry"]
 
 
 @router.post("/runs/{run}/cancel", status_code=202, summary="Cancel a run")
 async def cancel(
-    run: TheRun,
-    gateway: TheGateway,
+    run: RunIdParam,
+    gateway: GatewayDep,
     wait: Annotated[
         float, Query(ge=0, le=60, allow_inf_nan=False, description="Wait up to so many seconds for the end.")
     ] = 0,
-    reason: Annotated[str, Query(max_length=500, description="Why; the run's tasks show it."), Storable] = "",
+    reason: Annotated[str, Query(max_length=500, description="Why; the run's tasks show it."), SanitizeForStorage] = "",
 ) -> RunView:
     """Answer once the intent is committed; the run is `cancelling`, and `cancelled` after its workers have stopped."""
-    asked = await _cancel(gateway, run, reason)
-    return await _ended(gateway, asked, wait) if wait else asked
+    view = await _cancel_run(gateway, run, reason)
+    return await _wait_until_finished(gateway, view, wait) if wait else view
 
 
 @router.post("/runs/{run}/retry", status_code=202, summary="Give a failed or cancelled run another go")
-async def retry(run: TheRun, gateway: TheGateway) -> Intervened:
+async def retry(run: RunIdParam, gateway: GatewayDep) -> RunCommandResponse:
     """Succeeded tasks stay; all others are tried again."""
-    return await intend(gateway, "retry", InterventionAsked(), {}, lambda tx: _allowing(tx, run, "retry"))
+    return await submit_run_command(
+        gateway, "retry", RunCommandRequest(), {}, lambda tx: _get_run_for_action(tx, run, "retry")
+    )
 
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel many runs")
-async def cancel_many(asked: CancelAsked, gateway: TheGateway) -> list[Intended]:
+async def cancel_many(asked: BulkCancelRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
     """Answer once the intents are committed, in one transaction; runs that have ended are named as problems."""
-    return await _intend_many(gateway, asked, "cancel", asked.reason)
+    return await _submit_bulk_commands(gateway, asked, "cancel", asked.reason)
 
 
 @router.post("/runs/retry", status_code=202, summary="Give many failed or cancelled runs another go")
-async def retry_many(asked: RunsNamed, gateway: TheGateway) -> list[Intended]:
+async def retry_many(asked: BulkRunsRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
     """Wait a moment for the schedulers. A refused retry has a `problem`; a queued or undecided one has `pending`."""
     ticket = new_token(gateway.rng)
-    owned = await gateway.read(lambda tx: {one.shard for one in tx.shards.all() if one.owner})
-    stored = await _intend_many(gateway, asked, "retry", detail=compact({TICKET: ticket}))
-    runs = [RunId(one.run) for one in stored if not one.problem]
-    outcomes = await await_outcomes(gateway, runs, ticket, has_scheduler=not owned.isdisjoint(map(shard_of, runs)))
-    return [outcomes.get(RunId(one.run), one) for one in stored]
+    owned = await gateway.read(lambda tx: {item.shard for item in tx.shards.list_all() if item.owner})
+    stored = await _submit_bulk_commands(gateway, asked, "retry", detail=dump_json({TICKET_FIELD: ticket}))
+    runs = [RunId(item.run) for item in stored if not item.problem]
+    outcomes = await wait_for_outcomes(
+        gateway, runs, ticket, has_scheduler=not owned.isdisjoint(map(get_run_shard, runs))
+    )
+    return [outcomes.get(RunId(item.run), item) for item in stored]
 
 
 @router.post("/runs/ends", summary="Say which of many runs are over")
-async def ends(asked: RunsNamed, gateway: TheGateway) -> list[RunEnd]:
+async def list_run_ends(asked: BulkRunsRequest, gateway: GatewayDep) -> list[RunCompletion]:
     """Return the end of each run in the store. Runs that were archived or purged are left out."""
-    return await gateway.read(lambda tx: ends_of(tx, [RunId(run) for run in asked.runs], gateway.clock.now()))
+    return await gateway.read(lambda tx: load_run_statuses(tx, [RunId(run) for run in asked.runs], gateway.clock.now()))
 
 
 @router.post("/runs/results", summary="Collect the results of many runs of one task, as they end")
-async def results(asked: ResultsAsked, gateway: TheGateway) -> list[RunResult]:
+async def poll_results(asked: PollResultsRequest, gateway: GatewayDep) -> list[RunResult]:
     """Answer as soon as one of the runs is over, with all results that are there; ask again for the others.
 
     An answer carries some megabytes at most: results beyond that come with the next one.
     """
     runs = [RunId(run) for run in dict.fromkeys(asked.runs)]
-    settle_s = min(_SETTLE_S, _SETTLE_EACH_S * (len(runs) - 1))
+    debounce_s = min(_DEBOUNCE_S, _DEBOUNCE_PER_RUN_S * (len(runs) - 1))
     clock = asyncio.get_running_loop().time
-    until = clock() + asked.wait
-    with gateway.watch.of(*runs) as watcher:
-        await asyncio.sleep(min(settle_s, asked.wait))
-        news = runs
+    deadline_s = clock() + asked.wait
+    with gateway.run_watchers.watch(*runs) as watcher:
+        await asyncio.sleep(min(debounce_s, asked.wait))
+        changed = runs
         while True:
-            found = await gateway.read(partial(_results, news))
-            left_s = until - clock()
-            if found or left_s <= 0 or gateway.watch.closed:
+            found = await gateway.read(partial(_read_results, changed))
+            remaining_s = deadline_s - clock()
+            if found or remaining_s <= 0 or gateway.run_watchers.closed:
                 return found
-            news = [RunId(run) for run in await watcher.next(left_s, settle_s=settle_s)] or runs
+            changed = [RunId(run) for run in await watcher.wait(remaining_s, debounce_s=debounce_s)] or runs
 
 
-def _results(runs: Sequence[RunId], tx: Transaction) -> list[RunResult]:
-    return list(results_of(tx, runs))
+def _read_results(runs: Sequence[RunId], tx: Transaction) -> list[RunResult]:
+    return list(list_run_results(tx, runs))
 
 
-def _allowing(tx: Transaction, prefix: str, what: What) -> RunRow:
+def _get_run_for_action(tx: Transaction, prefix: str, action: BulkAction) -> RunRow:
     """Return a run whose state allows this; raises NotFound or Conflict."""
     run = find_run(tx, prefix)
-    if problem := _problem(run, what):
-        raise Conflict(problem)
+    if problem := _check_run_state(run, action):
+        raise ConflictError(problem)
     return run
 
 
-async def _cancel(gateway: Gateway, prefix: str, reason: str) -> RunView:
+async def _cancel_run(gateway: GatewayContext, prefix: str, reason: str) -> RunView:
     now = gateway.clock.now()
 
     def write(tx: Transaction) -> RunRow:
-        run = _allowing(tx, prefix, "cancel")
-        tx.write(Changes(wanted=[_wish(run, "cancel", now, reason)]))
+        run = _get_run_for_action(tx, prefix, "cancel")
+        tx.write(ChangeSet(forwarded_commands=[_build_command(run, "cancel", now, reason)]))
         return run
 
     run = await gateway.write(write)
     gateway.wake({run.shard})
-    return run_view(run)
+    return build_run_view(run)
 
 
-async def _intend_many(
-    gateway: Gateway, asked: RunsNamed, what: What, reason: str = "", detail: str | None = None
-) -> list[Intended]:
+async def _submit_bulk_commands(
+    gateway: GatewayContext, request: BulkRunsRequest, action: BulkAction, reason: str = "", detail: str | None = None
+) -> list[BulkCommandResult]:
     now = gateway.clock.now()
-    ids = [RunId(run) for run in dict.fromkeys(asked.runs)]
+    ids = [RunId(run) for run in dict.fromkeys(request.runs)]
 
     def write(tx: Transaction) -> dict[RunId, str]:
-        there = tx.runs.load(ids)
-        problems = {run: _problem(there[run], what) if run in there else _NO_RUN.format(run) for run in ids}
-        tx.write(Changes(wanted=[_wish(there[run], what, now, reason, detail) for run in ids if not problems[run]]))
+        existing = tx.runs.load(ids)
+        problems = {
+            run: _check_run_state(existing[run], action) if run in existing else _RUN_NOT_FOUND.format(run)
+            for run in ids
+        }
+        tx.write(
+            ChangeSet(
+                forwarded_commands=[
+                    _build_command(existing[run], action, now, reason, detail) for run in ids if not problems[run]
+                ]
+            )
+        )
         return problems
 
     problems = await gateway.write(write)
-    if wanted := {shard_of(run) for run, problem in problems.items() if not problem}:
-        gateway.wake(wanted)
-    return [Intended(run=run, problem=problem) for run, problem in problems.items()]
+    if shards := {get_run_shard(run) for run, problem in problems.items() if not problem}:
+        gateway.wake(shards)
+    return [BulkCommandResult(run=run, problem=problem) for run, problem in problems.items()]
 
 
-def _wish(run: RunRow, what: What, now: datetime, reason: str, detail: str | None = None) -> Wish:
-    detail = operator_cancel(run) if what == "cancel" else detail
-    return Wish(run.id, what, now, reason or None, detail)
+def _build_command(
+    run: RunRow, action: BulkAction, now: datetime, reason: str, detail: str | None = None
+) -> NewRunCommand:
+    detail = get_operator_cancel_detail(run) if action == "cancel" else detail
+    return NewRunCommand(run.id, action, now, reason or None, detail)
 
 
-async def _ended(gateway: Gateway, run: RunView, wait_s: float) -> RunView:
+async def _wait_until_finished(gateway: GatewayContext, run: RunView, wait_s: float) -> RunView:
     """Return the run once it has ended, or the time is over."""
     clock = asyncio.get_running_loop().time
-    until = clock() + wait_s
-    with gateway.watch.of(run.id) as watcher:
+    deadline_s = clock() + wait_s
+    with gateway.run_watchers.watch(run.id) as watcher:
         while True:
-            found = await gateway.read(lambda tx: run_view(find_run(tx, run.id)))
-            if found.is_over or clock() >= until or gateway.watch.closed:
+            found = await gateway.read(lambda tx: build_run_view(find_run(tx, run.id)))
+            if found.is_finished or clock() >= deadline_s or gateway.run_watchers.closed:
                 return found
-            await watcher.next(until - clock())
+            await watcher.wait(deadline_s - clock())
 
 
-def _problem(run: RunRow, what: What) -> str:
+def _check_run_state(run: RunRow, action: BulkAction) -> str:
     """Return why the state of a run does not allow this; empty if it does."""
-    if what == "cancel" and run.state in FINAL and not run.reopens:
-        return f"run {run.id} has already {_ENDED[run.state]}; there is nothing left to cancel"
-    if what == "retry" and run.state == RunState.SUCCEEDED:
+    if action == "cancel" and run.state in FINAL_RUN_STATES and not run.is_reopening:
+        return f"run {run.id} has already {_FINAL_STATE_TEXT[run.state]}; there is nothing left to cancel"
+    if action == "retry" and run.state == RunState.SUCCEEDED:
         return f"run {run.id} has succeeded; submit it again under another key to run it once more"
-    if what == "retry" and run.previous_state is not None:
+    if action == "retry" and run.previous_state is not None:
         return f"run {run.id} is already queued to restart; `warrener why {run.id}` says what it waits for"
-    if what == "retry" and run.state not in FINAL:
+    if action == "retry" and run.state not in FINAL_RUN_STATES:
         return f"run {run.id} is still {run.state}; only a failed or cancelled run can be retried"
     return ""
 
 
-_NO_RUN = "there is no run {}; `warrener runs` lists them, `warrener archive list` those of the past"
-_ENDED: dict[str, str] = {
+_RUN_NOT_FOUND = "there is no run {}; `warrener runs` lists them, `warrener archive list` those of the past"
+_FINAL_STATE_TEXT: dict[str, str] = {
     RunState.SUCCEEDED: "succeeded",
     RunState.FAILED: "failed",
     RunState.CANCELLED: "been cancelled",

@@ -7,91 +7,103 @@ import json
 
 from fastapi import APIRouter
 
-from warrener.api.admin import FileAsked, FileView, PlanView, SchedulingView
-from warrener.api.base import LIMIT
-from warrener.api.runs import Submission
-from warrener.core.errors import Conflict, InvalidWorkflow
+from warrener.api.admin import AdminFileView, ApplyFileRequest, PlanView, SchedulingPolicyView
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.runs import SubmitRequest
+from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertFilter
-from warrener.db.rows.configuration import FileVersion
-from warrener.db.rows.limits import LimitRow, bounds_in
+from warrener.db.rows.configuration import ConfigFileRow
+from warrener.db.rows.limits import LimitRow, load_limit_maximums
 from warrener.scheduling.alerts import AlertKind
-from warrener.scheduling.limits import QUOTA, unfit
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import facts_of
-from warrener.workflow.scheduling_policy import classed, read_scheduling
-from warrener.workflow.targets_config import fitted
-from warrener.workflow.templates.compiler import reading_s
-from warrener_services.gateway.context import HEEDED_WITHIN_S
-from warrener_services.gateway.explain.placement import share_views
-from warrener_services.gateway.explain.plans import plan_view
-from warrener_services.gateway.queries.runs import shown
-from warrener_services.gateway.queries.workers import drain_view, open_drains
-from warrener_services.gateway.routes.admin_files import add_version, fields_of
-from warrener_services.gateway.routes.dependencies import TheCaller, TheGateway
-from warrener_services.gateway.submissions.admission import checked, misfits_of, unmatched
+from warrener.scheduling.limits import QUOTA_PREFIX, check_limit_uses
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
+from warrener.workflow.targets_config import apply_targets
+from warrener.workflow.templates.compiler import estimate_parse_time_s
+from warrener_services.gateway.context import PROPAGATION_DELAY_S
+from warrener_services.gateway.explain.placement import list_fair_share_views
+from warrener_services.gateway.explain.plans import build_plan_view
+from warrener_services.gateway.queries.runs import build_views
+from warrener_services.gateway.queries.workers import build_drain_view, list_open_drains
+from warrener_services.gateway.routes.admin_files import add_file_version, get_file_view_fields
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
+from warrener_services.gateway.submissions.admission import (
+    find_policy_violations,
+    find_unplaceable_tasks,
+    validate_submission,
+)
 
 router = APIRouter(tags=["deployment"])
 
-_LONGEST_PLANNED = 2 * 1024 * 1024
+_MAX_PLAN_CHARS = 2 * 1024 * 1024
 
 
 @router.get("/scheduling", summary="Return the scheduling file")
-async def scheduling(gateway: TheGateway) -> SchedulingView:
+async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
     """Return the file that holds now, the largest shares, and all that is paused or drained."""
-    now, file = gateway.clock.now(), (await gateway.files()).scheduling
+    now, policy = gateway.clock.now(), (await gateway.get_admin_files()).scheduling
 
-    def look(tx: Transaction) -> SchedulingView:
-        shares, paused = share_views(tx, file, now)[:LIMIT], shown(open_drains(tx, now), drain_view)
+    def read(tx: Transaction) -> SchedulingPolicyView:
+        shares, paused = (
+            list_fair_share_views(tx, policy, now)[:MAX_PAGE_SIZE],
+            build_views(list_open_drains(tx, now), build_drain_view),
+        )
         alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
         broken = sorted({row.alert.subject for row in alerts if row.over_at is None})
-        return SchedulingView(**fields_of(tx.scheduling.newest()), shares=shares, paused=paused, broken_reserves=broken)
+        return SchedulingPolicyView(
+            **get_file_view_fields(tx.scheduling.get_latest()), shares=shares, paused=paused, broken_reserves=broken
+        )
 
-    return await gateway.read(look)
+    return await gateway.read(read)
 
 
 @router.put("/scheduling", summary="Let another scheduling file hold")
-async def apply_scheduling(asked: FileAsked, gateway: TheGateway) -> FileView:
+async def apply_scheduling_policy(asked: ApplyFileRequest, gateway: GatewayDep) -> AdminFileView:
     """Answer once the file is committed, and schedulers have had the time to read it.
 
     Classes and rules hold for runs that are planned from then on; shares, reserves and the floor for all.
     """
-    bounds, now = (file := read_scheduling(asked.file)).quota_bounds, gateway.clock.now()
+    bounds, now = (file := parse_scheduling_policy(asked.file)).quota_limits, gateway.clock.now()
 
-    def write(tx: Transaction) -> FileVersion:
-        known = bounds_in(tx.limits)
+    def write(tx: Transaction) -> ConfigFileRow:
+        known = load_limit_maximums(tx.limits)
         problems = [
-            f"classes.{name}.limits: {says}" for name, its in file.classes.items() for says in unfit(its.limits, known)
+            f"classes.{name}.limits: {message}"
+            for name, task_class in file.classes.items()
+            for message in check_limit_uses(task_class.limits, known)
         ]
         if problems:
-            raise InvalidWorkflow(problems)
-        for name in (name for name in known if name.startswith(QUOTA) and name not in bounds):
+            raise InvalidWorkflowError(problems)
+        for name in (name for name in known if name.startswith(QUOTA_PREFIX) and name not in bounds):
             tx.limits.remove(name)
         for name in (name for name in bounds if known.get(name) != bounds[name]):
             tx.limits.set(LimitRow(name, bounds[name], asked.by, "max_running of the scheduling file", now))
-        return add_version(tx.scheduling, "scheduling", asked, now)
+        return add_file_version(tx.scheduling, "scheduling", asked, now)
 
     found = await gateway.write(write)
-    gateway.heed_files()
-    await asyncio.sleep(HEEDED_WITHIN_S)
-    return FileView(**fields_of(found))
+    gateway.invalidate_admin_files()
+    await asyncio.sleep(PROPAGATION_DELAY_S)
+    return AdminFileView(**get_file_view_fields(found))
 
 
 @router.post("/plans", tags=["runs"], summary="Tell how a run would go")
-async def plan(asked: Submission, caller: TheCaller, gateway: TheGateway) -> PlanView:
+async def plan(asked: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> PlanView:
     """Check a submission like `POST /runs`, and tell of its first run. Nothing is written."""
-    found = await checked(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
-    if misfits := await misfits_of(gateway, found):
-        raise InvalidWorkflow(misfits)
-    text, run, files = found.definition.definition, found.rows[0], await gateway.files()
-    if len(text) > _LONGEST_PLANNED or reading_s(text) > 1:
-        raise Conflict("it would be accepted, but it is too large to be planned ahead")
-    definition = await asyncio.to_thread(Definition.accepted, text)
+    submission = await validate_submission(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
+    if violations := await find_policy_violations(gateway, submission):
+        raise InvalidWorkflowError(violations)
+    text, run, files = submission.definition.definition, submission.rows[0], await gateway.get_admin_files()
+    if len(text) > _MAX_PLAN_CHARS or estimate_parse_time_s(text) > 1:
+        raise ConflictError("it would be accepted, but it is too large to be planned ahead")
+    definition = await asyncio.to_thread(WorkflowDefinition.load_stored, text)
     planned = await asyncio.to_thread(
-        lambda: fitted(
-            classed(definition.plan(json.loads(run.params), run=facts_of(run)), files.scheduling), files.described
+        lambda: apply_targets(
+            apply_task_classes(definition.plan(json.loads(run.params), run=get_run_context(run)), files.scheduling),
+            files.targets,
         )
     )
-    look = await gateway.outlook()
-    warnings = unmatched(gateway, found)
-    return await gateway.read(lambda tx: plan_view(look(tx), definition, planned, run, warnings))
+    create_explainer = await gateway.get_explainer_factory()
+    warnings = find_unplaceable_tasks(gateway, submission)
+    return await gateway.read(lambda tx: build_plan_view(create_explainer(tx), definition, planned, run, warnings))

@@ -4,34 +4,34 @@ from __future__ import annotations
 
 from fastapi import APIRouter
 
-from warrener.api.admin import FileAsked, TargetsView
-from warrener.workflow.targets_config import read_described
-from warrener_services.gateway.queries.workers import open_drains
-from warrener_services.gateway.routes.admin_files import add_version, fields_of
-from warrener_services.gateway.routes.dependencies import TheGateway
+from warrener.api.admin import ApplyFileRequest, TargetsView
+from warrener.workflow.targets_config import parse_targets_config
+from warrener_services.gateway.queries.workers import list_open_drains
+from warrener_services.gateway.routes.admin_files import add_file_version, get_file_view_fields
+from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/targets", tags=["deployment"])
 
 
 @router.get("", operation_id="targets", summary="Return the targets file")
-async def targets(gateway: TheGateway) -> TargetsView:
+async def get_targets(gateway: GatewayDep) -> TargetsView:
     """Return the file that holds now. Before the first one, its version is 0."""
-    row, drains = await gateway.read(lambda tx: (tx.targets.newest(), open_drains(tx, gateway.clock.now())))
+    row, drains = await gateway.read(lambda tx: (tx.targets.get_latest(), list_open_drains(tx, gateway.clock.now())))
     paused = {
         drain.name: f"by {drain.by}" + (f": {drain.reason}" if drain.reason else "")
         for drain in drains
         if drain.what == "target"
     }
-    return TargetsView(**fields_of(row), paused=paused)
+    return TargetsView(**get_file_view_fields(row), paused=paused)
 
 
 @router.put("", operation_id="apply_targets", summary="Let another targets file hold")
-async def apply(asked: FileAsked, gateway: TheGateway) -> TargetsView:
+async def apply_targets(asked: ApplyFileRequest, gateway: GatewayDep) -> TargetsView:
     """Answer once the file is committed. Runs that are planned from now on live by it; the others stay as they are.
 
     `after` is the version that it follows: if somebody else was quicker, nothing changes.
     """
-    read_described(asked.file)
-    found = await gateway.write(lambda tx: add_version(tx.targets, "targets", asked, gateway.clock.now()))
-    gateway.heed_files()
-    return TargetsView(**fields_of(found))
+    parse_targets_config(asked.file)
+    found = await gateway.write(lambda tx: add_file_version(tx.targets, "targets", asked, gateway.clock.now()))
+    gateway.invalidate_admin_files()
+    return TargetsView(**get_file_view_fields(found))

@@ -8,144 +8,152 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 from starlette.convertors import PathConvertor, register_url_convertor
 
-from warrener.api.base import LIMIT
-from warrener.api.tasks import LogPage, LogPieceView, TaskDetail, Waiting, WholeLogPage
-from warrener.core.errors import NotFound
-from warrener.core.field_types import LARGEST
-from warrener.core.ids import ITEM_NAME, TaskRef
-from warrener.core.task_states import FINAL, State
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.tasks import FullLogPageView, LogChunkView, LogPage, TaskDetailView, TaskExplanationView
+from warrener.core.errors import NotFoundError
+from warrener.core.field_types import MAX_INT32
+from warrener.core.ids import ITEM_NAME_PATTERN, TaskRef
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.base import Transaction
-from warrener.db.rows.diagnostics import LogPiece
-from warrener_services.gateway.explain.blocked_tasks import around_of, map_before
-from warrener_services.gateway.explain.tasks import why
-from warrener_services.gateway.full_logs import whole_log
-from warrener_services.gateway.queries.limits import limits_of
-from warrener_services.gateway.queries.runs import find_run, find_task, find_task_alone, last_words, task_detail
-from warrener_services.gateway.queries.tasks import section_of
-from warrener_services.gateway.routes.dependencies import TheGateway, TheRun, TheTask
+from warrener.db.rows.diagnostics import LogChunkRow
+from warrener_services.gateway.explain.blocked_tasks import find_pending_map, load_run_context
+from warrener_services.gateway.explain.tasks import explain_task_state
+from warrener_services.gateway.full_logs import fetch_full_log_page
+from warrener_services.gateway.queries.limits import get_limits_for_tasks
+from warrener_services.gateway.queries.runs import (
+    build_task_detail,
+    find_run,
+    find_task,
+    find_task_with_upstream,
+    get_latest_progress,
+)
+from warrener_services.gateway.queries.tasks import get_attempt_spec
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, TaskNameParam
 
 
-class _TaskName(PathConvertor):
+class _TaskNameConvertor(PathConvertor):
     """A step of a path; the key of an item may have slashes, as it ends with a bracket."""
 
-    regex = f"{ITEM_NAME}|[^/]+"
+    regex = f"{ITEM_NAME_PATTERN}|[^/]+"
 
 
-register_url_convertor("task", _TaskName())
+register_url_convertor("task", _TaskNameConvertor())
 router = APIRouter(prefix="/runs/{run}/tasks/{name:task}", tags=["tasks"])
 
-_PIECES = 200
+_DEFAULT_LOG_CHUNKS = 200
 
-WhichAttempt = Annotated[int | None, Query(ge=1, le=LARGEST, description="Which attempt; the latest unless given.")]
+AttemptParam = Annotated[int | None, Query(ge=1, le=MAX_INT32, description="Which attempt; the latest unless given.")]
 
 
 @router.get("", operation_id="task", summary="Look at a task with its output and history")
-async def show(
-    run: TheRun,
-    name: TheTask,
-    gateway: TheGateway,
+async def get_task(
+    run: RunIdParam,
+    name: TaskNameParam,
+    gateway: GatewayDep,
     attempt: Annotated[
-        int | None, Query(ge=1, le=LARGEST, description="Show what this attempt was told to do.")
+        int | None, Query(ge=1, le=MAX_INT32, description="Show what this attempt was told to do.")
     ] = None,
-) -> TaskDetail:
+) -> TaskDetailView:
     """Return the task, the attempts behind it, and reports that were not applied."""
 
-    def look(tx: Transaction) -> TaskDetail:
-        _, task = find_task_alone(tx, run, name)
-        detail = task_detail(tx, task)
-        return detail if attempt is None else detail.model_copy(update={"section": section_of(tx, task, attempt)})
+    def read(tx: Transaction) -> TaskDetailView:
+        _, task = find_task(tx, run, name)
+        detail = build_task_detail(tx, task)
+        return detail if attempt is None else detail.model_copy(update={"section": get_attempt_spec(tx, task, attempt)})
 
-    return await gateway.read(look)
+    return await gateway.read(read)
 
 
 @router.get("/why", operation_id="why_task", summary="Explain why a task waits")
-async def why_of_task(run: TheRun, name: TheTask, gateway: TheGateway) -> Waiting:
+async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep) -> TaskExplanationView:
     """Explain in one sentence why the task waits, and what would release it."""
     now = gateway.clock.now()
-    outlook_in = await gateway.outlook()
+    create_explainer = await gateway.get_explainer_factory()
 
-    def look(tx: Transaction) -> Waiting:
-        its_map = map_before(tx, find_run(tx, run), name)
-        row, task, needs = find_task(tx, run, its_map or name)
-        deaths = sum(death.task == task.ref for death in tx.restraints.deaths([task.shard]))
-        outlook, limits = outlook_in(tx), limits_of(tx, [task])
-        says, attempts = last_words(tx, [task]).get(task.n), tx.tasks.attempts(task.ref)
-        around = around_of(tx, row, [task])
-        sentence = why(
+    def read(tx: Transaction) -> TaskExplanationView:
+        parent_map = find_pending_map(tx, find_run(tx, run), name)
+        row, task, needs = find_task_with_upstream(tx, run, parent_map or name)
+        crash_count = sum(crash.task == task.ref for crash in tx.host_restrictions.list_worker_crashes([task.shard]))
+        explainer, limits = create_explainer(tx), get_limits_for_tasks(tx, [task])
+        progress, attempts = get_latest_progress(tx, [task]).get(task.n), tx.tasks.list_attempts(task.ref)
+        context = load_run_context(tx, row, [task])
+        explanation = explain_task_state(
             task,
             row,
             needs,
             attempts,
-            outlook.workers,
+            explainer.workers,
             now,
-            deaths=deaths,
+            crash_count=crash_count,
             limits=limits,
-            says=says,
-            around=around,
-            outlook=outlook,
+            progress=progress,
+            context=context,
+            explainer=explainer,
         )
-        if its_map is not None:
-            return Waiting(task=name, state=State.WAITING, why=f"{its_map} has made no such item yet. {sentence}")
-        return Waiting(task=task.name, state=task.state, why=sentence)
+        if parent_map is not None:
+            return TaskExplanationView(
+                task=name, state=TaskState.WAITING, why=f"{parent_map} has made no such item yet. {explanation}"
+            )
+        return TaskExplanationView(task=task.name, state=task.state, why=explanation)
 
-    return await gateway.read(look)
+    return await gateway.read(read)
 
 
 @router.get("/logs", summary="Read the log of a task")
-async def logs(  # noqa: PLR0917 - FastAPI passes them by name
-    run: TheRun,
-    name: TheTask,
-    gateway: TheGateway,
+async def get_log_page(  # noqa: PLR0917 - FastAPI passes them by name
+    run: RunIdParam,
+    name: TaskNameParam,
+    gateway: GatewayDep,
     stream: Literal["stdout", "stderr"] = "stdout",
-    attempt: WhichAttempt = None,
-    start: Annotated[int, Query(ge=0, le=LARGEST, description="From which offset: `next` of the page before.")] = 0,
-    limit: Annotated[int, Query(ge=1, le=LIMIT, description="How many pieces at most.")] = _PIECES,
+    attempt: AttemptParam = None,
+    start: Annotated[int, Query(ge=0, le=MAX_INT32, description="From which offset: `next` of the page before.")] = 0,
+    limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE, description="How many pieces at most.")] = _DEFAULT_LOG_CHUNKS,
 ) -> LogPage:
     """Return pieces of the log as they came, unfiltered: strip control characters before you show them.
 
     When `open` is false, the log was returned to its end, from one page to the next.
     """
 
-    def look(tx: Transaction) -> LogPage:
-        _, task = find_task_alone(tx, run, name)
+    def read(tx: Transaction) -> LogPage:
+        _, task = find_task(tx, run, name)
         if attempt is not None and attempt > max(task.attempt, 1):
             tried = f"its latest attempt is number {task.attempt}" if task.attempt else "it has not been tried yet"
-            raise NotFound(f"{name} of run {run} has no attempt {attempt}: {tried}")
+            raise NotFoundError(f"{name} of run {run} has no attempt {attempt}: {tried}")
         number = attempt or max(task.attempt, 1)
-        pieces = tx.evidence.logs(TaskRef(task.run, task.n), number, stream, start, limit)
-        views = list(_unfolded(pieces, start))
+        chunks = tx.diagnostics.list_log_chunks(TaskRef(task.run, task.n), number, stream, start, limit)
+        views = list(_trim_overlaps(chunks, start))
         return LogPage(
             attempt=number,
             stream=stream,
             pieces=views,
             next=views[-1].start + len(views[-1].text) if views else start,
-            open=len(pieces) == limit or (number >= task.attempt and _may_print(task.state)),
+            open=len(chunks) == limit or (number >= task.attempt and _can_produce_logs(task.state)),
         )
 
-    return await gateway.read(look)
+    return await gateway.read(read)
 
 
 @router.get("/logs/whole", summary="Read everything that a job printed, from its site")
-async def whole(
-    run: TheRun,
-    name: TheTask,
-    gateway: TheGateway,
-    attempt: WhichAttempt = None,
+async def get_full_log_page(
+    run: RunIdParam,
+    name: TaskNameParam,
+    gateway: GatewayDep,
+    attempt: AttemptParam = None,
     start: Annotated[int, Query(ge=0, le=2**40, description="From where: `next` of the page before.")] = 0,
-) -> WholeLogPage:
+) -> FullLogPageView:
     """Return a page of a log that is too long for the store; its site keeps it for `WARRENER_KEEP_LOGS`."""
-    return await whole_log(gateway, run, name, attempt, start)
+    return await fetch_full_log_page(gateway, run, name, attempt, start)
 
 
-def _unfolded(pieces: Sequence[LogPiece], start: int) -> Iterator[LogPieceView]:
+def _trim_overlaps(chunks: Sequence[LogChunkRow], start: int) -> Iterator[LogChunkView]:
     """Yield pieces without the text of earlier ones: a worker's next life cuts the log anew."""
-    for piece in pieces:
-        known = max(0, start - piece.start)
-        if known < len(piece.text):
-            at = None if piece.at is None else piece.at + known
-            yield LogPieceView(start=piece.start + known, text=piece.text[known:], at=at)
-            start = piece.start + len(piece.text)
+    for chunk in chunks:
+        known = max(0, start - chunk.start)
+        if known < len(chunk.text):
+            at = None if chunk.at is None else chunk.at + known
+            yield LogChunkView(start=chunk.start + known, text=chunk.text[known:], at=at)
+            start = chunk.start + len(chunk.text)
 
 
-def _may_print(state: State) -> bool:
-    return state not in FINAL
+def _can_produce_logs(state: TaskState) -> bool:
+    return state not in FINAL_TASK_STATES

@@ -14,165 +14,190 @@ from typing import NamedTuple
 
 from pydantic import ValidationError
 
-from warrener.api.runs import RunAsked, Submission
-from warrener.core.errors import InvalidWorkflow
+from warrener.api.runs import RunRequest, SubmitRequest
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import new_token
-from warrener.core.json_utils import compact
-from warrener.core.validation import ENOUGH, sentences
-from warrener.db.rows.commands import Wish
-from warrener.db.rows.runs import DefinitionRow, Mark, RunRow, marks_of
-from warrener.db.rows.schedules import FireRow
-from warrener.events.graph import windows_of
-from warrener.messages.submissions import RunRequest
-from warrener.scheduling.limits import Use
-from warrener.scheduling.placement.resources import need_of
-from warrener.workflow.loader import read_workflow
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import Plan, TaskPlan
-from warrener.workflow.planning.submission import Planner, definition_row
-from warrener.workflow.scheduling_policy import USUAL, Scheduling, classed
-from warrener.workflow.spec.triggers import Mention
-from warrener.workflow.targets_config import NOTHING, Described, fitted, wrong_within
-from warrener_services.gateway.request_errors import NoJson, UnreadableRequest
-from warrener_services.gateway.rescue_files import Rescued, rescued, still_done
+from warrener.core.json_utils import dump_json
+from warrener.core.validation import MAX_PROBLEMS, format_problems
+from warrener.db.rows.commands import NewRunCommand
+from warrener.db.rows.runs import AnnotationRow, DefinitionRow, RunRow, build_annotations
+from warrener.db.rows.schedules import OccurrenceRow
+from warrener.events.graph import list_run_windows
+from warrener.messages.submissions import RunSubmission
+from warrener.scheduling.limits import LimitUse
+from warrener.scheduling.placement.resources import get_required_resources
+from warrener.workflow.loader import load_workflow
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunPlan, TaskPlan
+from warrener.workflow.planning.submission import SubmissionPlanner, build_definition_row
+from warrener.workflow.scheduling_policy import DEFAULT_POLICY, SchedulingPolicy, apply_task_classes
+from warrener.workflow.spec.triggers import DataReference
+from warrener.workflow.targets_config import (
+    EMPTY_TARGETS_CONFIG,
+    TargetsConfig,
+    apply_targets,
+    validate_sub_workflow_jobs,
+)
+from warrener_services.gateway.request_errors import InvalidJsonError, MalformedRequestError
+from warrener_services.gateway.rescue_files import RescuePlan, get_reusable_outputs, plan_rescue
 
 _rng = SystemRandom()
 
 
-_MOST_CHOOSY = 20
+_MAX_CONSTRAINED_TASKS = 20
 
 
 class AdminFiles(NamedTuple):
     """The targets file and the scheduling file."""
 
-    described: Described = NOTHING
-    scheduling: Scheduling = USUAL
+    targets: TargetsConfig = EMPTY_TARGETS_CONFIG
+    scheduling: SchedulingPolicy = DEFAULT_POLICY
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class ValidatedSubmission:
     """A submission that passed its check, with its rows for the store."""
 
     definition: DefinitionRow
     rows: Sequence[RunRow]
-    marks: Sequence[Mark] = ()
-    wishes: Sequence[Wish] = ()
+    annotations: Sequence[AnnotationRow] = ()
+    commands: Sequence[NewRunCommand] = ()
     """The wishes of the submission for its runs, such as a pause."""
-    limits: frozenset[Use] = frozenset()
+    limits: frozenset[LimitUse] = frozenset()
     """The limits that its tasks name."""
-    misfits: Sequence[str] = ()
+    violations: Sequence[str] = ()
     """Why new runs are refused: their targets or classes do not take them. Those that are there were planned before."""
-    choosy: Sequence[TaskPlan] = ()
+    constrained_tasks: Sequence[TaskPlan] = ()
     """Some different tasks of its first run that not every worker can do."""
     strict: bool = False
-    fires: Sequence[FireRow] = ()
+    occurrences: Sequence[OccurrenceRow] = ()
     """Those of runs that a person has triggered."""
-    windows: Sequence[Mention] = ()
+    windows: Sequence[DataReference] = ()
 
 
-Refusal = tuple[type[InvalidWorkflow | UnreadableRequest], Sequence[str]]
+SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequence[str]]
 """The parts of an error, because such errors do not travel between processes."""
 
 
-def check(body: bytes, now: datetime, shards: int, project: str, files: AdminFiles) -> Checked:
+def parse_submission(body: bytes, now: datetime, shards: int, project: str, files: AdminFiles) -> ValidatedSubmission:
     """Check a submission to a project; raises InvalidWorkflow with every problem, and Unreadable."""
     if not body:
-        raise NoJson(["the body is missing; send JSON"])
+        raise InvalidJsonError(["the body is missing; send JSON"])
     try:
-        asked = Submission.model_validate_json(body)
+        submission = SubmitRequest.model_validate_json(body)
     except ValidationError as error:
-        raise UnreadableRequest.of(error, Submission) from None
-    definition = _definition(asked.workflow)
-    wanted = _wanted(asked)
-    planner = Planner(definition)
+        raise MalformedRequestError.from_validation_error(error, SubmitRequest) from None
+    definition = _parse_definition(submission.workflow)
+    run_requests = _list_run_requests(submission)
+    planner = SubmissionPlanner(definition)
     rows: list[RunRow] = []
-    marks: list[Mark] = []
-    wishes: list[Wish] = []
+    annotations: list[AnnotationRow] = []
+    commands: list[NewRunCommand] = []
     problems: list[str] = []
-    misfits = sentences(wrong_within(definition, files.described))
-    choosy: list[TaskPlan] = []
-    for n, one in enumerate(wanted):
-        request = RunRequest.model_construct(  # with every field: it would take long to find a default
-            key=one.key or new_token(_rng), params=one.params, priority=one.priority, logical_time=one.logical_time,
-            tags=one.tags, note=one.note, task_class=one.task_class, not_before=one.not_before, expires=one.expires,
+    violations = format_problems(validate_sub_workflow_jobs(definition, files.targets))
+    constrained_tasks: list[TaskPlan] = []
+    for n, run_request in enumerate(run_requests):
+        request = RunSubmission.model_construct(  # with every field: it would take long to find a default
+            key=run_request.key or new_token(_rng),
+            params=run_request.params,
+            priority=run_request.priority,
+            logical_time=run_request.logical_time,
+            tags=run_request.tags,
+            note=run_request.note,
+            task_class=run_request.task_class,
+            not_before=run_request.not_before,
+            expires=run_request.expires,
             project=None,
-        )  # fmt: skip
-        place = "" if asked.runs is None else f"runs[{n}]: "
+        )
+        prefix = "" if submission.runs is None else f"runs[{n}]: "
         try:
-            row = planner.run(asked.owner, request, now=now, shards=shards, rng=_rng, project=one.project or project)
+            row = planner.create_run(
+                submission.owner, request, now=now, shards=shards, rng=_rng, project=run_request.project or project
+            )
             rows.append(row)
-            marks += marks_of(row.id, one.tags, one.note)
-            if one.rescue is None:
-                plan = planner.plan(row, one.params)
+            annotations += build_annotations(row.id, run_request.tags, run_request.note)
+            if run_request.rescue is None:
+                plan = planner.plan(row, run_request.params)
             else:
-                definition, plan, done = _rescued(definition, planner, row, one, alone=len(wanted) == 1)
-                row.digest, row.closing = definition.digest, definition.closing
+                definition, plan, done = _plan_rescue(
+                    definition, planner, row, run_request, is_single=len(run_requests) == 1
+                )
+                row.digest, row.closing = definition.digest, definition.finally_count
                 row.paused_at = now  # nothing begins before it is known what is done
-                wishes.append(Wish(row.id, "rescue", now, None, compact({"done": done})))
-            if len(misfits) <= ENOUGH:
-                misfits += [place + misfit for misfit in _misfits(plan, files, None if n else choosy)]
-        except InvalidWorkflow as error:
-            problems += [place + problem for problem in error.problems]
-            if len(problems) > ENOUGH:
+                commands.append(NewRunCommand(row.id, "rescue", now, None, dump_json({"done": done})))
+            if len(violations) <= MAX_PROBLEMS:
+                violations += [
+                    prefix + violation for violation in _find_violations(plan, files, None if n else constrained_tasks)
+                ]
+        except InvalidWorkflowError as error:
+            problems += [prefix + problem for problem in error.problems]
+            if len(problems) > MAX_PROBLEMS:
                 break
     if problems:
-        raise InvalidWorkflow(problems + misfits)
-    strict = any(one.strict for one in wanted)
-    kept = definition_row(definition, now)
-    windows = windows_of(definition.definition) if '"awaits"' in kept.definition else ()
-    return Checked(kept, rows, marks, wishes, definition.limits, misfits, choosy, strict, windows=windows)
+        raise InvalidWorkflowError(problems + violations)
+    strict = any(run_request.strict for run_request in run_requests)
+    stored = build_definition_row(definition, now)
+    windows = list_run_windows(definition.definition) if '"awaits"' in stored.definition else ()
+    return ValidatedSubmission(
+        stored, rows, annotations, commands, definition.limits, violations, constrained_tasks, strict, windows=windows
+    )
 
 
-def _rescued(definition: Definition, planner: Planner, row: RunRow, asked: RunAsked, *, alone: bool) -> Rescued:
+def _plan_rescue(
+    definition: WorkflowDefinition, planner: SubmissionPlanner, row: RunRow, request: RunRequest, *, is_single: bool
+) -> RescuePlan:
     """Plan a run with a rescue file. The runs of a submission share a definition, so it grows for a single one only."""
-    assert asked.rescue is not None
+    assert request.rescue is not None
     if row.not_before is not None:
-        raise InvalidWorkflow(["not_before: a run with a rescue file begins at once; submit it when it is time"])
-    if alone:
-        return rescued(definition, asked.rescue, lambda grown: Planner(grown).plan(row, asked.params))
-    plan = planner.plan(row, asked.params)
-    return Rescued(definition, plan, still_done(plan, asked.rescue))
+        raise InvalidWorkflowError(["not_before: a run with a rescue file begins at once; submit it when it is time"])
+    if is_single:
+        return plan_rescue(definition, request.rescue, lambda grown: SubmissionPlanner(grown).plan(row, request.params))
+    plan = planner.plan(row, request.params)
+    return RescuePlan(definition, plan, get_reusable_outputs(plan, request.rescue))
 
 
-def _misfits(plan: Plan, files: AdminFiles, choosy: list[TaskPlan] | None) -> Sequence[str]:
+def _find_violations(plan: RunPlan, files: AdminFiles, constrained_tasks: list[TaskPlan] | None) -> Sequence[str]:
     """Return why the files of admins refuse a plan; `choosy` gets some of its tasks."""
     try:
-        tasks = fitted(classed(plan, files.scheduling), files.described).tasks
-    except InvalidWorkflow as error:
+        tasks = apply_targets(apply_task_classes(plan, files.scheduling), files.targets).tasks
+    except InvalidWorkflowError as error:
         return error.problems
-    if choosy is not None:
-        some = filter(_is_choosy, reversed(tasks))
-        different = {(one.lane, one.policy_text, need_of(one.weight, one.section)): one for one in some}
-        choosy += islice(reversed(different.values()), _MOST_CHOOSY)
+    if constrained_tasks is not None:
+        constrained = filter(_has_placement_constraints, reversed(tasks))
+        different = {
+            (task.task_queue, task.policy_json, get_required_resources(task.slots, task.section)): task
+            for task in constrained
+        }
+        constrained_tasks += islice(reversed(different.values()), _MAX_CONSTRAINED_TASKS)
     return ()
 
 
-def _is_choosy(task: TaskPlan) -> bool:
+def _has_placement_constraints(task: TaskPlan) -> bool:
     policy = task.policy
-    return bool(policy.requires or policy.spread or policy.together or task.weight > 1 or "resources" in task.section)
+    return bool(policy.requires or policy.spread or policy.together or task.slots > 1 or "resources" in task.section)
 
 
-def _definition(workflow: dict[str, object] | str) -> Definition:
-    return read_workflow(workflow, "workflow") if isinstance(workflow, str) else Definition.parse(workflow)
+def _parse_definition(workflow: dict[str, object] | str) -> WorkflowDefinition:
+    return load_workflow(workflow, "workflow") if isinstance(workflow, str) else WorkflowDefinition.parse(workflow)
 
 
-def _wanted(asked: Submission) -> Sequence[RunAsked]:
-    if asked.runs is None:
-        return [asked]
-    given = sorted(asked.model_fields_set & RunAsked.model_fields.keys())
+def _list_run_requests(submission: SubmitRequest) -> Sequence[RunRequest]:
+    if submission.runs is None:
+        return [submission]
+    given = sorted(submission.model_fields_set & RunRequest.model_fields.keys())
     if given:
-        raise InvalidWorkflow([f"{', '.join(given)}: beside `runs`; move it into each entry of `runs`"])
-    return asked.runs
+        raise InvalidWorkflowError([f"{', '.join(given)}: beside `runs`; move it into each entry of `runs`"])
+    return submission.runs
 
 
 def main() -> None:
     """Check the submission on standard input, for another process: see `accepting`."""
     gc.disable()  # the process ends before garbage matters, and collecting it among 100,000 tasks takes long
     moment, shards, project = sys.argv[1:]
-    found: Checked | Refusal
+    found: ValidatedSubmission | SerializedError
     try:
         body, files = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway has written it
-        found = check(body, datetime.fromisoformat(moment), int(shards), project, files)
-    except (InvalidWorkflow, UnreadableRequest) as error:
+        found = parse_submission(body, datetime.fromisoformat(moment), int(shards), project, files)
+    except (InvalidWorkflowError, MalformedRequestError) as error:
         found = type(error), error.problems
     pickle.dump(found, sys.stdout.buffer)

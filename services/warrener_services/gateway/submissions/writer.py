@@ -17,16 +17,16 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.api.runs import Submitted, SubmittedRun
-from warrener.core.errors import Overloaded, StoreRefused, Unavailable
-from warrener.db.base import Changes, Store, Transaction
+from warrener.api.runs import SubmitResponse, SubmittedRun
+from warrener.core.errors import OverloadedError, StoreRejectedError, UnavailableError
+from warrener.db.base import ChangeSet, Store, Transaction
 from warrener.db.rows.runs import DefinitionRow, RunRow
-from warrener_services.gateway.submissions.validation import Checked
+from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
-_MOST_RUNS = 1_000
+_MAX_BATCH_RUNS = 1_000
 """The most runs in a transaction, if several submissions share it."""
-_LATELY_S = 15.0
-_LOOKS = 3
+_FAILURE_WINDOW_S = 15.0
+_MAX_COMMIT_TRIES = 3
 """How often a refused insertion is tried again: another gateway may have taken its key meanwhile."""
 
 
@@ -34,151 +34,163 @@ _LOOKS = 3
 class _PendingSubmission:
     """A submission that passed its check, and waits for its answer."""
 
-    checked: Checked
-    answer: asyncio.Future[Submitted] = field(default_factory=asyncio.Future)
+    submission: ValidatedSubmission
+    future: asyncio.Future[SubmitResponse] = field(default_factory=asyncio.Future)
 
 
-class Intake:
+class SubmissionWriter:
     """The submissions that wait to be committed."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._refused_s = float("-inf")
+        self._failed_at_s = float("-inf")
         self._waiting: list[_PendingSubmission] = []
-        self._came = asyncio.Event()
+        self._has_pending = asyncio.Event()
 
-    async def add(self, checked: Checked) -> Submitted:
+    async def add(self, submission: ValidatedSubmission) -> SubmitResponse:
         """Return once the runs are committed: all of a submission, or none."""
-        asked = _PendingSubmission(checked)
-        self._waiting.append(asked)
-        self._came.set()
-        return await asked.answer
+        pending = _PendingSubmission(submission)
+        self._waiting.append(pending)
+        self._has_pending.set()
+        return await pending.future
 
     @property
-    def is_refused(self) -> bool:
+    def has_recent_failure(self) -> bool:
         """Whether the database refused the last submission: it may answer reads while its disk is full."""
-        return asyncio.get_running_loop().time() < self._refused_s + _LATELY_S
+        return asyncio.get_running_loop().time() < self._failed_at_s + _FAILURE_WINDOW_S
 
-    async def keep_writing(self) -> None:
+    async def run(self) -> None:
         """Commit the collected submissions, until cancelled."""
         while True:
-            await self._came.wait()
-            self._came.clear()
+            await self._has_pending.wait()
+            self._has_pending.clear()
             while self._waiting:
-                await self._write(self._next())
+                await self._write(self._take_batch())
 
-    def _next(self) -> list[_PendingSubmission]:
-        runs = number = 0
-        for asked in self._waiting:
-            runs += len(asked.checked.rows)
-            if number and runs > _MOST_RUNS:
+    def _take_batch(self) -> list[_PendingSubmission]:
+        runs = count = 0
+        for pending in self._waiting:
+            runs += len(pending.submission.rows)
+            if count and runs > _MAX_BATCH_RUNS:
                 break
-            number += 1
-        batch, self._waiting = self._waiting[:number], self._waiting[number:]
+            count += 1
+        batch, self._waiting = self._waiting[:count], self._waiting[count:]
         return batch
 
     async def _write(self, batch: Sequence[_PendingSubmission]) -> None:
         """Commit some submissions together. If that fails while the database is there, commit each alone."""
         try:
-            answers = await self._commit(batch)
-        except Unavailable as error:
-            self._refused_s = asyncio.get_running_loop().time()
-            _fail(batch, error)
+            responses = await self._commit(batch)
+        except UnavailableError as error:
+            self._failed_at_s = asyncio.get_running_loop().time()
+            _fail_batch(batch, error)
         except Exception as error:  # noqa: BLE001 - whoever asked hears of it
             if len(batch) == 1:
-                _fail(batch, error)
-            for asked in batch if len(batch) > 1 else ():
-                await self._write([asked])
+                _fail_batch(batch, error)
+            for pending in batch if len(batch) > 1 else ():
+                await self._write([pending])
         else:
-            self._refused_s = float("-inf")
-            for asked, answer in zip(batch, answers, strict=True):
-                if not asked.answer.done():
-                    asked.answer.set_result(answer)
+            self._failed_at_s = float("-inf")
+            for pending, response in zip(batch, responses, strict=True):
+                if not pending.future.done():
+                    pending.future.set_result(response)
 
-    async def _commit(self, batch: Sequence[_PendingSubmission]) -> Sequence[Submitted]:
-        for look in range(_LOOKS):
+    async def _commit(self, batch: Sequence[_PendingSubmission]) -> Sequence[SubmitResponse]:
+        for attempt in range(_MAX_COMMIT_TRIES):
             try:
-                return await self._store.apply(lambda tx: _add(tx, batch))
-            except StoreRefused:
-                if look == _LOOKS - 1:
+                return await self._store.apply(lambda tx: _build_changes(tx, batch))
+            except StoreRejectedError:
+                if attempt == _MAX_COMMIT_TRIES - 1:
                     raise
         raise AssertionError("unreachable")
 
 
-def _fail(batch: Sequence[_PendingSubmission], error: Exception) -> None:
-    for asked in batch:
-        if not asked.answer.done():
-            asked.answer.set_exception(error)
+def _fail_batch(batch: Sequence[_PendingSubmission], error: Exception) -> None:
+    for pending in batch:
+        if not pending.future.done():
+            pending.future.set_exception(error)
 
 
-def _add(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tuple[list[Submitted], Changes]:
-    known = tx.runs.known([row.name for asked in batch for row in asked.checked.rows])
+def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tuple[list[SubmitResponse], ChangeSet]:
+    known = tx.runs.get_by_keys([row.run_key for pending in batch for row in pending.submission.rows])
     new: list[RunRow] = []
     definitions: dict[str, DefinitionRow] = {}
-    answers: list[Submitted] = []
-    for asked in batch:
+    responses: list[SubmitResponse] = []
+    for pending in batch:
         results: list[SubmittedRun] = []
-        for row in asked.checked.rows:
-            there = known.setdefault(row.name, row)
-            if there is row:
+        for row in pending.submission.rows:
+            existing = known.setdefault(row.run_key, row)
+            if existing is row:
                 new.append(row)
-                definitions[row.digest] = asked.checked.definition
+                definitions[row.digest] = pending.submission.definition
             results.append(
-                SubmittedRun.model_construct(id=there.id, key=row.key, new=there is row, note=_difference(there, row))
+                SubmittedRun.model_construct(
+                    id=existing.id, key=row.key, new=existing is row, note=_describe_key_conflict(existing, row)
+                )
             )
-        answers.append(Submitted.model_construct(runs=results))
+        responses.append(SubmitResponse.model_construct(runs=results))
     # All gateways write in one order. Otherwise two with the same keys or definitions would wait for each other for
     # ever.
-    new.sort(key=lambda row: row.name)
+    new.sort(key=lambda row: row.run_key)
     ids = {row.id for row in new}
-    marks = [mark for asked in batch for mark in asked.checked.marks if mark.run in ids]
-    wishes = [wish for asked in batch for wish in asked.checked.wishes if wish.run in ids]
-    fires = [fire for asked in batch for fire in asked.checked.fires if fire.run in ids]
-    kept = [definitions[digest] for digest in sorted(definitions)]
-    return answers, Changes(definitions=kept, new_runs=new, marks=marks, wanted=wishes, fires=fires)
+    annotations = [
+        annotation for pending in batch for annotation in pending.submission.annotations if annotation.run in ids
+    ]
+    commands = [command for pending in batch for command in pending.submission.commands if command.run in ids]
+    occurrences = [
+        occurrence for pending in batch for occurrence in pending.submission.occurrences if occurrence.run in ids
+    ]
+    definition_rows = [definitions[digest] for digest in sorted(definitions)]
+    return responses, ChangeSet(
+        definitions=definition_rows,
+        new_runs=new,
+        annotations=annotations,
+        forwarded_commands=commands,
+        occurrences=occurrences,
+    )
 
 
-def _difference(there: RunRow, asked: RunRow) -> str:
+def _describe_key_conflict(existing: RunRow, requested: RunRow) -> str:
     """Say how the run of a key differs from the present request; empty if it does not."""
-    if there is asked:
+    if existing is requested:
         return ""
-    if there.digest != asked.digest:
+    if existing.digest != requested.digest:
         other = "another workflow"
-    elif there.params != asked.params and json.loads(there.params) != json.loads(asked.params):
+    elif existing.params != requested.params and json.loads(existing.params) != json.loads(requested.params):
         other = "other parameters"
     else:
         return ""
     return f"this key was submitted before, with {other}: that run stands, and no new one was started"
 
 
-_COUNT_EVERY = timedelta(seconds=5)
-_COUNT_FULL_EVERY = timedelta(seconds=1)
+_RECOUNT_INTERVAL = timedelta(seconds=5)
+_RECOUNT_INTERVAL_WHEN_FULL = timedelta(seconds=1)
 _RETRY_AFTER_S = 5.0
 
 
-class Backlog:
+class BacklogLimiter:
     """The backlog, as far as this gateway knows."""
 
     def __init__(self, limit: Callable[[], int]) -> None:
         """`limit` returns the present limit."""
-        self._told = limit
-        self._known = 0
+        self._get_limit = limit
+        self._size = 0
         self._counted_at: datetime | None = None
-        self._counting = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def add(self, runs: int, now: datetime, count: Callable[[int], Awaitable[int]]) -> None:
         """Let this many runs come in, or raise Overloaded; `count` returns the backlog, up to a number."""
-        async with self._counting:
-            limit = self._told()
-            every = _COUNT_EVERY if self._known < limit else _COUNT_FULL_EVERY
-            if self._counted_at is None or abs(now - self._counted_at) >= every:  # a clock may be set back
-                self._known = await count(limit)
+        async with self._lock:
+            limit = self._get_limit()
+            interval = _RECOUNT_INTERVAL if self._size < limit else _RECOUNT_INTERVAL_WHEN_FULL
+            if self._counted_at is None or abs(now - self._counted_at) >= interval:  # a clock may be set back
+                self._size = await count(limit)
                 self._counted_at = now
-            if self._known >= limit:
-                raise Overloaded(
+            if self._size >= limit:
+                raise OverloadedError(
                     f"{limit:,} accepted runs wait for a scheduler to take them up, and no more may"
                     f" (WARRENER_BACKLOG of the gateway); nothing was accepted, try again in {_RETRY_AFTER_S:g} s."
                     " If it stays so, see whether a scheduler runs and has its broker",
                     retry_after_s=_RETRY_AFTER_S,
                 )
-            self._known += runs
+            self._size += runs

@@ -16,84 +16,90 @@ import httpx
 import structlog
 
 from warrener.config.settings import AlertSettings
-from warrener.core.errors import InvalidSettings
-from warrener.core.json_utils import compact
-from warrener.scheduling.alerts import one_line, redacted
-from warrener_services.gossip.alerting.rendering import ToldLetter, mail, posted
-from warrener_services.gossip.alerting.smtp import HandedOver, MailServers, Verdict, read_private, tls
+from warrener.core.errors import InvalidSettingsError
+from warrener.core.json_utils import dump_json
+from warrener.scheduling.alerts import redact_secrets, to_single_line
+from warrener_services.gossip.alerting.rendering import LoadedNotification, build_email, build_webhook_payload
+from warrener_services.gossip.alerting.smtp import (
+    SendResult,
+    SendStatus,
+    SmtpSender,
+    create_tls_context,
+    read_secret_file,
+)
 
-SIGNATURE = "X-Warrener-Signature"
+SIGNATURE_HEADER = "X-Warrener-Signature"
 _TIMEOUT_S = 15.0
-_LATER = frozenset({408, 425, 429})
+_RETRYABLE_STATUSES = frozenset({408, 425, 429})
 
 
-def verdict_of(status: int) -> Verdict:
+def classify_http_status(status: int) -> SendStatus:
     """Return the verdict of an answer. Redirections count as refusals, because the settings name another address."""
     if 200 <= status < 300:  # noqa: PLR2004 - HTTP
         return "sent"
-    return "again" if status >= 500 or status in _LATER else "refused"  # noqa: PLR2004 - HTTP
+    return "again" if status >= 500 or status in _RETRYABLE_STATUSES else "refused"  # noqa: PLR2004 - HTTP
 
 
-class Webhooks:
+class WebhookSender:
     """The webhooks, by the names that destinations have."""
 
     def __init__(self, settings: AlertSettings, urls: Mapping[str, str]) -> None:
         """Raises InvalidSettings."""
         self._urls = dict(urls)
         self._secret: Path | None = settings.webhook_secret
-        self._tls = tls(settings.mail_ca)
+        self._tls = create_tls_context(settings.mail_ca)
         if self._secret is not None:
-            read_private(self._secret, "WARRENER_WEBHOOK_SECRET")
+            read_secret_file(self._secret, "WARRENER_WEBHOOK_SECRET")
 
-    async def post(self, name: str, body: Mapping[str, Any]) -> HandedOver:
+    async def post(self, name: str, body: Mapping[str, Any]) -> SendResult:
         """Post a letter. Its `id` reveals a repetition, which may come after a lost answer."""
         url = self._urls.get(name)
         if url is None:
-            return HandedOver("refused", f"{name}: there is no such webhook any more in the settings")
-        raw = compact(body).encode()
+            return SendResult("refused", f"{name}: there is no such webhook any more in the settings")
+        raw = dump_json(body).encode()
         try:
-            headers = {"Content-Type": "application/json", **self._signed(raw)}
+            headers = {"Content-Type": "application/json", **self._build_signature_headers(raw)}
             async with httpx.AsyncClient(verify=self._tls, timeout=_TIMEOUT_S, trust_env=False) as client:
-                answer = await client.post(url, content=raw, headers=headers)
-        except (httpx.HTTPError, httpx.InvalidURL, InvalidSettings) as error:
-            why = redacted(one_line(str(error).replace(url, name) or type(error).__name__, 200))
-            never_sent = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, InvalidSettings))
-            return HandedOver("again" if never_sent else "unclear", f"{name}: {why}")
-        verdict = verdict_of(answer.status_code)
-        said = "took it ({})" if verdict == "sent" else "answered {}"
-        return HandedOver(verdict, f"{name}: {said.format(answer.status_code)}")
+                response = await client.post(url, content=raw, headers=headers)
+        except (httpx.HTTPError, httpx.InvalidURL, InvalidSettingsError) as error:
+            reason = redact_secrets(to_single_line(str(error).replace(url, name) or type(error).__name__, 200))
+            never_sent = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, InvalidSettingsError))
+            return SendResult("again" if never_sent else "unclear", f"{name}: {reason}")
+        status = classify_http_status(response.status_code)
+        template = "took it ({})" if status == "sent" else "answered {}"
+        return SendResult(status, f"{name}: {template.format(response.status_code)}")
 
-    def _signed(self, raw: bytes) -> dict[str, str]:
+    def _build_signature_headers(self, raw: bytes) -> dict[str, str]:
         if self._secret is None:
             return {}
-        key = read_private(self._secret, "WARRENER_WEBHOOK_SECRET").encode()
-        return {SIGNATURE: f"sha256={hmac.new(key, raw, hashlib.sha256).hexdigest()}"}
+        key = read_secret_file(self._secret, "WARRENER_WEBHOOK_SECRET").encode()
+        return {SIGNATURE_HEADER: f"sha256={hmac.new(key, raw, hashlib.sha256).hexdigest()}"}
 
 
 log = structlog.get_logger(__name__)
 
 
-def again_after(tries: int) -> timedelta:
+def get_retry_delay(tries: int) -> timedelta:
     """Return the pause after this many tries to hand a letter over: 5 s, doubled each time, a minute at most."""
     return min(timedelta(seconds=5 << min(tries - 1, 9)), timedelta(minutes=1))
 
 
-class Channels:
+class NotificationChannels:
     """The mail servers and the webhooks; a letter's destination chooses one of them."""
 
-    def __init__(self, servers: MailServers, webhooks: Webhooks) -> None:
+    def __init__(self, servers: SmtpSender, webhooks: WebhookSender) -> None:
         self._servers, self._webhooks = servers, webhooks
 
-    async def send(self, told: ToldLetter) -> HandedOver:
+    async def send(self, notification: LoadedNotification) -> SendResult:
         """Send a letter once. Any error becomes its outcome, and does not delay other letters."""
         try:
-            return await self._send(told)
+            return await self._send(notification)
         except Exception as error:
-            log.exception("a letter cannot be sent", letter=told.letter.token)
-            return HandedOver("unclear", f"a fault of Warrener's own: {error}")
+            log.exception("a letter cannot be sent", letter=notification.row.token)
+            return SendResult("unclear", f"a fault of Warrener's own: {error}")
 
-    async def _send(self, told: ToldLetter) -> HandedOver:
-        channel, _, to = told.letter.destination.partition(":")
+    async def _send(self, notification: LoadedNotification) -> SendResult:
+        channel, _, to = notification.row.destination.partition(":")
         if channel == "webhook":
-            return await self._webhooks.post(to, posted(told))
-        return await self._servers.hand_over(mail(told, sender=self._servers.sender, recipient=to), to)
+            return await self._webhooks.post(to, build_webhook_payload(notification))
+        return await self._servers.send(build_email(notification, sender=self._servers.sender, recipient=to), to)

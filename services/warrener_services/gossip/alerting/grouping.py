@@ -18,30 +18,30 @@ from datetime import datetime, timedelta
 
 from pydantic import TypeAdapter
 
-from warrener.core.json_utils import compact
-from warrener.db.rows.alerts import AlertRow, Letter, Sorted
-from warrener.scheduling.alerts import FOR_OWNERS, Alert, AlertKind, Severity
-from warrener_services.gossip.alerting.routes import AlertWay
+from warrener.core.json_utils import dump_json
+from warrener.db.rows.alerts import AlertRow, NotificationRow, ProcessedAlerts
+from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
+from warrener_services.gossip.alerting.routes import AlertDestination
 
-NAMED = 12
+MAX_LISTED_ALERTS = 12
 """How many alerts a letter tells in full; it only counts the others."""
 
 URGENT_SPAN = timedelta(seconds=4)
-_GROWTH = 2
-_TEST = "test:"
-_MOST_WINDOWS = 12
+_SPAN_GROWTH_FACTOR = 2
+_TEST_GROUP_PREFIX = "test:"
+_MAX_SPAN_WINDOWS = 12
 
 
 @dataclass(frozen=True, slots=True)
-class News:
+class IncidentChange:
     """An episode that began, or one that is over."""
 
     row: AlertRow
-    over: bool
+    resolved: bool
 
 
 @dataclass(slots=True)
-class LetterContent:
+class NotificationContent:
     """The content of a letter: the first episodes that began and ended, and how many of each kind."""
 
     raised: list[int] = field(default_factory=list)
@@ -49,51 +49,53 @@ class LetterContent:
     counts: dict[str, list[int]] = field(default_factory=dict)  # by kind: how many began, how many ended
     code: str = ""  # instead of alerts: it confirms the address of an owner
 
-    def add(self, news: News) -> None:
+    def add(self, change: IncidentChange) -> None:
         """Add one more episode."""
-        counts = self.counts.setdefault(news.row.alert.kind, [0, 0])
-        counts[news.over] += 1
-        named = self.over if news.over else self.raised
-        if len(named) < NAMED:
-            named.append(news.row.id)
+        counts = self.counts.setdefault(change.row.alert.kind, [0, 0])
+        counts[change.resolved] += 1
+        listed = self.over if change.resolved else self.raised
+        if len(listed) < MAX_LISTED_ALERTS:
+            listed.append(change.row.id)
 
     @property
-    def began(self) -> int:
+    def raised_count(self) -> int:
         return sum(began for began, _ in self.counts.values())
 
     @property
-    def ended(self) -> int:
+    def resolved_count(self) -> int:
         return sum(ended for _, ended in self.counts.values())
 
-    def written(self) -> str:
-        return compact({"raised": self.raised, "over": self.over, "counts": self.counts})
+    def to_json(self) -> str:
+        return dump_json({"raised": self.raised, "over": self.over, "counts": self.counts})
 
     @classmethod
-    def read(cls, text: str) -> LetterContent:
+    def from_json(cls, text: str) -> NotificationContent:
         """Read the text that `written` wrote, without fields of a newer program. Raises ValueError."""
-        return _CONTENT.validate_json(text)
+        return _CONTENT_ADAPTER.validate_json(text)
 
 
-_CONTENT = TypeAdapter(LetterContent)
+_CONTENT_ADAPTER = TypeAdapter(NotificationContent)
 
 
-def sort_out(rows: Sequence[AlertRow], latest: Mapping[str, AlertRow]) -> tuple[Sorted, list[News]]:
+def classify_alerts(
+    rows: Sequence[AlertRow], latest: Mapping[str, AlertRow]
+) -> tuple[ProcessedAlerts, list[IncidentChange]]:
     """Tell news from known episodes. `latest` is the latest episode under each key, if there was one."""
-    done, news, known = Sorted(), [], dict(latest)
+    done, changes, known = ProcessedAlerts(), [], dict(latest)
     for row in rows:
         last = known.get(row.episode)
         running = last is not None and last.over_at is None
-        if row.alert.over:
+        if row.alert.resolved:
             done.dropped.append(row.id)
             if last is not None and running:
                 done.over.append((last.id, row.at, row.alert.text))
                 ended = replace(last, over_at=row.at, over_text=row.alert.text)
                 known[row.episode] = ended
-                news.append(News(ended, over=True))
-        elif row.alert.kind in FOR_OWNERS:  # each is news: a retried run ends again
+                changes.append(IncidentChange(ended, resolved=True))
+        elif row.alert.kind in OWNER_ALERT_KINDS:  # each is news: a retried run ends again
             done.kept.append(row.id)
             done.over.append((row.id, row.at, "It was for the owner of the run."))
-            news.append(News(row, over=False))
+            changes.append(IncidentChange(row, resolved=False))
         elif last is not None and (running or (last.over_at is not None and row.at < last.over_at)):
             # Told already; or seen late, when the episode was over.
             done.dropped.append(row.id)
@@ -103,55 +105,68 @@ def sort_out(rows: Sequence[AlertRow], latest: Mapping[str, AlertRow]) -> tuple[
             known[row.episode] = row
             if row.alert.kind == AlertKind.TEST:
                 done.over.append((row.id, row.at, "It was a test."))
-            news.append(News(row, over=False))
-    return done, news
+            changes.append(IncidentChange(row, resolved=False))
+    return done, changes
 
 
-def fold_of(alert: Alert, way: AlertWay) -> str:
+def get_group_key(alert: Alert, destination: AlertDestination) -> str:
     """Return the fold of an alert: its severity and its quiet hours; a test stands alone."""
     if alert.kind == AlertKind.TEST:
-        return f"{_TEST}{alert.subject}"
-    return f"{alert.severity} {way.hush}".rstrip()
+        return f"{_TEST_GROUP_PREFIX}{alert.subject}"
+    return f"{alert.severity} {destination.quiet_hours_key}".rstrip()
 
 
-def fold(
-    news: Iterable[News],
-    ways: Callable[[Alert], Sequence[AlertWay]],
-    latest: Mapping[tuple[str, str], Letter],
+def group_into_notifications(
+    changes: Iterable[IncidentChange],
+    get_destinations: Callable[[Alert], Sequence[AlertDestination]],
+    latest: Mapping[tuple[str, str], NotificationRow],
     now: datetime,
     new_token: Callable[[], str],
-) -> list[Letter]:
+) -> list[NotificationRow]:
     """Return the letters that are new or have more to tell; `latest` are the last ones of their folds."""
     known = dict(latest)
-    touched: dict[tuple[str, str], tuple[Letter, LetterContent]] = {}
-    for one in news:
-        for way in ways(one.row.alert):
-            key = (way.destination, fold_of(one.row.alert, way))
+    touched: dict[tuple[str, str], tuple[NotificationRow, NotificationContent]] = {}
+    for change in changes:
+        for destination in get_destinations(change.row.alert):
+            key = (destination.address, get_group_key(change.row.alert, destination))
             if key not in touched:
-                touched[key] = _open(known.get(key), key, way, now, new_token)
-            touched[key][1].add(one)
-    return [replace(letter, content=content.written()) for letter, content in touched.values()]
+                touched[key] = _open_notification(known.get(key), key, destination, now, new_token)
+            touched[key][1].add(change)
+    return [replace(notification, content=content.to_json()) for notification, content in touched.values()]
 
 
-def _open(
-    last: Letter | None, key: tuple[str, str], way: AlertWay, now: datetime, new_token: Callable[[], str]
-) -> tuple[Letter, LetterContent]:
+def _open_notification(
+    last: NotificationRow | None,
+    key: tuple[str, str],
+    destination: AlertDestination,
+    now: datetime,
+    new_token: Callable[[], str],
+) -> tuple[NotificationRow, NotificationContent]:
     if last is not None and not last.sealed and last.ended_at is None:
         with suppress(ValueError):  # an unreadable letter gets no additions
-            return last, LetterContent.read(last.content)
-    due_at, span = when(last, key[1], way, now)
-    letter = Letter(
+            return last, NotificationContent.from_json(last.content)
+    due_at, span = compute_due_time(last, key[1], destination, now)
+    notification = NotificationRow(
         token=new_token(), destination=key[0], fold=key[1], content="", opened_at=now, due_at=due_at, try_at=due_at,
         span_s=span.total_seconds(),
     )  # fmt: skip
-    return letter, LetterContent()
+    return notification, NotificationContent()
 
 
-def when(last: Letter | None, fold: str, way: AlertWay, now: datetime) -> tuple[datetime, timedelta]:
+def compute_due_time(
+    last: NotificationRow | None, group: str, destination: AlertDestination, now: datetime
+) -> tuple[datetime, timedelta]:
     """Return when the letter after `last` is due, and how long later alerts are gathered."""
-    urgent = fold == Severity.CRITICAL
-    first, most = (min(URGENT_SPAN, way.window), way.window) if urgent else (way.window, _MOST_WINDOWS * way.window)
-    due_at, span = now if urgent or fold.startswith(_TEST) else now + way.window / 10, first
+    urgent = group == Severity.CRITICAL
+    initial_span, max_span = (
+        (min(URGENT_SPAN, destination.window), destination.window)
+        if urgent
+        else (destination.window, _MAX_SPAN_WINDOWS * destination.window)
+    )
+    due_at, span = (
+        now if urgent or group.startswith(_TEST_GROUP_PREFIX) else now + destination.window / 10,
+        initial_span,
+    )
     if last is not None and now < (end := last.due_at + timedelta(seconds=last.span_s)):
-        due_at, span = end, min(_GROWTH * timedelta(seconds=last.span_s), most)
-    return way.loud_at(due_at), span
+        due_at, span = end, min(_SPAN_GROWTH_FACTOR * timedelta(seconds=last.span_s), max_span)
+    return destination.get_next_allowed_time(due_at), span

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.membership.base import Member
-from warrener.membership.snapshot import MemberNews, Notice
-from warrener.membership.tags import ASKS, site_of
+from warrener.membership.snapshot import MembershipEvent, MembershipEventType
+from warrener.membership.tags import QUERY_ONLY_TAG, get_site_from_tags
 from warrener.scheduling.alerts import Alert, AlertKind
 
-FLAPS = 3
-FLAPPING_WITHIN = timedelta(minutes=10)
+FLAP_THRESHOLD = 3
+FLAP_WINDOW = timedelta(minutes=10)
 """A member that fails this often within this time gets one alert, as flapping. More often: more mails before."""
 
 STABLE_AFTER = timedelta(minutes=5)
@@ -30,141 +30,147 @@ class MemberAlerts:
     """
 
     def __init__(self) -> None:
-        self._gone: dict[str, MemberNews] = {}
-        self._failures: dict[str, deque[datetime]] = defaultdict(lambda: deque(maxlen=FLAPS))
+        self._departed: dict[str, MembershipEventType] = {}
+        self._failures: dict[str, deque[datetime]] = defaultdict(lambda: deque(maxlen=FLAP_THRESHOLD))
         self._flapping: dict[str, Member] = {}
 
-    def take(self, notices: Iterable[Notice], now: datetime) -> list[Alert]:
+    def handle_changes(self, notices: Iterable[MembershipEvent], now: datetime) -> list[Alert]:
         """Return the alerts of some news."""
-        hosts = (notice for notice in notices if ASKS not in notice.member.tags)
-        return [alert for notice in hosts for alert in self._one(notice.news, notice.member, now)]
+        hosts = (notice for notice in notices if QUERY_ONLY_TAG not in notice.member.tags)
+        return [alert for notice in hosts for alert in self._handle_change(notice.type, notice.member, now)]
 
-    def _one(self, news: MemberNews, member: Member, now: datetime) -> Iterator[Alert]:
-        match news:
-            case MemberNews.FAILED:
-                self._gone[member.name] = news
-                yield from self._failed(member, now)
-            case MemberNews.LEFT:
-                yield _failed_over(member, "was taken out of the pool")
-                if self._gone.get(member.name) is not MemberNews.FAILED:
-                    yield _left(member)
-                self._gone[member.name] = news
-            case MemberNews.JOINED | MemberNews.BACK:
-                self._gone.pop(member.name, None)
-                yield _failed_over(member, "is back")
-                yield _left_over(member)
-            case MemberNews.FORGOTTEN:  # the agent may have been started anew: no news of the member
+    def _handle_change(self, change: MembershipEventType, member: Member, now: datetime) -> Iterator[Alert]:
+        match change:
+            case MembershipEventType.FAILED:
+                self._departed[member.name] = change
+                yield from self._handle_failure(member, now)
+            case MembershipEventType.LEFT:
+                yield _build_failed_resolution(member, "was taken out of the pool")
+                if self._departed.get(member.name) is not MembershipEventType.FAILED:
+                    yield _build_left_alert(member)
+                self._departed[member.name] = change
+            case MembershipEventType.JOINED | MembershipEventType.RECOVERED:
+                self._departed.pop(member.name, None)
+                yield _build_failed_resolution(member, "is back")
+                yield _build_left_resolution(member)
+            case MembershipEventType.FORGOTTEN:  # the agent may have been started anew: no news of the member
                 if member.name not in self._flapping:
-                    self._gone.pop(member.name, None)
-            case MemberNews.TAGS:
+                    self._departed.pop(member.name, None)
+            case MembershipEventType.UPDATED:
                 pass
 
-    def _failed(self, member: Member, now: datetime) -> Iterator[Alert]:
+    def _handle_failure(self, member: Member, now: datetime) -> Iterator[Alert]:
         failures = self._failures[member.name]
         failures.append(now)
         if member.name in self._flapping:
             return
-        if len(failures) == FLAPS and now - failures[0] <= FLAPPING_WITHIN:
+        if len(failures) == FLAP_THRESHOLD and now - failures[0] <= FLAP_WINDOW:
             self._flapping[member.name] = member
-            yield _flapping(member)
+            yield _build_flapping_alert(member)
         else:
-            yield _failed(member)
+            yield _build_failed_alert(member)
 
-    def settled(self, now: datetime) -> list[Alert]:
+    def collect_stabilized(self, now: datetime) -> list[Alert]:
         """Return the alerts that time alone has caused: members that have stopped flapping, alive or failed."""
         alerts: list[Alert] = []
         for name, member in list(self._flapping.items()):
             if now - self._failures[name][-1] >= STABLE_AFTER:
                 del self._flapping[name]
-                gone = self._gone.get(name)
-                alerts.append(_flapping_over(member, gone))
-                if gone is MemberNews.FAILED:
-                    alerts.append(_failed(member))
-        for name in [name for name, seen in self._failures.items() if now - seen[-1] > FLAPPING_WITHIN]:
+                gone = self._departed.get(name)
+                alerts.append(_build_flapping_resolution(member, gone))
+                if gone is MembershipEventType.FAILED:
+                    alerts.append(_build_failed_alert(member))
+        for name in [name for name, seen in self._failures.items() if now - seen[-1] > FLAP_WINDOW]:
             if name not in self._flapping:
                 del self._failures[name]
         return alerts
 
 
-def _of(kind: AlertKind, member: Member, text: str, *, cause: str = "", over: bool = False) -> Alert:
+def _build_member_alert(
+    kind: AlertKind, member: Member, text: str, *, cause: str = "", resolved: bool = False
+) -> Alert:
     where = f" ({member.address})" if member.address else ""
     return Alert(
-        kind, member.name, f"{member.name}{where} {text}.", site=site_of(member.tags), cause=cause,
-        look="warrener workers", over=over,
+        kind, member.name, f"{member.name}{where} {text}.", site=get_site_from_tags(member.tags), cause=cause,
+        suggested_command="warrener workers", resolved=resolved,
     )  # fmt: skip
 
 
-def _failed(member: Member) -> Alert:
-    return _of(
+def _build_failed_alert(member: Member) -> Alert:
+    return _build_member_alert(
         AlertKind.MEMBER_FAILED, member,
         "does not answer the other members any more; its attempts are placed anew when their leases run out",
         cause="The host or its network is down, it is overloaded or frozen, or its Serf agent was killed.",
     )  # fmt: skip
 
 
-def _failed_over(member: Member, what: str) -> Alert:
-    return _of(AlertKind.MEMBER_FAILED, member, what, over=True)
+def _build_failed_resolution(member: Member, text: str) -> Alert:
+    return _build_member_alert(AlertKind.MEMBER_FAILED, member, text, resolved=True)
 
 
-def _left(member: Member) -> Alert:
-    return _of(AlertKind.MEMBER_LEFT, member, "left the pool as planned", cause="Its Serf agent was told to leave.")
+def _build_left_alert(member: Member) -> Alert:
+    return _build_member_alert(
+        AlertKind.MEMBER_LEFT, member, "left the pool as planned", cause="Its Serf agent was told to leave."
+    )
 
 
-def _left_over(member: Member) -> Alert:
-    return _of(AlertKind.MEMBER_LEFT, member, "joined again", over=True)
+def _build_left_resolution(member: Member) -> Alert:
+    return _build_member_alert(AlertKind.MEMBER_LEFT, member, "joined again", resolved=True)
 
 
-def _flapping(member: Member) -> Alert:
-    return _of(
-        AlertKind.MEMBER_FLAPPING, member,
-        f"failed {FLAPS} times within {FLAPPING_WITHIN.total_seconds() / 60:g} minutes and came back; single failures"
+def _build_flapping_alert(member: Member) -> Alert:
+    return _build_member_alert(
+        AlertKind.MEMBER_FLAPPING,
+        member,
+        f"failed {FLAP_THRESHOLD} times within {FLAP_WINDOW.total_seconds() / 60:g} minutes and came back; "
+        "single failures"
         " are not told until it is stable",
         cause="A network that loses packets, a host that is overloaded or swaps, or two hosts of one name.",
-    )  # fmt: skip
+    )
 
 
-def _flapping_over(member: Member, gone: MemberNews | None) -> Alert:
-    now = {
-        MemberNews.FAILED: "is gone for good, it seems",
-        MemberNews.LEFT: "is out of the pool",
+def _build_flapping_resolution(member: Member, gone: MembershipEventType | None) -> Alert:
+    text = {
+        MembershipEventType.FAILED: "is gone for good, it seems",
+        MembershipEventType.LEFT: "is out of the pool",
         None: "is stable again",
     }[gone]
-    return _of(AlertKind.MEMBER_FLAPPING, member, now, over=True)
+    return _build_member_alert(AlertKind.MEMBER_FLAPPING, member, text, resolved=True)
 
 
-LASTS = timedelta(seconds=10)
+MIN_OUTAGE_DURATION = timedelta(seconds=10)
 """A part that is back within this time does not count as away; a restart of a broker takes longer."""
 
-AGAIN_EVERY = timedelta(minutes=1)
+OUTAGE_REPEAT_INTERVAL = timedelta(minutes=1)
 """How often the alert is repeated: another program that reaches the part may have said that the absence is over."""
 
 
 @dataclass(frozen=True, slots=True)
-class _WatchedPart:
+class _MonitoredComponent:
     kind: AlertKind
     subject: str
-    away: str
+    outage_text: str
     cause: str
-    look: str
+    suggested_command: str
 
 
-def parts_seen_from(host: str) -> Mapping[str, _WatchedPart]:
+def get_monitored_components(host: str) -> Mapping[str, _MonitoredComponent]:
     """Return the parts that may be away, each with the words of its alert."""
     return {
-        "gossip": _WatchedPart(
-            AlertKind.GOSSIP_TROUBLE, f"serf of {host}",
+        "gossip": _MonitoredComponent(
+            AlertKind.MEMBERSHIP_UNAVAILABLE, f"serf of {host}",
             f"The gossip program on {host} cannot reach its Serf agent; so failed hosts are noticed late",
             "The agent is not running, listens elsewhere than WARRENER_GOSSIP says, or has another key.",
             "serf members",
         ),
-        "broker": _WatchedPart(
-            AlertKind.BROKER_TROUBLE, "broker",
+        "broker": _MonitoredComponent(
+            AlertKind.BROKER_UNAVAILABLE, "broker",
             f"The broker cannot be used, as seen from {host}; work that is accepted starts when it is back",
             "RabbitMQ is down or cut off, its disk or memory is full, or this program's user may not log in.",
             "rabbitmq-diagnostics status",
         ),
-        "store": _WatchedPart(
-            AlertKind.STORE_TROUBLE, "database",
+        "store": _MonitoredComponent(
+            AlertKind.STORE_UNAVAILABLE, "database",
             f"The database cannot be used, as seen from {host}; nothing is accepted and nothing is scheduled",
             "The database is down or cut off, its disk is full, it can only be read, or takes no more connections.",
             "pg_isready",
@@ -173,50 +179,66 @@ def parts_seen_from(host: str) -> Mapping[str, _WatchedPart]:
 
 
 @dataclass(slots=True)
-class _Away:
+class _Outage:
     since: datetime
     reason: str
-    said_at: datetime | None = None
+    alerted_at: datetime | None = None
 
 
 @dataclass(slots=True)
-class PartsAway:
+class OutageAlerts:
     """The parts that are away."""
 
-    parts: Mapping[str, _WatchedPart]
-    _away: dict[str, _Away] = field(default_factory=dict)
-    _met: set[str] = field(default_factory=set)
+    components: Mapping[str, _MonitoredComponent]
+    _outages: dict[str, _Outage] = field(default_factory=dict)
+    _reached: set[str] = field(default_factory=set)
 
-    def away(self, part: str, reason: str, now: datetime) -> None:
+    def record_unavailable(self, component: str, reason: str, now: datetime) -> None:
         """Note that a part could not be reached."""
-        known = self._away.setdefault(part, _Away(now, reason))
+        known = self._outages.setdefault(component, _Outage(now, reason))
         known.reason = reason
 
-    def back(self, part: str, now: datetime) -> list[tuple[Alert, datetime]]:
+    def record_available(self, component: str, now: datetime) -> list[tuple[Alert, datetime]]:
         """Note that a part was reached; return the alerts to raise, each with its moment."""
-        gone = self._away.pop(part, None)
-        first = part not in self._met
-        self._met.add(part)
-        if (gone is None or gone.said_at is None) and not first:
+        outage = self._outages.pop(component, None)
+        first = component not in self._reached
+        self._reached.add(component)
+        if (outage is None or outage.alerted_at is None) and not first:
             return []
-        return [(self._alert(part, "", over=True), now)]
+        return [(self._build_alert(component, "", resolved=True), now)]
 
-    def lasting(self, now: datetime) -> list[tuple[Alert, datetime]]:
+    def collect_due_alerts(self, now: datetime) -> list[tuple[Alert, datetime]]:
         """Return the alerts of parts that stay away."""
-        said: list[tuple[Alert, datetime]] = []
-        for part, gone in self._away.items():
-            if now - gone.since >= LASTS and (gone.said_at is None or now - gone.said_at >= AGAIN_EVERY):
-                said.append((self._alert(part, gone.reason), gone.since if gone.said_at is None else now))
-                gone.said_at = now
-        return said
+        alerts: list[tuple[Alert, datetime]] = []
+        for component, outage in self._outages.items():
+            if now - outage.since >= MIN_OUTAGE_DURATION and (
+                outage.alerted_at is None or now - outage.alerted_at >= OUTAGE_REPEAT_INTERVAL
+            ):
+                alerts.append(
+                    (self._build_alert(component, outage.reason), outage.since if outage.alerted_at is None else now)
+                )
+                outage.alerted_at = now
+        return alerts
 
-    def alert_of(self, part: str) -> tuple[Alert, datetime] | None:
+    def get_active_alert(self, component: str) -> tuple[Alert, datetime] | None:
         """Return the alert of a part that has been away for long, and since when."""
-        gone = self._away.get(part)
-        return None if gone is None or gone.said_at is None else (self._alert(part, gone.reason), gone.since)
+        outage = self._outages.get(component)
+        return (
+            None
+            if outage is None or outage.alerted_at is None
+            else (self._build_alert(component, outage.reason), outage.since)
+        )
 
-    def _alert(self, part: str, reason: str, *, over: bool = False) -> Alert:
-        one = self.parts[part]
-        if over:
-            return Alert(one.kind, one.subject, f"The {one.subject} can be reached again.", over=True)
-        return Alert(one.kind, one.subject, f"{one.away}: {reason}.", cause=one.cause, look=one.look)
+    def _build_alert(self, component: str, reason: str, *, resolved: bool = False) -> Alert:
+        monitored = self.components[component]
+        if resolved:
+            return Alert(
+                monitored.kind, monitored.subject, f"The {monitored.subject} can be reached again.", resolved=True
+            )
+        return Alert(
+            monitored.kind,
+            monitored.subject,
+            f"{monitored.outage_text}: {reason}.",
+            cause=monitored.cause,
+            suggested_command=monitored.suggested_command,
+        )

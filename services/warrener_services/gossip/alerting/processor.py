@@ -26,41 +26,41 @@ from random import Random
 import structlog
 
 from warrener.broker.base import Broker, Delivery
-from warrener.config.dynamic import live
+from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import AlertSettings, Settings
-from warrener.core.clock import SharedClock, SystemClock
-from warrener.core.errors import Fenced, InvalidMessage, StoreRefused, StoreUnavailable
+from warrener.core.clock import DatabaseSyncedClock, SystemClock
+from warrener.core.errors import FencedError, InvalidMessageError, StoreRejectedError, StoreUnavailableError
 from warrener.core.ids import new_token
-from warrener.db.base import Changes, Store, Transaction
+from warrener.db.base import ChangeSet, Store, Transaction
 from warrener.db.store import open_store
-from warrener.membership.snapshot import Notice
+from warrener.membership.snapshot import MembershipEvent
 from warrener.messages.base import decode
-from warrener.messages.events import AlertNote
-from warrener.messages.topology import ALERTS
+from warrener.messages.events import AlertMessage
+from warrener.messages.topology import ALERTS_QUEUE
 from warrener.runtime.crash_points import crash_point
-from warrener.runtime.messaging import listen
-from warrener.runtime.supervision import lasting
-from warrener.scheduling.alerts import FOR_OWNERS, Alert, AlertKind
-from warrener_services.gossip.alerting.channels import Channels, Webhooks
-from warrener_services.gossip.alerting.delays import DelayThresholds, DelayWatch
-from warrener_services.gossip.alerting.grouping import fold, fold_of, sort_out
-from warrener_services.gossip.alerting.health_alerts import MemberAlerts, PartsAway, parts_seen_from
-from warrener_services.gossip.alerting.routes import Routes, owners_addresses, read_routes
-from warrener_services.gossip.alerting.sender import DirectLetters, PatientStore, Postman
-from warrener_services.gossip.alerting.smtp import MailServers
-from warrener_services.gossip.listener import Ear
+from warrener.runtime.messaging import consume_forever
+from warrener.runtime.supervision import run_with_restarts
+from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind
+from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
+from warrener_services.gossip.alerting.delays import DelayMonitor, DelayThresholds
+from warrener_services.gossip.alerting.grouping import classify_alerts, get_group_key, group_into_notifications
+from warrener_services.gossip.alerting.health_alerts import MemberAlerts, OutageAlerts, get_monitored_components
+from warrener_services.gossip.alerting.routes import AlertRouter, get_owner_addresses, load_alert_router
+from warrener_services.gossip.alerting.sender import FallbackNotificationSender, NotificationSender, RetryingStore
+from warrener_services.gossip.alerting.smtp import SmtpSender
+from warrener_services.gossip.listener import HealthListener
 
 log = structlog.get_logger(__name__)
 
-_SORTED_AT_ONCE = 500
-_LOOK_EVERY_S = 1.0
-_DELAYS_EVERY_S = 5.0
+_BATCH_SIZE = 500
+_POLL_INTERVAL_S = 1.0
+_DELAY_POLL_INTERVAL_S = 5.0
 _PREFETCH = 100
-_LOCAL = 10_000
+_MAX_BUFFERED_INCIDENTS = 10_000
 
 
 @dataclass(frozen=True, slots=True)
-class DeskLimits:
+class AlertProcessorConfig:
     """`lease_s`: how long a letter's holder may be silent; longer than handing over may take. `delays`: now."""
 
     delays: Callable[[], DelayThresholds] = DelayThresholds
@@ -69,66 +69,83 @@ class DeskLimits:
 
 
 @dataclass(frozen=True, slots=True)
-class Means:
+class AlertProcessorDependencies:
     """The means of a desk. `who` names the program."""
 
     store: Store
     broker: Broker
-    clock: SharedClock
+    clock: DatabaseSyncedClock
     rng: Random
-    who: str
+    process_id: str
 
 
-class AlertDesk:
+class AlertProcessor:
     """The desk of one program. It keeps its news in memory, so that no caller has to wait."""
 
     def __init__(
-        self, means: Means, routes: Routes, channels: Channels, troubles: PartsAway, limits: DeskLimits
+        self,
+        dependencies: AlertProcessorDependencies,
+        routes: AlertRouter,
+        channels: NotificationChannels,
+        outages: OutageAlerts,
+        config: AlertProcessorConfig,
     ) -> None:
-        store, clock, who = means.store, means.clock, means.who
-        self._broker, self._clock, self._rng, self._who = means.broker, clock, means.rng, who
-        self._store = PatientStore(store, self)
-        self._routes = routes
-        self._postman = Postman(
-            store=self._store, clock=clock, who=who, routes=routes, channels=channels, lease_s=limits.lease_s
+        store, clock, process_id = dependencies.store, dependencies.clock, dependencies.process_id
+        self._broker, self._clock, self._rng, self._process_id = (
+            dependencies.broker,
+            clock,
+            dependencies.rng,
+            process_id,
         )
-        self._direct = DirectLetters(channels=channels, routes=routes, who=who)
-        self._troubles, self._limits = troubles, limits
+        self._store = RetryingStore(store, self)
+        self._routes = routes
+        self._sender = NotificationSender(
+            store=self._store,
+            clock=clock,
+            process_id=process_id,
+            routes=routes,
+            channels=channels,
+            lease_s=config.lease_s,
+        )
+        self._fallback_sender = FallbackNotificationSender(channels=channels, routes=routes, process_id=process_id)
+        self._outages, self._config = outages, config
         self._members = MemberAlerts()
-        self._delays = DelayWatch(store, limits.delays)
-        self._own: dict[str, deque[tuple[Alert, datetime]]] = {}  # by episode, and not in the store yet
-        self._heard, self._unsorted = asyncio.Event(), asyncio.Event()
+        self._delays = DelayMonitor(store, config.delays)
+        self._local_alerts: dict[str, deque[tuple[Alert, datetime]]] = {}  # by episode, and not in the store yet
+        self._has_local_alerts, self._has_unprocessed = asyncio.Event(), asyncio.Event()
 
     # ── what it hears ────────────────────────────────────────────────────────────────────────────────────────
 
-    def raise_(self, alert: Alert, at: datetime | None = None) -> None:
+    def raise_alert(self, alert: Alert, at: datetime | None = None) -> None:
         """Raise an alert that this program saw; `at` is of its own clock."""
-        say = log.debug if alert.over else log.info  # most ends have no episode: programs report at their start
-        say("alert", kind=alert.kind, subject=alert.subject, over=alert.over, text=alert.text)
-        self._keep(alert, at or self._clock.own())
+        write_log = (
+            log.debug if alert.resolved else log.info
+        )  # most ends have no episode: programs report at their start
+        write_log("alert", kind=alert.kind, subject=alert.subject, over=alert.resolved, text=alert.text)
+        self._buffer_alert(alert, at or self._clock.local_now())
 
-    def _keep(self, alert: Alert, at: datetime) -> None:
-        if alert.episode not in self._own and len(self._own) >= _LOCAL:
+    def _buffer_alert(self, alert: Alert, at: datetime) -> None:
+        if alert.incident not in self._local_alerts and len(self._local_alerts) >= _MAX_BUFFERED_INCIDENTS:
             log.error("too many alerts for a store that is away; one is only here", alert=alert.text)
             return
-        waiting = self._own.setdefault(alert.episode, deque(maxlen=2))
-        if not waiting or waiting[-1][0].over != alert.over:
+        waiting = self._local_alerts.setdefault(alert.incident, deque(maxlen=2))
+        if not waiting or waiting[-1][0].resolved != alert.resolved:
             waiting.append((alert, at))  # the last two changes of an episode tell how it stands
-        self._heard.set()
+        self._has_local_alerts.set()
 
-    def news(self, notices: Sequence[Notice]) -> None:
+    def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None:
         """Take the news of gossip about members."""
-        for alert in self._members.take(notices, self._clock.own()):
-            self.raise_(alert)
+        for alert in self._members.handle_changes(notices, self._clock.local_now()):
+            self.raise_alert(alert)
 
-    def away(self, part: str, reason: str) -> None:
+    def on_unavailable(self, component: str, reason: str) -> None:
         """Note that a part could not be reached."""
-        self._troubles.away(part, reason, self._clock.own())
+        self._outages.record_unavailable(component, reason, self._clock.local_now())
 
-    def back(self, part: str) -> None:
+    def on_available(self, component: str) -> None:
         """Note that a part was reached."""
-        for alert, at in self._troubles.back(part, self._clock.own()):
-            self.raise_(alert, at)
+        for alert, at in self._outages.record_available(component, self._clock.local_now()):
+            self.raise_alert(alert, at)
 
     # ── its life ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -137,169 +154,182 @@ class AlertDesk:
         if not self._routes.destinations:
             log.info("alerts are listed, and nobody is mailed: WARRENER_MAIL_TO is not set")
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(lasting("watching the parts", self._watch_parts))
-            tasks.create_task(lasting("telling directly", self._tell_directly))
-            tasks.create_task(self._open_then_work(tasks))
+            tasks.create_task(run_with_restarts("watching the parts", self._watch_components))
+            tasks.create_task(run_with_restarts("telling directly", self._send_store_outage_alerts))
+            tasks.create_task(self._start_after_store_opens(tasks))
 
-    async def _open_then_work(self, tasks: asyncio.TaskGroup) -> None:
-        await self._store.open(shards=self._limits.shards)
-        await self._clock.found()
-        tasks.create_task(lasting("following the database's clock", self._clock.keep))
+    async def _start_after_store_opens(self, tasks: asyncio.TaskGroup) -> None:
+        await self._store.open(shards=self._config.shards)
+        await self._clock.sync_with_retry()
+        tasks.create_task(run_with_restarts("following the database's clock", self._clock.sync_forever))
         for part, work in {
-            "keeping own alerts": self._keep_own, "hearing alerts": self._hear_messages, "sorting alerts": self._sort,
-            "handing letters over": self._postman.run, "watching delays": self._watch_delays,
-        }.items():  # fmt: skip
-            tasks.create_task(lasting(part, work))
+            "keeping own alerts": self._flush_local_alerts,
+            "hearing alerts": self._consume_alerts,
+            "sorting alerts": self._process_forever,
+            "handing letters over": self._sender.run,
+            "watching delays": self._watch_delays,
+        }.items():
+            tasks.create_task(run_with_restarts(part, work))
 
     # ── into the store ───────────────────────────────────────────────────────────────────────────────────────
 
-    async def _keep_own(self) -> None:
+    async def _flush_local_alerts(self) -> None:
         while True:
-            await self._heard.wait()
-            self._heard.clear()
-            while self._own:
-                own = [self._own.pop(episode) for episode in list(islice(self._own, _SORTED_AT_ONCE))]
-                await self._write([(alert, at + self._clock.ahead) for alert, at in chain.from_iterable(own)])
+            await self._has_local_alerts.wait()
+            self._has_local_alerts.clear()
+            while self._local_alerts:
+                batch = [self._local_alerts.pop(incident) for incident in list(islice(self._local_alerts, _BATCH_SIZE))]
+                await self._write_alerts([(alert, at + self._clock.offset) for alert, at in chain.from_iterable(batch)])
 
-    async def _write(self, alerts: Sequence[tuple[Alert, datetime]]) -> None:
+    async def _write_alerts(self, alerts: Sequence[tuple[Alert, datetime]]) -> None:
         try:
-            await self._store.write(lambda tx: tx.write(Changes(alerts=[*alerts])))
-        except StoreRefused as error:
-            log.error("the database does not take alerts", reason=str(error), texts=[one.text for one, _ in alerts])
-        self._unsorted.set()
+            await self._store.write(lambda tx: tx.write(ChangeSet(alerts=[*alerts])))
+        except StoreRejectedError as error:
+            log.error("the database does not take alerts", reason=str(error), texts=[alert.text for alert, _ in alerts])
+        self._has_unprocessed.set()
 
-    async def _hear_messages(self) -> None:
-        await listen(self._broker, [ALERTS], self._receive, rng=self._rng, prefetch=_PREFETCH)
+    async def _consume_alerts(self) -> None:
+        await consume_forever(self._broker, [ALERTS_QUEUE], self._receive, rng=self._rng, prefetch=_PREFETCH)
 
     async def _receive(self, deliveries: Sequence[Delivery]) -> None:
-        notes = self._read(deliveries)
+        messages = self._parse_deliveries(deliveries)
 
         def receive(tx: Transaction) -> None:
-            for note in notes:
-                tx.alerts.receive(*note)
+            for message in messages:
+                tx.alerts.receive(*message)
 
         try:
             await self._store.write(receive)
-        except StoreRefused as error:
-            log.error("dropped alerts that the database does not take", reason=str(error), alerts=len(notes))
+        except StoreRejectedError as error:
+            log.error("dropped alerts that the database does not take", reason=str(error), alerts=len(messages))
         crash_point("gossip.received")
-        self._unsorted.set()
+        self._has_unprocessed.set()
 
-    def _read(self, deliveries: Iterable[Delivery]) -> list[tuple[Alert, datetime, str]]:
+    def _parse_deliveries(self, deliveries: Iterable[Delivery]) -> list[tuple[Alert, datetime, str]]:
         """Return the alerts in messages; unusable messages share one alert, however many come."""
-        notes: list[tuple[Alert, datetime, str]] = []
+        messages: list[tuple[Alert, datetime, str]] = []
         reasons: list[str] = []
         for delivery in deliveries:
             try:
-                notes.append(self._read_one(delivery))
-            except InvalidMessage as error:
+                messages.append(self._parse_delivery(delivery))
+            except InvalidMessageError as error:
                 reasons.append(str(error))
         if reasons:
             log.warning("dropped alerts that cannot be used", alerts=len(reasons), reason=reasons[0])
-        return notes
+        return messages
 
-    def _read_one(self, delivery: Delivery) -> tuple[Alert, datetime, str]:
+    def _parse_delivery(self, delivery: Delivery) -> tuple[Alert, datetime, str]:
         """Return the alert in a message. Every worker may send one, so it is limited to an ordinary alert."""
-        note = decode(delivery.kind, delivery.body, AlertNote)
-        if note.alert_kind == AlertKind.TEST:  # a test would go to every address at once, at any hour
-            raise InvalidMessage("a test came by message; use warrener alerts test")
-        if note.alert_kind in FOR_OWNERS:
-            raise InvalidMessage("the end of a run came by message; only schedulers tell owners of it")
-        at = min(note.at, self._clock.now())  # an end in the future would silence all alerts before it
-        return note.alert(), at, delivery.message_id.replace("\0", "") or new_token(self._rng)
+        message = decode(delivery.kind, delivery.body, AlertMessage)
+        if message.alert_kind == AlertKind.TEST:  # a test would go to every address at once, at any hour
+            raise InvalidMessageError("a test came by message; use warrener alerts test")
+        if message.alert_kind in OWNER_ALERT_KINDS:
+            raise InvalidMessageError("the end of a run came by message; only schedulers tell owners of it")
+        at = min(message.at, self._clock.now())  # an end in the future would silence all alerts before it
+        return message.to_alert(), at, delivery.message_id.replace("\0", "") or new_token(self._rng)
 
     # ── sorting ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _sort(self) -> None:
+    async def _process_forever(self) -> None:
         while True:
-            while await self._sort_some():
+            while await self._process_batch():
                 pass
             try:
-                async with asyncio.timeout(_LOOK_EVERY_S):
-                    await self._unsorted.wait()
+                async with asyncio.timeout(_POLL_INTERVAL_S):
+                    await self._has_unprocessed.wait()
             except TimeoutError:
                 continue
-            self._unsorted.clear()
+            self._has_unprocessed.clear()
 
-    async def _sort_some(self) -> bool:
+    async def _process_batch(self) -> bool:
         """Sort the waiting alerts; return whether there may be more."""
-        if not await self._store.read(lambda tx: tx.alerts.unsorted(1)):
+        if not await self._store.read(lambda tx: tx.alerts.list_unprocessed(1)):
             return False
         try:
-            number = await self._store.write(self._sort_in)
-        except Fenced as error:
+            number = await self._store.write(self._process_in_transaction)
+        except FencedError as error:
             log.debug("another desk was faster", reason=str(error))
             return True
         except Exception:
             log.exception("alerts cannot be sorted together; trying them one by one")
-            number = await self._sort_singly()
-        self._postman.hurry()
-        return number == _SORTED_AT_ONCE
+            number = await self._process_individually()
+        self._sender.wake()
+        return number == _BATCH_SIZE
 
-    async def _sort_singly(self) -> int:
+    async def _process_individually(self) -> int:
         """Sort alerts one after another, and set aside those that cannot be sorted: the others must be told."""
-        numbers = await self._store.read(lambda tx: tx.alerts.unsorted_ids(_SORTED_AT_ONCE))
+        numbers = await self._store.read(lambda tx: tx.alerts.list_unprocessed_ids(_BATCH_SIZE))
         for number in numbers:
-            await self._sort_one(number)
+            await self._process_one(number)
         return len(numbers)
 
-    async def _sort_one(self, number: int) -> None:
+    async def _process_one(self, number: int) -> None:
         try:
-            await self._store.write(lambda tx: self._sort_in(tx, number))
-        except Fenced as error:
+            await self._store.write(lambda tx: self._process_in_transaction(tx, number))
+        except FencedError as error:
             log.debug("another desk was faster", reason=str(error))
         except Exception:
             log.exception("set an alert aside that cannot be sorted", alert=number)
-            await self._store.write(lambda tx: tx.alerts.set_aside(number, self._clock.now()))
+            await self._store.write(lambda tx: tx.alerts.mark_unreadable(number, self._clock.now()))
 
-    def _sort_in(self, tx: Transaction, only: int | None = None) -> int:
-        tx.letters.hold()
-        rows, now = tx.alerts.unsorted(_SORTED_AT_ONCE, only), self._clock.now()
-        done, news = sort_out(rows, tx.alerts.latest({row.episode for row in rows}))
-        tx.alerts.settle(done, now)
-        ways = self._routes.with_owners(owners_addresses(tx, [one.row.alert for one in news]))
-        folds = {(way.destination, fold_of(one.row.alert, way)) for one in news for way in ways(one.row.alert)}
-        letters = fold(news, ways, tx.letters.latest(folds), now, lambda: new_token(self._rng))
-        tx.letters.add(letter for letter in letters if not letter.id)
-        for letter in letters:
-            if letter.id:
-                tx.letters.rewrite(letter)
+    def _process_in_transaction(self, tx: Transaction, only: int | None = None) -> int:
+        tx.notifications.lock()
+        rows, now = tx.alerts.list_unprocessed(_BATCH_SIZE, only), self._clock.now()
+        done, changes = classify_alerts(rows, tx.alerts.get_latest({row.episode for row in rows}))
+        tx.alerts.save_processed(done, now)
+        get_destinations = self._routes.include_owners(
+            get_owner_addresses(tx, [change.row.alert for change in changes])
+        )
+        groups = {
+            (destination.address, get_group_key(change.row.alert, destination))
+            for change in changes
+            for destination in get_destinations(change.row.alert)
+        }
+        notifications = group_into_notifications(
+            changes, get_destinations, tx.notifications.get_latest(groups), now, lambda: new_token(self._rng)
+        )
+        tx.notifications.add(notification for notification in notifications if not notification.id)
+        for notification in notifications:
+            if notification.id:
+                tx.notifications.update_content(notification)
         return len(rows)
 
     # ── what only time tells ─────────────────────────────────────────────────────────────────────────────────
 
-    async def _watch_parts(self) -> None:
+    async def _watch_components(self) -> None:
         while True:
-            await asyncio.sleep(_LOOK_EVERY_S)
-            now = self._clock.own()
-            for alert, at in self._troubles.lasting(now):
-                self.raise_(alert, at)
-            for alert in self._members.settled(now):
-                self.raise_(alert)
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            now = self._clock.local_now()
+            for alert, at in self._outages.collect_due_alerts(now):
+                self.raise_alert(alert, at)
+            for alert in self._members.collect_stabilized(now):
+                self.raise_alert(alert)
 
-    async def _tell_directly(self) -> None:
+    async def _send_store_outage_alerts(self) -> None:
         while True:
-            await asyncio.sleep(_LOOK_EVERY_S)
-            trouble = self._troubles.alert_of("store")
-            if trouble is not None:
-                alert, since = trouble
-                await self._direct.tell(alert, since + self._clock.ahead, self._clock.now())
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            outage = self._outages.get_active_alert("store")
+            if outage is not None:
+                alert, since = outage
+                await self._fallback_sender.notify(alert, since + self._clock.offset, self._clock.now())
 
     async def _watch_delays(self) -> None:
         while True:
             try:
-                if found := await self._delays.look(self._clock.now()):
-                    await self._write(found)
-            except StoreUnavailable as error:
-                self._store.missed(error)
-            await asyncio.sleep(_DELAYS_EVERY_S)
+                if found := await self._delays.poll(self._clock.now()):
+                    await self._write_alerts(found)
+            except StoreUnavailableError as error:
+                self._store.record_failure(error)
+            await asyncio.sleep(_DELAY_POLL_INTERVAL_S)
 
 
 @asynccontextmanager
-async def desk_of(settings: Settings, *, broker: Broker, who: str, rng: Random) -> AsyncIterator[Ear | None]:
+async def run_alert_processor(
+    settings: Settings, *, broker: Broker, process_id: str, rng: Random
+) -> AsyncIterator[HealthListener | None]:
     """Lend the ear of a desk that works while the context lasts. Raises InvalidSettings."""
-    routes = read_routes(settings)
-    servers, webhooks = MailServers(settings), Webhooks(settings, routes.webhooks)
+    routes = load_alert_router(settings)
+    servers, webhooks = SmtpSender(settings), WebhookSender(settings, routes.webhooks)
     embedded = settings.broker.startswith("memory:")
     if not settings.store and not embedded:
         log.warning(
@@ -308,19 +338,23 @@ async def desk_of(settings: Settings, *, broker: Broker, who: str, rng: Random) 
         yield None
         return
     async with open_store(settings.store_url) as store:
-        clock = SharedClock(SystemClock(), store.now)
-        desk = AlertDesk(
-            Means(store, broker, clock, rng, who), routes, Channels(servers, webhooks),
-            PartsAway(parts_seen_from(settings.host)),
-            DeskLimits(lambda: _thresholds(live(settings)), shards=settings.shards),
-        )  # fmt: skip
+        clock = DatabaseSyncedClock(SystemClock(), store.now)
+        processor = AlertProcessor(
+            AlertProcessorDependencies(store, broker, clock, rng, process_id),
+            routes,
+            NotificationChannels(servers, webhooks),
+            OutageAlerts(get_monitored_components(settings.host)),
+            AlertProcessorConfig(
+                lambda: _build_delay_thresholds(get_effective_settings(settings)), shards=settings.shards
+            ),
+        )
         async with asyncio.TaskGroup() as tasks:
-            running = tasks.create_task(desk.run())
+            running = tasks.create_task(processor.run())
             try:
-                yield desk
+                yield processor
             finally:
                 running.cancel()
 
 
-def _thresholds(settings: AlertSettings) -> DelayThresholds:
+def _build_delay_thresholds(settings: AlertSettings) -> DelayThresholds:
     return DelayThresholds(settings.alert_backlog, settings.alert_stuck)

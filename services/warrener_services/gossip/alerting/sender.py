@@ -17,72 +17,72 @@ from typing import TypeVar
 
 import structlog
 
-from warrener.core.backoff import Pauses
+from warrener.core.backoff import Backoff
 from warrener.core.clock import Clock
-from warrener.core.errors import StoreUnavailable
+from warrener.core.errors import StoreUnavailableError
 from warrener.db.base import Store, Transaction
-from warrener.db.rows.alerts import CODE_FOLD, AlertRow, Letter
-from warrener.runtime.crash_points import crash_point, register
+from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, AlertRow, NotificationRow
+from warrener.runtime.crash_points import crash_point, register_crash_points
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.gossip.alerting.channels import Channels, again_after
-from warrener_services.gossip.alerting.grouping import LetterContent, News
-from warrener_services.gossip.alerting.rendering import ToldLetter, named
-from warrener_services.gossip.alerting.routes import AlertWay, Routes
-from warrener_services.gossip.alerting.smtp import HandedOver
-from warrener_services.gossip.listener import Absence, Ear
+from warrener_services.gossip.alerting.channels import NotificationChannels, get_retry_delay
+from warrener_services.gossip.alerting.grouping import IncidentChange, NotificationContent
+from warrener_services.gossip.alerting.rendering import LoadedNotification, list_alert_ids
+from warrener_services.gossip.alerting.routes import AlertDestination, AlertRouter
+from warrener_services.gossip.alerting.smtp import SendResult
+from warrener_services.gossip.listener import HealthListener, OutageTracker
 
 T = TypeVar("T")
 
-_ANSWERS_WITHIN_S = 10.0
+_READ_TIMEOUT_S = 10.0
 
 
-class PatientStore:
+class RetryingStore:
     """A store that is asked again while it is away.
 
     A database that is read-only or full may answer reads. So only a write can tell that it is back for writers.
     """
 
-    def __init__(self, store: Store, ear: Ear) -> None:
-        self._store, self._absence = store, Absence("store", ear)
-        self.misses = 0
+    def __init__(self, store: Store, listener: HealthListener) -> None:
+        self._store, self._outage = store, OutageTracker("store", listener)
+        self.failure_count = 0
         """How many requests found the store away."""
 
     async def open(self, *, shards: int) -> None:
         """Wait until the store is there, however long that takes, and bring its tables to this version."""
         await self.read(lambda _: None)
-        await self._until(lambda: self._store.migrate(shards=shards), "writing")
+        await self._retry(lambda: self._store.migrate(shards=shards), "writing")
 
     async def write(self, work: Callable[[Transaction], T]) -> T:
         """Read and write in one transaction. Raises StoreRefused."""
-        return await self._until(lambda: self._store.transact(work), "writing")
+        return await self._retry(lambda: self._store.transact(work), "writing")
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
         """Read in one transaction."""
-        return await self._until(lambda: self._read_in_time(work), "reading")
+        return await self._retry(lambda: self._read_with_timeout(work), "reading")
 
-    def missed(self, error: StoreUnavailable, by: str = "reading") -> None:
+    def record_failure(self, error: StoreUnavailableError, caller: str = "reading") -> None:
         """Note that a caller missed the store."""
-        self._absence.noticed(by, error)
+        self._outage.record_failure(caller, error)
 
-    async def _until(self, ask: Callable[[], Awaitable[T]], by: str) -> T:
-        pauses = Pauses()
+    async def _retry(self, operation: Callable[[], Awaitable[T]], caller: str) -> T:
+        backoff = Backoff()
         while True:
             try:
-                result = await ask()
-            except StoreUnavailable as error:
-                self.misses += 1
-                self.missed(error, by)
-                await pauses.rest()
+                result = await operation()
+            except StoreUnavailableError as error:
+                self.failure_count += 1
+                self.record_failure(error, caller)
+                await backoff.wait()
             else:
-                self._absence.over(by)
+                self._outage.record_success(caller)
                 return result
 
-    async def _read_in_time(self, work: Callable[[Transaction], T]) -> T:
+    async def _read_with_timeout(self, work: Callable[[Transaction], T]) -> T:
         try:
-            async with asyncio.timeout(_ANSWERS_WITHIN_S):
+            async with asyncio.timeout(_READ_TIMEOUT_S):
                 return await self._store.read(work)
         except TimeoutError as error:
-            raise StoreUnavailable(f"the database has not answered for {_ANSWERS_WITHIN_S:g} s") from error
+            raise StoreUnavailableError(f"the database has not answered for {_READ_TIMEOUT_S:g} s") from error
 
 
 CRASH_POINTS = {
@@ -92,33 +92,40 @@ CRASH_POINTS = {
     "gossip.sent": "a letter was handed over, and the store knows",
 }
 """The crash points of a desk: between its commits and its messages."""
-register(CRASH_POINTS)
+register_crash_points(CRASH_POINTS)
 
 log = structlog.get_logger(__name__)
 
-_TAKEN_AT_ONCE = 100
-_HANDED_AT_ONCE = 8
-_LOOK_EVERY_S = 1.0
-_HANDED_WITHIN_S = 90.0  # less than a lease: no other desk has taken the letter by then
-_STOPS_WITHIN_S = 5.0
-_REFUSED_AGAIN = timedelta(hours=1)
-_REFUSED_FOR = timedelta(days=1)
+_CLAIM_BATCH_SIZE = 100
+_MAX_CONCURRENT_SENDS = 8
+_POLL_INTERVAL_S = 1.0
+_SEND_TIMEOUT_S = 90.0  # less than a lease: no other desk has taken the letter by then
+_SHUTDOWN_TIMEOUT_S = 5.0
+_REJECTED_RETRY_DELAY = timedelta(hours=1)
+_REJECTED_GIVE_UP_AFTER = timedelta(days=1)
 
 
-class Postman:
+class NotificationSender:
     """Hands over the letters of a store. `lease_s`: how long a letter's holder may be silent."""
 
     def __init__(
-        self, *, store: PatientStore, clock: Clock, who: str, routes: Routes, channels: Channels, lease_s: float
+        self,
+        *,
+        store: RetryingStore,
+        clock: Clock,
+        process_id: str,
+        routes: AlertRouter,
+        channels: NotificationChannels,
+        lease_s: float,
     ) -> None:
-        self._store, self._clock, self._who, self._lease_s = store, clock, who, lease_s
+        self._store, self._clock, self._process_id, self._lease_s = store, clock, process_id, lease_s
         self._routes, self._channels = routes, channels
-        self._handing: dict[int, asyncio.Task[None]] = {}
-        self._seen: dict[int, tuple[tuple[str | None, int], float]] = {}
-        self._misses = 0
+        self._send_tasks: dict[int, asyncio.Task[None]] = {}
+        self._observed_claims: dict[int, tuple[tuple[str | None, int], float]] = {}
+        self._store_failure_count = 0
         self._due = asyncio.Event()
 
-    def hurry(self) -> None:
+    def wake(self) -> None:
         """Look at once: there may be something new."""
         self._due.set()
 
@@ -128,150 +135,168 @@ class Postman:
             try:
                 while True:
                     self._due.clear()
-                    await self._take_some(tasks)
+                    await self._claim_due(tasks)
                     with suppress(TimeoutError):
-                        async with asyncio.timeout(_LOOK_EVERY_S):
+                        async with asyncio.timeout(_POLL_INTERVAL_S):
                             await self._due.wait()
             finally:
                 # A mail that is cut off between the server's yes and the commit goes out twice.
-                if self._handing:
-                    await asyncio.wait(self._handing.values(), timeout=_STOPS_WITHIN_S)
+                if self._send_tasks:
+                    await asyncio.wait(self._send_tasks.values(), timeout=_SHUTDOWN_TIMEOUT_S)
 
-    async def _take_some(self, tasks: asyncio.TaskGroup) -> None:
+    async def _claim_due(self, tasks: asyncio.TaskGroup) -> None:
         now = self._clock.now()
-        waiting = await self._store.read(lambda tx: tx.letters.waiting(now, _TAKEN_AT_ONCE))
-        if self._misses != self._store.misses:
+        waiting = await self._store.read(lambda tx: tx.notifications.list_due(now, _CLAIM_BATCH_SIZE))
+        if self._store_failure_count != self._store.failure_count:
             # A holder could not report either while the store was away: its lease begins anew.
-            self._misses, self._seen = self._store.misses, {}
-        self._seen = {letter.id: self._seen[letter.id] for letter in waiting if letter.id in self._seen}
-        for letter in waiting:
-            if len(self._handing) >= _HANDED_AT_ONCE:
+            self._store_failure_count, self._observed_claims = self._store.failure_count, {}
+        self._observed_claims = {
+            notification.id: self._observed_claims[notification.id]
+            for notification in waiting
+            if notification.id in self._observed_claims
+        }
+        for notification in waiting:
+            if len(self._send_tasks) >= _MAX_CONCURRENT_SENDS:
                 break
-            if letter.id not in self._handing and self._may_take(letter):
-                await self._take(letter, tasks)
+            if notification.id not in self._send_tasks and self._can_claim(notification):
+                await self._claim(notification, tasks)
 
-    def _may_take(self, letter: Letter) -> bool:
+    def _can_claim(self, notification: NotificationRow) -> bool:
         """Tell whether a letter is free, or its holder has been silent for too long."""
-        if letter.taken_by is None:
+        if notification.taken_by is None:
             return True
-        now_s, state = asyncio.get_running_loop().time(), (letter.taken_by, letter.tries)
-        seen, since_s = self._seen.setdefault(letter.id, (state, now_s))
+        now_s, state = asyncio.get_running_loop().time(), (notification.taken_by, notification.tries)
+        seen, since_s = self._observed_claims.setdefault(notification.id, (state, now_s))
         if seen != state:
-            self._seen[letter.id] = (state, now_s)
+            self._observed_claims[notification.id] = (state, now_s)
             return False
         return now_s - since_s >= self._lease_s
 
-    async def _take(self, seen: Letter, tasks: asyncio.TaskGroup) -> None:
-        taken = await self._store.write(lambda tx: tx.letters.take(seen, self._who))
+    async def _claim(self, seen: NotificationRow, tasks: asyncio.TaskGroup) -> None:
+        taken = await self._store.write(lambda tx: tx.notifications.claim(seen, self._process_id))
         if taken is None:
             return
         crash_point("gossip.taken")
-        task = tasks.create_task(self._hand_over(taken))
-        self._handing[taken.id] = task
-        task.add_done_callback(lambda _: self._handed(taken.id))
+        task = tasks.create_task(self._send_and_record(taken))
+        self._send_tasks[taken.id] = task
+        task.add_done_callback(lambda _: self._on_send_done(taken.id))
 
-    def _handed(self, number: int) -> None:
-        del self._handing[number]
-        self.hurry()
+    def _on_send_done(self, number: int) -> None:
+        del self._send_tasks[number]
+        self.wake()
 
-    async def _hand_over(self, letter: Letter) -> None:
-        told, result = await self._tried(letter)
+    async def _send_and_record(self, notification: NotificationRow) -> None:
+        loaded, result = await self._try_send(notification)
         crash_point("gossip.handed-over")
         now = self._clock.now()
-        await self._store.write(lambda tx: self._write_outcome(tx, told, result, now))
+        await self._store.write(lambda tx: self._write_outcome(tx, loaded, result, now))
         crash_point("gossip.sent")
-        say = log.info if result.verdict == "sent" else log.warning
-        say("a letter of alerts", to=letter.destination, outcome=result.outcome, verdict=result.verdict)
+        write_log = log.info if result.status == "sent" else log.warning
+        write_log("a letter of alerts", to=notification.destination, outcome=result.detail, verdict=result.status)
 
-    async def _tried(self, letter: Letter) -> tuple[ToldLetter, HandedOver]:
+    async def _try_send(self, notification: NotificationRow) -> tuple[LoadedNotification, SendResult]:
         """Send a letter; return its content, as far as it is readable, and the outcome."""
         try:
-            content = LetterContent.read(letter.content)
+            content = NotificationContent.from_json(notification.content)
         except ValueError as error:
-            log.error("a letter cannot be read", letter=letter.token, reason=str(error))
-            return ToldLetter(letter, LetterContent(), ()), HandedOver("unclear", "this version cannot read it")
-        told = ToldLetter(letter, content, ())
+            log.error("a letter cannot be read", letter=notification.token, reason=str(error))
+            return LoadedNotification(notification, NotificationContent(), ()), SendResult(
+                "unclear", "this version cannot read it"
+            )
+        loaded = LoadedNotification(notification, content, ())
         try:
-            async with asyncio.timeout(_HANDED_WITHIN_S):
-                rows = await self._store.read(lambda tx: tx.alerts.load(named(content)))
-                told = ToldLetter(letter, content, rows)
+            async with asyncio.timeout(_SEND_TIMEOUT_S):
+                rows = await self._store.read(lambda tx: tx.alerts.load(list_alert_ids(content)))
+                loaded = LoadedNotification(notification, content, rows)
                 now = self._clock.now()
-                if letter.tries == 1 and self._loud_at(told, now) > now:  # it was due before, and no desk was there
-                    return told, HandedOver("again", "quiet hours")
-                return told, await self._channels.send(told)
+                if (
+                    notification.tries == 1 and self._get_next_allowed_time(loaded, now) > now
+                ):  # it was due before, and no desk was there
+                    return loaded, SendResult("again", "quiet hours")
+                return loaded, await self._channels.send(loaded)
         except TimeoutError:
-            return told, HandedOver("unclear", f"no end within {_HANDED_WITHIN_S:g} s")
+            return loaded, SendResult("unclear", f"no end within {_SEND_TIMEOUT_S:g} s")
 
-    def _write_outcome(self, tx: Transaction, told: ToldLetter, result: HandedOver, now: datetime) -> None:
-        letter = told.letter
-        if result.verdict == "sent" or letter.fold.startswith(f"{AlertKind.TEST}:"):
-            tx.letters.end(letter, now, _outcome(result))
-        elif (result.verdict == "refused" or letter.fold.startswith(CODE_FOLD)) and now - letter.due_at >= _REFUSED_FOR:
-            tx.letters.end(letter, now, f"given up: {result.outcome}")
+    def _write_outcome(self, tx: Transaction, loaded: LoadedNotification, result: SendResult, now: datetime) -> None:
+        notification = loaded.row
+        if result.status == "sent" or notification.fold.startswith(f"{AlertKind.TEST}:"):
+            tx.notifications.finish(notification, now, _format_outcome(result))
+        elif (
+            result.status == "refused" or notification.fold.startswith(CONFIRMATION_GROUP_PREFIX)
+        ) and now - notification.due_at >= _REJECTED_GIVE_UP_AFTER:
+            tx.notifications.finish(notification, now, f"given up: {result.detail}")
         else:
-            again_at = self._loud_at(told, now + _pause(result, letter.tries))
+            again_at = self._get_next_allowed_time(loaded, now + _get_send_retry_delay(result, notification.tries))
             # Later alerts join a letter that no server took. A refused one stays as it is: its text may be the reason.
-            tx.letters.put_back(letter, again_at, _outcome(result), sealed=result.verdict != "again")
+            tx.notifications.reschedule(
+                notification, again_at, _format_outcome(result), sealed=result.status != "again"
+            )
 
-    def _loud_at(self, told: ToldLetter, moment: datetime) -> datetime:
-        if not told.rows:
+    def _get_next_allowed_time(self, loaded: LoadedNotification, moment: datetime) -> datetime:
+        if not loaded.alert_rows:
             return moment
         # All alerts of a letter have the same quiet hours, or they would not share it.
-        return self._routes.loud_at(told.rows[0].alert, told.letter.destination, moment)
+        return self._routes.get_next_allowed_time(loaded.alert_rows[0].alert, loaded.row.destination, moment)
 
 
-def _pause(result: HandedOver, tries: int) -> timedelta:
-    return _REFUSED_AGAIN if result.verdict == "refused" else again_after(tries)
+def _get_send_retry_delay(result: SendResult, tries: int) -> timedelta:
+    return _REJECTED_RETRY_DELAY if result.status == "refused" else get_retry_delay(tries)
 
 
-def _outcome(result: HandedOver) -> str:
-    return f"{_OUTCOMES[result.verdict]}: {result.outcome}"
+def _format_outcome(result: SendResult) -> str:
+    return f"{_STATUS_LABELS[result.status]}: {result.detail}"
 
 
-_OUTCOMES = {"sent": "sent", "again": "waits", "unclear": "unclear, sent again", "refused": "refused"}
+_STATUS_LABELS = {"sent": "sent", "again": "waits", "unclear": "unclear, sent again", "refused": "refused"}
 
 
-_LONG_AGO = datetime(1970, 1, 1, tzinfo=UTC)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(slots=True)
-class _Destination:
+class _DestinationState:
     """One destination: since when it knows of the trouble, and when the next letter may go there."""
 
-    told_of: datetime | None = None
-    not_before: datetime = _LONG_AGO
+    notified_outage_at: datetime | None = None
+    not_before: datetime = _EPOCH
     tries: int = 0
 
 
-class DirectLetters:
+class FallbackNotificationSender:
     """Tells each destination once of a trouble, and of no second one within the window."""
 
-    def __init__(self, *, channels: Channels, routes: Routes, who: str) -> None:
-        self._channels, self._routes, self._who = channels, routes, who
-        self._destinations: dict[str, _Destination] = {}
+    def __init__(self, *, channels: NotificationChannels, routes: AlertRouter, process_id: str) -> None:
+        self._channels, self._routes, self._process_id = channels, routes, process_id
+        self._destinations: dict[str, _DestinationState] = {}
 
-    async def tell(self, alert: Alert, since: datetime, now: datetime) -> None:
+    async def notify(self, alert: Alert, since: datetime, now: datetime) -> None:
         """Tell of a trouble to the destinations whose time has come; repeat this while it lasts."""
         async with asyncio.TaskGroup() as tasks:
-            for way in self._routes.ways(alert):
-                one = self._destinations.setdefault(way.destination, _Destination())
-                if one.told_of != since and now >= one.not_before:
-                    tasks.create_task(self._tell(one, way, self._letter(alert, since, way), now))
+            for destination in self._routes.get_destinations(alert):
+                state = self._destinations.setdefault(destination.address, _DestinationState())
+                if state.notified_outage_at != since and now >= state.not_before:
+                    tasks.create_task(
+                        self._send(state, destination, self._build_notification(alert, since, destination), now)
+                    )
 
-    async def _tell(self, one: _Destination, way: AlertWay, told: ToldLetter, now: datetime) -> None:
-        result = await self._channels.send(told)
-        log.warning("a letter of alerts, without the database", to=way.destination, outcome=result.outcome)
-        if result.verdict == "again":
-            one.tries += 1
-            one.not_before = now + again_after(one.tries)
+    async def _send(
+        self, state: _DestinationState, destination: AlertDestination, loaded: LoadedNotification, now: datetime
+    ) -> None:
+        result = await self._channels.send(loaded)
+        log.warning("a letter of alerts, without the database", to=destination.address, outcome=result.detail)
+        if result.status == "again":
+            state.tries += 1
+            state.not_before = now + get_retry_delay(state.tries)
         else:
-            one.told_of, one.not_before, one.tries = told.letter.opened_at, now + way.window, 0
+            state.notified_outage_at, state.not_before, state.tries = loaded.row.opened_at, now + destination.window, 0
 
-    def _letter(self, alert: Alert, since: datetime, way: AlertWay) -> ToldLetter:
-        row = AlertRow(0, alert, since, alert.episode)
-        content = LetterContent()
-        content.add(News(row, over=False))
-        token = hashlib.blake2b(f"{since.isoformat()} {self._who}".encode(), digest_size=12).hexdigest()
-        return ToldLetter(
-            Letter(token, way.destination, "direct", content.written(), since, since, since, 0.0), content, [row]
+    def _build_notification(self, alert: Alert, since: datetime, destination: AlertDestination) -> LoadedNotification:
+        row = AlertRow(0, alert, since, alert.incident)
+        content = NotificationContent()
+        content.add(IncidentChange(row, resolved=False))
+        token = hashlib.blake2b(f"{since.isoformat()} {self._process_id}".encode(), digest_size=12).hexdigest()
+        return LoadedNotification(
+            NotificationRow(token, destination.address, "direct", content.to_json(), since, since, since, 0.0),
+            content,
+            [row],
         )

@@ -19,27 +19,27 @@ from urllib.parse import unquote, urlsplit
 
 import aiosmtplib
 
-from warrener.config.secret_files import is_open_to_others
+from warrener.config.secret_files import is_readable_by_others
 from warrener.config.settings import AlertSettings
-from warrener.core.errors import InvalidSettings
-from warrener.core.field_types import address
-from warrener.scheduling.alerts import one_line, redacted
+from warrener.core.errors import InvalidSettingsError
+from warrener.core.field_types import validate_email_address
+from warrener.scheduling.alerts import redact_secrets, to_single_line
 
 _STEP_TIMEOUT_S = 15.0
-_IN_ALL_S = 45.0
-_LOOK_S = 20.0  # a person waits for a test
-_GOODBYE_S = 2.0
+_SEND_TIMEOUT_S = 45.0
+_CHECK_TIMEOUT_S = 20.0  # a person waits for a test
+_QUIT_TIMEOUT_S = 2.0
 _PORTS = {"smtp": 587, "smtps": 465, "plain": 25}
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
-_SAID = 200
-Verdict = Literal["sent", "again", "unclear", "refused"]
+_MAX_ERROR_CHARS = 200
+SendStatus = Literal["sent", "again", "unclear", "refused"]
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class SmtpServer:
     """A mail server. `way`: STARTTLS, TLS from the beginning, or nothing (this host only)."""
 
-    way: Literal["smtp", "smtps", "plain"]
+    scheme: Literal["smtp", "smtps", "plain"]
     host: str
     port: int
     user: str = ""
@@ -49,211 +49,225 @@ class Server:
 
 
 @dataclass(frozen=True, slots=True)
-class HandedOver:
+class SendResult:
     """The outcome for one letter. `again`: no server took it; `unclear`: one may have; `refused`: none ever will."""
 
-    verdict: Verdict
-    outcome: str
+    status: SendStatus
+    detail: str
 
 
-def read_server(text: str) -> Server:
+def parse_server_url(text: str) -> SmtpServer:
     """Read the URL of a mail server; raises InvalidSettings, without the URL, which may hold a password."""
     try:
         parts = urlsplit(text)
         port = parts.port
     except ValueError:
-        raise _no_server() from None  # its text may quote a password
+        raise _build_invalid_server_error() from None  # its text may quote a password
     if parts.scheme not in _PORTS or not parts.hostname or parts.path.strip("/") or parts.query or parts.fragment:
-        raise _no_server()
+        raise _build_invalid_server_error()
     if parts.password is not None:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             "WARRENER_MAIL_SERVERS: no passwords in here: put it into a file of mode 0600, and that file's name into"
             " WARRENER_MAIL_SECRET"
         )
     if parts.scheme == "plain" and parts.hostname not in _LOOPBACK:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             f"WARRENER_MAIL_SERVERS: {parts.hostname}: mails travel without TLS on this host only"
             " (plain://127.0.0.1:25); use smtp:// or smtps://"
         )
-    way: Literal["smtp", "smtps", "plain"] = parts.scheme  # type: ignore[assignment]
-    return Server(way, parts.hostname, port or _PORTS[way], unquote(parts.username or ""))
+    scheme: Literal["smtp", "smtps", "plain"] = parts.scheme  # type: ignore[assignment]
+    return SmtpServer(scheme, parts.hostname, port or _PORTS[scheme], unquote(parts.username or ""))
 
 
-def _no_server() -> InvalidSettings:
-    return InvalidSettings(
+def _build_invalid_server_error() -> InvalidSettingsError:
+    return InvalidSettingsError(
         "WARRENER_MAIL_SERVERS: one of them is no mail server; write smtp://user@host:587 (STARTTLS),"
         " smtps://user@host:465, or plain://127.0.0.1:25"
     )
 
 
-def read_private(path: Path, variable: str) -> str:
+def read_secret_file(path: Path, variable: str) -> str:
     """Read a secret from a file that only its owner may read; raises InvalidSettings, without the secret."""
     try:
-        if is_open_to_others(path):
-            raise InvalidSettings(f"{variable}: {path} may be read by others than its owner: chmod 600 {path}")
+        if is_readable_by_others(path):
+            raise InvalidSettingsError(f"{variable}: {path} may be read by others than its owner: chmod 600 {path}")
         secret = path.read_text().removesuffix("\n")
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is no text"
-        raise InvalidSettings(f"{variable}: {path} cannot be read: {reason}") from error
+        raise InvalidSettingsError(f"{variable}: {path} cannot be read: {reason}") from error
     if not secret:
-        raise InvalidSettings(f"{variable}: {path} is empty")
+        raise InvalidSettingsError(f"{variable}: {path} is empty")
     return secret
 
 
-def tls(ca: Path | None) -> ssl.SSLContext:
+def create_tls_context(ca: Path | None) -> ssl.SSLContext:
     """Return the check of certificates: against the system's authorities, or the given ones."""
     try:
         return ssl.create_default_context(cafile=None if ca is None else str(ca))
     except (OSError, ssl.SSLError) as error:
-        raise InvalidSettings(f"WARRENER_MAIL_CA: {ca} cannot be read as certificates in PEM: {error}") from error
+        raise InvalidSettingsError(f"WARRENER_MAIL_CA: {ca} cannot be read as certificates in PEM: {error}") from error
 
 
-class MailServers:
+class SmtpSender:
     """The mail servers of the settings: the one that may have a mail comes first, then the one that took the last."""
 
     def __init__(self, settings: AlertSettings) -> None:
         """Raises InvalidSettings."""
-        self._servers = [read_server(text) for text in settings.mail_servers]
-        self._unclear: dict[str, Server] = {}
+        self._servers = [parse_server_url(text) for text in settings.mail_servers]
+        self._unconfirmed: dict[str, SmtpServer] = {}
         self._secret = settings.mail_secret
-        self._tls = tls(settings.mail_ca)
+        self._tls = create_tls_context(settings.mail_ca)
         self.sender = settings.mail_from or f"warrener@{settings.host}"
         try:
-            address(self.sender)
+            validate_email_address(self.sender)
         except ValueError as error:
-            raise InvalidSettings(f"WARRENER_MAIL_FROM: {error}") from error
+            raise InvalidSettingsError(f"WARRENER_MAIL_FROM: {error}") from error
         if self._secret is not None:
-            read_private(self._secret, "WARRENER_MAIL_SECRET")
+            read_secret_file(self._secret, "WARRENER_MAIL_SECRET")
         elif users := [str(server) for server in self._servers if server.user]:
-            raise InvalidSettings(
+            raise InvalidSettingsError(
                 f"WARRENER_MAIL_SERVERS: a user for {users[0]}, and no password: put it into a file of mode 0600, and"
                 " that file's name into WARRENER_MAIL_SECRET"
             )
 
-    async def hand_over(self, mail: EmailMessage, recipient: str) -> HandedOver:
+    async def send(self, mail: EmailMessage, recipient: str) -> SendResult:
         """Give a mail to one of the servers."""
         if not self._servers:
-            return HandedOver("again", "no mail server is set: WARRENER_MAIL_SERVERS")
+            return SendResult("again", "no mail server is set: WARRENER_MAIL_SERVERS")
         raw, name = mail.as_bytes(), str(mail["Message-ID"])
         # The server that may have taken this mail comes first: only that one knows the Message-ID.
-        perhaps = self._unclear.get(name)
-        said: list[str] = []
-        verdicts: list[Verdict] = []
-        for server in sorted(self._servers, key=lambda one: one != perhaps):
-            self._unclear[name] = server
-            one = await self._try(server, raw, recipient, within_s=_IN_ALL_S)
-            said.append(one.outcome)
-            verdicts.append(one.verdict)
-            if one.verdict == "unclear":
+        preferred = self._unconfirmed.get(name)
+        details: list[str] = []
+        statuses: list[SendStatus] = []
+        for server in sorted(self._servers, key=lambda result: result != preferred):
+            self._unconfirmed[name] = server
+            result = await self._try_server(server, raw, recipient, timeout_s=_SEND_TIMEOUT_S)
+            details.append(result.detail)
+            statuses.append(result.status)
+            if result.status == "unclear":
                 break  # another server must not send it a second time
-            del self._unclear[name]
-            if one.verdict == "sent":
+            del self._unconfirmed[name]
+            if result.status == "sent":
                 self._servers.sort(key=lambda other: other != server)
                 break
-        return HandedOver(_together(verdicts), "; ".join(said))
+        return SendResult(_combine_statuses(statuses), "; ".join(details))
 
-    async def look(self) -> list[HandedOver]:
+    async def check_servers(self) -> list[SendResult]:
         """Try each server as far as that goes without a mail."""
         async with asyncio.TaskGroup() as group:
-            looks = [group.create_task(self._try(server, None, "", within_s=_LOOK_S)) for server in self._servers]
-        return [look.result() for look in looks]
+            tasks = [
+                group.create_task(self._try_server(server, None, "", timeout_s=_CHECK_TIMEOUT_S))
+                for server in self._servers
+            ]
+        return [task.result() for task in tasks]
 
-    async def _try(self, server: Server, raw: bytes | None, recipient: str, *, within_s: float) -> HandedOver:
-        progress = _Progress()
+    async def _try_server(
+        self, server: SmtpServer, raw: bytes | None, recipient: str, *, timeout_s: float
+    ) -> SendResult:
+        progress = _SmtpProgress()
         client = aiosmtplib.SMTP(
-            hostname=server.host, port=server.port, timeout=_STEP_TIMEOUT_S, use_tls=server.way == "smtps",
-            start_tls=False, tls_context=self._tls if server.way == "smtps" else None,
+            hostname=server.host, port=server.port, timeout=_STEP_TIMEOUT_S, use_tls=server.scheme == "smtps",
+            start_tls=False, tls_context=self._tls if server.scheme == "smtps" else None,
         )  # fmt: skip
         try:
-            async with asyncio.timeout(within_s):
-                await self._greet(client, server, progress)
-                said = await self._give(client, raw, recipient, progress)
+            async with asyncio.timeout(timeout_s):
+                await self._open_session(client, server, progress)
+                detail = await self._send_data(client, raw, recipient, progress)
             with suppress(aiosmtplib.SMTPException, OSError):
-                await client.quit(timeout=_GOODBYE_S)  # it has taken the mail: a failed goodbye does not matter
-            return HandedOver("sent", f"{server}: {said}")
-        except (aiosmtplib.SMTPException, OSError, ValueError, InvalidSettings) as error:
-            if progress.verdict == "refused" and not _is_final(error):
-                progress.verdict = "again"
-            why = _in_words(error, server, progress)
-            return HandedOver(progress.verdict, f"{server}: {why}")
+                await client.quit(timeout=_QUIT_TIMEOUT_S)  # it has taken the mail: a failed goodbye does not matter
+            return SendResult("sent", f"{server}: {detail}")
+        except (aiosmtplib.SMTPException, OSError, ValueError, InvalidSettingsError) as error:
+            if progress.status == "refused" and not _is_permanent(error):
+                progress.status = "again"
+            reason = _describe_error(error, server, progress)
+            return SendResult(progress.status, f"{server}: {reason}")
         finally:
             client.close()
 
-    async def _greet(self, client: aiosmtplib.SMTP, server: Server, progress: _Progress) -> None:
+    async def _open_session(self, client: aiosmtplib.SMTP, server: SmtpServer, progress: _SmtpProgress) -> None:
         await client.connect()
-        if server.way == "smtp":
+        if server.scheme == "smtp":
             progress.step = "STARTTLS"
             await client.starttls(tls_context=self._tls, server_hostname=server.host)
         if server.user:
             progress.step = "login"
             assert self._secret is not None
-            password = await asyncio.to_thread(read_private, self._secret, "WARRENER_MAIL_SECRET")
+            password = await asyncio.to_thread(read_secret_file, self._secret, "WARRENER_MAIL_SECRET")
             await client.login(server.user, password)
         progress.step = "sender"
         await client.mail(self.sender)
 
-    async def _give(self, client: aiosmtplib.SMTP, raw: bytes | None, recipient: str, progress: _Progress) -> str:
+    async def _send_data(
+        self, client: aiosmtplib.SMTP, raw: bytes | None, recipient: str, progress: _SmtpProgress
+    ) -> str:
         """Hand over a mail, if there is one; return the server's answer."""
         if raw is None:
             return f"would take mails from {self.sender}"
-        progress.step, progress.verdict = "recipient", "refused"
+        progress.step, progress.status = "recipient", "refused"
         await client.rcpt(recipient)
-        progress.step, progress.verdict = "mail", "unclear"
+        progress.step, progress.status = "mail", "unclear"
         try:
-            answer = await client.data(raw)
+            response = await client.data(raw)
         except aiosmtplib.SMTPDataError as error:
-            progress.verdict = "refused" if _is_final(error) else "again"  # it answered: it has not taken the mail
+            progress.status = "refused" if _is_permanent(error) else "again"  # it answered: it has not taken the mail
             raise
-        return f"took it ({one_line(answer.message, 80)})"
+        return f"took it ({to_single_line(response.message, 80)})"
 
 
 @dataclass(slots=True)
-class _Progress:
+class _SmtpProgress:
     """The progress of a conversation, and the verdict if it ends here."""
 
     step: str = "connection"
-    verdict: Verdict = "again"
+    status: SendStatus = "again"
 
 
-def _together(verdicts: Sequence[Verdict]) -> Verdict:
-    if verdicts[-1] in ("sent", "unclear"):
-        return verdicts[-1]
-    return "refused" if all(one == "refused" for one in verdicts) else "again"
+def _combine_statuses(statuses: Sequence[SendStatus]) -> SendStatus:
+    if statuses[-1] in ("sent", "unclear"):
+        return statuses[-1]
+    return "refused" if all(status == "refused" for status in statuses) else "again"
 
 
-def _is_final(error: BaseException) -> bool:
+def _is_permanent(error: BaseException) -> bool:
     return isinstance(error, aiosmtplib.SMTPResponseException) and error.code >= 500  # noqa: PLR2004 - RFC 5321, 4.2.1
 
 
-def _in_words(error: BaseException, server: Server, progress: _Progress) -> str:  # noqa: PLR0911 - a sentence for each
-    for cause in _chain(error):
+def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpProgress) -> str:  # noqa: PLR0911 - a sentence for each
+    for cause in _iter_causes(error):
         if isinstance(cause, ssl.SSLCertVerificationError):
-            why = one_line(cause.verify_message or str(cause), _SAID)
-            return f"its certificate is not valid: {why}; nothing was sent (WARRENER_MAIL_CA gives other authorities)"
+            reason = to_single_line(cause.verify_message or str(cause), _MAX_ERROR_CHARS)
+            return (
+                f"its certificate is not valid: {reason}; nothing was sent (WARRENER_MAIL_CA gives other authorities)"
+            )
         if isinstance(cause, ssl.SSLError):
-            return f"no TLS with it ({cause.reason or one_line(str(cause), _SAID)}); is {server.way}:// right for it?"
+            return (
+                f"no TLS with it ({cause.reason or to_single_line(str(cause), _MAX_ERROR_CHARS)}); "
+                f"is {server.scheme}:// right for it?"
+            )
     if isinstance(error, aiosmtplib.SMTPAuthenticationError):
-        return f"it refused the login of {server.user}: {_said(error)}"
+        return f"it refused the login of {server.user}: {_format_server_reply(error)}"
     if progress.step == "STARTTLS":
-        return f"it offers no STARTTLS, and without TLS nothing is sent: {_said(error)}"
+        return f"it offers no STARTTLS, and without TLS nothing is sent: {_format_server_reply(error)}"
     if progress.step in ("sender", "recipient", "mail") and isinstance(error, aiosmtplib.SMTPResponseException):
-        later = "refused" if _is_final(error) else "did not take, for now,"
-        return f"it {later} the {progress.step}: {_said(error)}"
+        later = "refused" if _is_permanent(error) else "did not take, for now,"
+        return f"it {later} the {progress.step}: {_format_server_reply(error)}"
     if isinstance(error, (TimeoutError, aiosmtplib.SMTPTimeoutError)):
         return f"it did not answer in time (at the {progress.step})"
     if progress.step == "connection":
-        codes = [cause.errno for cause in _chain(error) if isinstance(cause, OSError) and cause.errno]
-        return f"cannot be reached: {os.strerror(codes[-1]) if codes and codes[-1] > 0 else _said(error)}"
-    return f"the conversation broke off at the {progress.step}: {_said(error)}"
+        codes = [cause.errno for cause in _iter_causes(error) if isinstance(cause, OSError) and cause.errno]
+        return (
+            f"cannot be reached: {os.strerror(codes[-1]) if codes and codes[-1] > 0 else _format_server_reply(error)}"
+        )
+    return f"the conversation broke off at the {progress.step}: {_format_server_reply(error)}"
 
 
-def _said(error: BaseException) -> str:
+def _format_server_reply(error: BaseException) -> str:
     if isinstance(error, aiosmtplib.SMTPResponseException):
-        return redacted(one_line(f"{error.code} {error.message}", _SAID))
-    return redacted(one_line(str(error) or type(error).__name__, _SAID))
+        return redact_secrets(to_single_line(f"{error.code} {error.message}", _MAX_ERROR_CHARS))
+    return redact_secrets(to_single_line(str(error) or type(error).__name__, _MAX_ERROR_CHARS))
 
 
-def _chain(error: BaseException) -> Iterator[BaseException]:
+def _iter_causes(error: BaseException) -> Iterator[BaseException]:
     found: BaseException | None = error
     while found is not None:
         yield found

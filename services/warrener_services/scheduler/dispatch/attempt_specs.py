@@ -14,103 +14,119 @@ import json
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.json_utils import Json, compact
-from warrener.core.sizes import binary_size_text
-from warrener.db.rows.tasks import TaskRow, failed_tries
-from warrener.messages.heartbeats import resources_of
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.sizes import format_binary_size
+from warrener.db.rows.tasks import TaskRow, list_failed_tries
+from warrener.messages.heartbeats import get_worker_resources
 from warrener.scheduling.placement.resources import MIB
-from warrener.scheduling.retries import GROWS, Failure, Grown, names_of
-from warrener.workflow.planning.plan import too_long
-from warrener.workflow.planning.unresolved_spec import memory_bytes, rendered, with_memory
-from warrener.workflow.spec.policy import policy_of
+from warrener.scheduling.retries import RESOURCE_BY_CAUSE, FailureNames, GrowableResource, get_failure_names
+from warrener.workflow.planning.plan import get_spec_size_error
+from warrener.workflow.planning.unresolved_spec import apply_memory_growth, get_memory_bytes, resolve_spec
+from warrener.workflow.spec.policy import parse_policy
 from warrener_services.scheduler.tick.tick import Tick
 
 
-def section_for(tick: Tick, row: TaskRow, attempt: int, changed: Mapping[str, Json] = MappingProxyType({})) -> str:
+def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, Json] = MappingProxyType({})) -> str:
     """Fill in a section's templates for an attempt; raises TaskFailed(TEMPLATE).
 
     `changed` are parameters that the attempt has instead of the run's.
     """
-    packed = json.loads(row.section)
-    ends = tick.ends_of(row.run, packed)
-    return written(row, rendered(packed, ends, attempt=attempt, changed=changed, work=tick.effort()))
+    unresolved_spec = json.loads(row.section)
+    results = tick.get_upstream_results(row.run, unresolved_spec)
+    return serialize_spec(
+        row,
+        resolve_spec(
+            unresolved_spec,
+            results,
+            attempt=attempt,
+            param_overrides=overrides,
+            eval_budget=tick.new_evaluation_budget(),
+        ),
+    )
 
 
-def written(row: TaskRow, body: dict[str, Json]) -> str:
+def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:
     """Write a section that was filled in late; raises TaskFailed if it is too long for an order."""
-    section = compact(body)
-    if refusal := too_long(section):
-        raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}', with everything filled in: {refusal}")
-    return section
+    spec = dump_json(body)
+    if refusal := get_spec_size_error(spec):
+        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}', with everything filled in: {refusal}")
+    return spec
 
 
-def body_of(tick: Tick, row: TaskRow, attempt: int) -> str:
+def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
     """Return the section of a task's present or next attempt; raises TaskFailed if its templates are at fault."""
-    section = _rendered(tick, row, attempt)
-    if not row.tries or not _grows(row, "memory"):
-        return section
-    return compact(with_memory(json.loads(section), policy_of(row.policy).retry, _failed(tick, row)))
+    spec = _render_cached(tick, row, attempt)
+    if not row.tries or not _can_grow(row, "memory"):
+        return spec
+    return dump_json(apply_memory_growth(json.loads(spec), parse_policy(row.policy).retry, _list_failures(tick, row)))
 
 
-def policy_for(tick: Tick, row: TaskRow) -> str:
+def build_attempt_policy(tick: Tick, row: TaskRow) -> str:
     """Return the policy of a task with the timeout of its present try."""
-    policy = policy_of(row.policy)
-    if not row.tries or policy.timeout_s is None or not _grows(row, "timeout"):
+    policy = parse_policy(row.policy)
+    if not row.tries or policy.timeout_s is None or not _can_grow(row, "timeout"):
         return row.policy
-    timeout_s = policy.retry.amount("timeout", policy.timeout_s, _failed(tick, row)) or policy.timeout_s
+    timeout_s = policy.retry.compute_amount("timeout", policy.timeout_s, _list_failures(tick, row)) or policy.timeout_s
     return policy.model_copy(update={"timeout_s": timeout_s}).model_dump_json(exclude_defaults=True)
 
 
-def next_body(tick: Tick, row: TaskRow) -> str:
+def render_next_spec(tick: Tick, row: TaskRow) -> str:
     """Return the section of a task's next attempt; raises TaskFailed if its templates cannot be filled in."""
-    return _rendered(tick, row, tick.terms.next_attempt(row))
+    return _render_cached(tick, row, tick.config.get_next_attempt(row))
 
 
-def fault_of_next(tick: Tick, row: TaskRow) -> str | None:
+def check_next_spec(tick: Tick, row: TaskRow) -> str | None:
     """Return why the templates of a ready task cannot be filled in for its next attempt; None if they can."""
     try:
-        next_body(tick, row)
-    except TaskFailed as error:
+        render_next_spec(tick, row)
+    except TaskFailedError as error:
         return str(error)
     return None
 
 
-def outgrown(tick: Tick, row: TaskRow, cause: str) -> str | None:
+def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
     """Return why another try is useless, as it could have no more than the last one; None if it can."""
-    what, policy = GROWS.get(cause), policy_of(row.policy)
-    if what is None or not _grows(row, what):
+    resource, policy = RESOURCE_BY_CAUSE.get(cause), parse_policy(row.policy)
+    if resource is None or not _can_grow(row, resource):
         return None
-    first = policy.timeout_s if what == "timeout" else memory_bytes(json.loads(_rendered(tick, row, row.attempt)))
-    if first is None:
+    initial = (
+        policy.timeout_s
+        if resource == "timeout"
+        else get_memory_bytes(json.loads(_render_cached(tick, row, row.attempt)))
+    )
+    if initial is None:
         return None
-    grown = policy.retry.amount(what, first, (*_failed(tick, row), names_of(cause)))
+    grown = policy.retry.compute_amount(resource, initial, (*_list_failures(tick, row), get_failure_names(cause)))
     if grown is None:
-        return f"it is not tried again, because its {what} cannot grow any more"
-    sizes = [resources_of(one.has, is_elsewhere=one.outlives).memory_mib for one in tick.book.fleet.known_of(row.lane)]
-    if what == "memory" and sizes and grown > max(sizes) * MIB:
-        return f"it is not tried again, because no worker has {binary_size_text(int(grown))} of memory"
+        return f"it is not tried again, because its {resource} cannot grow any more"
+    sizes = [
+        get_worker_resources(worker.reported_attributes, is_remote=worker.jobs_outlive_worker).memory_mib
+        for worker in tick.state.fleet.list_known(row.lane)
+    ]
+    if resource == "memory" and sizes and grown > max(sizes) * MIB:
+        return f"it is not tried again, because no worker has {format_binary_size(int(grown))} of memory"
     return None
 
 
-def _rendered(tick: Tick, row: TaskRow, attempt: int) -> str:
+def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
     """Return the section of an attempt; within a tick, its templates are filled in once."""
     if not row.templated:
         return row.section
     key = (row.ref, attempt)
-    if key not in tick.bodies:
-        retry = policy_of(row.policy).retry
-        changed = retry.changed(_failed(tick, row)) if retry.change and row.tries else {}
+    if key not in tick.rendered_specs:
+        retry = parse_policy(row.policy).retry
+        overrides = retry.get_param_overrides(_list_failures(tick, row)) if retry.change and row.tries else {}
         with tick.cpu.step(row):
-            tick.bodies[key] = section_for(tick, row, attempt, changed)
-    return tick.bodies[key]
+            tick.rendered_specs[key] = render_spec(tick, row, attempt, overrides)
+    return tick.rendered_specs[key]
 
 
-def _grows(row: TaskRow, what: Grown) -> bool:
-    grow = policy_of(row.policy).retry.grow
-    return grow is not None and (grow.memory if what == "memory" else grow.timeout) is not None
+def _can_grow(row: TaskRow, resource: GrowableResource) -> bool:
+    grow = parse_policy(row.policy).retry.grow
+    return grow is not None and (grow.memory if resource == "memory" else grow.timeout) is not None
 
 
-def _failed(tick: Tick, row: TaskRow) -> Sequence[Failure]:
+def _list_failures(tick: Tick, row: TaskRow) -> Sequence[FailureNames]:
     fresh = tick.retried.get(row.ref)  # the store does not know it yet
-    return failed_tries(row, [*tick.tx.tasks.attempts(row.ref), *([] if fresh is None else [fresh])])
+    return list_failed_tries(row, [*tick.tx.tasks.list_attempts(row.ref), *([] if fresh is None else [fresh])])

@@ -10,163 +10,167 @@ from functools import lru_cache
 from warrener.broker.base import Message
 from warrener.core import task_queues
 from warrener.core.ids import DEFAULT_PROJECT, new_token
-from warrener.core.json_utils import compact
-from warrener.core.kinds import Kind
-from warrener.core.task_queues import Lane
+from warrener.core.json_utils import dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.dispatches import DIRECT_FOR, Orders, PackAddress
-from warrener.messages.signing import HEADER
-from warrener.messages.topology import ORDERS
-from warrener.scheduling.credit import LONG, bundle_size
-from warrener.scheduling.ordering import TOP
-from warrener.workflow.spec.policy import is_said, policy_of
-from warrener_services.scheduler.dispatch.attempt_specs import body_of, policy_for
-from warrener_services.scheduler.handlers.telemetry import last_progress
-from warrener_services.scheduler.handlers.worker_failures import is_apart
-from warrener_services.scheduler.lifecycle.stale_outputs import stale_ranges
-from warrener_services.scheduler.lifecycle.start_timeout import grace_deadline
-from warrener_services.scheduler.state.scheduler_state import Book
+from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CodePackageAddress, DispatchBatch
+from warrener.messages.signing import SIGNATURE_HEADER
+from warrener.messages.topology import DISPATCH_EXCHANGE
+from warrener.scheduling.credit import LONG_TASK_DURATION, compute_batch_size
+from warrener.scheduling.ordering import TOP_LEVEL
+from warrener.workflow.spec.policy import has_flag, parse_policy
+from warrener_services.scheduler.dispatch.attempt_specs import build_attempt_policy, build_attempt_spec
+from warrener_services.scheduler.handlers.telemetry import get_previous_progress
+from warrener_services.scheduler.handlers.worker_failures import needs_isolation
+from warrener_services.scheduler.lifecycle.stale_outputs import list_stale_ranges
+from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
-_FETCHED_WITHIN = timedelta(days=1)
-MAX_BUNDLE_BYTES = 512 * 1024
+_PACKAGE_URL_TTL = timedelta(days=1)
+MAX_BATCH_BYTES = 512 * 1024
 """The largest sum of the sections of a bundle, as JSON in ASCII; a message may hold twice as much."""
 
 
-def send_all(tick: Tick, ordered: Sequence[tuple[TaskRow, float | None]], lane: Lane, workers: int) -> None:
+def send_dispatches(
+    tick: Tick, dispatched: Sequence[tuple[TaskRow, float | None]], task_queue: TaskQueue, workers: int
+) -> None:
     """Send the orders of a release in their turn, each with its expected run time; light calls follow in bundles."""
     light: dict[bool, list[TaskRow]] = {False: [], True: []}
-    are_known, long_s = True, LONG.total_seconds()
-    for row, seconds in ordered:
-        if _is_light(row) and row.level != TOP and not row.templated and (seconds is None or seconds < long_s):
+    has_history, long_s = True, LONG_TASK_DURATION.total_seconds()
+    for row, seconds in dispatched:
+        if _is_light(row) and row.level != TOP_LEVEL and not row.templated and (seconds is None or seconds < long_s):
             light[not (row.limits or "grace_s" in row.policy) or is_direct(tick, row)].append(row)
-            are_known = are_known and seconds is not None
+            has_history = has_history and seconds is not None
             continue
-        tick.doing = row.ref
+        tick.current_row = row.ref
         if row.worker is None:
-            send(tick, [row], lane)
+            send_batch(tick, [row], task_queue)
         else:  # a heavy order that nobody wants any more must not keep its worker waiting
-            send(
+            send_batch(
                 tick,
                 [row],
-                task_queues.of_worker(row.worker),
-                lives=tick.terms.order_timeout if row.weight > 1 else None,
+                task_queues.get_worker_queue(row.worker),
+                ttl=tick.config.dispatch_timeout if row.weight > 1 else None,
             )
-    tick.doing = None
-    for alike in filter(None, light.values()):
-        for bundle in _bundles(tick.book, alike, lane, workers, are_known=are_known):
-            send(tick, bundle, lane)
+    tick.current_row = None
+    for group in filter(None, light.values()):
+        for batch in _split_into_batches(tick.state, group, task_queue, workers, has_history=has_history):
+            send_batch(tick, batch, task_queue)
 
 
 def is_direct(tick: Tick, row: TaskRow) -> bool:
     """Tell whether a worker may start this task without a claim."""
-    if not _is_light(row) or (row.limits and tick.book.limits.are_strict(row.limits)):
+    if not _is_light(row) or (row.limits and tick.state.limits.are_strict(row.limits)):
         return False
-    deadline = grace_deadline(tick, row)  # only the answer to a claim can keep a call from starting after its grace
-    return deadline is None or deadline - tick.now > DIRECT_FOR
+    deadline = get_start_deadline(tick, row)  # only the answer to a claim can keep a call from starting after its grace
+    return deadline is None or deadline - tick.now > DIRECT_DISPATCH_TTL
 
 
 def _is_light(row: TaskRow) -> bool:
-    return row.kind == Kind.CALL and row.weight == 1 and row.worker is None and not policy_of(row.policy).once
+    return row.kind == TaskKind.CALL and row.weight == 1 and row.worker is None and not parse_policy(row.policy).once
 
 
-def _bundles(
-    book: Book, light: Sequence[TaskRow], lane: Lane, workers: int, *, are_known: bool
+def _split_into_batches(
+    state: SchedulerState, light: Sequence[TaskRow], task_queue: TaskQueue, workers: int, *, has_history: bool
 ) -> Iterator[list[TaskRow]]:
-    mean = timedelta(seconds=book.lanes[lane].mean_s)
-    size = bundle_size(orders=len(light), workers=workers, mean=mean, are_known=are_known)
-    bundle: list[TaskRow] = []
-    weighs = 0
+    mean = timedelta(seconds=state.queue_loads[task_queue].mean_s)
+    size = compute_batch_size(dispatches=len(light), workers=workers, mean=mean, has_history=has_history)
+    batch: list[TaskRow] = []
+    size_bytes = 0
     for row in light:
-        if bundle and (len(bundle) == size or weighs + len(row.section) > MAX_BUNDLE_BYTES):
-            yield bundle
-            bundle, weighs = [], 0
-        bundle.append(row)
-        weighs += len(row.section)
-    if bundle:
-        yield bundle
+        if batch and (len(batch) == size or size_bytes + len(row.section) > MAX_BATCH_BYTES):
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(row)
+        size_bytes += len(row.section)
+    if batch:
+        yield batch
 
 
-def send(tick: Tick, rows: Sequence[TaskRow], lane: Lane, *, lives: timedelta | None = None) -> None:
+def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, ttl: timedelta | None = None) -> None:
     """Send the order of these tasks to a lane; `lives`: how long it may wait there."""
     direct = is_direct(tick, rows[0])
-    body = write_orders(tick, rows, claim=not direct, lane=lane, lives=lives)
-    tick.out.order(
+    body = serialize_dispatches(tick, rows, claim=not direct, task_queue=task_queue, ttl=ttl)
+    tick.outbox.add_dispatch(
         rows[0].shard,
         Message(
-            exchange=ORDERS,
-            routing_key=lane,
-            kind=Orders.KIND,
+            exchange=DISPATCH_EXCHANGE,
+            routing_key=task_queue,
+            kind=DispatchBatch.KIND,
             body=body,
-            message_id=new_token(tick.terms.rng),
-            priority=max([tick.lifted.get(row.ref, row.priority) for row in rows]),
-            headers={HEADER: tick.terms.keys.signer.sign(body)},
-            expires=lives,
+            message_id=new_token(tick.config.rng),
+            priority=max([tick.boosted_priorities.get(row.ref, row.priority) for row in rows]),
+            headers={SIGNATURE_HEADER: tick.config.keys.signer.sign(body)},
+            expires=ttl,
         ),
     )
 
 
-def write_orders(
-    tick: Tick, rows: Sequence[TaskRow], *, claim: bool, lane: Lane, lives: timedelta | None = None
+def serialize_dispatches(
+    tick: Tick, rows: Sequence[TaskRow], *, claim: bool, task_queue: TaskQueue, ttl: timedelta | None = None
 ) -> bytes:
     """Write the body of an `orders/1` message; sections are JSON already and are copied as they are."""
-    before = last_progress(tick, rows)
-    orders = ",".join(_order_json(tick, row, before.get(row.ref), claim=claim) for row in rows)
+    previous_progress = get_previous_progress(tick, rows)
+    dispatches = ",".join(_serialize_dispatch(tick, row, previous_progress.get(row.ref), claim=claim) for row in rows)
     issued_at = tick.now.isoformat()
     flag = "true" if claim else "false"
-    home = min(tick.book.epochs)  # any of our shards would do; all orders name the same one
-    expires_at = (tick.now + (lives or tick.terms.order_timeout)).isoformat()
+    home = min(tick.state.epochs)  # any of our shards would do; all orders name the same one
+    expires_at = (tick.now + (ttl or tick.config.dispatch_timeout)).isoformat()
     head = (
-        f'"kind":"{Orders.KIND}","to":"{lane}","expires_at":"{expires_at}","kid":"{tick.terms.keys.signer.kid}",'
+        f'"kind":"{DispatchBatch.KIND}","to":"{task_queue}","expires_at":"{expires_at}","kid":"{tick.config.keys.signer.kid}",'
         f'"issued_at":"{issued_at}","claim":{flag},"home":{home}'
     )
-    return f'{{{head},"orders":[{orders}]}}'.encode()
+    return f'{{{head},"orders":[{dispatches}]}}'.encode()
 
 
-def _order_json(tick: Tick, row: TaskRow, before: str | None, *, claim: bool) -> str:
-    policy, section = row.policy, row.section
+def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None, *, claim: bool) -> str:
+    policy, spec = row.policy, row.section
     if row.tries or row.templated:
-        policy, section = policy_for(tick, row), body_of(tick, row, row.attempt)
-    priority = tick.lifted.get(row.ref, row.priority)
-    same = _same_for_many(row.name, row.workflow, row.kind, priority, row.weight, policy, tick.terms.lease_of(row))
+        policy, spec = build_attempt_policy(tick, row), build_attempt_spec(tick, row, row.attempt)
+    priority = tick.boosted_priorities.get(row.ref, row.priority)
+    shared_fields = _serialize_shared_fields(
+        row.name, row.workflow, row.kind, priority, row.weight, policy, tick.config.get_lease(row)
+    )
     token = ""
     if not claim:
-        app = task_queues.app_of(row.lane) or ""
-        token = f',"token":"{tick.terms.keys.claims.direct_token(row.attempt_ref, app)}"'
-    isolated = ',"isolated":true' if is_apart(tick, row) else ""
-    within = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
-    progress = f',"progress":{json.dumps(before)}' if before else ""
-    own = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{within}{progress}'
+        app = task_queues.get_queue_app(row.lane) or ""
+        token = f',"token":"{tick.config.keys.claims.direct_token(row.attempt_ref, app)}"'
+    isolated = ',"isolated":true' if needs_isolation(tick, row) else ""
+    project_field = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
+    progress = f',"progress":{json.dumps(previous_progress)}' if previous_progress else ""
+    own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'
     if row.first_attempt is not None:
-        own += f',"first_attempt":{row.first_attempt}'
-    if row.kind in (Kind.JOB, Kind.STAGE) and is_said(policy, "repeats"):
+        own_fields += f',"first_attempt":{row.first_attempt}'
+    if row.kind in (TaskKind.JOB, TaskKind.STAGE) and has_flag(policy, "repeats"):
         packed = json.loads(row.section)
         if "repeat" in packed:  # the reader of a map's list repeats without iterations
-            own += f',"iteration":{packed["item"]["iteration"]}'
-    if claim and (stale := stale_ranges(tick, row)):
-        own += f',"stale_outputs":{json.dumps(stale)}'
-    if claim and row.kind == Kind.JOB and '"code":' in section:
-        own += _code_at(tick, json.loads(section).get("code"))
-    return f'{{{own},{same},"body":{section}}}'
+            own_fields += f',"iteration":{packed["item"]["iteration"]}'
+    if claim and (stale := list_stale_ranges(tick, row)):
+        own_fields += f',"stale_outputs":{json.dumps(stale)}'
+    if claim and row.kind == TaskKind.JOB and '"code":' in spec:
+        own_fields += _serialize_package_address(tick, json.loads(spec).get("code"))
+    return f'{{{own_fields},{shared_fields},"body":{spec}}}'
 
 
-def _code_at(tick: Tick, digest: str | None) -> str:
+def _serialize_package_address(tick: Tick, digest: str | None) -> str:
     """Write the field with the signed address of a job's pack."""
-    if digest is None or (pack := tick.tx.packs.whole(digest)) is None:
+    if digest is None or (package := tick.tx.packages.get_complete(digest)) is None:
         return ""
-    until_s = int((tick.now + tick.terms.order_timeout + _FETCHED_WITHIN).timestamp())
-    address = PackAddress(pieces=len(pack.pieces), until_s=until_s, signature=pack.signature(until_s))
+    until_s = int((tick.now + tick.config.dispatch_timeout + _PACKAGE_URL_TTL).timestamp())
+    address = CodePackageAddress(pieces=len(package.pieces), until_s=until_s, signature=package.sign(until_s))
     return f',"code_at":{address.model_dump_json()}'
 
 
 @lru_cache(maxsize=4096)
-def _same_for_many(  # noqa: PLR0917 - what tasks of the same definition have in common
-    name: str, workflow: str, kind: str, priority: int, weight: int, policy: str, lease: timedelta
+def _serialize_shared_fields(  # noqa: PLR0917 - what tasks of the same definition have in common
+    name: str, workflow: str, kind: str, priority: int, slots: int, policy: str, lease: timedelta
 ) -> str:
     """Write the fields of an order that tasks of many runs have in common."""
-    said = policy_of(policy)
+    parsed_policy = parse_policy(policy)
     fields = {
-        "task_name": name, "workflow": workflow, "task_kind": kind, "priority": priority, "weight": weight,
-        "on_lost": said.on_lost, "timeout_s": said.timeout_s, "lease_s": lease.total_seconds(),
+        "task_name": name, "workflow": workflow, "task_kind": kind, "priority": priority, "weight": slots,
+        "on_lost": parsed_policy.on_lost, "timeout_s": parsed_policy.timeout_s, "lease_s": lease.total_seconds(),
     }  # fmt: skip
-    return compact(fields)[1:-1]
+    return dump_json(fields)[1:-1]

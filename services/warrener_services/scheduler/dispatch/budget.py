@@ -7,143 +7,192 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 
-from warrener.core.run_states import site_name
-from warrener.core.task_queues import Lane, limits_in
-from warrener.scheduling.credit import credit, strict_shares, whose_turn
-from warrener.scheduling.ordering import weight_of
-from warrener.scheduling.placement.costs import Bias
-from warrener.scheduling.scheduling_key import read_profile
-from warrener_services.scheduler.state.peers import AT_ONCE, TELL_EVERY
-from warrener_services.scheduler.state.priority_bands import ReadyLine
-from warrener_services.scheduler.state.scheduler_state import Book
-from warrener_services.scheduler.state.workers.models import KnownWorker
+from warrener.core.run_states import parse_site_name
+from warrener.core.task_queues import TaskQueue, parse_queue_limits
+from warrener.scheduling.credit import choose_next_scheduler, compute_credit, divide_strict_slots
+from warrener.scheduling.ordering import get_share_weight
+from warrener.scheduling.placement.costs import AffinityCost
+from warrener.scheduling.scheduling_key import parse_scheduling_key
+from warrener_services.scheduler.state.peers import MIN_PUBLISH_INTERVAL, PUBLISH_INTERVAL
+from warrener_services.scheduler.state.priority_bands import ReadyQueue
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
-_SETTLED = 2 * AT_ONCE + TELL_EVERY
+_TURN_SETTLE_TIME = 2 * MIN_PUBLISH_INTERVAL + PUBLISH_INTERVAL
 """By then the others have heard that it is our turn, and we have heard what they ordered before."""
 
 
-class Allowance:
+class DispatchBudget:
     """How many more slots' worth of orders a lane gets. With a reserve, nothing is ordered ahead of a free slot."""
 
-    def __init__(self, tick: Tick, lane: Lane, workers: Sequence[KnownWorker]) -> None:
-        book, load = tick.book, tick.book.lanes[lane]
-        self._tick, self._lane, self._load, self._workers = tick, lane, load, workers
-        self.reserves = book.scheduling.file.reserves.get(lane, {})
-        whole = sum([worker.slots for worker in workers]) + book.fleet.taken_beyond(lane, book.used, tick.now)
+    def __init__(self, tick: Tick, task_queue: TaskQueue, workers: Sequence[WorkerRecord]) -> None:
+        state, load = tick.state, tick.state.queue_loads[task_queue]
+        self._tick, self._task_queue, self._load, self._workers = tick, task_queue, load, workers
+        self.reserves = state.scheduling.policy.reserves.get(task_queue, {})
+        total_slots = sum([worker.slots for worker in workers]) + state.fleet.count_excess_slots(
+            task_queue, state.used_slots, tick.now
+        )
         self.sites = {worker.site for worker in workers}
-        self._slots = {name: one.slots[lane] * len(self.sites) for name, one in self.reserves.items()}
-        held = {name: slots for name, slots in self._slots.items() if not self.reserves[name].lend}
-        slots = max(1, whole - sum(held.values()))  # a reserve never takes the last slot
-        self._in_flight = load.in_flight - in_reserve(book, lane, len(self.sites))
-        self._all = self._whole = whole
+        self._reserved_slots = {
+            name: entry.slots[task_queue] * len(self.sites) for name, entry in self.reserves.items()
+        }
+        held = {name: slots for name, slots in self._reserved_slots.items() if not self.reserves[name].lend}
+        slots = max(1, total_slots - sum(held.values()))  # a reserve never takes the last slot
+        self._in_flight = load.in_flight - count_reserved_in_flight(state, task_queue, len(self.sites))
+        self._available_slots = self._total_slots = total_slots
         self._may_start_alone = True
-        if book.peers.others:
-            theirs = [one.lanes[lane] for one in book.peers.demands(tick.now) if lane in one.lanes]
-            self._all -= sum(one.in_flight for one in theirs)
-            share = self._strict_share(slots) if is_strict(book, lane) else self._share(slots)
-            slots = min(share, slots - sum(one.beside_reserves for one in theirs)) if held else share
-        self.credit = credit(
+        if state.peers.others:
+            peer_demands = [
+                entry.lanes[task_queue] for entry in state.peers.list_demands(tick.now) if task_queue in entry.lanes
+            ]
+            self._available_slots -= sum(entry.in_flight for entry in peer_demands)
+            share = (
+                self._compute_strict_share(slots)
+                if has_strict_reserve(state, task_queue)
+                else self._compute_share(slots)
+            )
+            slots = min(share, slots - sum(entry.unreserved_in_flight for entry in peer_demands)) if held else share
+        self.credit = compute_credit(
             slots=slots, in_flight=self._in_flight, per_second=0 if self.reserves else load.per_second,
-            ending=load.endings.soon(tick.now, book.in_flight),
+            ending_soon=load.expected_ends.count_ending_soon(tick.now, state.in_flight),
         )  # fmt: skip
-        self.ordered = 0
+        self.dispatched = 0
 
-    def _share(self, slots: int) -> int:
-        ready, weight = wanted(self._tick.book, self._lane)
-        return self._tick.book.peers.share(self._lane, slots, self._load.in_flight + ready, self._tick.now, weight)
+    def _compute_share(self, slots: int) -> int:
+        ready, weight = compute_queue_demand(self._tick.state, self._task_queue)
+        return self._tick.state.peers.get_share(
+            self._task_queue, slots, self._load.in_flight + ready, self._tick.now, weight
+        )
 
-    def _strict_share(self, slots: int) -> int:
+    def _compute_strict_share(self, slots: int) -> int:
         """Return our share of the slots beside a strict reserve: it goes by the demand that the others know of."""
-        book, load, now, name = self._tick.book, self._load, self._tick.now, self._tick.book.peers.name
-        known, stakes = book.peers.known(self._lane, now), book.peers.stakes(self._lane, slots, now)
-        turn = whose_turn(stakes)
-        if turn is not None or known < load.in_flight + wanted(book, self._lane)[0]:
-            book.look_by(now + AT_ONCE)
+        state, load, now, name = self._tick.state, self._load, self._tick.now, self._tick.state.peers.name
+        known, allocations = (
+            state.peers.get_propagated_demand(self._task_queue, now),
+            state.peers.get_reserve_allocations(self._task_queue, slots, now),
+        )
+        turn = choose_next_scheduler(allocations)
+        if turn is not None or known < load.in_flight + compute_queue_demand(state, self._task_queue)[0]:
+            state.schedule_poll(now + MIN_PUBLISH_INTERVAL)
         load.turn_since = min(load.turn_since or now, now) if turn == name else None
-        is_ours = load.turn_since is not None and now - load.turn_since >= _SETTLED
-        self._may_start_alone = is_ours and not any(one.taken for one in stakes.values())
+        is_ours = load.turn_since is not None and now - load.turn_since >= _TURN_SETTLE_TIME
+        self._may_start_alone = is_ours and not any(entry.taken for entry in allocations.values())
         if turn is None:
-            return min(known, strict_shares(slots, stakes)[name])
-        return max(stakes[name].share, stakes[name].next_slots) if is_ours else 0
+            return min(known, divide_strict_slots(slots, allocations)[name])
+        return max(allocations[name].share, allocations[name].next_slots) if is_ours else 0
 
-    def owed(self, task_class: str) -> int:
+    def get_reserved_free(self, task_class: str) -> int:
         """Return how many of its reserved slots a class may fill now."""
-        if task_class not in self._slots:
+        if task_class not in self._reserved_slots:
             return 0
-        return max(0, min(self._slots[task_class] - self._load.classes[task_class], self._all - self._load.in_flight))
+        return max(
+            0,
+            min(
+                self._reserved_slots[task_class] - self._load.classes[task_class],
+                self._available_slots - self._load.in_flight,
+            ),
+        )
 
-    def spares_reserves(self, weight: int, *, lifted: bool) -> bool:
+    def leaves_reserves_free(self, weight: int, *, is_boosted: bool) -> bool:
         """Tell whether a task leaves the reserved slots free; one that could never do so may start alone.
 
         `lifted`: it has the turn of the floor, which may take one of them.
         """
-        is_alone = self._may_start_alone and not self._in_flight + self.ordered
-        return self.ordered + weight <= self.credit.free or (lifted and weight == 1) or is_alone
+        is_alone = self._may_start_alone and not self._in_flight + self.dispatched
+        return self.dispatched + weight <= self.credit.free or (is_boosted and weight == 1) or is_alone
 
-    def is_too_heavy(self, weight: int, task_class: str) -> bool:
+    def exceeds_open_slots(self, slots: int, task_class: str) -> bool:
         """Tell whether a task could only start in slots that other classes have reserved strictly."""
-        return weight > self._tick.book.scheduling.file.open_slots(self._lane, task_class, self._whole, len(self.sites))
+        return slots > self._tick.state.scheduling.policy.count_usable_slots(
+            self._task_queue, task_class, self._total_slots, len(self.sites)
+        )
 
-    def take(self, weight: int, task_class: str) -> None:
+    def spend(self, slots: int, task_class: str) -> None:
         """Count an order that is about to be made."""
         is_held = task_class in self.reserves and not self.reserves[task_class].lend
-        self.ordered += max(0, weight - self.owed(task_class)) if is_held else weight
-        if self.ordered:
+        self.dispatched += max(0, slots - self.get_reserved_free(task_class)) if is_held else slots
+        if self.dispatched:
             self._load.idle_since = self._load.turn_since = None
 
-    def kept_free(self, weight: int) -> Iterator[Bias]:
+    def iter_reserved_exclusions(self, slots: int) -> Iterator[AffinityCost]:
         """Yield the workers on which a task of another class would take the reserved slots of their site, if any."""
-        book, left, whole = self._tick.book, Counter[str](), Counter[str]()
-        elsewhere = book.peers.used(self._tick.now)
-        for worker, site in self._for_reserves:
-            whole[site] += worker.slots
-            left[site] += worker.slots - book.used.get(worker.name, 0) - elsewhere.get(worker.name, 0)
-        if full := {site for site, free in left.items() if free < min(weight + self._unused[site], whole[site])}:
-            yield Bias("worker", tuple((worker.name, None) for worker, site in self._for_reserves if site in full))
+        state, free_slots, total_slots = self._tick.state, Counter[str](), Counter[str]()
+        peer_usage = state.peers.get_used_slots(self._tick.now)
+        for worker, site in self._reserve_workers:
+            total_slots[site] += worker.slots
+            free_slots[site] += worker.slots - state.used_slots.get(worker.name, 0) - peer_usage.get(worker.name, 0)
+        if full := {
+            site
+            for site, free in free_slots.items()
+            if free < min(slots + self._unused_reserves[site], total_slots[site])
+        }:
+            yield AffinityCost(
+                "worker", tuple((worker.name, None) for worker, site in self._reserve_workers if site in full)
+            )
 
     @cached_property
-    def _for_reserves(self) -> list[tuple[KnownWorker, str]]:
+    def _reserve_workers(self) -> list[tuple[WorkerRecord, str]]:
         """The workers that are not dedicated to others than the classes with a reserve, with their sites."""
-        words = {f"class={name}" for name in self.reserves}
-        return [(one, site_name(one.site)) for one in self._workers if not one.dedicated or one.dedicated & words]
+        dedications = {f"class={name}" for name in self.reserves}
+        return [
+            (entry, parse_site_name(entry.site))
+            for entry in self._workers
+            if not entry.dedicated or entry.dedicated & dedications
+        ]
 
     @cached_property
-    def _unused(self) -> dict[str, int]:
+    def _unused_reserves(self) -> dict[str, int]:
         """The reserved slots of each site that their classes do not fill."""
-        sites: dict[str | None, str] = {worker.name: site for worker, site in self._for_reserves}
-        held = {name: one.slots[self._lane] for name, one in self.reserves.items() if not one.lend}
+        sites: dict[str | None, str] = {worker.name: site for worker, site in self._reserve_workers}
+        held = {name: entry.slots[self._task_queue] for name, entry in self.reserves.items() if not entry.lend}
         used: Counter[tuple[str, str]] = Counter()
-        for row in self._tick.book.in_flight.values() if any(self._load.classes[name] for name in held) else ():
+        for row in self._tick.state.in_flight.values() if any(self._load.classes[name] for name in held) else ():
             if row.profile and row.worker in sites:
-                used[sites[row.worker], read_profile(row.profile).task_class] += row.weight
+                used[sites[row.worker], parse_scheduling_key(row.profile).task_class] += row.weight
         return {site: sum(max(0, n - used[site, name]) for name, n in held.items()) for site in {*sites.values()}}
 
 
-def is_strict(book: Book, lane: Lane) -> bool:
+def has_strict_reserve(state: SchedulerState, task_queue: TaskQueue) -> bool:
     """Tell whether a lane has slots that other classes must never take."""
-    return any(one.strict and not one.lend for one in book.scheduling.file.reserves.get(lane, {}).values())
+    return any(
+        entry.strict and not entry.lend for entry in state.scheduling.policy.reserves.get(task_queue, {}).values()
+    )
 
 
-def in_reserve(book: Book, lane: Lane, sites: int) -> int:
+def count_reserved_in_flight(state: SchedulerState, task_queue: TaskQueue, sites: int) -> int:
     """Return how many of our slots in flight are reserved ones."""
-    reserves, classes = book.scheduling.file.reserves.get(lane, {}), book.lanes[lane].classes
-    return sum([min(one.slots[lane] * sites, classes[name]) for name, one in reserves.items() if not one.lend])
+    reserves, classes = state.scheduling.policy.reserves.get(task_queue, {}), state.queue_loads[task_queue].classes
+    return sum(
+        [min(entry.slots[task_queue] * sites, classes[name]) for name, entry in reserves.items() if not entry.lend]
+    )
 
 
-def wanted(book: Book, lane: Lane) -> tuple[int, float]:
+def compute_queue_demand(state: SchedulerState, task_queue: TaskQueue) -> tuple[int, float]:
     """Return the slots for the tasks of a lane that wait for nothing else, and the weights of their shares together."""
-    lines = list(book.lines.wanting(lane))
-    weight = sum(weight_of(key, book.charges.weights) for key in {line.key for line in lines} if key)
-    return sum(_slots_for(book, line) for line in lines), weight
+    ready_queues = list(state.ready_queues.iter_waiting_for_slots(task_queue))
+    weight = sum(
+        get_share_weight(key, state.share_usage.weights)
+        for key in {ready_queue.share_key for ready_queue in ready_queues}
+        if key
+    )
+    return sum(_estimate_slots(state, ready_queue) for ready_queue in ready_queues), weight
 
 
-def _slots_for(book: Book, line: ReadyLine) -> int:
-    each = line.profile.need.slots
-    return max(each, math.ceil(min(within_limits(book, line) * each * line.reach, line.at_once)))
+def _estimate_slots(state: SchedulerState, ready_queue: ReadyQueue) -> int:
+    slots_per_task = ready_queue.scheduling_key.need.slots
+    return max(
+        slots_per_task,
+        math.ceil(
+            min(
+                count_within_limits(state, ready_queue) * slots_per_task * ready_queue.eligible_fraction,
+                ready_queue.max_concurrent_slots,
+            )
+        ),
+    )
 
 
-def within_limits(book: Book, line: ReadyLine) -> int:
+def count_within_limits(state: SchedulerState, ready_queue: ReadyQueue) -> int:
     """Return how many tasks of a line could begin as far as their limits allow it."""
-    limits = limits_in(line.name)
-    return min(len(line.window), book.limits.room(limits)) if limits else len(line.window)
+    limits = parse_queue_limits(ready_queue.name)
+    return min(len(ready_queue.window), state.limits.count_startable(limits)) if limits else len(ready_queue.window)

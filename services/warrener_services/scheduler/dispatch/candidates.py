@@ -10,123 +10,170 @@ from operator import attrgetter
 from typing import Any
 
 from warrener.core.ids import TaskRef
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.heartbeats import resources_of
-from warrener.scheduling.fleet.quarantine import SUSPECT
-from warrener.scheduling.placement.costs import Attribute, Bias, Candidate, Place, delay_ms, misfit
-from warrener.scheduling.placement.resources import Amounts
-from warrener.scheduling.scheduling_key import read_profile
-from warrener.workflow.spec.policy import Togetherness, policy_of
-from warrener.workflow.worker_matching import belonging, candidate_of
-from warrener_services.scheduler.handlers.worker_failures import hosts_of_suspects
-from warrener_services.scheduler.state.scheduler_state import Book
-from warrener_services.scheduler.state.workers.models import KnownWorker
+from warrener.messages.heartbeats import get_worker_resources
+from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
+from warrener.scheduling.placement.costs import (
+    AffinityCost,
+    AttributeValue,
+    PlacementCandidate,
+    PlacementNode,
+    explain_mismatch,
+    get_host_cost_ms,
+)
+from warrener.scheduling.placement.resources import ResourceVector
+from warrener.scheduling.scheduling_key import parse_scheduling_key
+from warrener.workflow.spec.policy import AffinitySpec, parse_policy
+from warrener.workflow.worker_matching import build_candidate, build_dedication_selectors
+from warrener_services.scheduler.handlers.worker_failures import list_suspect_hosts
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
-_DOUBT_MS = 600_000
+_UNRESPONSIVE_COST_MS = 600_000
 """The cost of a worker that did not take the last order which was for it alone."""
-_NOWHERE = ""
+_NO_VALUE = ""
 
 
-def plain_candidate(book: Book, row: TaskRow, need: Amounts, site: str | None) -> Candidate:
+def build_base_candidate(
+    state: SchedulerState, row: TaskRow, need: ResourceVector, site: str | None
+) -> PlacementCandidate:
     """Return a task as far as all of its line are alike, but for their preferences."""
-    return _candidate(row.policy, need, site, belongs_to(book, row))
+    return _build_cached_candidate(row.policy, need, site, get_dedication_keys(state, row))
 
 
 @lru_cache(maxsize=4096)
-def _candidate(policy: str, need: Amounts, site: str | None, belongs: frozenset[str]) -> Candidate:
-    return candidate_of(policy_of(policy), need, site, belongs)
+def _build_cached_candidate(
+    policy: str, need: ResourceVector, site: str | None, dedication_keys: frozenset[str]
+) -> PlacementCandidate:
+    return build_candidate(parse_policy(policy), need, site, dedication_keys)
 
 
-def belongs_to(book: Book, row: TaskRow) -> frozenset[str]:
+def get_dedication_keys(state: SchedulerState, row: TaskRow) -> frozenset[str]:
     """Return those of a task's class, owner and project that have dedicated workers."""
-    if not book.fleet.dedications:
+    if not state.fleet.dedications:
         return frozenset()
-    return belonging(policy_of(row.policy).task_class, row.owner, row.project) & book.fleet.dedications
+    return (
+        build_dedication_selectors(parse_policy(row.policy).task_class, row.owner, row.project)
+        & state.fleet.dedications
+    )
 
 
-def biases(tick: Tick, row: TaskRow) -> Iterator[Bias]:
+def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
     """Yield what follows for the place of a task from those of other tasks."""
-    policy = policy_of(row.policy)
-    if len(tick.book.deaths.get(row.ref, ())) >= SUSPECT:
-        yield Bias("host", tuple((host, None) for host in sorted(hosts_of_suspects(tick))))
+    policy = parse_policy(row.policy)
+    if len(tick.state.worker_crashes.get(row.ref, ())) >= SUSPECT_CRASH_COUNT:
+        yield AffinityCost("host", tuple((host, None) for host in sorted(list_suspect_hosts(tick))))
     if (spread := policy.spread) is not None:
-        others = (one for one in tick.book.company.get(row.run, {}).values() if policy_of(one.policy).spread)
-        counts = Counter(_value(tick, one.worker, spread.by) for one in others)
-        most = spread.max or math.inf
-        yield Bias(spread.by, tuple((at, None if n >= most else n * spread.weight * 1000) for at, n in counts.items()))
-    if (together := policy.together) is not None and (anchor := _anchor(tick, row, together)) is not None:
-        yield Bias(together.by, ((anchor, 0),), None if together.must else together.weight * 1000)
+        others = (
+            other for other in tick.state.affinity_tasks.get(row.run, {}).values() if parse_policy(other.policy).spread
+        )
+        counts = Counter(_get_worker_attribute(tick, other.worker, spread.by) for other in others)
+        maximum = spread.max or math.inf
+        yield AffinityCost(
+            spread.by, tuple((value, None if n >= maximum else n * spread.weight * 1000) for value, n in counts.items())
+        )
+    if (together := policy.together) is not None and (anchor := _find_affinity_anchor(tick, row, together)) is not None:
+        yield AffinityCost(together.by, ((anchor, 0),), None if together.must else together.weight * 1000)
 
 
-def _anchor(tick: Tick, row: TaskRow, together: Togetherness) -> Attribute | None:
+def _find_affinity_anchor(tick: Tick, row: TaskRow, together: AffinitySpec) -> AttributeValue | None:
     """Return the place that a task belongs to; None while it is free to choose."""
-    anchors, key = tick.book.anchors.setdefault(row.run, {}), (together.tasks, together.by)
+    anchors, key = tick.state.affinity_anchors.setdefault(row.run, {}), (together.tasks, together.by)
     if key in anchors:
         return anchors[key]
     if together.tasks:
-        numbers = tick.tx.tasks.numbers_by_name(row.run, together.tasks)
+        numbers = tick.tx.tasks.get_numbers_by_name(row.run, together.tasks)
         stored = tick.tx.tasks.load([TaskRef(row.run, n) for n in numbers.values()])
-        rows = sorted(map(tick.row, stored.values()), key=lambda one: together.tasks.index(one.name))
-        worker = next((one.worker for one in rows if one.worker), None)
+        rows = sorted(map(tick.get_current, stored.values()), key=lambda other: together.tasks.index(other.name))
+        worker = next((other.worker for other in rows if other.worker), None)
     else:
-        going = [one for one in tick.book.company.get(row.run, {}).values() if _binds(one)]
-        if going:
-            return _value(tick, going[0].worker, together.by)
-        done = (one for one in tick.finished if one.run == row.run and one.state is State.SUCCEEDED and _binds(one))
-        worker = next((one.worker for one in done), None) or tick.tx.tasks.first_together(row.run)
-    found = None if worker is None else _value(tick, worker, together.by)
-    if found is not None and found != _NOWHERE:
+        active = [other for other in tick.state.affinity_tasks.get(row.run, {}).values() if _sets_affinity(other)]
+        if active:
+            return _get_worker_attribute(tick, active[0].worker, together.by)
+        done = (
+            other
+            for other in tick.finished
+            if other.run == row.run and other.state is TaskState.SUCCEEDED and _sets_affinity(other)
+        )
+        worker = next((other.worker for other in done), None) or tick.tx.tasks.find_affinity_worker(row.run)
+    found = None if worker is None else _get_worker_attribute(tick, worker, together.by)
+    if found is not None and found != _NO_VALUE:
         anchors[key] = found
     return found
 
 
-def _binds(row: TaskRow) -> bool:
-    together = policy_of(row.policy).together
+def _sets_affinity(row: TaskRow) -> bool:
+    together = parse_policy(row.policy).together
     return together is not None and not together.tasks
 
 
-def _value(tick: Tick, name: str | None, attribute: str) -> Attribute:
-    worker = tick.book.fleet.get(name or "")
-    return _NOWHERE if worker is None else worker.attributes.get(attribute, _NOWHERE)
+def _get_worker_attribute(tick: Tick, name: str | None, attribute: str) -> AttributeValue:
+    worker = tick.state.fleet.get(name or "")
+    return _NO_VALUE if worker is None else worker.attributes.get(attribute, _NO_VALUE)
 
 
-def places(tick: Tick, workers: Sequence[KnownWorker]) -> list[Place]:
+def build_placement_nodes(tick: Tick, workers: Sequence[WorkerRecord]) -> list[PlacementNode]:
     """Return the workers that are heard and described, less what they hold for us and for other schedulers."""
-    book, fleet, now = tick.book, tick.book.fleet, tick.now
-    elsewhere = book.peers.used(now)
-    resources: list[Mapping[Any, Sequence[int]]] = [book.resources, *(one.resources for one in book.peers.demands(now))]
+    state, fleet, now = tick.state, tick.state.fleet, tick.now
+    peer_usage = state.peers.get_used_slots(now)
+    resources: list[Mapping[Any, Sequence[int]]] = [
+        state.resources,
+        *(demand.resources for demand in state.peers.list_demands(now)),
+    ]
     found = []
     for worker in sorted(workers, key=attrgetter("name"), reverse=True):
-        if worker.is_described and fleet.is_heard(worker.name, now):
-            name, place = worker.name, bare_place(worker, worker.slots)
-            place.free = Amounts(worker.slots - book.used.get(name, 0) - elsewhere.get(name, 0), *place.whole[1:])
+        if worker.has_attributes and fleet.is_alive(worker.name, now):
+            name, node = worker.name, build_empty_node(worker, worker.slots)
+            node.free = ResourceVector(
+                worker.slots - state.used_slots.get(name, 0) - peer_usage.get(name, 0), *node.capacity[1:]
+            )
             for taken in resources:
                 if name in taken:
-                    place.free = place.free.minus(Amounts(*taken[name]))
-            penalty = fleet.restraints.penalties.get(worker.host)
-            strikes = (0, 0.0) if penalty is None else (penalty.strikes, (now - penalty.at).total_seconds())
-            place.delay_ms = delay_ms(worker.load, *strikes) + _DOUBT_MS * fleet.is_doubted(name, now)
-            place.closes_in_s = fleet.restraints.closes_in_s(worker, now)
-            found.append(place)
+                    node.free = node.free.minus(ResourceVector(*taken[name]))
+            quarantine = fleet.restrictions.quarantines.get(worker.host)
+            failures = (
+                (0, 0.0) if quarantine is None else (quarantine.failure_count, (now - quarantine.at).total_seconds())
+            )
+            node.delay_ms = get_host_cost_ms(worker.load, *failures) + _UNRESPONSIVE_COST_MS * fleet.is_unresponsive(
+                name, now
+            )
+            node.drains_in_s = fleet.restrictions.get_time_to_drain_s(worker, now)
+            found.append(node)
     # Schedulers hear late of one another's orders, so each begins with other workers among equal ones.
-    first = len(found) * sum(other < book.peers.name for other in book.peers.others) // (len(book.peers.others) + 1)
+    first = len(found) * sum(other < state.peers.name for other in state.peers.others) // (len(state.peers.others) + 1)
     return found[first:] + found[:first]
 
 
-def bare_place(worker: KnownWorker, slots: int) -> Place:
+def build_empty_node(worker: WorkerRecord, slots: int) -> PlacementNode:
     """Return a worker with so many slots as a place without any task."""
-    whole = Amounts(slots, *resources_of(worker.has, is_elsewhere=worker.outlives)[1:])
-    return Place(
-        worker.name, whole, whole, worker.site, worker.attributes, 0, worker.dedicated, worker.cached, worker.speed
+    capacity = ResourceVector(
+        slots, *get_worker_resources(worker.reported_attributes, is_remote=worker.jobs_outlive_worker)[1:]
+    )
+    return PlacementNode(
+        worker.name,
+        capacity,
+        capacity,
+        worker.site,
+        worker.attributes,
+        0,
+        worker.dedicated,
+        worker.cached,
+        worker.speed,
     )
 
 
-def lacks(worker: KnownWorker, row: TaskRow) -> str | None:
+def explain_worker_mismatch(worker: WorkerRecord, row: TaskRow) -> str | None:
     """Say what a worker lacks for a task that was ordered from it: it may have begun again with other attributes."""
-    if not worker.is_described:
+    if not worker.has_attributes:
         return None
-    need = read_profile(row.profile).need._replace(slots=1)
-    belongs = belonging(policy_of(row.policy).task_class, row.owner, row.project) if worker.dedicated else frozenset()
-    return misfit(_candidate(row.policy, need, None, belongs), bare_place(worker, 1))
+    need = parse_scheduling_key(row.profile).need._replace(slots=1)
+    dedication_keys = (
+        build_dedication_selectors(parse_policy(row.policy).task_class, row.owner, row.project)
+        if worker.dedicated
+        else frozenset()
+    )
+    return explain_mismatch(
+        _build_cached_candidate(row.policy, need, None, dedication_keys), build_empty_node(worker, 1)
+    )

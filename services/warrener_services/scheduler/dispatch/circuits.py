@@ -5,82 +5,100 @@ from __future__ import annotations
 from datetime import timedelta
 from itertools import takewhile
 
-from warrener.core.errors import Cause
-from warrener.core.task_states import Move, State
-from warrener.db.rows.events import About
+from warrener.core.errors import FailureCause
+from warrener.core.task_states import TaskState, Transition
+from warrener.db.rows.events import InboxItemType
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.usage import Progress
-from warrener.scheduling.circuits import Circuit, circuit_of
-from warrener_services.scheduler.lifecycle.waits import attempt_again
+from warrener.messages.usage import ProgressReport
+from warrener.scheduling.circuits import Circuit, get_circuit_name
+from warrener_services.scheduler.lifecycle.waits import repeat_attempt
 from warrener_services.scheduler.tick.tick import Tick
 
-MOST_FAULTS = 10
+MAX_TARGET_FAULTS = 10
 """A task fails after so many typed faults in a row while its circuit is closed: the target is not to blame then."""
-_HEARD_WITHIN = timedelta(seconds=2)
-_WHILE_OPEN = "its circuit is open: "
+_FAULT_RETRY_DELAY = timedelta(seconds=2)
+_CIRCUIT_OPEN_PREFIX = "its circuit is open: "
 
 
-def orders_allowed(tick: Tick, lane: str) -> int | None:
+def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
     """Return how many tasks of a lane its circuit lets through; None if it is closed."""
-    news = tick.book.dispatch
-    circuit = news.circuits.get(circuit_of(lane) or "")
+    events = tick.state.events
+    circuit = events.circuits.get(get_circuit_name(task_queue) or "")
     if circuit is None or circuit.opened_at is None:
         return None
-    if circuit.prober in tick.book.epochs and news.probed.get(circuit.name) != circuit.try_at:
-        news.probed[circuit.name] = circuit.try_at
+    if circuit.prober in tick.state.epochs and events.probed.get(circuit.name) != circuit.next_try_at:
+        events.probed[circuit.name] = circuit.next_try_at
         return 1
-    if news.asked.get(circuit.name) != news.read_at and circuit.may_probe(tick.now):
-        news.asked[circuit.name] = news.read_at
-        flying = (row.ordered_at for row in tick.book.in_flight.values() if row.lane == lane)
-        if circuit.name not in news.knocking.values() and not any(
-            ordered_at and ordered_at > circuit.at for ordered_at in flying
+    if events.probe_requested.get(circuit.name) != events.read_at and circuit.can_probe(tick.now):
+        events.probe_requested[circuit.name] = events.read_at
+        dispatch_times = (row.ordered_at for row in tick.state.in_flight.values() if row.lane == task_queue)
+        if circuit.name not in events.probing_attempts.values() and not any(
+            dispatched_at and dispatched_at > circuit.at for dispatched_at in dispatch_times
         ):
-            tick.memo(About.PROBE, circuit.name, str(min(tick.book.epochs)))
+            tick.add_inbox_item(InboxItemType.PROBE, circuit.name, str(min(tick.state.epochs)))
     return 0
 
 
-def note_reach(tick: Tick, row: TaskRow, said: Progress) -> None:
+def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> None:
     """Count a fault for an attempt that cannot reach its target. It keeps its slot: its job may be there already."""
-    news, name = tick.book.dispatch, circuit_of(row.lane)
-    if said.down and name is not None:
-        news.knocking[row.attempt_ref] = name
-        circuit = news.circuits.get(name)
+    events, name = tick.state.events, get_circuit_name(row.lane)
+    if progress.down and name is not None:
+        events.probing_attempts[row.attempt_ref] = name
+        circuit = events.circuits.get(name)
         if circuit is None or (circuit.opened_at is None and circuit.at != tick.now):
-            _count_fault(tick, name, said.words)
-    elif row.attempt_ref in news.knocking:
-        note_answer(tick, row)
+            _count_fault(tick, name, progress.words)
+    elif row.attempt_ref in events.probing_attempts:
+        record_target_response(tick, row)
 
 
-def note_answer(tick: Tick, row: TaskRow) -> None:
+def record_target_response(tick: Tick, row: TaskRow) -> None:
     """Close the circuit of an attempt that has reached its target since the last fault."""
-    news = tick.book.dispatch
-    circuit, has_knocked = news.circuits.get(circuit_of(row.lane) or ""), news.knocking.pop(row.attempt_ref, None)
+    events = tick.state.events
+    circuit, was_probing = (
+        events.circuits.get(get_circuit_name(row.lane) or ""),
+        events.probing_attempts.pop(row.attempt_ref, None),
+    )
     if circuit is None:
         return
-    if circuit.opened_at is None or (circuit.try_at and (has_knocked or (row.ordered_at or tick.now) > circuit.at)):
-        del news.circuits[circuit.name]
-        tick.memo(About.UP, circuit.name)
+    if circuit.opened_at is None or (
+        circuit.next_try_at and (was_probing or (row.ordered_at or tick.now) > circuit.at)
+    ):
+        del events.circuits[circuit.name]
+        tick.add_inbox_item(InboxItemType.UP, circuit.name)
 
 
-def _count_fault(tick: Tick, name: str, says: str) -> Circuit:
-    circuits = tick.book.dispatch.circuits
-    circuits[name] = circuits.get(name, Circuit(name, tick.now)).after_fault(says, tick.now)
-    tick.memo(About.DOWN, name, says)
+def _count_fault(tick: Tick, name: str, message: str) -> Circuit:
+    circuits = tick.state.events.circuits
+    circuits[name] = circuits.get(name, Circuit(name, tick.now)).record_fault(message, tick.now)
+    tick.add_inbox_item(InboxItemType.DOWN, name, message)
     return circuits[name]
 
 
-def waits_for_target(tick: Tick, row: TaskRow, says: str) -> bool:
+def handle_target_down(tick: Tick, row: TaskRow, message: str) -> bool:
     """Count a typed fault, and let its task wait; return False if it has to end instead."""
-    name = circuit_of(row.lane)
-    if name is None or row.state is State.CANCELLING:
+    name = get_circuit_name(row.lane)
+    if name is None or row.state is TaskState.CANCELLING:
         return False
-    circuit = _count_fault(tick, name, says)
-    if circuit.opened_at is None and row.attempt >= MOST_FAULTS:
-        last = takewhile(lambda one: one.ended == Move.REPEAT, reversed(tick.tx.tasks.attempts(row.ref)))
+    circuit = _count_fault(tick, name, message)
+    if circuit.opened_at is None and row.attempt >= MAX_TARGET_FAULTS:
+        last = takewhile(
+            lambda attempt: attempt.ended == Transition.REPEAT, reversed(tick.tx.tasks.list_attempts(row.ref))
+        )
         if (
-            sum(one.cause == Cause.TARGET_DOWN and not (one.message or "").startswith(_WHILE_OPEN) for one in last) + 1
-            >= MOST_FAULTS
+            sum(
+                attempt.cause == FailureCause.TARGET_DOWN
+                and not (attempt.message or "").startswith(_CIRCUIT_OPEN_PREFIX)
+                for attempt in last
+            )
+            + 1
+            >= MAX_TARGET_FAULTS
         ):
             return False
-    attempt_again(tick, row, Cause.TARGET_DOWN, _WHILE_OPEN * bool(circuit.opened_at) + says, _HEARD_WITHIN)
+    repeat_attempt(
+        tick,
+        row,
+        FailureCause.TARGET_DOWN,
+        _CIRCUIT_OPEN_PREFIX * bool(circuit.opened_at) + message,
+        _FAULT_RETRY_DELAY,
+    )
     return True

@@ -7,203 +7,228 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from warrener.core.errors import Cause
-from warrener.core.field_types import storable
+from warrener.core.errors import FailureCause
+from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import compact
-from warrener.core.kinds import Kind
-from warrener.core.run_states import FINAL, RunMove, RunState
-from warrener.core.task_states import FINAL as FINAL_TASKS
-from warrener.core.task_states import IN_FLIGHT, Move, SkipReason, State, move
-from warrener.db.rows.commands import BY_OPERATOR, EVERYTHING, REOPENING, Intent, Intervention, Wish, operator_cancel
+from warrener.core.json_utils import dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
+from warrener.core.task_states import (
+    FINAL_TASK_STATES,
+    IN_FLIGHT_STATES,
+    SkipReason,
+    TaskState,
+    Transition,
+    apply_transition,
+)
+from warrener.db.rows.commands import (
+    CANCEL_ALL_DETAIL,
+    OPERATOR_CANCEL_DETAIL,
+    REOPENING_ACTIONS,
+    AuditEntry,
+    NewRunCommand,
+    RunCommand,
+    get_operator_cancel_detail,
+)
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import ANSWER
-from warrener.messages.submissions import CancelRuns
-from warrener.workflow.planning.unresolved_spec import cases_of
-from warrener.workflow.run_throttle import works_within
-from warrener.workflow.spec.policy import APPROVED, is_said, is_teardown
-from warrener_services.scheduler.dispatch.limits import reline
+from warrener.events.topics import DEFERRED_WAIT
+from warrener.messages.submissions import CancelRunsMessage
+from warrener.workflow.planning.unresolved_spec import list_switch_cases
+from warrener.workflow.run_throttle import has_active_child_run
+from warrener.workflow.spec.policy import APPROVED_CAUSE, has_flag, is_teardown
+from warrener_services.scheduler.dispatch.limits import rekey_ready_tasks
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import halt_child, resume_child
-from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_damaged
-from warrener_services.scheduler.lifecycle.expansion import LARGE_TASKS
-from warrener_services.scheduler.lifecycle.pausing import begin_pause, end_pause, go_on, let_go, pause, resume
-from warrener_services.scheduler.lifecycle.priority_inheritance import lend
+from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
+from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
+from warrener_services.scheduler.lifecycle.pausing import (
+    end_pause,
+    pause_run,
+    release_held_tasks,
+    release_task,
+    resume_run,
+    start_pause,
+)
+from warrener_services.scheduler.lifecycle.priority_inheritance import apply_inherited_urgency
 from warrener_services.scheduler.lifecycle.rerun import (
-    Course,
-    Unfit,
-    course_of,
-    fresh_maps,
-    refuse_busy,
-    refuse_gone,
-    refuse_replaced,
-    reopen,
-    with_maps,
+    InvalidStateError,
+    RunGraph,
+    add_parent_maps,
+    load_run_graph,
+    reject_active_tasks,
+    reject_removed_items,
+    reject_replaced_item,
+    reopen_tasks,
+    select_fresh_maps,
 )
 from warrener_services.scheduler.lifecycle.revision import (
-    grown_by,
-    refuse_large,
+    apply_latest_specs,
+    build_generated_revision,
+    reject_large_run,
     remove_outdated_tasks,
-    revise,
+    revise_run,
     revise_unstarted,
-    take_new_form,
 )
-from warrener_services.scheduler.lifecycle.run_completion import close
-from warrener_services.scheduler.lifecycle.successors import is_asking, is_idle, stand_in_line
-from warrener_services.scheduler.state.scheduler_state import Book
+from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
+from warrener_services.scheduler.lifecycle.successors import is_awaiting_approval, is_idle, start_task
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
-AT_ONCE = 1_000
+CANCEL_BATCH_SIZE = 1_000
 """How many tasks of a run a tick cancels, besides those in the book."""
-_WITHDRAWN = "the run was cancelled before it could go on"
+_WITHDRAWN_MESSAGE = "the run was cancelled before it could go on"
 
-_OF_ENDS = frozenset({"retry", "rerun", "skip", "change", "add"})
+_TASK_REOPENING_ACTIONS = frozenset({"retry", "rerun", "skip", "change", "add"})
 """Wishes that may open ended tasks again: what follows of the ends of this tick has to come first."""
 
 
-def on_intent(tick: Tick, intent: Intent) -> bool:
+def handle_command(tick: Tick, command: RunCommand) -> bool:
     """Carry out an intent, as far as the run's state allows; return whether nothing of the intent is left."""
-    run = tick.runs.get(intent.run)
+    run = tick.runs.get_for_update(command.run)
     if run is None:
         return True
-    if _has_to_be_stored(tick, run, intent):
-        tick.book.look_by(tick.now)
+    if _must_wait_for_commit(tick, run, command):
+        tick.state.schedule_poll(tick.now)
         return False
-    if intent.what in _OF_ENDS and tick.finished:
-        close(tick)
-    if intent.what in REOPENING and run.is_over:
-        return _restart(tick, run, intent)
-    if run.previous_state is not None and intent.what in _OF_ENDS:
-        return _continue_restart(tick, run, intent)
-    return _begin(tick, run, intent)
+    if command.what in _TASK_REOPENING_ACTIONS and tick.finished:
+        propagate_task_results(tick)
+    if command.what in REOPENING_ACTIONS and run.is_finished:
+        return _restart(tick, run, command)
+    if run.previous_state is not None and command.what in _TASK_REOPENING_ACTIONS:
+        return _continue_restart(tick, run, command)
+    return _start_command(tick, run, command)
 
 
-def _restart(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Restart an ended run at once if it is admitted, and queue it otherwise."""
     admission.queue_restart(tick, run)
     if run.previous_state is None:
-        return _begin(tick, run, intent)
+        return _start_command(tick, run, command)
     if admission.is_admitted(tick, run):
-        done = _begin_admitted(tick, run, intent)
-    elif run.is_over:
-        _keep(tick, intent, "a newer run with its `concurrency` key has superseded it")
+        done = _start_admitted_command(tick, run, command)
+    elif run.is_finished:
+        _record_audit_entry(tick, command, "a newer run with its `concurrency` key has superseded it")
         done = True
-    elif problem := _dry_run(tick, run, intent):
+    elif problem := _dry_run(tick, run, command):
         tick.runs.unqueue(run)
-        _keep(tick, intent, problem)
+        _record_audit_entry(tick, command, problem)
         done = True
     else:
-        return _defer(tick, intent)
-    if run.is_over:
+        return _defer_command(tick, command)
+    if run.is_finished:
         tick.runs.ended.append(run)  # it returns the slots that it was given
     return done
 
 
-def _continue_restart(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _continue_restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Handle an intent for a run that is queued to restart. Such intents take effect after admission, in order."""
     if run.blocked is not False:
-        if (priority := json.loads(intent.detail or "{}").get("priority")) is not None:
+        if (priority := json.loads(command.detail or "{}").get("priority")) is not None:
             run.queue_priority = priority
-        return _defer(tick, intent)
-    if any(one.deferred and one.id < intent.id for one in tick.tx.intents.of_run(run.id)):
+        return _defer_command(tick, command)
+    if any(other.deferred and other.id < command.id for other in tick.tx.commands.list_by_run(run.id)):
         return False
-    done = _begin_admitted(tick, run, intent)
-    if run.is_over:
-        tick.runs.stay_ended(run)
+    done = _start_admitted_command(tick, run, command)
+    if run.is_finished:
+        tick.runs.abandon_restart(run)
     return done
 
 
-def _begin_admitted(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _start_admitted_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Carry out an intent on a run whose restart was admitted. A pause from the time in the queue stays in effect."""
     was_paused = run.paused_at is not None
     tick.runs.unqueue(run)
-    done = _begin(tick, run, intent)
-    if was_paused and run.id in tick.book.growths:
-        tick.changes.wanted.append(Wish(run.id, "pause", tick.now))  # the last part ends the pause
-    elif run.reopens and run.id not in tick.book.growths:
+    done = _start_command(tick, run, command)
+    if was_paused and run.id in tick.state.expansions:
+        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "pause", tick.now))  # the last part ends the pause
+    elif run.is_reopening and run.id not in tick.state.expansions:
         end_pause(tick, run)
     return done
 
 
-def _defer(tick: Tick, intent: Intent) -> bool:
-    tick.deferred[intent.id] = True
-    tick.book.look_by(tick.now)  # later intents for the run had to wait for this one
+def _defer_command(tick: Tick, command: RunCommand) -> bool:
+    tick.deferred_commands[command.id] = True
+    tick.state.schedule_poll(tick.now)  # later intents for the run had to wait for this one
     return False
 
 
-def _dry_run(tick: Tick, run: RunRow, intent: Intent) -> str | None:
+def _dry_run(tick: Tick, run: RunRow, command: RunCommand) -> str | None:
     """Return why a restart would be refused, so that its sender learns this now and not after the wait."""
-    if intent.what == "retry":
+    if command.what == "retry":
         return "the run has succeeded" if run.previous_state == RunState.SUCCEEDED else None
-    if run.tasks > LARGE_TASKS or any(one.id == run.id for one in tick.runs.ended):
+    if run.tasks > LARGE_RUN_TASKS or any(other.id == run.id for other in tick.runs.ended):
         return None  # it would take too long, or the store does not have the end of the run yet
-    scratch = Tick(Book(epochs=tick.book.epochs), tick.terms, tick.tx, tick.now)
-    scratch.doing = tick.doing
-    on_stored = scratch.runs.get(run.id)
-    if on_stored is not None:
-        carry_out(scratch, on_stored, intent)
-    tick.planning += scratch.planning
-    tick.deciding += scratch.deciding
-    return next((one.problem for one in scratch.changes.interventions if one.problem), None)
+    scratch = Tick(SchedulerState(epochs=tick.state.epochs), tick.config, tick.tx, tick.now)
+    scratch.current_row = tick.current_row
+    stored_run = scratch.runs.get_for_update(run.id)
+    if stored_run is not None:
+        execute_command(scratch, stored_run, command)
+    tick.planning_cost += scratch.planning_cost
+    tick.evaluation_cost += scratch.evaluation_cost
+    return next((other.problem for other in scratch.changes.audit_entries if other.problem), None)
 
 
-def _begin(tick: Tick, run: RunRow, intent: Intent) -> bool:
-    if _goes_on_in_parts(run, intent):
-        begin_pause(tick, run)  # so that nothing of it begins until all parts are written
-        tick.runs.grow(run, intent)
+def _start_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
+    if _needs_chunked_reopen(run, command):
+        start_pause(tick, run)  # so that nothing of it begins until all parts are written
+        tick.runs.expand_in_chunks(run, command)
         return False
-    return carry_out(tick, run, intent)
+    return execute_command(tick, run, command)
 
 
-def _has_to_be_stored(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _must_wait_for_commit(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Tell whether the store has to know first what this tick has done: the tasks of the run, or which go on again."""
-    if intent.what == "cancel":
-        return run.id in tick.edges or run.id in tick.changes.pardoned
-    return run.id in tick.edges or run.id in tick.expanded
+    if command.what == "cancel":
+        return run.id in tick.revised_edges or run.id in tick.changes.cleared_crash_counts
+    return run.id in tick.revised_edges or run.id in tick.expanded
 
 
-def _goes_on_in_parts(run: RunRow, intent: Intent) -> bool:
-    is_large = run.state in FINAL and run.tasks > LARGE_TASKS
-    return is_large and intent.what in REOPENING and "digest" not in json.loads(intent.detail or "{}")
+def _needs_chunked_reopen(run: RunRow, command: RunCommand) -> bool:
+    is_large = run.state in FINAL_RUN_STATES and run.tasks > LARGE_RUN_TASKS
+    return is_large and command.what in REOPENING_ACTIONS and "digest" not in json.loads(command.detail or "{}")
 
 
-def carry_out(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Do what a person wants of a run, and keep what came of it; return whether nothing of the intent is left."""
     problem = None
     try:
-        if not _ACTS[intent.what](tick, run, intent):
+        if not _COMMAND_HANDLERS[command.what](tick, run, command):
             return False
-    except Unfit as error:
-        problem = storable(str(error))  # it may repeat what somebody has sent
+    except InvalidStateError as error:
+        problem = sanitize_for_storage(str(error))  # it may repeat what somebody has sent
     remove_outdated_tasks(tick, run)
-    if intent.what == "rerun":
+    if command.what == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
-    if intent.what not in ("release", "reline", "lend", "admit"):
-        _keep(tick, intent, problem)
+    if command.what not in ("release", "reline", "lend", "admit"):
+        _record_audit_entry(tick, command, problem)
     return True
 
 
-def _keep(tick: Tick, intent: Intent, problem: str | None) -> None:
-    tick.changes.interventions.append(
-        Intervention(intent.run, intent.what, tick.now, intent.who, intent.reason, intent.detail, problem)
+def _record_audit_entry(tick: Tick, command: RunCommand, problem: str | None) -> None:
+    tick.changes.audit_entries.append(
+        AuditEntry(command.run, command.what, tick.now, command.who, command.reason, command.detail, problem)
     )
 
 
-def cancel_runs(tick: Tick, message: CancelRuns) -> None:
+def handle_cancel_runs(tick: Tick, message: CancelRunsMessage) -> None:
     """Cancel runs of the owner who asks; runs of other shards get an intent for their schedulers."""
     found = tick.tx.runs.load(message.runs)
     for run in found.values():
-        if run.owner == message.owner and tick.book.owns(run.shard):
-            detail = operator_cancel(run)
-            waits = tick.full or run.reopens or run.previous_state is not None or run.rerun_pending
+        if run.owner == message.owner and tick.state.owns(run.shard):
+            detail = get_operator_cancel_detail(run)
+            waits = tick.is_full or run.is_reopening or run.previous_state is not None or run.rerun_pending
             if waits or not cancel_run(tick, run.id, message.reason, detail):
-                tick.changes.wanted.append(Wish(run.id, "cancel", tick.now, message.reason, detail))
-                tick.book.look_at = tick.now
+                tick.changes.forwarded_commands.append(
+                    NewRunCommand(run.id, "cancel", tick.now, message.reason, detail)
+                )
+                tick.state.next_poll_at = tick.now
         elif run.owner == message.owner:
-            tick.changes.wanted.append(Wish(run.id, "cancel", tick.now, message.reason, operator_cancel(run)))
-            tick.out.wake(run.shard)
+            tick.changes.forwarded_commands.append(
+                NewRunCommand(run.id, "cancel", tick.now, message.reason, get_operator_cancel_detail(run))
+            )
+            tick.outbox.wake(run.shard)
 
 
 def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str | None = None) -> bool:
@@ -213,338 +238,373 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
         tick: The current tick.
         run_id: The run to cancel.
         reason: The message that the cancelled tasks get.
-        detail: None for an automatic cancel, otherwise the result of `operator_cancel`.
+        detail: None for an automatic cancel, otherwise the result of `get_operator_cancel_detail`.
 
     Returns:
         Whether no task is left to cancel.
     """
-    run = tick.runs.get(run_id)
-    if run is None or run.state in FINAL:
+    run = tick.runs.get_for_update(run_id)
+    if run is None or run.state in FINAL_RUN_STATES:
         return True
     if run.state == RunState.ACCEPTED and not run.tasks:
-        tick.runs.move(run, RunMove.CONFIRM_CANCEL)
+        tick.runs.transition(run, RunTransition.CONFIRM_CANCEL)
         return True
-    everything = detail == EVERYTHING
-    if detail == BY_OPERATOR:
+    cancel_all = detail == CANCEL_ALL_DETAIL
+    if detail == OPERATOR_CANCEL_DETAIL:
         run.cancelled_by_operator = True
     # A cancel ends a pause, so that finally and cleanup can start. The pause of a parent run still applies.
-    if run.paused_at is not None and (detail in (BY_OPERATOR, EVERYTHING) or run.parent not in tick.book.paused):
+    if run.paused_at is not None and (
+        detail in (OPERATOR_CANCEL_DETAIL, CANCEL_ALL_DETAIL) or run.parent not in tick.state.paused
+    ):
         end_pause(tick, run)
-    whole = run.state != RunState.ACCEPTED
-    if whole:
-        tick.runs.move(run, RunMove.CANCEL)
-    rows, are_all = _some_open(tick, run, AT_ONCE)
+    is_expanded = run.state != RunState.ACCEPTED
+    if is_expanded:
+        tick.runs.transition(run, RunTransition.CANCEL)
+    rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE)
     for row in rows:
         # Even a second cancel spares the finally tasks while they still wait for the other tasks.
-        waits = run.closing is not None and is_said(row.policy, "closes")
-        if waits or (is_teardown(row.policy) and not everything):
-            go_on(tick, row)  # the pause may have held it
+        waits = run.closing is not None and has_flag(row.policy, "closes")
+        if waits or (is_teardown(row.policy) and not cancel_all):
+            release_task(tick, row)  # the pause may have held it
         else:
-            cancel_task(tick, row, reason, everything=everything)
-        if works_within(row) and run.paused_at is None:
+            cancel_task(tick, row, reason, include_teardown=cancel_all)
+        if has_active_child_run(row) and run.paused_at is None:
             resume_child(tick, row)
-    return whole and are_all
+    return is_expanded and is_complete
 
 
-def _some_open(tick: Tick, run: RunRow, limit: int) -> tuple[list[TaskRow], bool]:
+def _list_cancellable_tasks(tick: Tick, run: RunRow, limit: int) -> tuple[list[TaskRow], bool]:
     """Return some tasks that can be cancelled, and whether these are all; if not, the next tick follows at once."""
-    stored, are_all = tick.book.bookmarks.next_of(run.id, limit, partial(tick.tx.tasks.open_of_run, run.id, limit))
-    if not are_all:
-        tick.book.look_by(tick.now)
-    return tick.open_tasks(run, stored, limit), are_all
+    stored, is_complete = tick.state.run_cursors.read_next(
+        run.id, limit, partial(tick.tx.tasks.list_open, run.id, limit)
+    )
+    if not is_complete:
+        tick.state.schedule_poll(tick.now)
+    return tick.list_cancellable_tasks(run, stored, limit), is_complete
 
 
-def _halt(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _handle_halt(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Cancel the tasks of a run that have not begun, and with `everything` the others, too."""
     if run.state != RunState.RUNNING:
         # A large run is halted once all of it is written.
         return run.state != RunState.ACCEPTED or run.previous_state is not None
-    everything = json.loads(intent.detail or "{}").get("everything")
-    busy = sum(row.run == run.id for row in tick.book.in_flight.values())  # they stay open, and must not hide others
-    rows, are_all = _some_open(tick, run, AT_ONCE + busy + len(tick.tx.runs.children_of(run.id)))
+    cancel_all = json.loads(command.detail or "{}").get("everything")
+    busy = sum(row.run == run.id for row in tick.state.in_flight.values())  # they stay open, and must not hide others
+    rows, is_complete = _list_cancellable_tasks(
+        tick, run, CANCEL_BATCH_SIZE + busy + len(tick.tx.runs.list_active_children(run.id))
+    )
     rows = [row for row in rows if not is_teardown(row.policy)]
-    if not everything:
-        for row in filter(works_within, rows):
-            halt_child(tick, row, intent.reason)
-        rows = [row for row in rows if row.state not in IN_FLIGHT and not works_within(row) and row.cause != ANSWER]
+    if not cancel_all:
+        for row in filter(has_active_child_run, rows):
+            halt_child(tick, row, command.reason)
+        rows = [
+            row
+            for row in rows
+            if row.state not in IN_FLIGHT_STATES and not has_active_child_run(row) and row.cause != DEFERRED_WAIT
+        ]
         cut_short = {row.parent for row in rows}
-        rows = [row for row in rows if not are_all or row.n in cut_short or not _has_all_items(tick, row)]
+        rows = [row for row in rows if not is_complete or row.n in cut_short or not _has_all_items(tick, row)]
     for row in rows:
-        cancel_task(tick, row, intent.reason)
-    return are_all
+        cancel_task(tick, row, command.reason)
+    return is_complete
 
 
 def _has_all_items(tick: Tick, row: TaskRow) -> bool:
-    one = tick.book.maps.get(row.ref)
-    return row.state is State.DEFERRED and one is not None and 0 < one.row.made == one.row.size
+    open_map = tick.state.maps.get(row.ref)
+    return row.state is TaskState.DEFERRED and open_map is not None and 0 < open_map.row.made == open_map.row.size
 
 
-def _answer(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Approve or reject a task that waits for a person."""
-    if run.state in FINAL:
-        raise Unfit(f"the run is {run.state}")
-    row = _task(tick, run, intent)
-    if not is_asking(row):
-        raise Unfit(f"{row.name} is {row.state}, and waits for no answer")
-    if fail_damaged(tick, row):
+    if run.state in FINAL_RUN_STATES:
+        raise InvalidStateError(f"the run is {run.state}")
+    row = _get_named_task(tick, run, command)
+    if not is_awaiting_approval(row):
+        raise InvalidStateError(f"{row.name} is {row.state}, and waits for no answer")
+    if fail_if_corrupt(tick, row):
         return True
-    if intent.what == "approve" and row.kind == Kind.APPROVE:
-        tick.move(row, Move.DECIDE, message=None, output=compact(json.loads(intent.detail or "{}").get("answer")))
-    elif intent.what == "approve":
-        tick.move(row, Move.UNDEFER, cause=APPROVED, message=None, due_at=None)
-        stand_in_line(tick, row)
+    if command.what == "approve" and row.kind == TaskKind.APPROVE:
+        tick.transition(
+            row, Transition.RESOLVE, message=None, output=dump_json(json.loads(command.detail or "{}").get("answer"))
+        )
+    elif command.what == "approve":
+        tick.transition(row, Transition.UNDEFER, cause=APPROVED_CAUSE, message=None, due_at=None)
+        start_task(tick, row)
     else:
-        tick.move(
-            row, Move.FAIL, message=f"{intent.who or 'a person'} rejected it: {intent.reason or 'without a reason'}"
+        tick.transition(
+            row,
+            Transition.FAIL,
+            message=f"{command.who or 'a person'} rejected it: {command.reason or 'without a reason'}",
         )
     return True
 
 
 def retry_run(tick: Tick, run_id: RunId) -> None:
     """Try the tasks of a finished run again that did not succeed."""
-    run = tick.runs.get(run_id)
+    run = tick.runs.get_for_update(run_id)
     if run is None or run.state not in (RunState.FAILED, RunState.CANCELLED):
         return
     if not run.tasks:  # the run ended before it was expanded
         run.blocked = None if run.concurrency is None else False  # it was admitted for this retry
-        tick.runs.move(run, RunMove.REPLAN)
+        tick.runs.transition(run, RunTransition.REPLAN)
         return
-    course = _whole(tick, run)
-    again = set() if course is None else course.from_there(course.to_mend or course.deciding)
-    if course is not None and again:
-        reopen(tick, run, course, again, reshaped=take_new_form(tick, run, course, again))
+    graph = _load_complete_graph(tick, run)
+    rerun = set() if graph is None else graph.collect_downstream(graph.retry_roots or graph.result_setters)
+    if graph is not None and rerun:
+        reopen_tasks(tick, run, graph, rerun, respecified=apply_latest_specs(tick, run, graph, rerun))
 
 
-def _whole(tick: Tick, run: RunRow) -> Course | None:
+def _load_complete_graph(tick: Tick, run: RunRow) -> RunGraph | None:
     """Return the course of a run; None if the run is leaving the store, or still grows."""
-    course = course_of(tick, run)
-    return None if len(course.rows) < run.tasks else course
+    graph = load_run_graph(tick, run)
+    return None if len(graph.rows) < run.tasks else graph
 
 
-def _rerun(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Run tasks of a run again: those that failed, some and all that follows, or some alone."""
-    detail = json.loads(intent.detail or "{}")
+    detail = json.loads(command.detail or "{}")
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
-        raise Unfit(f"the run is {run.state}")
+        raise InvalidStateError(f"the run is {run.state}")
     if "digest" in detail:
-        refuse_large(run)
-    _refuse_large_at_work(run)
-    course = _whole(tick, run)
-    if course is None:
-        raise Unfit("the run is leaving the store")
-    named = _numbers(course, detail.get("tasks", []))
+        reject_large_run(run)
+    _reject_large_active_run(run)
+    graph = _load_complete_graph(tick, run)
+    if graph is None:
+        raise InvalidStateError("the run is leaving the store")
+    named = _resolve_task_numbers(graph, detail.get("tasks", []))
     if "digest" in detail:
-        revise(tick, run, course, detail, again=named or course.to_mend)
+        revise_run(tick, run, graph, detail, rerun=named or graph.retry_roots)
         return True
-    refuse_gone(tick, course, named)
-    alone = bool(detail.get("alone"))
-    again = named if alone else course.from_there(named or course.to_mend)
-    again, counted = with_maps(course, again, alone=alone) if named else (again, set[int]())
-    if not again:
-        raise Unfit("no task of it failed; name the tasks to run again, as with `--from TASK`")
-    if alone:
-        again = _alone(course, again, named)
-    fresh = fresh_maps(course, again, named) if detail.get("fresh_items") else ()
-    busy = course.at_work(again)
+    reject_removed_items(tick, graph, named)
+    skip_downstream = bool(detail.get("alone"))
+    rerun = named if skip_downstream else graph.collect_downstream(named or graph.retry_roots)
+    rerun, partial_maps = (
+        add_parent_maps(graph, rerun, skip_downstream=skip_downstream) if named else (rerun, set[int]())
+    )
+    if not rerun:
+        raise InvalidStateError("no task of it failed; name the tasks to run again, as with `--from TASK`")
+    if skip_downstream:
+        rerun = _expand_isolated_rerun(graph, rerun, named)
+    fresh = select_fresh_maps(graph, rerun, named) if detail.get("fresh_items") else ()
+    busy = graph.list_active(rerun)
     if not detail.get("cancel"):
-        refuse_busy(busy, "wait for its end, or stop it first with `--cancel`")
+        reject_active_tasks(busy, "wait for its end, or stop it first with `--cancel`")
     for row in busy:
-        has_started = row.parent is None or course.rows[row.parent].state is State.DEFERRED
-        if row.state is not State.CANCELLING and not (is_teardown(row.policy) and has_started):
+        has_started = row.parent is None or graph.rows[row.parent].state is TaskState.DEFERRED
+        if row.state is not TaskState.CANCELLING and not (is_teardown(row.policy) and has_started):
             cancel_task(tick, row, "it runs again")
-    if busy or course.waits_for_a_cancel(again):
+    if busy or graph.depends_on_cancelling(rerun):
         tick.runs.set_rerun_pending(run, is_pending=True)
         return False  # once they have stopped
-    reshaped = take_new_form(tick, run, course, again, fresh)
-    reopen(tick, run, course, again, reshaped=reshaped, counted=counted, named=named)
+    respecified = apply_latest_specs(tick, run, graph, rerun, fresh)
+    reopen_tasks(tick, run, graph, rerun, respecified=respecified, partial_maps=partial_maps, named=named)
     return True
 
 
-def _alone(course: Course, again: set[int], named: set[int]) -> set[int]:
+def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) -> set[int]:
     """Return tasks that run again alone, with their aftermath; raises Unfit while a task behind them is at work."""
-    again = course.with_aftermath(again)
-    behind = course.from_there(named) - again
-    begun = [course.rows[n] for n in sorted(behind & course.taking_back)]
-    if using := course.at_work(behind) or [row for row in begun if row.tries and row.state not in FINAL_TASKS]:
+    rerun = graph.add_required_tasks(rerun)
+    downstream = graph.collect_downstream(named) - rerun
+    started = [graph.rows[n] for n in sorted(downstream & graph.started_cleanups)]
+    if using := graph.list_active(downstream) or [
+        row for row in started if row.tries and row.state not in FINAL_TASK_STATES
+    ]:
         advice = "wait for its end, or run both again with `--from` and `--cancel`"
-        raise Unfit(f"{using[0].name} is {using[0].state}, and comes after what would run again; {advice}")
-    return again
+        raise InvalidStateError(f"{using[0].name} is {using[0].state}, and comes after what would run again; {advice}")
+    return rerun
 
 
-def _change(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Let a run go on with another definition, other parameters or another priority."""
-    if run.state == RunState.ACCEPTED and not run.tasks and run.id not in tick.book.growths:
-        revise_unstarted(tick, run, json.loads(intent.detail or "{}"))
+    if run.state == RunState.ACCEPTED and not run.tasks and run.id not in tick.state.expansions:
+        revise_unstarted(tick, run, json.loads(command.detail or "{}"))
         return True
-    refuse_large(run)
-    course = _whole(tick, run)
-    if course is None or run.state != RunState.RUNNING:
-        raise Unfit(f"the run is {run.state}")
-    revise(tick, run, course, json.loads(intent.detail or "{}"))
+    reject_large_run(run)
+    graph = _load_complete_graph(tick, run)
+    if graph is None or run.state != RunState.RUNNING:
+        raise InvalidStateError(f"the run is {run.state}")
+    revise_run(tick, run, graph, json.loads(command.detail or "{}"))
     return True
 
 
-def _rescue(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _handle_rescue(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Take over what an earlier run has done, and let a new one begin with the rest."""
-    if run.state in FINAL:
+    if run.state in FINAL_RUN_STATES:
         return True
     if run.state == RunState.ACCEPTED:
-        return _defer(tick, intent) if run.blocked else False
+        return _defer_command(tick, command) if run.blocked else False
     if run.state == RunState.RUNNING and run.paused_at is None:
-        return let_go(tick, run)  # an earlier tick has taken over, and let the first tasks go
-    rows = {row.name: tick.row(row) for row in tick.tx.tasks.of_run(run.id)}
+        return release_held_tasks(tick, run)  # an earlier tick has taken over, and let the first tasks go
+    rows = {row.name: tick.get_current(row) for row in tick.tx.tasks.list_by_run(run.id)}
     if len(rows) < run.tasks:
         return False  # not all of it is in the store yet
-    for name, output in json.loads(intent.detail or "{}")["done"].items():
+    for name, output in json.loads(command.detail or "{}")["done"].items():
         row = rows.get(name)
         # A map, or a question to a person, may be open by now; the run is paused, and nothing has come of it.
-        if row is not None and row.state in (State.WAITING, State.DEFERRED) and not is_said(row.policy, "closes"):
-            _pass_over(tick, row, {"output": compact(output), "message": None})
-    return resume(tick, run)
+        if (
+            row is not None
+            and row.state in (TaskState.WAITING, TaskState.DEFERRED)
+            and not has_flag(row.policy, "closes")
+        ):
+            _skip_task(tick, row, {"output": dump_json(output), "message": None})
+    return resume_run(tick, run)
 
 
-def _skip(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Let a run go on as if a task had been skipped, or had succeeded with an output."""
-    detail = json.loads(intent.detail or "{}")
+    detail = json.loads(command.detail or "{}")
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
-        raise Unfit(f"the run is {run.state}")
-    row = _task(tick, run, intent)
-    if row.state in (*IN_FLIGHT, State.SUCCEEDED, State.SKIPPED, State.DEFERRED) and not is_idle(row):
-        raise Unfit(f"only a task that waits or has failed can be skipped; the state of {row.name} is {row.state}")
-    if row.kind == Kind.SWITCH and detail.get("succeeded"):
-        _refuse_other_case(row, detail.get("output"))
+        raise InvalidStateError(f"the run is {run.state}")
+    row = _get_named_task(tick, run, command)
+    if row.state in (*IN_FLIGHT_STATES, TaskState.SUCCEEDED, TaskState.SKIPPED, TaskState.DEFERRED) and not is_idle(
+        row
+    ):
+        raise InvalidStateError(
+            f"only a task that waits or has failed can be skipped; the state of {row.name} is {row.state}"
+        )
+    if row.kind == TaskKind.SWITCH and detail.get("succeeded"):
+        _validate_switch_case(row, detail.get("output"))
     as_succeeded = {"output": json.dumps(detail.get("output"))} if detail.get("succeeded") else None
-    grown = grown_by(tick, run, row, detail.get("output")) if as_succeeded else None
-    if row.state in FINAL_TASKS:
-        _refuse_large_at_work(run)
-        course = _whole(tick, run)
-        if course is None:
-            raise Unfit("the run is leaving the store")
-        refuse_gone(tick, course, [row.n])
-        ended, (again, counted) = course.rows[row.n], with_maps(course, course.from_there({row.n}))
-        refuse_replaced(course, ended, again)
-        refuse_busy(course.at_work(again))
-        if course.waits_for_a_cancel(again):
+    revision = build_generated_revision(tick, run, row, detail.get("output")) if as_succeeded else None
+    if row.state in FINAL_TASK_STATES:
+        _reject_large_active_run(run)
+        graph = _load_complete_graph(tick, run)
+        if graph is None:
+            raise InvalidStateError("the run is leaving the store")
+        reject_removed_items(tick, graph, [row.n])
+        ended, (rerun, partial_maps) = graph.rows[row.n], add_parent_maps(graph, graph.collect_downstream({row.n}))
+        reject_replaced_item(graph, ended, rerun)
+        reject_active_tasks(graph.list_active(rerun))
+        if graph.depends_on_cancelling(rerun):
             return False
-        instead = {row.n: lambda: _pass_over(tick, ended, as_succeeded)}
-        if grown is None:
-            reshaped = take_new_form(tick, run, course, again, but=row.n)
-            reopen(tick, run, course, again, instead=instead, reshaped=reshaped, counted=counted)
+        overrides = {row.n: lambda: _skip_task(tick, ended, as_succeeded)}
+        if revision is None:
+            respecified = apply_latest_specs(tick, run, graph, rerun, skipped=row.n)
+            reopen_tasks(
+                tick, run, graph, rerun, overrides=overrides, respecified=respecified, partial_maps=partial_maps
+            )
         else:
-            revise(tick, run, course, grown, again, instead=instead)
+            revise_run(tick, run, graph, revision, rerun, overrides=overrides)
     else:
-        if grown is not None:
-            tick.note(row)  # so that the course has this very row
-            revise(tick, run, course_of(tick, run), grown)
-        if run.closing is not None and is_said(row.policy, "closes"):
+        if revision is not None:
+            tick.mark_dirty(row)  # so that the course has this very row
+            revise_run(tick, run, load_run_graph(tick, run), revision)
+        if run.closing is not None and has_flag(row.policy, "closes"):
             run.closing = run.closing - 1 or None
-        _pass_over(tick, row, as_succeeded)
+        _skip_task(tick, row, as_succeeded)
     return True
 
 
-def _refuse_other_case(switch: TaskRow, output: Any) -> None:
+def _validate_switch_case(switch: TaskRow, output: Any) -> None:
     """Raise Unfit unless an output names a case of a switch: else every branch would be skipped without a word."""
-    cases = cases_of(json.loads(switch.section))
+    cases = list_switch_cases(json.loads(switch.section))
     if output not in cases:
-        raise Unfit(f"the output of {switch.name} is the case that it chooses; give one of {compact(cases[:20])}")
-
-
-def _refuse_large_at_work(run: RunRow) -> None:
-    """Raise Unfit if a run is too large to open tasks of it again while others of it are at work."""
-    if run.state not in FINAL and run.tasks > LARGE_TASKS:
-        raise Unfit(
-            f"the run has {run.tasks:,} tasks; those of more than {LARGE_TASKS:,} can run again once the run has ended"
+        raise InvalidStateError(
+            f"the output of {switch.name} is the case that it chooses; give one of {dump_json(cases[:20])}"
         )
 
 
-def _pass_over(tick: Tick, row: TaskRow, as_succeeded: Mapping[str, Any] | None) -> None:
-    if row.state is State.READY:
-        tick.move(row, Move.HOLD, due_at=None)
+def _reject_large_active_run(run: RunRow) -> None:
+    """Raise Unfit if a run is too large to open tasks of it again while others of it are at work."""
+    if run.state not in FINAL_RUN_STATES and run.tasks > LARGE_RUN_TASKS:
+        raise InvalidStateError(
+            f"the run has {run.tasks:,} tasks; "
+            f"those of more than {LARGE_RUN_TASKS:,} can run again once the run has ended"
+        )
+
+
+def _skip_task(tick: Tick, row: TaskRow, as_succeeded: Mapping[str, Any] | None) -> None:
+    if row.state is TaskState.READY:
+        tick.transition(row, Transition.HOLD, due_at=None)
     elif is_idle(row):
-        tick.move(row, Move.UNDEFER, cause=None, message=None)
+        tick.transition(row, Transition.UNDEFER, cause=None, message=None)
     if as_succeeded is not None:
-        tick.move(row, Move.DECIDE, **as_succeeded)
+        tick.transition(row, Transition.RESOLVE, **as_succeeded)
     else:
-        tick.move(row, Move.SKIP, cause=SkipReason.ASKED, message="a person skipped it")
+        tick.transition(row, Transition.SKIP, cause=SkipReason.REQUESTED, message="a person skipped it")
 
 
-def _task(tick: Tick, run: RunRow, intent: Intent) -> TaskRow:
+def _get_named_task(tick: Tick, run: RunRow, command: RunCommand) -> TaskRow:
     """Return the one task that an intent names; raises Unfit."""
-    (name,) = json.loads(intent.detail or "{}")["tasks"]
-    recent = [row for row in tick.touched(run.id) if row.name == name]
-    stored = [TaskRef(run.id, n) for n in tick.tx.tasks.numbers_by_name(run.id, [name]).values()]
-    for row in (*recent, *map(tick.row, tick.tx.tasks.load(stored).values())):
+    (name,) = json.loads(command.detail or "{}")["tasks"]
+    recent = [row for row in tick.list_changed_in_run(run.id) if row.name == name]
+    stored = [TaskRef(run.id, n) for n in tick.tx.tasks.get_numbers_by_name(run.id, [name]).values()]
+    for row in (*recent, *map(tick.get_current, tick.tx.tasks.load(stored).values())):
         return row
-    raise Unfit(f"it has no task {name}")
+    raise InvalidStateError(f"it has no task {name}")
 
 
-def _numbers(course: Course, names: list[str]) -> set[int]:
-    by_name = {row.name: n for n, row in course.rows.items()}
+def _resolve_task_numbers(graph: RunGraph, names: list[str]) -> set[int]:
+    by_name = {row.name: n for n, row in graph.rows.items()}
     if unknown := [name for name in names if name not in by_name]:
-        raise Unfit(f"it has no task {unknown[0]}")
+        raise InvalidStateError(f"it has no task {unknown[0]}")
     return {by_name[name] for name in names}
 
 
-def _cancel(tick: Tick, run: RunRow, intent: Intent) -> bool:
+def _handle_cancel(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if run.previous_state is not None:
-        admission.withdraw_restart(tick, run, before=intent.id)
+        admission.withdraw_restart(tick, run, before=command.id)
         return True
     if run.rerun_pending:
-        _refuse_earlier_restarts(tick, run, intent)
+        _reject_earlier_restarts(tick, run, command)
         tick.runs.set_rerun_pending(run, is_pending=False)
-    if run.reopens and not _withdraw(tick, run, intent):  # else the parts come first: thinking them through has failed
+    if run.is_reopening and not _withdraw_reopening(
+        tick, run, command
+    ):  # else the parts come first: thinking them through has failed
         return False
-    return cancel_run(tick, run.id, intent.reason, intent.detail)
+    return cancel_run(tick, run.id, command.reason, command.detail)
 
 
-def _refuse_earlier_restarts(tick: Tick, run: RunRow, cancel: Intent) -> None:
-    for one in tick.tx.intents.of_run(run.id):
-        if one.id < cancel.id and one.what in REOPENING and one.id not in tick.changes.done:
-            tick.changes.done.append(one.id)
-            tick.book.aside.pop((run.id, one.id), None)  # SQLite may give the next one this number
-            _keep(tick, one, _WITHDRAWN)
+def _reject_earlier_restarts(tick: Tick, run: RunRow, cancel: RunCommand) -> None:
+    for other in tick.tx.commands.list_by_run(run.id):
+        if other.id < cancel.id and other.what in REOPENING_ACTIONS and other.id not in tick.changes.done_commands:
+            tick.changes.done_commands.append(other.id)
+            tick.state.quarantined_rows.pop((run.id, other.id), None)  # SQLite may give the next one this number
+            _record_audit_entry(tick, other, _WITHDRAWN_MESSAGE)
 
 
-def _withdraw(tick: Tick, run: RunRow, cancel: Intent) -> bool:
+def _withdraw_reopening(tick: Tick, run: RunRow, cancel: RunCommand) -> bool:
     """Let a run stay as it ended, though people wanted before that it goes on; return whether that is done.
 
     Tasks that were opened by then are cancelled; the run keeps the counts that it ended with.
     """
-    _refuse_earlier_restarts(tick, run, cancel)
-    rows, are_all = _some_open(tick, run, AT_ONCE)
+    _reject_earlier_restarts(tick, run, cancel)
+    rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE)
     for row in rows:
-        tick.note(row)
-        row.state = move(row.state, Move.CANCEL)
-        row.cause, row.message, row.finished_at = Cause.CANCELLED, _WITHDRAWN, tick.now
-    if are_all:
+        tick.mark_dirty(row)
+        row.state = apply_transition(row.state, Transition.CANCEL)
+        row.cause, row.message, row.finished_at = FailureCause.CANCELLED, _WITHDRAWN_MESSAGE, tick.now
+    if is_complete:
         end_pause(tick, run)
-    return are_all
+    return is_complete
 
 
-def _retry(tick: Tick, run: RunRow, _: Intent) -> bool:
+def _handle_retry(tick: Tick, run: RunRow, _: RunCommand) -> bool:
     if run.state not in (RunState.FAILED, RunState.CANCELLED):
-        raise Unfit(f"the run is {run.state}; only a failed or cancelled run can be retried")
+        raise InvalidStateError(f"the run is {run.state}; only a failed or cancelled run can be retried")
     retry_run(tick, run.id)
-    if run.state in FINAL:
-        raise Unfit("it has no task that a retry would run again, or it is being archived; try `rerun --from TASK`")
+    if run.state in FINAL_RUN_STATES:
+        raise InvalidStateError(
+            "it has no task that a retry would run again, or it is being archived; try `rerun --from TASK`"
+        )
     return True
 
 
-_ACTS: Mapping[str, Callable[[Tick, RunRow, Intent], bool]] = {
-    "cancel": _cancel,
-    "retry": _retry,
-    "rerun": _rerun,
-    "skip": _skip,
-    "change": _change,
-    "add": _change,
-    "rescue": _rescue,
-    "approve": _answer,
-    "reject": _answer,
-    "halt": _halt,
-    "reline": reline,
-    "lend": lend,
-    "admit": admission.on_admit,
-    "pause": lambda tick, run, _: pause(tick, run),
-    "resume": lambda tick, run, _: resume(tick, run),
-    "release": lambda tick, run, _: run.state in FINAL or let_go(tick, run),
+_COMMAND_HANDLERS: Mapping[str, Callable[[Tick, RunRow, RunCommand], bool]] = {
+    "cancel": _handle_cancel,
+    "retry": _handle_retry,
+    "rerun": _handle_rerun,
+    "skip": _handle_skip,
+    "change": _handle_change,
+    "add": _handle_change,
+    "rescue": _handle_rescue,
+    "approve": _handle_approval,
+    "reject": _handle_approval,
+    "halt": _handle_halt,
+    "reline": rekey_ready_tasks,
+    "lend": apply_inherited_urgency,
+    "admit": admission.handle_admit,
+    "pause": lambda tick, run, _: pause_run(tick, run),
+    "resume": lambda tick, run, _: resume_run(tick, run),
+    "release": lambda tick, run, _: run.state in FINAL_RUN_STATES or release_held_tasks(tick, run),
 }

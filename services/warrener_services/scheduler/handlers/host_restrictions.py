@@ -22,158 +22,178 @@ from datetime import timedelta
 
 import structlog
 
-from warrener.core.errors import Cause
+from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.reports import Report
+from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.scheduling.fleet.quarantine import Penalty, clear, strike
+from warrener.scheduling.fleet.quarantine import HostQuarantine, record_host_failure, record_host_success
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.tick.tick import Tick
 
-LOOK_EVERY = timedelta(seconds=1)
-_TELL_AGAIN = timedelta(seconds=2)
+RESTRICTION_POLL_INTERVAL = timedelta(seconds=1)
+_LIMIT_RESEND_INTERVAL = timedelta(seconds=2)
 
 
-def look_at_restraints(tick: Tick) -> None:
+def poll_host_restrictions(tick: Tick) -> None:
     """Read drains and penalties if it is time, and tell each worker that obeys another limit."""
-    fleet = tick.book.fleet
-    restraints = fleet.restraints
-    if not restraints.doubted and restraints.looked_at is not None and tick.now - restraints.looked_at < LOOK_EVERY:
+    fleet = tick.state.fleet
+    restrictions = fleet.restrictions
+    if (
+        not restrictions.is_stale
+        and restrictions.polled_at is not None
+        and tick.now - restrictions.polled_at < RESTRICTION_POLL_INTERVAL
+    ):
         return
-    restraints.looked_at, restraints.doubted = tick.now, False
-    restraints.take_in(tick.tx.restraints.drains(), tick.now)
-    restraints.penalties = _with_own(tick, {one.host: one for one in tick.tx.restraints.penalties()})
-    for penalty in [one for one in restraints.penalties.values() if one.lapsed(tick.now)]:
-        clear_penalty(tick, penalty.host)
-    _tell_crowd(tick)
-    for name, twins in fleet.doubles.over(tick.now):
-        if twins.told:
-            told = f"one worker is called {name} again"
-            tick.alert(Alert(AlertKind.WORKERS_TROUBLE, name, told, over=True))
-    closed = fleet.restrain(tick.now)
+    restrictions.polled_at, restrictions.is_stale = tick.now, False
+    restrictions.load_drains(tick.tx.host_restrictions.list_drains(), tick.now)
+    restrictions.quarantines = _merge_pending_quarantines(
+        tick, {entry.host: entry for entry in tick.tx.host_restrictions.list_quarantines()}
+    )
+    for quarantine in [entry for entry in restrictions.quarantines.values() if entry.is_expired(tick.now)]:
+        clear_quarantine(tick, quarantine.host)
+    _alert_fleet_full(tick)
+    for name, duplicate in fleet.duplicates.take_resolved(tick.now):
+        if duplicate.is_alerted:
+            text = f"one worker is called {name} again"
+            tick.alert(Alert(AlertKind.AUTOSCALER_ERROR, name, text, resolved=True))
+    closed = fleet.apply_restrictions(tick.now)
     if closed:
-        _recall(tick, closed)
-    _tell(tick)
+        _recall_dispatches(tick, closed)
+    _send_slot_limits(tick)
 
 
-def _tell_crowd(tick: Tick) -> None:
+def _alert_fleet_full(tick: Tick) -> None:
     """Tell the admins when the fleet has no room for more workers, and when it has room again."""
-    fleet = tick.book.fleet
-    turned_away, fleet.turned_away = fleet.turned_away, 0
-    if bool(turned_away) == fleet.crowded or (fleet.crowded and len(fleet) >= fleet.most):
+    fleet = tick.state.fleet
+    rejected, fleet.rejected_count = fleet.rejected_count, 0
+    if bool(rejected) == fleet.is_full_alerted or (fleet.is_full_alerted and len(fleet) >= fleet.max_workers):
         return
-    fleet.crowded = bool(turned_away)
-    told = (
-        f"more than {fleet.most:,} workers speak; new ones get no work" if turned_away else "there is room for workers"
+    fleet.is_full_alerted = bool(rejected)
+    text = (
+        f"more than {fleet.max_workers:,} workers speak; new ones get no work"
+        if rejected
+        else "there is room for workers"
     )
     cause = "a fleet larger than WARRENER_WORKERS_MOST, or a stranger who writes to the broker"
     tick.alert(
-        Alert(AlertKind.WORKERS_TROUBLE, "workers", told, cause=cause, look="warrener workers", over=not turned_away)
+        Alert(
+            AlertKind.AUTOSCALER_ERROR,
+            "workers",
+            text,
+            cause=cause,
+            suggested_command="warrener workers",
+            resolved=not rejected,
+        )
     )
 
 
-def _recall(tick: Tick, workers: set[str]) -> None:
+def _recall_dispatches(tick: Tick, workers: set[str]) -> None:
     """Place anew the orders of a worker that takes no more work, as far as they are unclaimed."""
-    for row in list(tick.book.in_flight.values()):
-        if row.state is State.ORDERED and row.worker in workers:
+    for row in list(tick.state.in_flight.values()):
+        if row.state is TaskState.DISPATCHED and row.worker in workers:
             requeue(tick, row)
 
 
-def _tell(tick: Tick) -> None:
-    restraints = tick.book.fleet.restraints
-    disobedient = {worker.name: worker for worker in tick.book.fleet if worker.limit.slots != worker.obeys}
-    restraints.told = {name: told for name, told in restraints.told.items() if name in disobedient}
-    for name, worker in disobedient.items():
-        wanted, (slots, at) = worker.limit, restraints.told.get(name, (-1, tick.now))
-        if slots != wanted.slots or tick.now - at >= _TELL_AGAIN:
-            tick.out.tell(name, worker.boot).limit = wanted
-            restraints.told[name] = wanted.slots, tick.now
+def _send_slot_limits(tick: Tick) -> None:
+    restrictions = tick.state.fleet.restrictions
+    out_of_sync = {worker.name: worker for worker in tick.state.fleet if worker.limit.slots != worker.applied_limit}
+    restrictions.sent_limits = {name: sent for name, sent in restrictions.sent_limits.items() if name in out_of_sync}
+    for name, worker in out_of_sync.items():
+        wanted, (slots, at) = worker.limit, restrictions.sent_limits.get(name, (-1, tick.now))
+        if slots != wanted.slots or tick.now - at >= _LIMIT_RESEND_INTERVAL:
+            tick.outbox.get_replies(name, worker.instance_id).limit = wanted
+            restrictions.sent_limits[name] = wanted.slots, tick.now
 
 
-def penalise(tick: Tick, penalty: Penalty) -> None:
+def save_quarantine(tick: Tick, quarantine: HostQuarantine) -> None:
     """Keep the penalty of a host."""
-    restraints = tick.book.fleet.restraints
-    tick.penalties[penalty.host] = restraints.penalties[penalty.host] = penalty
-    if penalty.quarantined(tick.now):
+    restrictions = tick.state.fleet.restrictions
+    tick.quarantines[quarantine.host] = restrictions.quarantines[quarantine.host] = quarantine
+    if quarantine.is_quarantined(tick.now):
         tick.alert(
             Alert(
-                AlertKind.HOST_SET_ASIDE, penalty.host,
-                f"host {penalty.host} gets no work until {penalty.until:%H:%M:%S} UTC, then one task as a test",
-                site=tick.book.fleet.site_of(penalty.host), cause=penalty.reason, look="warrener workers",
+                AlertKind.HOST_QUARANTINED,
+                quarantine.host,
+                f"host {quarantine.host} gets no work until {quarantine.until:%H:%M:%S} UTC, then one task as a test",
+                site=tick.state.fleet.get_host_site(quarantine.host),
+                cause=quarantine.reason,
+                suggested_command="warrener workers",
             )
-        )  # fmt: skip
-    restraints.doubted = True
-    tick.book.look_by(tick.now)
+        )
+    restrictions.is_stale = True
+    tick.state.schedule_poll(tick.now)
 
 
-def clear_penalty(tick: Tick, host: str) -> None:
+def clear_quarantine(tick: Tick, host: str) -> None:
     """Take the penalty of a host away."""
-    restraints = tick.book.fleet.restraints
-    known = restraints.penalties.pop(host, None)
-    if known is not None and known.quarantines:
-        tick.alert(Alert(AlertKind.HOST_SET_ASIDE, host, f"host {host} gets work as before", over=True))
-    tick.book.troubles.forget(host)
-    tick.penalties[host] = None
-    restraints.doubted = True
+    restrictions = tick.state.fleet.restrictions
+    known = restrictions.quarantines.pop(host, None)
+    if known is not None and known.quarantine_count:
+        tick.alert(Alert(AlertKind.HOST_QUARANTINED, host, f"host {host} gets work as before", resolved=True))
+    tick.state.host_failures.clear(host)
+    tick.quarantines[host] = None
+    restrictions.is_stale = True
 
 
-def _with_own(tick: Tick, stored: dict[str, Penalty]) -> dict[str, Penalty]:
+def _merge_pending_quarantines(tick: Tick, stored: dict[str, HostQuarantine]) -> dict[str, HostQuarantine]:
     """Return the penalties that the store will have after this tick."""
-    known = {**stored, **tick.penalties}
-    return {host: penalty for host, penalty in known.items() if penalty is not None}
+    known = {**stored, **tick.quarantines}
+    return {host: quarantine for host, quarantine in known.items() if quarantine is not None}
 
 
 log = structlog.get_logger(__name__)
 
-_COMPARED = frozenset({Cause.ENV, Cause.STAGE})
+_HOST_COMPARABLE_CAUSES = frozenset({FailureCause.ENV, FailureCause.STAGE})
 
 
-def worker_died(tick: Tick, worker: str, boot: str, tasks: Collection[TaskRef]) -> None:
+def count_worker_crash(tick: Tick, worker: str, instance_id: str, tasks: Collection[TaskRef]) -> None:
     """Give a host a strike for a worker's life that ended while it held these tasks.
 
     A strike in this tick, or after that life was last heard, is for the same trouble: for another worker of a host that
     has lost its power, or by another scheduler, which has noticed the death in its own shards.
     """
-    known = tick.book.fleet.get(worker)
-    if known is None or not tick.book.troubles.is_new_life(boot):
+    known = tick.state.fleet.get(worker)
+    if known is None or not tick.state.host_failures.record_crash(instance_id):
         return
-    penalty = tick.book.fleet.restraints.penalties.get(known.host)
-    if penalty is None or (penalty.at <= known.last_heard(boot) and penalty.at < tick.now):
-        _strike(tick, known.host, tasks, f"its worker {worker} died")
+    quarantine = tick.state.fleet.restrictions.quarantines.get(known.host)
+    if quarantine is None or (quarantine.at <= known.get_last_heartbeat(instance_id) and quarantine.at < tick.now):
+        _count_host_failure(tick, known.host, tasks, f"its worker {worker} died")
 
 
-def note_failure(tick: Tick, row: TaskRow, worker: str, report: Report) -> None:
+def record_attempt_failure(tick: Tick, row: TaskRow, worker: str, report: AttemptReport) -> None:
     """Give a strike for a failed attempt if its host is to blame."""
-    known = tick.book.fleet.get(worker)
+    known = tick.state.fleet.get(worker)
     if known is None or report.cause is None:
         return
-    own = report.cause in _COMPARED and tick.book.troubles.is_own(row, known.host, tick.now)
-    if report.blames_host or own:
-        _strike(tick, known.host, {row.ref}, report.message.partition("\n")[0] or str(report.cause))
+    is_host_fault = report.cause in _HOST_COMPARABLE_CAUSES and tick.state.host_failures.record_failure(
+        row, known.host, tick.now
+    )
+    if report.blames_host or is_host_fault:
+        _count_host_failure(tick, known.host, {row.ref}, report.message.partition("\n")[0] or str(report.cause))
 
 
-def note_success(tick: Tick, row: TaskRow, worker: str) -> None:
+def record_attempt_success(tick: Tick, row: TaskRow, worker: str) -> None:
     """Take the strikes of a host away after a task succeeded there."""
-    penalties = tick.book.fleet.restraints.penalties
-    if not penalties and row.kind not in _COMPARED:
+    quarantines = tick.state.fleet.restrictions.quarantines
+    if not quarantines and row.kind not in _HOST_COMPARABLE_CAUSES:
         return
-    known = tick.book.fleet.get(worker)
+    known = tick.state.fleet.get(worker)
     if known is None:
         return
-    if row.kind in _COMPARED:
-        tick.book.troubles.went_well(row.kind, known.host, tick.now)
-    penalty = penalties.get(known.host)
-    if penalty is not None and clear(penalty, tick.now) is None:
-        clear_penalty(tick, known.host)
+    if row.kind in _HOST_COMPARABLE_CAUSES:
+        tick.state.host_failures.record_success(row.kind, known.host, tick.now)
+    quarantine = quarantines.get(known.host)
+    if quarantine is not None and record_host_success(quarantine, tick.now) is None:
+        clear_quarantine(tick, known.host)
 
 
-def _strike(tick: Tick, host: str, tasks: Collection[TaskRef], reason: str) -> None:
-    if not tick.book.troubles.is_new(host, tasks):
+def _count_host_failure(tick: Tick, host: str, tasks: Collection[TaskRef], reason: str) -> None:
+    if not tick.state.host_failures.record_blame(host, tasks):
         return
-    known = tick.book.fleet.restraints.penalties.get(host)
-    penalty = strike(known, host, reason, tick.now)
-    if penalty != known:
-        log.warning("a strike against a host", host=host, strikes=penalty.strikes, reason=penalty.reason)
-        penalise(tick, penalty)
+    known = tick.state.fleet.restrictions.quarantines.get(host)
+    quarantine = record_host_failure(known, host, reason, tick.now)
+    if quarantine != known:
+        log.warning("a strike against a host", host=host, strikes=quarantine.failure_count, reason=quarantine.reason)
+        save_quarantine(tick, quarantine)

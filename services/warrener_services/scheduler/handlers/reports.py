@@ -5,171 +5,173 @@ from __future__ import annotations
 import json
 from datetime import datetime, timedelta
 
-from warrener.core.errors import Cause
-from warrener.core.ids import WorkerName, shard_of
+from warrener.core.errors import FailureCause
+from warrener.core.ids import WorkerName, get_run_shard
 from warrener.core.json_utils import Json
-from warrener.core.kinds import MAX_OUTPUT_BYTES, Kind
+from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.run_states import RunState
-from warrener.core.task_states import HELD, IN_FLIGHT, Move, State
-from warrener.db.rows.diagnostics import Stray
+from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskState, Transition
+from warrener.db.rows.diagnostics import StaleReportRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.dispatches import Receipt
-from warrener.messages.reports import Outcome, Report, Reports
-from warrener.scheduling.retries import next_delay
-from warrener.workflow.spec.policy import is_said, policy_of
-from warrener_services.scheduler.dispatch.attempt_specs import outgrown
-from warrener_services.scheduler.dispatch.circuits import note_answer, waits_for_target
-from warrener_services.scheduler.dispatch.estimates import learn
-from warrener_services.scheduler.handlers.host_restrictions import note_failure, note_success
-from warrener_services.scheduler.handlers.telemetry import keep_usage
-from warrener_services.scheduler.handlers.tokens import knows_token, proved, was_granted
-from warrener_services.scheduler.handlers.worker_failures import condemn, is_on_trial, note_silence
-from warrener_services.scheduler.lifecycle.datasets import succeed
-from warrener_services.scheduler.lifecycle.deferral import defers, ends_errand
-from warrener_services.scheduler.lifecycle.loops import asks_to_go_on, begins_again
+from warrener.messages.dispatches import ReportReceipt
+from warrener.messages.reports import AttemptOutcome, AttemptReport, ReportBatch
+from warrener.scheduling.retries import compute_retry_delay
+from warrener.workflow.spec.policy import has_flag, parse_policy
+from warrener_services.scheduler.dispatch.attempt_specs import check_growth_limit
+from warrener_services.scheduler.dispatch.circuits import handle_target_down, record_target_response
+from warrener_services.scheduler.dispatch.estimates import record_run_time
+from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
+from warrener_services.scheduler.handlers.telemetry import save_usage
+from warrener_services.scheduler.handlers.tokens import has_known_token, verify_attempt_token, was_granted
+from warrener_services.scheduler.handlers.worker_failures import fail_as_poison, is_isolated_retry, record_silence
+from warrener_services.scheduler.lifecycle.datasets import succeed_task
+from warrener_services.scheduler.lifecycle.deferral import defer_if_requested, handle_cache_attempt_end
+from warrener_services.scheduler.lifecycle.loops import continue_if_requested, repeat_if_needed
 from warrener_services.scheduler.lifecycle.requeue import requeue
-from warrener_services.scheduler.lifecycle.revision import add_tasks
-from warrener_services.scheduler.lifecycle.run_completion import halt_soon
+from warrener_services.scheduler.lifecycle.revision import insert_generated_tasks
+from warrener_services.scheduler.lifecycle.run_completion import request_halt
 from warrener_services.scheduler.tick.tick import Tick
 
 
-def on_reports(tick: Tick, message: Reports) -> None:
+def handle_reports(tick: Tick, message: ReportBatch) -> None:
     """Apply each report whose attempt, holder and token match."""
-    strange: list[Report] = []
-    foreign: list[Report] = []
+    unmatched: list[AttemptReport] = []
+    foreign: list[AttemptReport] = []
     for report in message.reports:
-        if not tick.owns(shard_of(report.run)):
+        if not tick.owns(get_run_shard(report.run)):
             foreign.append(report)
             continue
-        row = tick.book.in_flight.get(report.task)
-        if row is None or row.attempt != report.attempt or not proved(tick, row, message.worker, report):
-            strange.append(report)
-        elif not row.templated and not is_said(row.policy, "adds"):
+        row = tick.state.in_flight.get(report.task)
+        if row is None or row.attempt != report.attempt or not verify_attempt_token(tick, row, message.worker, report):
+            unmatched.append(report)
+        elif not row.templated and not has_flag(row.policy, "adds"):
             _accept(tick, message, row, report)
         elif tick.cpu.allows(row):
             with tick.cpu.step(row):
                 _accept(tick, message, row, report)
         else:
             _postpone(tick, message, row, report)
-    if strange:
-        _judge_strange(tick, message, strange)
+    if unmatched:
+        _handle_unmatched_reports(tick, message, unmatched)
     if foreign:
-        tick.out.forward(message, "reports", foreign)
+        tick.outbox.forward(message, "reports", foreign)
 
 
-def _accept(tick: Tick, message: Reports, row: TaskRow, report: Report) -> None:
+def _accept(tick: Tick, message: ReportBatch, row: TaskRow, report: AttemptReport) -> None:
     if row.boot is not None:
-        _receipt(tick, message, report, applied=True)
+        _send_receipt(tick, message, report, applied=True)
     apply_report(tick, row, report, message.worker)
 
 
-def _postpone(tick: Tick, message: Reports, row: TaskRow, report: Report) -> None:
+def _postpone(tick: Tick, message: ReportBatch, row: TaskRow, report: AttemptReport) -> None:
     """Keep a report for a later tick, and keep its attempt alive until then.
 
     If the scheduler stops first, the report counts as lost: the worker sends it again, or the attempt is repeated.
     """
-    tick.book.postponed_reports.setdefault(report.ref, (message, report))
-    until = tick.now + tick.terms.lease_of(row)
-    tick.book.leases[row.ref] = max(until, tick.book.leases.get(row.ref, until))
+    tick.state.postponed_reports.setdefault(report.ref, (message, report))
+    until = tick.now + tick.config.get_lease(row)
+    tick.state.leases[row.ref] = max(until, tick.state.leases.get(row.ref, until))
 
 
 def apply_postponed_reports(tick: Tick) -> None:
     """Handle the reports that earlier ticks have postponed, oldest first."""
-    postponed, tick.book.postponed_reports = tick.book.postponed_reports, {}
+    postponed, tick.state.postponed_reports = tick.state.postponed_reports, {}
     for message, report in postponed.values():
-        on_reports(tick, message.model_copy(update={"reports": [report]}))
+        handle_reports(tick, message.model_copy(update={"reports": [report]}))
 
 
-def apply_report(tick: Tick, row: TaskRow, report: Report, reporter: str) -> None:
+def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str) -> None:
     """Move a task as its worker's report says, and as its retry rule allows."""
-    if _was_no_try(tick, row, report):
+    if _handle_uncounted_attempt(tick, row, report):
         return
     if report.used is not None or report.progress is not None:
-        keep_usage(tick, row, report)
+        save_usage(tick, row, report)
     seconds = min(report.seconds, 1e9)
-    tick.book.lanes[row.lane].finish(seconds)
+    tick.state.queue_loads[row.lane].record_completion(seconds)
     started_at = min(row.started_at or tick.now, tick.now - timedelta(seconds=seconds))  # a long call asks late
     if row.started_at and row.ordered_at:
         started_at = max(started_at, row.ordered_at)
     worker = row.worker if row.boot else WorkerName(reporter)  # quick calls run without a lease
-    aborts = _abort(tick, row, report)
-    if report.outcome is Outcome.SUCCEEDED:
-        output = _written(report.output)
+    aborts = _abort_run_if_requested(tick, row, report)
+    if report.outcome is AttemptOutcome.SUCCEEDED:
+        output = _serialize_output(report.output)
         size_bytes = 0 if output is None else len(output.encode())
         if output is not None and size_bytes <= MAX_OUTPUT_BYTES:
-            learn(tick.book, row, seconds, reporter)
-            note_success(tick, row, reporter)
-            _succeed(tick, row, report, output, started_at, worker)
+            record_run_time(tick.state, row, seconds, reporter)
+            record_attempt_success(tick, row, reporter)
+            _apply_success(tick, row, report, output, started_at, worker)
             return
         report = report.model_copy(
             update={
-                "cause": Cause.ERROR,
+                "cause": FailureCause.ERROR,
                 "message": "its output has a number that JSON cannot have"
                 if output is None
                 else f"its output has {size_bytes:,} bytes; at most {MAX_OUTPUT_BYTES:,} are kept",
             }
         )
     row.started_at = started_at
-    may_again = not report.begun or policy_of(row.policy).on_lost == "retry"
-    if report.cause is Cause.LOST and row.state in HELD and may_again:
+    can_requeue = not report.begun or parse_policy(row.policy).on_lost == "retry"
+    if report.cause is FailureCause.LOST and row.state in LEASED_STATES and can_requeue:
         row.started_at = started_at if report.begun else None
         requeue(tick, row, report.message)  # lost with its node, for example, or its lease ran out at the worker first
         return
-    if report.cause is Cause.POISON:
-        if is_on_trial(tick, row) and row.state in HELD:
-            condemn(tick, row, report.message)
+    if report.cause is FailureCause.POISON:
+        if is_isolated_retry(tick, row) and row.state in LEASED_STATES:
+            fail_as_poison(tick, row, report.message)
             return
-        report = report.model_copy(update={"cause": Cause.EXIT})  # no worker died of the attempt
-    note_failure(tick, row, reporter, report)
-    fail(tick, row, report.cause or Cause.ERROR, report.message, report.exit_code, worker=worker, for_good=aborts)
+        report = report.model_copy(update={"cause": FailureCause.EXIT})  # no worker died of the attempt
+    record_attempt_failure(tick, row, reporter, report)
+    fail_attempt(
+        tick, row, report.cause or FailureCause.ERROR, report.message, report.exit_code, worker=worker, no_retry=aborts
+    )
 
 
-def _was_no_try(tick: Tick, row: TaskRow, report: Report) -> bool:
+def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """Go on after an errand, or a fault of the target; return whether the attempt was one of these."""
-    if report.cause is Cause.TARGET_DOWN and report.outcome is Outcome.FAILED:
-        return waits_for_target(tick, row, report.message)
-    if row.templated and ends_errand(tick, row, report):
+    if report.cause is FailureCause.TARGET_DOWN and report.outcome is AttemptOutcome.FAILED:
+        return handle_target_down(tick, row, report.message)
+    if row.templated and handle_cache_attempt_end(tick, row, report):
         return True
-    if tick.book.dispatch.circuits and report.cause in (None, Cause.EXIT, Cause.ERROR):
-        note_answer(tick, row)
+    if tick.state.events.circuits and report.cause in (None, FailureCause.EXIT, FailureCause.ERROR):
+        record_target_response(tick, row)
     return False
 
 
-def _succeed(  # noqa: PLR0917 - what the row of the task keeps
-    tick: Tick, row: TaskRow, report: Report, output: str, started_at: datetime, worker: WorkerName | None
+def _apply_success(  # noqa: PLR0917 - what the row of the task keeps
+    tick: Tick, row: TaskRow, report: AttemptReport, output: str, started_at: datetime, worker: WorkerName | None
 ) -> None:
     """Let a task succeed, unless it is to begin again, or to add tasks that cannot be."""
-    if begins_again(tick, row, output) or (row.templated and defers(tick, row, report.output)):
+    if repeat_if_needed(tick, row, output) or (row.templated and defer_if_requested(tick, row, report.output)):
         return
-    if is_said(row.policy, "adds") and row.state is State.CANCELLING:
+    if has_flag(row.policy, "adds") and row.state is TaskState.CANCELLING:
         # Its tasks are not added, so it must not count as done: a retry would leave them out.
-        tick.move(row, Move.CONFIRM_CANCEL, cause=Cause.CANCELLED)
+        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
-    if is_said(row.policy, "adds") and (says := add_tasks(tick, row, output)):
-        fail(tick, row, Cause.ERROR, says)
+    if has_flag(row.policy, "adds") and (problem := insert_generated_tasks(tick, row, output)):
+        fail_attempt(tick, row, FailureCause.ERROR, problem)
         return
-    code = 0 if row.kind == Kind.JOB else report.exit_code
-    succeed(
-        tick, row, Move.SUCCEED, started_at=started_at, output=output, exit_code=code, cause=None,
+    code = 0 if row.kind == TaskKind.JOB else report.exit_code
+    succeed_task(
+        tick, row, Transition.SUCCEED, started_at=started_at, output=output, exit_code=code, cause=None,
         message=report.message or None, worker=worker,
     )  # fmt: skip
 
 
-def _abort(tick: Tick, row: TaskRow, report: Report) -> bool:
+def _abort_run_if_requested(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """End a whole run if an exit code of one of its tasks says so; return whether it does."""
-    abort_on = policy_of(row.policy).abort_on if is_said(row.policy, "abort_on") else None
-    code = 0 if report.outcome is Outcome.SUCCEEDED else report.exit_code
-    run = None if abort_on is None or abort_on.exit != code else tick.runs.get(row.run)
+    abort_on = parse_policy(row.policy).abort_on if has_flag(row.policy, "abort_on") else None
+    code = 0 if report.outcome is AttemptOutcome.SUCCEEDED else report.exit_code
+    run = None if abort_on is None or abort_on.exit != code else tick.runs.get_for_update(row.run)
     if abort_on is None or run is None:
         return False
-    if run.outcome != RunState.FAILED or is_said(row.policy, "closes"):  # of two aborts, the failure counts
+    if run.outcome != RunState.FAILED or has_flag(row.policy, "closes"):  # of two aborts, the failure counts
         run.outcome = abort_on.outcome
-    tick.say(row, "aborted")
-    halt_soon(tick, run, f"{row.name} ended the run with exit code {code}", everything=True)
+    tick.set_flag(row, "aborted")
+    request_halt(tick, run, f"{row.name} ended the run with exit code {code}", include_running=True)
     return True
 
 
-def _written(output: Json) -> str | None:
+def _serialize_output(output: Json) -> str | None:
     """Write an output; None if it holds an infinite number, or one that nobody could read back."""
     if output is None:
         return "null"
@@ -183,31 +185,41 @@ def _written(output: Json) -> str | None:
         return None
 
 
-def fail(
-    tick: Tick, row: TaskRow, cause: Cause, message: str, exit_code: int | None = None, *,
-    worker: WorkerName | None = None, for_good: bool = False,
+def fail_attempt(
+    tick: Tick, row: TaskRow, cause: FailureCause, message: str, exit_code: int | None = None, *,
+    worker: WorkerName | None = None, no_retry: bool = False,
 ) -> None:  # fmt: skip
     """End an attempt badly: the task is tried again, or it has failed.
 
     `worker` had the attempt, if the row names none. `for_good`: it is not tried again.
     """
     worker = row.worker or worker
-    if row.state is State.CANCELLING:
-        tick.move(row, Move.CONFIRM_CANCEL, cause=Cause.CANCELLED, message=row.message or message, exit_code=exit_code)
+    if row.state is TaskState.CANCELLING:
+        tick.transition(
+            row,
+            Transition.CONFIRM_CANCEL,
+            cause=FailureCause.CANCELLED,
+            message=row.message or message,
+            exit_code=exit_code,
+        )
         return
-    if asks_to_go_on(tick, row, exit_code):
+    if continue_if_requested(tick, row, exit_code):
         return
-    delay = next_delay(policy_of(row.policy).retry, row.tries + 1, cause, tick.terms.rng, exit_code=exit_code)
-    if delay is not None and (useless := outgrown(tick, row, cause)) is not None:
+    delay = compute_retry_delay(
+        parse_policy(row.policy).retry, row.tries + 1, cause, tick.config.rng, exit_code=exit_code
+    )
+    if delay is not None and (growth_problem := check_growth_limit(tick, row, cause)) is not None:
         first, line_end, rest = message.partition("\n")
-        delay, message = None, f"{first}; {useless}{line_end}{rest}"
-    if delay is None or for_good:
-        tick.move(row, Move.FAIL, cause=cause, message=message, exit_code=exit_code, tries=row.tries + 1, worker=worker)
+        delay, message = None, f"{first}; {growth_problem}{line_end}{rest}"
+    if delay is None or no_retry:
+        tick.transition(
+            row, Transition.FAIL, cause=cause, message=message, exit_code=exit_code, tries=row.tries + 1, worker=worker
+        )
     else:
         tick.retry(row, delay, cause, message, exit_code, worker=worker)
 
 
-def _judge_strange(tick: Tick, message: Reports, reports: list[Report]) -> None:
+def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[AttemptReport]) -> None:
     """Tell duplicates, late reports and forged ones apart.
 
     Only the worker that was granted the attempt gets a receipt, and then forgets the report. A late report, or one from
@@ -215,54 +227,59 @@ def _judge_strange(tick: Tick, message: Reports, reports: list[Report]) -> None:
     """
     rows = tick.tx.tasks.load([report.task for report in reports])
     for report in reports:
-        row = tick.recent(report.task) or tick.book.in_flight.get(report.task) or rows.get(report.task)
+        row = tick.get_changed(report.task) or tick.state.in_flight.get(report.task) or rows.get(report.task)
         duplicate = row is not None and _was_applied(row, report)
-        past = was_granted(tick.terms.keys.past, report, message.worker, message.boot)
-        granted = past or was_granted([tick.terms.keys.claims], report, message.worker, message.boot)
-        if granted and not past and _is_left_aside(tick, report, row):
-            tick.book.ignore("a report of a task that is left aside")
+        before_restore = was_granted(tick.config.keys.previous_claim_keys, report, message.worker, message.boot)
+        granted = before_restore or was_granted([tick.config.keys.claims], report, message.worker, message.boot)
+        if granted and not before_restore and _is_task_quarantined(tick, report, row):
+            tick.state.count_ignored("a report of a task that is left aside")
             continue  # the report comes again until a scheduler can work with the task
         if granted:
-            _receipt(tick, message, report, applied=duplicate)
-        if not past and (row is None or not (granted or knows_token(tick, row, report))):
-            tick.book.ignore("a report without proof")
+            _send_receipt(tick, message, report, applied=duplicate)
+        if not before_restore and (row is None or not (granted or has_known_token(tick, row, report))):
+            tick.state.count_ignored("a report without proof")
         elif not duplicate:
             if not granted:
-                note_silence(tick, report.ref)  # a direct call ends or is claimed soon, unless it blocks its worker
-            running = row is not None and row.attempt == report.attempt and row.state in IN_FLIGHT
-            _stray(tick, message, report, "its token does not prove this attempt" if running else "its attempt is over")
+                record_silence(tick, report.ref)  # a direct call ends or is claimed soon, unless it blocks its worker
+            running = row is not None and row.attempt == report.attempt and row.state in IN_FLIGHT_STATES
+            _record_stale_report(
+                tick, message, report, "its token does not prove this attempt" if running else "its attempt is over"
+            )
 
 
-def _is_left_aside(tick: Tick, report: Report, row: TaskRow | None) -> bool:
+def _is_task_quarantined(tick: Tick, report: AttemptReport, row: TaskRow | None) -> bool:
     """Tell whether the attempt is in flight in a row that was left aside."""
     if row is None:
         return report.task in tick.tx.tasks.unreadable
-    return report.task not in tick.book.in_flight and row.attempt == report.attempt and row.state in IN_FLIGHT
+    return report.task not in tick.state.in_flight and row.attempt == report.attempt and row.state in IN_FLIGHT_STATES
 
 
-def dismiss(tick: Tick, message: Reports) -> None:
+def dismiss_reports(tick: Tick, message: ReportBatch) -> None:
     """Let a worker forget reports that no scheduler can handle: the attempts end with their leases."""
     for report in message.reports:
-        if was_granted([tick.terms.keys.claims], report, message.worker, message.boot):
-            _receipt(tick, message, report, applied=False)
+        if was_granted([tick.config.keys.claims], report, message.worker, message.boot):
+            _send_receipt(tick, message, report, applied=False)
 
 
-def _was_applied(row: TaskRow, report: Report) -> bool:
+def _was_applied(row: TaskRow, report: AttemptReport) -> bool:
     """Tell a repeated report that ended its attempt from one that came too late."""
     if row.attempt != report.attempt:
         return False
-    if report.outcome is Outcome.SUCCEEDED:
-        return row.state is State.SUCCEEDED or row.state is State.DEFERRED or is_said(row.policy, "repeats")
-    return row.state in (State.FAILED, State.CANCELLED, State.WAITING) and row.cause not in (None, Cause.LOST)
+    if report.outcome is AttemptOutcome.SUCCEEDED:
+        return row.state is TaskState.SUCCEEDED or row.state is TaskState.DEFERRED or has_flag(row.policy, "repeats")
+    return row.state in (TaskState.FAILED, TaskState.CANCELLED, TaskState.WAITING) and row.cause not in (
+        None,
+        FailureCause.LOST,
+    )
 
 
-def _receipt(tick: Tick, message: Reports, report: Report, *, applied: bool) -> None:
-    receipt = Receipt(run=report.run, n=report.n, attempt=report.attempt, applied=applied)
-    tick.out.tell(message.worker, message.boot).receipts.append(receipt)
+def _send_receipt(tick: Tick, message: ReportBatch, report: AttemptReport, *, applied: bool) -> None:
+    receipt = ReportReceipt(run=report.run, n=report.n, attempt=report.attempt, applied=applied)
+    tick.outbox.get_replies(message.worker, message.boot).receipts.append(receipt)
 
 
-def _stray(tick: Tick, message: Reports, report: Report, reason: str) -> None:
-    evidence = report.model_dump_json(exclude={"token"}, exclude_defaults=True)
-    tick.changes.strays.append(
-        Stray(report.run, report.n, report.attempt, message.worker, reason, evidence[:16_384], tick.now)
+def _record_stale_report(tick: Tick, message: ReportBatch, report: AttemptReport, reason: str) -> None:
+    report_json = report.model_dump_json(exclude={"token"}, exclude_defaults=True)
+    tick.changes.stale_reports.append(
+        StaleReportRow(report.run, report.n, report.attempt, message.worker, reason, report_json[:16_384], tick.now)
     )

@@ -18,64 +18,71 @@ from pydantic_core import to_json
 
 from warrener.broker.base import Delivery
 from warrener.core.cpu_limit import CpuLimit
-from warrener.core.errors import InvalidMessage, InvalidWorkflow
+from warrener.core.errors import InvalidMessageError, InvalidWorkflowError
 from warrener.core.ids import RunKey
-from warrener.core.run_states import RunMove, RunState
-from warrener.core.timezones import stamp
-from warrener.db.rows.limits import bounds_in
-from warrener.db.rows.runs import RunRow, marks_of
-from warrener.messages.submissions import MOST_RUNS, Acceptance, RunRequest, Submit
-from warrener.scheduling.limits import unfit
+from warrener.core.run_states import RunState, RunTransition
+from warrener.core.timezones import format_timestamp
+from warrener.db.rows.limits import load_limit_maximums
+from warrener.db.rows.runs import RunRow, build_annotations
+from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, RunSubmission, SubmissionResult, SubmitMessage
+from warrener.scheduling.limits import check_limit_uses
 from warrener.scheduling.ordering import NEVER
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import Plan
-from warrener.workflow.planning.submission import Planner, facts_of
-from warrener.workflow.spec.policy import policy_of
-from warrener.workflow.templates.compiler import READ_AT_ONCE_S, reading_s
-from warrener.workflow.templates.filters import Effort
-from warrener_services.scheduler.dispatch.estimates import longest_paths
-from warrener_services.scheduler.dispatch.limits import read_bounds
-from warrener_services.scheduler.lifecycle.admission import drop, is_admitted, refusal, release_intents
-from warrener_services.scheduler.lifecycle.expansion import is_large, items_rows, task_row
-from warrener_services.scheduler.state.large_runs import PlanPart, RefusedPlan
-from warrener_services.scheduler.tick.alerts import run_refused
-from warrener_services.scheduler.tick.cpu_budget import SHARE_S
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunPlan
+from warrener.workflow.planning.submission import SubmissionPlanner, get_run_context
+from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
+from warrener.workflow.templates.filters import EvaluationBudget
+from warrener_services.scheduler.dispatch.estimates import get_longest_paths
+from warrener_services.scheduler.dispatch.limits import refresh_limits
+from warrener_services.scheduler.lifecycle.admission import (
+    cancel_waiting_run,
+    check_admission,
+    is_admitted,
+    release_deferred_commands,
+)
+from warrener_services.scheduler.lifecycle.expansion import build_item_rows, build_task_row, is_large_plan
+from warrener_services.scheduler.state.large_runs import PlanChunk, RejectedPlan
+from warrener_services.scheduler.tick.alerts import build_run_rejected_alert
+from warrener_services.scheduler.tick.cpu_budget import TIER_SHARE_S
 from warrener_services.scheduler.tick.tick import Tick
 
 log = structlog.get_logger(__name__)
 
-_REPLIES = re.compile(r"(?:replies|amq\.rabbitmq\.reply-to)\.[!-~]{1,230}")
-_MAX_KEY, _MAX_NAME = 200, 64
-_MOST_READING_S = 1.0
+_REPLY_QUEUE_PATTERN = re.compile(r"(?:replies|amq\.rabbitmq\.reply-to)\.[!-~]{1,230}")
+_MAX_KEY_LENGTH, _MAX_NAME_LENGTH = 200, 64
+_MAX_PARSE_S = 1.0
 """The most time for reading a definition in a tick: all other runs wait meanwhile."""
-_TOO_COSTLY = (
+_TOO_COSTLY_MESSAGE = (
     "workflow: its templates take too long to read for a message; submit it to the gateway, or let tasks share"
     " templates"
 )
-_A_CHARACTER = 1_000
+_COST_PER_CHARACTER = 1_000
 """The cost of reading a character of a definition, as a number of characters that are looked through in the same time.
 """
 
 
 def check_reply_to(delivery: Delivery) -> None:
     """Raise InvalidMessage if a submission names a queue that is not for replies."""
-    if delivery.reply_to and not _REPLIES.fullmatch(delivery.reply_to):
-        raise InvalidMessage("reply_to must name a queue `replies.…`, or be amq.rabbitmq.reply-to")
+    if delivery.reply_to and not _REPLY_QUEUE_PATTERN.fullmatch(delivery.reply_to):
+        raise InvalidMessageError("reply_to must name a queue `replies.…`, or be amq.rabbitmq.reply-to")
 
 
-def refusal_of(raw: bytes, problem: str) -> list[Acceptance]:
+def build_rejections(raw: bytes, problem: str) -> list[SubmissionResult]:
     """Answer a submission that cannot be read, with a result for each run whose key is readable."""
     try:
         runs = json.loads(raw)["runs"]
-        texts = [run["key"] for run in runs if isinstance(run["key"], str) and len(run["key"]) <= _MAX_KEY]
+        texts = [run["key"] for run in runs if isinstance(run["key"], str) and len(run["key"]) <= _MAX_KEY_LENGTH]
         keys = [text.encode(errors="replace").decode() for text in texts]  # half a surrogate pair has no UTF-8
     except (ValueError, TypeError, KeyError, RecursionError):
         keys = []
-    named = keys[:MOST_RUNS] or [""]
-    return [Acceptance(key=key, new=False, state="", problems=[problem]) for key in named]
+    named = keys[:MAX_RUNS_PER_MESSAGE] or [""]
+    return [SubmissionResult(key=key, new=False, state="", problems=[problem]) for key in named]
 
 
-def on_submit(tick: Tick, message: Submit, earlier: Sequence[Acceptance] = ()) -> list[Acceptance]:
+def handle_submit(
+    tick: Tick, message: SubmitMessage, earlier: Sequence[SubmissionResult] = ()
+) -> list[SubmissionResult]:
     """Accept runs; the same owner and key always give the same run.
 
     Args:
@@ -87,11 +94,11 @@ def on_submit(tick: Tick, message: Submit, earlier: Sequence[Acceptance] = ()) -
         The results so far. If there are fewer than runs, the CPU budget has left the others to a later tick.
     """
     name = message.workflow.get("workflow")
-    sender = _Sender(message.owner, name[:_MAX_NAME] if isinstance(name, str) else "", message.project)
+    sender = _Sender(message.owner, name[:_MAX_NAME_LENGTH] if isinstance(name, str) else "", message.project)
     if not tick.cpu.allows(sender):
         return [*earlier]
     with tick.cpu.step(sender):
-        return [*earlier, *_accept_some(tick, message, message.runs[len(earlier) :])]
+        return [*earlier, *_accept_runs(tick, message, message.runs[len(earlier) :])]
 
 
 class _Sender(NamedTuple):
@@ -100,172 +107,183 @@ class _Sender(NamedTuple):
     project: str
 
 
-def _accept_some(tick: Tick, message: Submit, requests: Sequence[RunRequest]) -> list[Acceptance]:
+def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmission]) -> list[SubmissionResult]:
     text = to_json(message.workflow, inf_nan_mode="constants").decode()
-    if reading_s(text) > _MOST_READING_S:
-        return [Acceptance(key=run.key, problems=[_TOO_COSTLY]) for run in requests]
+    if estimate_parse_time_s(text) > _MAX_PARSE_S:
+        return [SubmissionResult(key=run.key, problems=[_TOO_COSTLY_MESSAGE]) for run in requests]
     try:
-        definition = Definition.read(text)
-        misfits = deployment_problems(tick, definition)
-    except InvalidWorkflow as error:
-        tick.planning += _A_CHARACTER * len(text)
+        definition = WorkflowDefinition.parse_json(text)
+        problems = deployment_problems(tick, definition)
+    except InvalidWorkflowError as error:
+        tick.planning_cost += _COST_PER_CHARACTER * len(text)
         # Of many runs, only the first result has all problems: a thousand sentences for each would be too much.
         return [
-            Acceptance(key=run.key, problems=list(error.problems[: None if n == 0 else 1]))
+            SubmissionResult(key=run.key, problems=list(error.problems[: None if n == 0 else 1]))
             for n, run in enumerate(requests)
         ]
-    planner = Planner(definition, len(tick.runs.new))
-    results: list[Acceptance] = []
-    parsed_s = tick.terms.cpu_clock()
+    planner = SubmissionPlanner(definition, len(tick.runs.new))
+    results: list[SubmissionResult] = []
+    parsed_s = tick.config.cpu_clock()
     for request in requests:
-        results.append(_accept(tick, message, planner, request, misfits))
-        if tick.terms.cpu_clock() - parsed_s > 2 * SHARE_S:  # the next tick has to read the message again
+        results.append(_accept_run(tick, message, planner, request, problems))
+        if tick.config.cpu_clock() - parsed_s > 2 * TIER_SHARE_S:  # the next tick has to read the message again
             break
-    tick.planning += _A_CHARACTER * len(text) + planner.done
+    tick.planning_cost += _COST_PER_CHARACTER * len(text) + planner.cost
     if any(result.new and result.run for result in results):
-        tick.runs.define(definition)
+        tick.runs.save_definition(definition)
     return results
 
 
-def deployment_problems(tick: Tick, definition: Definition) -> list[str]:
+def deployment_problems(tick: Tick, definition: WorkflowDefinition) -> list[str]:
     """Return why this deployment cannot run a valid definition: the targets of its sub-workflows, and its limits."""
-    return [*tick.files.wrong_within(definition), *_unknown_limits(tick, definition)]
+    return [*tick.config_files.check_child_jobs(definition), *_check_limits(tick, definition)]
 
 
-def _unknown_limits(tick: Tick, definition: Definition) -> list[str]:
+def _check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:
     """Return the problems of limits that nobody has set, or that are too small, as far as the store knows now."""
     uses = definition.limits
-    if not uses or not unfit(uses, tick.book.limits.bounds):
+    if not uses or not check_limit_uses(uses, tick.state.limits.maximums):
         return []
-    read_bounds(tick.tx, tick.book.limits)
-    return unfit(uses, bounds_in(tick.tx.limits))
+    refresh_limits(tick.tx, tick.state.limits)
+    return check_limit_uses(uses, load_limit_maximums(tick.tx.limits))
 
 
-def take_in(tick: Tick, run: RunRow, text: str) -> None:
+def accept_generated_run(tick: Tick, run: RunRow, text: str) -> None:
     """Accept a run that this scheduler has made of a definition of the store."""
     tick.runs.add(run)
-    tick.planning += _A_CHARACTER * len(text)
-    if _begins_here(tick, run):
-        take_up(tick, run, text)
+    tick.planning_cost += _COST_PER_CHARACTER * len(text)
+    if _should_expand_now(tick, run):
+        expand_accepted_run(tick, run, text)
 
 
-def _begins_here(tick: Tick, run: RunRow) -> bool:
+def _should_expand_now(tick: Tick, run: RunRow) -> bool:
     """Tell whether this tick expands a new run; if not, its owner takes it up from the store."""
-    if not tick.book.owns(run.shard):
-        tick.out.wake(run.shard)
-    elif tick.full or run.concurrency is not None or run.not_before or run.expires_at:
-        tick.book.look_at = tick.now
+    if not tick.state.owns(run.shard):
+        tick.outbox.wake(run.shard)
+    elif tick.is_full or run.concurrency is not None or run.not_before or run.expires_at:
+        tick.state.next_poll_at = tick.now
     else:
         return True
     return False
 
 
-def _accept(tick: Tick, message: Submit, planner: Planner, request: RunRequest, misfits: Sequence[str]) -> Acceptance:
+def _accept_run(
+    tick: Tick, message: SubmitMessage, planner: SubmissionPlanner, request: RunSubmission, problems: Sequence[str]
+) -> SubmissionResult:
     project = request.project or message.project
-    known, terms = tick.runs.known(RunKey(message.owner, request.key, project)), tick.terms
+    known, config = tick.runs.find_by_key(RunKey(message.owner, request.key, project)), tick.config
     if known is not None:
-        return Acceptance(key=request.key, run=known.id, new=False, state=known.state)
-    if misfits:
-        return Acceptance(key=request.key, problems=list(misfits))
+        return SubmissionResult(key=request.key, run=known.id, new=False, state=known.state)
+    if problems:
+        return SubmissionResult(key=request.key, problems=list(problems))
     try:
-        run = planner.run(message.owner, request, now=tick.now, shards=terms.shards, rng=terms.rng, project=project)
-        plan = tick.fitted(planner.plan(run, request.params))
-    except InvalidWorkflow as error:
-        return Acceptance(key=request.key, problems=list(error.problems))
-    if says := refusal(tick, run):
-        return Acceptance(key=request.key, problems=[says])
+        run = planner.create_run(
+            message.owner, request, now=tick.now, shards=config.shards, rng=config.rng, project=project
+        )
+        plan = tick.prepare_plan(planner.plan(run, request.params))
+    except InvalidWorkflowError as error:
+        return SubmissionResult(key=request.key, problems=list(error.problems))
+    if reason := check_admission(tick, run):
+        return SubmissionResult(key=request.key, problems=[reason])
     tick.runs.add(run)
     if request.tags or request.note:
-        tick.changes.marks += marks_of(run.id, request.tags, request.note)
-    if _begins_here(tick, run):
-        _begin(tick, run, plan)
-    return Acceptance(key=request.key, run=run.id, state=run.state)
+        tick.changes.annotations += build_annotations(run.id, request.tags, request.note)
+    if _should_expand_now(tick, run):
+        _start_expansion(tick, run, plan)
+    return SubmissionResult(key=request.key, run=run.id, state=run.state)
 
 
-def take_up(tick: Tick, loaded: RunRow, text: str | None) -> None:
+def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
     """Expand a run that another program accepted; `text` is its definition, None if that is long."""
-    run = tick.runs.fresh(loaded)
-    if run.state != RunState.ACCEPTED or run.id in tick.book.growths:
+    run = tick.runs.get_current(loaded)
+    if run.state != RunState.ACCEPTED or run.id in tick.state.expansions:
         return  # the run was cancelled in this very tick, or its parts are on their way
     if run.expires_at is not None and run.expires_at <= tick.now and not run.tasks:
-        drop(tick, run, expiry(run.expires_at))
+        cancel_waiting_run(tick, run, format_expiry_reason(run.expires_at))
         return
     if not is_admitted(tick, run):
         return
     if run.previous_state is not None or run.paused_at is not None:
-        release_intents(tick, run)
+        release_deferred_commands(tick, run)
     if run.previous_state is not None:
         return  # its intent restarts it
     if run.paused_at is not None:
-        tick.book.paused.add(run.id)
-    if text is None or run.tasks or reading_s(text) > READ_AT_ONCE_S:
-        tick.runs.grow(run)
+        tick.state.paused.add(run.id)
+    if text is None or run.tasks or estimate_parse_time_s(text) > MAX_INLINE_PARSE_S:
+        tick.runs.expand_in_chunks(run)
         return
-    work = Effort()
+    work = EvaluationBudget()
     try:
-        with CpuLimit(tick.terms.cpu_clock, READ_AT_ONCE_S) as limit:
-            plan = tick.fitted(Definition.accepted(text).plan(json.loads(run.params), run=facts_of(run), work=work))
-    except InvalidWorkflow as error:
+        with CpuLimit(tick.config.cpu_clock, MAX_INLINE_PARSE_S) as limit:
+            plan = tick.prepare_plan(
+                WorkflowDefinition.load_stored(text).plan(
+                    json.loads(run.params), run=get_run_context(run), eval_budget=work
+                )
+            )
+    except InvalidWorkflowError as error:
         if limit.exceeded:
-            tick.runs.grow(run)  # a separate process has the time
+            tick.runs.expand_in_chunks(run)  # a separate process has the time
         else:  # another version of a program, or of the targets file, accepted the run
-            _refuse(tick, run, str(error))
+            _fail_unplannable_run(tick, run, str(error))
         return
     finally:
-        tick.planning += work.done
-    _begin(tick, run, plan)
+        tick.planning_cost += work.cost
+    _start_expansion(tick, run, plan)
 
 
-def _begin(tick: Tick, run: RunRow, plan: Plan) -> None:
-    if is_large(plan):
-        tick.runs.grow(run)
+def _start_expansion(tick: Tick, run: RunRow, plan: RunPlan) -> None:
+    if is_large_plan(plan):
+        tick.runs.expand_in_chunks(run)
     else:
-        expand(tick, run, plan)
+        expand_run(tick, run, plan)
 
 
-def expiry(moment: datetime) -> str:
+def format_expiry_reason(moment: datetime) -> str:
     """Return the reason of a run that is cancelled by its `expires`."""
-    return f"expired: none of its tasks had started by {stamp(moment)}"
+    return f"expired: none of its tasks had started by {format_timestamp(moment)}"
 
 
-def _refuse(tick: Tick, run: RunRow, reason: str) -> None:
+def _fail_unplannable_run(tick: Tick, run: RunRow, reason: str) -> None:
     log.error("cannot expand an accepted run", run=run.id, reason=reason)
-    tick.alert(run_refused(run, reason))
-    tick.runs.move(run, RunMove.FAIL)
+    tick.alert(build_run_rejected_alert(run, reason))
+    tick.runs.transition(run, RunTransition.FAIL)
 
 
-def expand(tick: Tick, run: RunRow, plan: Plan) -> None:
+def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
     """Make the tasks of a run; tasks without needs are ready at once."""
     run.tasks = run.unfinished = len(plan.tasks)
-    tick.runs.move(run, RunMove.EXPAND)
+    tick.runs.transition(run, RunTransition.EXPAND)
     fanout = [0] * len(plan.tasks)
     needs = [(run.id, need, task.n, task.conditions.get(need)) for task in plan.tasks for need in task.needs]
     for _, upstream, _, _ in needs:
         fanout[upstream] += 1
-    paths_s, by = longest_paths(tick, plan), deadline_above(tick, run)
-    rows = [task_row(run, task, fanout[task.n], paths_s[task.n], tick.now, by=by) for task in plan.tasks]
-    tick.changes.new_items.extend(item for task in plan.tasks if task.items for item in items_rows(run, task))
+    paths_s, latest_deadline = get_longest_paths(tick, plan), get_parent_deadline(tick, run)
+    rows = [
+        build_task_row(run, task, fanout[task.n], paths_s[task.n], tick.now, latest_deadline=latest_deadline)
+        for task in plan.tasks
+    ]
+    tick.changes.new_items.extend(item for task in plan.tasks if task.items for item in build_item_rows(run, task))
     tick.expand(run, rows, needs)
 
 
-def deadline_above(tick: Tick, run: RunRow) -> datetime:
+def get_parent_deadline(tick: Tick, run: RunRow) -> datetime:
     """Return the deadline of the task that a run works for; NEVER if there is none."""
-    ref = run.works_for
-    row = None if ref is None else tick.recent(ref) or tick.tx.tasks.load([ref]).get(ref)
-    return NEVER if row is None else (policy_of(row.policy).own or row).deadline_at
+    ref = run.parent_task
+    row = None if ref is None else tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
+    return NEVER if row is None else (parse_policy(row.policy).own or row).deadline_at
 
 
-def write_new_tasks(tick: Tick, run: RunRow, part: PlanPart | RefusedPlan) -> bool:
+def write_new_run_chunk(tick: Tick, run: RunRow, chunk: PlanChunk | RejectedPlan) -> bool:
     """Write a part of a new large run; return whether it was the last one, which completes the run."""
     if run.state != RunState.ACCEPTED:
         return True  # it was cancelled before any part was written
-    if isinstance(part, RefusedPlan):
-        _refuse(tick, run, part.reason)
+    if isinstance(chunk, RejectedPlan):
+        _fail_unplannable_run(tick, run, chunk.reason)
         return True
     if not run.tasks:
-        run.tasks = run.unfinished = part.total
-    if part.last:
-        tick.runs.move(run, RunMove.EXPAND)
-    tick.changes.new_items.extend(part.items)
-    tick.expand(run, part.tasks, part.needs)
-    return part.last
+        run.tasks = run.unfinished = chunk.total
+    if chunk.is_last:
+        tick.runs.transition(run, RunTransition.EXPAND)
+    tick.changes.new_items.extend(chunk.items)
+    tick.expand(run, chunk.tasks, chunk.needs)
+    return chunk.is_last

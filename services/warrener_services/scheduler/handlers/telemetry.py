@@ -8,72 +8,84 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
-from warrener.core.ids import TaskRef, shard_of
-from warrener.db.rows.diagnostics import LogPiece
+from warrener.core.ids import TaskRef, get_run_shard
+from warrener.db.rows.diagnostics import LogChunkRow
 from warrener.db.rows.tasks import TaskRow, UsageRow
-from warrener.messages.reports import Logs, Report
-from warrener.messages.usage import KnownProgress, Progress, read_progress
-from warrener.scheduling.progress import line_of
-from warrener_services.scheduler.handlers.tokens import proved
+from warrener.messages.reports import AttemptReport, LogBatch
+from warrener.messages.usage import ProgressReport, ProgressSnapshot, parse_progress
+from warrener.scheduling.progress import format_progress_line
+from warrener_services.scheduler.handlers.tokens import verify_attempt_token
 from warrener_services.scheduler.tick.tick import Tick
 
 
-def note_progress(tick: Tick, row: TaskRow, said: Progress) -> None:
+def record_progress(tick: Tick, row: TaskRow, reported: ProgressReport) -> None:
     """Keep how far a running attempt is, if that is news."""
-    known = tick.book.progress.get(row.ref)
-    if known is not None and (known.share, known.words) == (said.share, said.words):
+    known = tick.state.progress.get(row.ref)
+    if known is not None and (known.share, known.words) == (reported.share, reported.words):
         return
-    tick.book.progress[row.ref] = now = _known(tick, said)
-    tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, progress=_written(now))
-    tick.out.tell_of(row, "progress", _written(now))
-    tick.out.task_event(row)
+    tick.state.progress[row.ref] = current = _to_known_progress(tick, reported)
+    tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, progress=_serialize_progress(current))
+    tick.outbox.add_event_field(row, "progress", _serialize_progress(current))
+    tick.outbox.add_task_event(row)
 
 
-def keep_usage(tick: Tick, row: TaskRow, report: Report) -> None:
+def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
     """Keep what an attempt that has ended used, and how far it came."""
-    came = tick.book.progress.get(row.ref) if report.progress is None else _known(tick, report.progress)
+    last_known = (
+        tick.state.progress.get(row.ref) if report.progress is None else _to_known_progress(tick, report.progress)
+    )
     used = None if report.used is None else report.used.model_dump_json(exclude_defaults=True)
-    progress = None if came is None else _written(came.model_copy(update={"ends_at": None}))
+    progress = None if last_known is None else _serialize_progress(last_known.model_copy(update={"ends_at": None}))
     tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, used, progress)
     if used is not None:
-        tick.out.tell_of(row, "used", used)
+        tick.outbox.add_event_field(row, "used", used)
 
 
-def last_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:
+def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:
     """Return how far the attempts before these ones came, as lines; only of attempts that did the same work."""
-    again = {row.ref: row.first_attempt or 1 for row in rows if row.attempt > (row.first_attempt or 1)}
-    if not again:
+    first_attempts = {row.ref: row.first_attempt or 1 for row in rows if row.attempt > (row.first_attempt or 1)}
+    if not first_attempts:
         return {}
-    found = [*tick.tx.tasks.usage(again), *tick.usage.values()]
-    found = [one for one in found if one.attempt >= again.get(TaskRef(one.run, one.n), one.attempt + 1)]
-    known = {TaskRef(one.run, one.n): read_progress(one.progress) for one in found if one.progress is not None}
-    return {ref: line_of(one.share, one.words) for ref, one in known.items() if one and not one.waits}
+    found = [*tick.tx.tasks.list_usage(first_attempts), *tick.usage.values()]
+    found = [
+        entry for entry in found if entry.attempt >= first_attempts.get(TaskRef(entry.run, entry.n), entry.attempt + 1)
+    ]
+    known = {
+        TaskRef(entry.run, entry.n): parse_progress(entry.progress) for entry in found if entry.progress is not None
+    }
+    return {
+        ref: format_progress_line(entry.share, entry.words) for ref, entry in known.items() if entry and not entry.waits
+    }
 
 
-def _known(tick: Tick, said: Progress) -> KnownProgress:
-    ends_at = None if said.left_s is None else tick.now + timedelta(seconds=said.left_s)
-    return KnownProgress(share=said.share, words=said.words, at=tick.now, ends_at=ends_at, waits=said.waits)
+def _to_known_progress(tick: Tick, reported: ProgressReport) -> ProgressSnapshot:
+    ends_at = None if reported.left_s is None else tick.now + timedelta(seconds=reported.left_s)
+    return ProgressSnapshot(
+        share=reported.share, words=reported.words, at=tick.now, ends_at=ends_at, waits=reported.waits
+    )
 
 
-def _written(progress: KnownProgress) -> str:
+def _serialize_progress(progress: ProgressSnapshot) -> str:
     return progress.model_dump_json(exclude_none=True, exclude=None if progress.waits else {"waits"})
 
 
-def on_logs(tick: Tick, message: Logs) -> None:
+def handle_logs(tick: Tick, message: LogBatch) -> None:
     """Keep the text that the holder of an attempt printed, also after the attempt's end, and for other owners."""
-    known = tick.book.in_flight
-    elsewhere = [chunk.task for chunk in message.chunks if chunk.task not in known]
-    rows = tick.tx.tasks.load(list(dict.fromkeys(elsewhere))) if elsewhere else {}
+    known = tick.state.in_flight
+    uncached = [chunk.task for chunk in message.chunks if chunk.task not in known]
+    rows = tick.tx.tasks.load(list(dict.fromkeys(uncached))) if uncached else {}
     for chunk in message.chunks:
-        tick.owns(shard_of(chunk.run))
-        row = known.get(chunk.task) or tick.recent(chunk.task) or rows.get(chunk.task)
-        if row is not None and row.attempt == chunk.attempt and proved(tick, row, message.worker, chunk):
-            _keep(tick, LogPiece(chunk.run, chunk.n, chunk.attempt, chunk.stream, chunk.offset, chunk.text, chunk.at))
+        tick.owns(get_run_shard(chunk.run))
+        row = known.get(chunk.task) or tick.get_changed(chunk.task) or rows.get(chunk.task)
+        if row is not None and row.attempt == chunk.attempt and verify_attempt_token(tick, row, message.worker, chunk):
+            _save_log_chunk(
+                tick, LogChunkRow(chunk.run, chunk.n, chunk.attempt, chunk.stream, chunk.offset, chunk.text, chunk.at)
+            )
 
 
-def _keep(tick: Tick, piece: LogPiece) -> None:
+def _save_log_chunk(tick: Tick, chunk: LogChunkRow) -> None:
     """Keep a piece. Of several with one beginning the longest stays: a worker's next life cuts anew."""
-    place = (TaskRef(piece.run, piece.n), piece.attempt, piece.stream, piece.start)
-    known = tick.printed.get(place)
-    if known is None or len(known.text) < len(piece.text):
-        tick.printed[place] = piece
+    key = (TaskRef(chunk.run, chunk.n), chunk.attempt, chunk.stream, chunk.start)
+    known = tick.log_chunks.get(key)
+    if known is None or len(known.text) < len(chunk.text):
+        tick.log_chunks[key] = chunk

@@ -7,220 +7,231 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from warrener.core.errors import Cause
-from warrener.core.json_utils import compact
-from warrener.core.kinds import Kind
-from warrener.core.run_states import FINAL
-from warrener.core.task_states import Move, State
+from warrener.core.errors import FailureCause
+from warrener.core.json_utils import dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.core.task_states import TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.heartbeats import MISSED_AFTER
-from warrener.workflow.planning.unresolved_spec import asked_of
-from warrener.workflow.run_throttle import works_within
-from warrener.workflow.spec.params import fill_params, read_params
-from warrener.workflow.spec.policy import APPROVED, policy_of
-from warrener_services.scheduler.dispatch.attempt_specs import fault_of_next
-from warrener_services.scheduler.dispatch.candidates import places
-from warrener_services.scheduler.dispatch.sites import astray
-from warrener_services.scheduler.handlers.claims import may_be_taken
-from warrener_services.scheduler.handlers.reports import fail
-from warrener_services.scheduler.handlers.worker_failures import is_dead, note_death, note_silence
+from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
+from warrener.workflow.planning.unresolved_spec import get_approval_fields
+from warrener.workflow.run_throttle import has_active_child_run
+from warrener.workflow.spec.params import parse_params, resolve_params
+from warrener.workflow.spec.policy import APPROVED_CAUSE, parse_policy
+from warrener_services.scheduler.dispatch.attempt_specs import check_next_spec
+from warrener_services.scheduler.dispatch.candidates import build_placement_nodes
+from warrener_services.scheduler.dispatch.sites import check_site_conflict
+from warrener_services.scheduler.handlers.claims import can_be_claimed
+from warrener_services.scheduler.handlers.reports import fail_attempt
+from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_silence, record_worker_crash
 from warrener_services.scheduler.lifecycle.child_runs import on_parent_due
 from warrener_services.scheduler.lifecycle.requeue import requeue
-from warrener_services.scheduler.lifecycle.start_timeout import due_within_grace, expire_if_late, grace_deadline
-from warrener_services.scheduler.lifecycle.successors import stand_in_line
+from warrener_services.scheduler.lifecycle.start_timeout import (
+    cap_to_start_deadline,
+    expire_if_late,
+    get_start_deadline,
+)
+from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.tick.tick import Tick
 
-_HELD = {"hold": "it is held, as on_lost says", "retry": "its job goes on at its target"}
-_GOES_ON = timedelta(seconds=5)
+_HELD_MESSAGES = {"hold": "it is held, as on_lost says", "retry": "its job goes on at its target"}
+_RECHECK_DELAY = timedelta(seconds=5)
 _RECALL_AFTER = timedelta(seconds=2)
 """By then a worker has claimed an order for which it has room."""
 
 
-def on_due(tick: Tick, loaded: TaskRow) -> None:
+def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
     """Do the due step of a task."""
-    row = tick.row(loaded)
+    row = tick.get_current(loaded)
     if row.due_at is None or row.due_at > tick.now:
         return
-    if row.run in tick.book.paused and tick.runs.named({row.run})[row.run].state in FINAL:
-        tick.note(row)
-        row.due_at = tick.now + _GOES_ON  # the run is about to go on, in parts
+    if row.run in tick.state.paused and tick.runs.read_many({row.run})[row.run].state in FINAL_RUN_STATES:
+        tick.mark_dirty(row)
+        row.due_at = tick.now + _RECHECK_DELAY  # the run is about to go on, in parts
         return
     match row.state:
-        case State.WAITING:
-            stand_in_line(tick, row)
-        case State.DEFERRED if works_within(row):
+        case TaskState.WAITING:
+            start_task(tick, row)
+        case TaskState.DEFERRED if has_active_child_run(row):
             on_parent_due(tick, row)
-        case State.DEFERRED:
-            _unanswered(tick, row)
-        case State.READY:
-            _ready(tick, row)
-        case State.ORDERED:
-            _ordered(tick, row)
-        case State.RUNNING | State.UNREACHABLE:
-            _lease(tick, row)
-        case State.CANCELLING:
-            _cancelling(tick, row)
+        case TaskState.DEFERRED:
+            _handle_approval_timeout(tick, row)
+        case TaskState.READY:
+            _handle_due_ready(tick, row)
+        case TaskState.DISPATCHED:
+            _handle_due_dispatched(tick, row)
+        case TaskState.RUNNING | TaskState.UNREACHABLE:
+            _handle_lease_expiry(tick, row)
+        case TaskState.CANCELLING:
+            _handle_due_cancelling(tick, row)
         case _:
-            tick.note(row)
+            tick.mark_dirty(row)
             row.due_at = None
 
 
-def _unanswered(tick: Tick, row: TaskRow) -> None:
+def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
     """Do what a task says for the case that nobody has answered in time."""
-    approve = policy_of(row.policy).approve
-    if approve is not None and approve.default == "approve" and row.kind == Kind.APPROVE:
-        specs = read_params(asked_of(row.section), [])
-        tick.move(row, Move.DECIDE, message=None, output=compact(fill_params(specs, {})))
+    approve = parse_policy(row.policy).approve
+    if approve is not None and approve.default == "approve" and row.kind == TaskKind.APPROVE:
+        specs = parse_params(get_approval_fields(row.section), [])
+        tick.transition(row, Transition.RESOLVE, message=None, output=dump_json(resolve_params(specs, {})))
     elif approve is not None and approve.default == "approve":
-        tick.move(row, Move.UNDEFER, cause=APPROVED, message=None, due_at=None)
-        stand_in_line(tick, row)
+        tick.transition(row, Transition.UNDEFER, cause=APPROVED_CAUSE, message=None, due_at=None)
+        start_task(tick, row)
     else:
-        tick.move(row, Move.FAIL, cause=Cause.TIMEOUT, message="nobody approved it in time")
+        tick.transition(row, Transition.FAIL, cause=FailureCause.TIMEOUT, message="nobody approved it in time")
 
 
-def _ready(tick: Tick, row: TaskRow) -> None:
+def _handle_due_ready(tick: Tick, row: TaskRow) -> None:
     if row.templated and not tick.cpu.allows(row):
         return  # it stays due
-    if row.templated and (fault := fault_of_next(tick, row)) is not None:
-        tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=fault)
+    if row.templated and (fault := check_next_spec(tick, row)) is not None:
+        tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=fault)
         return
-    if (fault := astray(tick, row)) is not None:
-        tick.move(row, Move.FAIL, cause=Cause.REFUSED, message=fault)
+    if (fault := check_site_conflict(tick, row)) is not None:
+        tick.transition(row, Transition.FAIL, cause=FailureCause.REFUSED, message=fault)
         return
-    _heed_grace(tick, row)
+    _enforce_start_timeout(tick, row)
 
 
 def expire_overdue(tick: Tick) -> bool:
     """Expire the tasks that became ready after their grace, before they are ordered; return whether there were any."""
     overdue, tick.overdue = tick.overdue, {}
     for row, need in overdue.values():
-        if row.state is State.READY:
-            _heed_grace(tick, row, need)
+        if row.state is TaskState.READY:
+            _enforce_start_timeout(tick, row, need)
     return bool(overdue)
 
 
-def _heed_grace(tick: Tick, row: TaskRow, need: str | None = None) -> None:
+def _enforce_start_timeout(tick: Tick, row: TaskRow, need: str | None = None) -> None:
     """Expire a ready task whose grace is over, or look again when it is. `need` is the task that ended too late."""
     if not expire_if_late(tick, row, need):
-        tick.note(row)
-        row.due_at = grace_deadline(tick, row)
+        tick.mark_dirty(row)
+        row.due_at = get_start_deadline(tick, row)
 
 
-def _ordered(tick: Tick, row: TaskRow) -> None:
+def _handle_due_dispatched(tick: Tick, row: TaskRow) -> None:
     if expire_if_late(tick, row):
         return
-    if _extended(tick, row) or _waits_for_broker(tick, row) or _time_out_order(tick, row):
-        row.due_at = due_within_grace(tick, row, row.due_at or tick.now)
+    if _persist_extended_lease(tick, row) or _postpone_for_broker_outage(tick, row) or _time_out_dispatch(tick, row):
+        row.due_at = cap_to_start_deadline(tick, row, row.due_at or tick.now)
 
 
-def _time_out_order(tick: Tick, row: TaskRow) -> bool:
+def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
     """Requeue a task that no worker has claimed, unless its order may stand for longer; return whether it does."""
-    if may_be_taken(tick, row) and not _is_overbooked(tick, row):  # else its worker is not to blame
-        if _awaited(tick, row):
+    if can_be_claimed(tick, row) and not _is_overbooked(tick, row):  # else its worker is not to blame
+        if _extend_direct_dispatch(tick, row):
             return True
         if row.worker is not None:
-            tick.book.fleet.lapse(row.worker, tick.now)
+            tick.state.fleet.mark_unresponsive(row.worker, tick.now)
     requeue(tick, row, counts=not _has_waited_for_busy_workers(tick, row))
     return False
 
 
 def _has_waited_for_busy_workers(tick: Tick, row: TaskRow) -> bool:
     """Return whether an order has stood for its whole time, and no worker of its lane has a slot for it."""
-    if row.ordered_at is None or tick.now - row.ordered_at < tick.terms.order_timeout:
+    if row.ordered_at is None or tick.now - row.ordered_at < tick.config.dispatch_timeout:
         return False
-    return all(worker.free < row.weight for worker in tick.book.fleet.of_lane(row.lane, tick.now))
+    return all(worker.free < row.weight for worker in tick.state.fleet.list_available(row.lane, tick.now))
 
 
 def recall_overbooked(tick: Tick) -> None:
     """Requeue the orders that wait for one worker whose slots other orders have taken first."""
-    book = tick.book
-    if book.recalled_at is not None and tick.now - book.recalled_at < _RECALL_AFTER:
+    state = tick.state
+    if state.recalled_at is not None and tick.now - state.recalled_at < _RECALL_AFTER:
         return
-    book.recalled_at, elsewhere = tick.now, book.peers.used(tick.now)
+    state.recalled_at, peer_usage = tick.now, state.peers.get_used_slots(tick.now)
     full = {
         name
-        for name, used in book.used.items()
-        if (worker := book.fleet.get(name)) is not None and used + elsewhere.get(name, 0) > worker.slots
+        for name, used in state.used_slots.items()
+        if (worker := state.fleet.get(name)) is not None and used + peer_usage.get(name, 0) > worker.slots
     }
     waiting = (
-        [row for row in book.in_flight.values() if row.state is State.ORDERED and row.worker in full] if full else []
+        [row for row in state.in_flight.values() if row.state is TaskState.DISPATCHED and row.worker in full]
+        if full
+        else []
     )
     for row in reversed(waiting):
         if row.ordered_at is not None and tick.now - row.ordered_at >= _RECALL_AFTER and _is_overbooked(tick, row):
-            tick.doing = row.ref
+            tick.current_row = row.ref
             requeue(tick, row, f"other tasks took the slots of {row.worker} first")
-    tick.doing = None
+    tick.current_row = None
 
 
 def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
     """Tell whether others took the room of an order first: tasks of the shared queue, or of another scheduler."""
-    book, worker = tick.book, tick.book.fleet.get(row.worker or "")
-    if worker is None or not book.fleet.is_heard(worker.name, tick.now):
+    state, worker = tick.state, tick.state.fleet.get(row.worker or "")
+    if worker is None or not state.fleet.is_alive(worker.name, tick.now):
         return False
-    return any(min(place.free) < 0 for place in places(tick, [worker]))
+    return any(min(node.free) < 0 for node in build_placement_nodes(tick, [worker]))
 
 
-def _awaited(tick: Tick, row: TaskRow) -> bool:
+def _extend_direct_dispatch(tick: Tick, row: TaskRow) -> bool:
     """Let an order for one worker stand for its whole time while that worker is heard; return whether it waits on."""
-    if row.worker is None or row.ordered_at is None or not tick.book.fleet.is_heard(row.worker, tick.now):
+    if row.worker is None or row.ordered_at is None or not tick.state.fleet.is_alive(row.worker, tick.now):
         return False
-    ends_at = row.ordered_at + tick.terms.order_timeout
+    ends_at = row.ordered_at + tick.config.dispatch_timeout
     if ends_at <= tick.now:
         return False
-    tick.note(row)
-    row.due_at = min(ends_at, tick.now + MISSED_AFTER)
+    tick.mark_dirty(row)
+    row.due_at = min(ends_at, tick.now + HEARTBEAT_OVERDUE_AFTER)
     return True
 
 
-def _lease(tick: Tick, row: TaskRow) -> None:
-    if _extended(tick, row) or _waits_for_broker(tick, row):
+def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
+    if _persist_extended_lease(tick, row) or _postpone_for_broker_outage(tick, row):
         return
-    policy = policy_of(row.policy)
+    policy = parse_policy(row.policy)
     if policy.on_lost == "retry" and not policy.outlives:
-        note_silence(tick, row.attempt_ref)
-        if not is_dead(tick, row) or not note_death(tick, row):
+        record_silence(tick, row.attempt_ref)
+        if not is_holder_dead(tick, row) or not record_worker_crash(tick, row):
             requeue(tick, row)
-            tick.adrift.add(row.run)
+            tick.runs_with_lost_attempts.add(row.run)
     elif policy.on_lost == "fail":
-        tick.move(row, Move.FAIL, cause=Cause.LOST, message=_lost(row))
-    elif row.state is State.RUNNING:
-        tick.move(row, Move.LOSE, due_at=None, message=f"{_lost(row)}; {_HELD[policy.on_lost]}")
+        tick.transition(row, Transition.FAIL, cause=FailureCause.LOST, message=_format_lost_message(row))
+    elif row.state is TaskState.RUNNING:
+        tick.transition(
+            row,
+            Transition.LOSE_CONTACT,
+            due_at=None,
+            message=f"{_format_lost_message(row)}; {_HELD_MESSAGES[policy.on_lost]}",
+        )
     else:
-        tick.note(row)
-        row.due_at, row.message = None, f"{_lost(row)}; {_HELD[policy.on_lost]}"
+        tick.mark_dirty(row)
+        row.due_at, row.message = None, f"{_format_lost_message(row)}; {_HELD_MESSAGES[policy.on_lost]}"
 
 
-def _cancelling(tick: Tick, row: TaskRow) -> None:
-    if not _extended(tick, row):
-        fail(tick, row, Cause.CANCELLED, "its worker did not confirm in time" if row.worker else "")
+def _handle_due_cancelling(tick: Tick, row: TaskRow) -> None:
+    if not _persist_extended_lease(tick, row):
+        fail_attempt(tick, row, FailureCause.CANCELLED, "its worker did not confirm in time" if row.worker else "")
 
 
-def _extended(tick: Tick, row: TaskRow) -> bool:
+def _persist_extended_lease(tick: Tick, row: TaskRow) -> bool:
     """Write down a lease that heartbeats have extended; return whether there is one."""
-    lease = tick.book.leases.get(row.ref)
+    lease = tick.state.leases.get(row.ref)
     if lease is None or lease <= tick.now:
         return False
-    tick.note(row)
+    tick.mark_dirty(row)
     row.due_at = lease
     return True
 
 
-def _waits_for_broker(tick: Tick, row: TaskRow) -> bool:
+def _postpone_for_broker_outage(tick: Tick, row: TaskRow) -> bool:
     """Postpone the end of a lease or an order while its worker cannot reach us; return whether it was postponed.
 
-    The attempt may have ended well. After an outage of the broker, each worker has `MISSED_AFTER` to reconnect.
+    The attempt may have ended well. After an outage of the broker, each worker has `HEARTBEAT_OVERDUE_AFTER` to reconnect.
     """
-    peers, worker = tick.book.peers, tick.book.fleet.get(row.worker or "")
-    if not peers.is_cut_off(tick.now):
-        back_at = peers.reconnected_at
-        if back_at is None or tick.now - back_at >= MISSED_AFTER:
+    peers, worker = tick.state.peers, tick.state.fleet.get(row.worker or "")
+    if not peers.is_broker_down(tick.now):
+        reconnected_at = peers.reconnected_at
+        if reconnected_at is None or tick.now - reconnected_at >= HEARTBEAT_OVERDUE_AFTER:
             return False
-        if row.state is not State.ORDERED and worker is not None and worker.seen_at >= back_at:
+        if row.state is not TaskState.DISPATCHED and worker is not None and worker.last_heartbeat_at >= reconnected_at:
             return False  # its heartbeat would have extended the lease
-    tick.note(row)
-    row.due_at = tick.now + _GOES_ON
+    tick.mark_dirty(row)
+    row.due_at = tick.now + _RECHECK_DELAY
     return True
 
 
-def _lost(row: TaskRow) -> str:
+def _format_lost_message(row: TaskRow) -> str:
     return f"its worker {row.worker} stopped answering"

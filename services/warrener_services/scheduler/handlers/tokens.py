@@ -4,46 +4,51 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from warrener.core.ids import BootId, WorkerName
-from warrener.core.task_queues import app_of
+from warrener.core.ids import InstanceId, WorkerName
+from warrener.core.task_queues import get_queue_app
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.heartbeats import EndedLife, Heartbeat, Held
-from warrener.messages.reports import LogChunk, Report
-from warrener.messages.signing import ClaimKey, same_token
+from warrener.messages.heartbeats import EndedInstance, Heartbeat, HeldAttempt
+from warrener.messages.reports import AttemptReport, LogChunk
+from warrener.messages.signing import ClaimKey, is_same_token
 from warrener_services.scheduler.tick.tick import Tick
 
 
-def proved(tick: Tick, row: TaskRow, worker: str, part: Report | LogChunk) -> bool:
+def verify_attempt_token(tick: Tick, row: TaskRow, worker: str, part: AttemptReport | LogChunk) -> bool:
     """Tell whether the token of a part proves that this worker may speak of the attempt."""
-    keys = tick.terms.keys.claims
+    keys = tick.config.keys.claims
     if row.boot is None:
-        app = app_of(row.lane)
-        return app is not None and same_token(part.token, keys.direct_token(part.ref, app))
+        app = get_queue_app(row.lane)
+        return app is not None and is_same_token(part.token, keys.direct_token(part.ref, app))
     assert row.worker is not None
-    return row.worker == worker and same_token(part.token, keys.token(part.ref, row.worker, row.boot))
+    return row.worker == worker and is_same_token(part.token, keys.token(part.ref, row.worker, row.boot))
 
 
-def was_granted(keys: Iterable[ClaimKey], part: Report | Held, worker: WorkerName, boot: BootId) -> bool:
+def was_granted(
+    keys: Iterable[ClaimKey], part: AttemptReport | HeldAttempt, worker: WorkerName, instance_id: InstanceId
+) -> bool:
     """Tell whether this life of a worker was granted an attempt; past keys are those before a restore."""
-    return any(same_token(part.token, key.token(part.ref, worker, boot)) for key in keys)
+    return any(is_same_token(part.token, key.token(part.ref, worker, instance_id)) for key in keys)
 
 
-def knows_token(tick: Tick, row: TaskRow, report: Report) -> bool:
+def has_known_token(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """Tell whether a report carries the token of its order, or that of the attempt's holder."""
-    keys = tick.terms.keys
-    app = app_of(row.lane) or ""
-    if any(same_token(report.token, key.direct_token(report.ref, app)) for key in (keys.claims, *keys.past)):
+    keys = tick.config.keys
+    app = get_queue_app(row.lane) or ""
+    if any(
+        is_same_token(report.token, key.direct_token(report.ref, app))
+        for key in (keys.claims, *keys.previous_claim_keys)
+    ):
         return True
     return row.worker is not None and row.boot is not None and was_granted([keys.claims], report, row.worker, row.boot)
 
 
-def proves_life(tick: Tick, beat: Heartbeat, life: EndedLife) -> bool:
+def verify_instance_token(tick: Tick, heartbeat: Heartbeat, instance: EndedInstance) -> bool:
     """Tell whether a worker proves that an attempt was granted to its earlier life."""
-    return same_token(life.token, tick.terms.keys.claims.token(life.ref, beat.worker, life.boot))
+    return is_same_token(instance.token, tick.config.keys.claims.token(instance.ref, heartbeat.worker, instance.boot))
 
 
-def holds(tick: Tick, row: TaskRow, beat: Heartbeat, token: str) -> bool:
+def verify_holder_token(tick: Tick, row: TaskRow, heartbeat: Heartbeat, token: str) -> bool:
     """Tell whether a token proves that a worker holds an attempt."""
-    if row.worker != beat.worker or row.boot is None:
+    if row.worker != heartbeat.worker or row.boot is None:
         return False
-    return same_token(token, tick.terms.keys.claims.token(row.attempt_ref, row.worker, row.boot))
+    return is_same_token(token, tick.config.keys.claims.token(row.attempt_ref, row.worker, row.boot))

@@ -4,49 +4,63 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from warrener.core.errors import Cause
-from warrener.core.kinds import Kind
-from warrener.core.task_queues import app_of
-from warrener.core.task_states import Move, State
+from warrener.core.errors import FailureCause
+from warrener.core.kinds import TaskKind
+from warrener.core.task_queues import get_queue_app
+from warrener.core.task_states import TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.child_runs import stop_child
-from warrener_services.scheduler.lifecycle.deferral import stop_job
-from warrener_services.scheduler.state.validation import fault_of
+from warrener_services.scheduler.lifecycle.deferral import stop_external_job
+from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
-CONFIRM = timedelta(seconds=5)
+CANCEL_CONFIRM_TIMEOUT = timedelta(seconds=5)
 """How long an attempt without a lease (a direct call, a held one) may still report after it was cancelled."""
 
 
-def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, everything: bool = False) -> None:
+def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardown: bool = False) -> None:
     """Cancel a task that is not over; the reason becomes its message.
 
     One with a run of its own ends with that run, and a map with its items. `everything`: also what cleans up there.
     """
-    was = row.state
-    one = tick.book.maps.get(row.ref)
-    if was is State.DEFERRED and one is not None and one.row.ended < one.row.made and fault_of(row) is None:
-        tick.note(row)
-        row.cause, row.message, one.stops = Cause.CANCELLED, reason, True
-        tick.book.maps.look_at(row.ref)
+    old_state = row.state
+    open_map = tick.state.maps.get(row.ref)
+    if (
+        old_state is TaskState.DEFERRED
+        and open_map is not None
+        and open_map.row.ended < open_map.row.made
+        and find_row_fault(row) is None
+    ):
+        tick.mark_dirty(row)
+        row.cause, row.message, open_map.is_cancelling = FailureCause.CANCELLED, reason, True
+        tick.state.maps.mark_pending(row.ref)
         return
-    if was is State.DEFERRED and row.kind == Kind.WORKFLOW and stop_child(tick, row, reason, everything=everything):
+    if (
+        old_state is TaskState.DEFERRED
+        and row.kind == TaskKind.WORKFLOW
+        and stop_child(tick, row, reason, include_teardown=include_teardown)
+    ):
         return
-    if was is State.DEFERRED and not everything and fault_of(row) is None and stop_job(tick, row):
+    if (
+        old_state is TaskState.DEFERRED
+        and not include_teardown
+        and find_row_fault(row) is None
+        and stop_external_job(tick, row)
+    ):
         return
-    if was in (State.WAITING, State.READY, State.DEFERRED):
-        tick.move(row, Move.CANCEL, cause=Cause.CANCELLED, message=reason)
+    if old_state in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
+        tick.transition(row, Transition.CANCEL, cause=FailureCause.CANCELLED, message=reason)
         return
-    direct = was is State.ORDERED and app_of(row.lane) is not None
+    direct = old_state is TaskState.DISPATCHED and get_queue_app(row.lane) is not None
     # A held task (`on_lost: hold`) has no lease any more: its worker gets a last chance to confirm.
-    due_at = row.due_at if row.due_at is not None and not direct else tick.now + CONFIRM
+    due_at = row.due_at if row.due_at is not None and not direct else tick.now + CANCEL_CONFIRM_TIMEOUT
     if row.boot is None:
-        tick.book.leases.pop(row.ref, None)
-    is_damaged = row.ref not in tick.book.in_flight
-    tick.move(row, Move.CANCEL, due_at=due_at, message=reason)
+        tick.state.leases.pop(row.ref, None)
+    is_damaged = row.ref not in tick.state.in_flight
+    tick.transition(row, Transition.CANCEL, due_at=due_at, message=reason)
     if is_damaged:
-        tick.book.leave(row)  # it stays out of the book, whose rows are read unchecked, and ends when it is due
+        tick.state.untrack(row)  # it stays out of the book, whose rows are read unchecked, and ends when it is due
     if row.boot is not None:
-        tick.out.stop(row, "cancelled")
+        tick.outbox.stop(row, "cancelled")
     elif not direct:  # the order must be claimed, and the claim will be refused
-        tick.move(row, Move.CONFIRM_CANCEL, cause=Cause.CANCELLED)
+        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from warrener.core.errors import Cause
-from warrener.core.task_states import Move
+from warrener.core.errors import FailureCause
+from warrener.core.task_states import Transition
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.run_throttle import is_going
-from warrener_services.scheduler.state.validation import fault_of
+from warrener.workflow.run_throttle import is_active
+from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 
-def fail_damaged(tick: Tick, row: TaskRow) -> bool:
+def fail_if_corrupt(tick: Tick, row: TaskRow) -> bool:
     """Fail a task that nobody can work with; return whether it is one."""
-    fault = fault_of(row)
+    fault = find_row_fault(row)
     if fault is None:
         return False
-    was_going = is_going(row)
-    tick.move(row, Move.FAIL, cause=Cause.ERROR, message=f"its row in the database is damaged: {fault}")
-    if was_going:  # it may not tell any more in which groups it was counted: count all anew
-        tick.book.throttles.pop(row.run, None)
-        tick.throttle_of(row.run)
-        tick.freed.add(row.run)
+    was_active = is_active(row)
+    tick.transition(
+        row, Transition.FAIL, cause=FailureCause.ERROR, message=f"its row in the database is damaged: {fault}"
+    )
+    if was_active:  # it may not tell any more in which groups it was counted: count all anew
+        tick.state.throttles.pop(row.run, None)
+        tick.get_throttle(row.run)
+        tick.unthrottled_runs.add(row.run)
     return True

@@ -7,74 +7,92 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.json_utils import compact
-from warrener.core.task_states import FINAL, Move, State
-from warrener.db.rows.events import ANY, About
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import dump_json
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition
+from warrener.db.rows.events import ANY_KEY, InboxItemType
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.rendering import product_of, text_of
-from warrener.events.topics import place_of, task_name
-from warrener.workflow.planning.unresolved_spec import context_of
+from warrener.events.rendering import render_announcement, render_line
+from warrener.events.topics import format_task_key, split_data_path
+from warrener.workflow.planning.unresolved_spec import build_context
 from warrener.workflow.templates.compiler import compile_template
-from warrener.workflow.templates.filters import Budget
-from warrener_services.scheduler.lifecycle.waits import has_kept_key, packed_of, runs_around
+from warrener.workflow.templates.filters import RenderBudget
+from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged, list_run_ancestry, parse_unresolved_spec
 from warrener_services.scheduler.tick.tick import Tick
 
 
-def promise(tick: Tick, row: TaskRow) -> None:
+def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
     """Tell the dispatcher which partitions a task will make, so that their waiters lend its run their urgency."""
-    if "dispatched" not in row.policy or row.parent is not None or row.state in FINAL:
+    if "dispatched" not in row.policy or row.parent is not None or row.state in FINAL_TASK_STATES:
         return
-    packed, places = packed_of(row), []
-    for one in (*packed["data"].get("produces", ()), *packed.get("item_data", {}).get("produces", ())):
-        path = f"{one['dataset'].partition('/')[0]}/{ANY}"  # if it depends on an output, or there is no time for it
+    unresolved_spec, partitions = parse_unresolved_spec(row), []
+    for product in (
+        *unresolved_spec["data"].get("produces", ()),
+        *unresolved_spec.get("item_data", {}).get("produces", ()),
+    ):
+        path = f"{product['dataset'].partition('/')[0]}/{ANY_KEY}"  # if it depends on an output, or there is no time for it
         if tick.cpu.allows(row):
             with tick.cpu.step(row), suppress(ValueError):
-                budget = Budget(work=tick.effort())
-                path = text_of(compile_template(one["dataset"]), context_of(packed, {}), budget, "dataset")
-        places.append(place_of(row.project, path))
-    if places:
-        tick.memo(About.PROMISE, task_name(row.ref), compact(places))
+                budget = RenderBudget(eval_budget=tick.new_evaluation_budget())
+                path = render_line(
+                    compile_template(product["dataset"]), build_context(unresolved_spec, {}), budget, "dataset"
+                )
+        partitions.append(split_data_path(row.project, path))
+    if partitions:
+        tick.add_inbox_item(InboxItemType.PROMISE, format_task_key(row.ref), dump_json(partitions))
 
 
-def succeed(tick: Tick, row: TaskRow, how: Move, **fields: Any) -> None:
+def succeed_task(tick: Tick, row: TaskRow, transition: Transition, **fields: Any) -> None:
     """Let a task succeed by its work. It fails instead if its products cannot be named."""
     if "dispatched" in row.policy:
         try:
-            packed = packed_of(row)
-            notes = _hand_over(tick, row, packed, fields.get("output") or "null")
-            if "defer" in packed["data"] and how is Move.SUCCEED and "errand" not in packed["passed"]:
+            unresolved_spec = parse_unresolved_spec(row)
+            notes = _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
+            if (
+                "defer" in unresolved_spec["data"]
+                and transition is Transition.SUCCEED
+                and "errand" not in unresolved_spec["passed"]
+            ):
                 notes.append("it has not asked to be deferred, as `warrener defer` does")
             if notes:
                 fields["message"] = f"note: {notes[0]}"
-        except TaskFailed as error:
-            how = Move.CONFIRM_CANCEL if row.state is State.CANCELLING else Move.FAIL
-            fields |= {"cause": Cause.TEMPLATE, "message": f"task '{row.name}', {error}", "output": None}
-    tick.move(row, how, **fields)
+        except TaskFailedError as error:
+            transition = Transition.CONFIRM_CANCEL if row.state is TaskState.CANCELLING else Transition.FAIL
+            fields |= {"cause": FailureCause.TEMPLATE, "message": f"task '{row.name}', {error}", "output": None}
+    tick.transition(row, transition, **fields)
 
 
-def _hand_over(tick: Tick, row: TaskRow, packed: Mapping[str, Any], output: str) -> list[str]:
+def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> list[str]:
     """Tell the dispatcher of products and results; return a sentence for each check that has not passed."""
-    made = []
-    if products := packed["data"].get("produces"):
+    produced = []
+    if products := unresolved_spec["data"].get("produces"):
         context = {
-            **context_of(packed, tick.ends_of(row.run, packed)),
+            **build_context(unresolved_spec, tick.get_upstream_results(row.run, unresolved_spec)),
             "output": json.loads(output),
             "attempt": row.attempt,
         }
-        root, budget = runs_around(tick, row.run)[-1], Budget(work=tick.effort())
-        maker = {
+        root, budget = list_run_ancestry(tick, row.run)[-1], RenderBudget(eval_budget=tick.new_evaluation_budget())
+        producer = {
             "by": f"workflow {root.workflow}",
             "run": row.run,
             "root": root.id,
             "task": row.name,
             "attempt": row.attempt,
         }
-        made = [{**maker, **product_of(one, context, budget, f"produces[{n}]")} for n, one in enumerate(products)]
-        tick.memo(About.PRODUCED, row.project, compact(made))
-    if "leads" in packed["passed"] and has_kept_key(tick, row, packed):
-        tick.memo(About.MADE, task_name(row.ref), compact({"output": output, "attempt": row.attempt}))
-    checks = sorted((result, one["dataset"], name) for one in made for name, result in one["checks"].items())
+        produced = [
+            {**producer, **render_announcement(product, context, budget, f"produces[{n}]")}
+            for n, product in enumerate(products)
+        ]
+        tick.add_inbox_item(InboxItemType.PRODUCED, row.project, dump_json(produced))
+    if "leads" in unresolved_spec["passed"] and is_cache_key_unchanged(tick, row, unresolved_spec):
+        tick.add_inbox_item(
+            InboxItemType.RESULT_COMPUTED,
+            format_task_key(row.ref),
+            dump_json({"output": output, "attempt": row.attempt}),
+        )
+    checks = sorted(
+        (result, product["dataset"], name) for product in produced for name, result in product["checks"].items()
+    )
     return [
         f"the check {name} {'blocks' if result == 'failed' else 'warns of'} {path}"
         for result, path, name in checks

@@ -8,45 +8,50 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from warrener.core.errors import Cause
+from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json
-from warrener.core.kinds import Kind
-from warrener.core.task_queues import app_of
-from warrener.core.task_states import Move, State
-from warrener.db.rows.events import About
+from warrener.core.kinds import TaskKind
+from warrener.core.task_queues import get_queue_app
+from warrener.core.task_states import TaskState, Transition
+from warrener.db.rows.events import InboxItemType
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import ANSWER, short_digest, task_name
-from warrener.messages.reports import Outcome, Report
+from warrener.events.topics import DEFERRED_WAIT, compute_short_digest, format_task_key
+from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.workflow.spec.external import TOKEN_ARGUMENT
-from warrener_services.scheduler.lifecycle.datasets import succeed
-from warrener_services.scheduler.lifecycle.waits import attempt_again, begin_wait, note_passed, packed_of
+from warrener_services.scheduler.lifecycle.datasets import succeed_task
+from warrener_services.scheduler.lifecycle.waits import (
+    parse_unresolved_spec,
+    repeat_attempt,
+    start_wait,
+    update_wait_state,
+)
 from warrener_services.scheduler.tick.tick import Tick
 
-_LONGEST_ID = 200
-_CLOCKS_APART = timedelta(seconds=2)
+_MAX_JOB_ID_LENGTH = 200
+_CLOCK_SKEW_MARGIN = timedelta(seconds=2)
 
 
-def ends_errand(tick: Tick, row: TaskRow, report: Report) -> bool:
+def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """Go on after an errand; return False if the attempt was none, or has failed like any other."""
-    packed = packed_of(row)
-    errand, is_done = packed["passed"].get("errand"), report.outcome is Outcome.SUCCEEDED
-    if errand is None or report.cause is Cause.LOST or ("digest" in errand and not is_done):
+    unresolved_spec = parse_unresolved_spec(row)
+    cache_attempt, is_done = unresolved_spec["passed"].get("errand"), report.outcome is AttemptOutcome.SUCCEEDED
+    if cache_attempt is None or report.cause is FailureCause.LOST or ("digest" in cache_attempt and not is_done):
         return False
-    if row.state is State.CANCELLING:
-        tick.move(row, Move.CONFIRM_CANCEL, cause=Cause.CANCELLED)
-    elif "digest" in errand:
-        note_passed(tick, row, packed, errand=None, inputs=short_digest(str(report.output)))
-        attempt_again(tick, row, None, "its inputs are digested for the cache")
+    if row.state is TaskState.CANCELLING:
+        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
+    elif "digest" in cache_attempt:
+        update_wait_state(tick, row, unresolved_spec, errand=None, inputs=compute_short_digest(str(report.output)))
+        repeat_attempt(tick, row, None, "its inputs are digested for the cache")
     elif is_done:
-        hit = packed["passed"]["hit"]
-        succeed(tick, row, Move.SUCCEED, output=hit["output"], cause=None, message=hit["says"])
+        hit = unresolved_spec["passed"]["hit"]
+        succeed_task(tick, row, Transition.SUCCEED, output=hit["output"], cause=None, message=hit["says"])
     else:
-        note_passed(tick, row, packed, errand=None)
-        attempt_again(tick, row, None, f"a miss of the cache: {report.message}")
+        update_wait_state(tick, row, unresolved_spec, errand=None)
+        repeat_attempt(tick, row, None, f"a miss of the cache: {report.message}")
     return True
 
 
-def defers(tick: Tick, row: TaskRow, output: Json) -> bool:
+def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
     """Defer a task whose program says `{"deferred": true}`; return whether it does.
 
     The launch of a framework adds the `id` of its job, and the `job` that looks need. In the output of any other
@@ -54,39 +59,44 @@ def defers(tick: Tick, row: TaskRow, output: Json) -> bool:
     """
     if not isinstance(output, dict) or output.get("deferred") is not True:
         return False
-    packed = packed_of(row)
-    if (fields := packed["data"].get("defer")) is None:
+    unresolved_spec = parse_unresolved_spec(row)
+    if (fields := unresolved_spec["data"].get("defer")) is None:
         return False
-    since = ((row.ready_at or tick.now) - _CLOCKS_APART).isoformat()
-    asked = {"sort": ANSWER, "key": short_digest(packed["passed"]["tokens"][-1]), "since": since, **fields}
-    job, is_cancelled = output.get("id"), row.state is State.CANCELLING
+    since = ((row.ready_at or tick.now) - _CLOCK_SKEW_MARGIN).isoformat()
+    condition = {
+        "sort": DEFERRED_WAIT,
+        "key": compute_short_digest(unresolved_spec["passed"]["tokens"][-1]),
+        "since": since,
+        **fields,
+    }
+    job, is_cancelled = output.get("id"), row.state is TaskState.CANCELLING
     if (
-        row.kind == Kind.CALL
-        and TOKEN_ARGUMENT in packed["template"].get("args", ())
+        row.kind == TaskKind.CALL
+        and TOKEN_ARGUMENT in unresolved_spec["template"].get("args", ())
         and "job" in output
         and isinstance(job, str)
         and job.isprintable()
-        and len(job) <= _LONGEST_ID
+        and len(job) <= _MAX_JOB_ID_LENGTH
     ):
-        asked |= {"framework": app_of(row.lane), "id": job, "job": output["job"]}
-        if "timeout" in asked:
-            asked["kill_after"] = asked.pop("timeout")
+        condition |= {"framework": get_queue_app(row.lane), "id": job, "job": output["job"]}
+        if "timeout" in condition:
+            condition["kill_after"] = condition.pop("timeout")
     elif is_cancelled:
-        tick.move(row, Move.CONFIRM_CANCEL, cause=Cause.CANCELLED)
+        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return True
-    packed["passed"]["job"] = asked.get("id")
-    begin_wait(tick, row, packed, ANSWER, [asked])
+    unresolved_spec["passed"]["job"] = condition.get("id")
+    start_wait(tick, row, unresolved_spec, DEFERRED_WAIT, [condition])
     if is_cancelled:
-        stop_job(tick, row)
+        stop_external_job(tick, row)
     return True
 
 
-def stop_job(tick: Tick, row: TaskRow) -> bool:
+def stop_external_job(tick: Tick, row: TaskRow) -> bool:
     """Have the job of a deferred task killed at its framework; return False without one. The task ends with it."""
-    if row.cause not in (ANSWER, Cause.CANCELLED) or "job" not in packed_of(row)["passed"]:
+    if row.cause not in (DEFERRED_WAIT, FailureCause.CANCELLED) or "job" not in parse_unresolved_spec(row)["passed"]:
         return False
-    if row.cause == ANSWER:
-        tick.note(row)
-        row.cause = Cause.CANCELLED
-        tick.memo(About.STOP, task_name(row.ref))
+    if row.cause == DEFERRED_WAIT:
+        tick.mark_dirty(row)
+        row.cause = FailureCause.CANCELLED
+        tick.add_inbox_item(InboxItemType.STOP, format_task_key(row.ref))
     return True

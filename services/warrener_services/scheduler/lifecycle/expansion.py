@@ -11,63 +11,77 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
-from warrener.db.rows.maps import ItemsRow
+from warrener.db.rows.maps import MapItemsRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.graph import all_behind, successors_of, upward_ranks
-from warrener.scheduling.ordering import NEVER, level_of
-from warrener.scheduling.timetables.deadlines import next_wall_time
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import Plan, TaskPlan
-from warrener.workflow.planning.submission import facts_of
-from warrener.workflow.scheduling_policy import USUAL, InForce, Scheduling, classed, in_force
-from warrener.workflow.targets_config import NO_FILE, NOTHING, Described, fitted, holding
-from warrener_services.scheduler.state.large_runs import PlanPart, RefusedPlan
-from warrener_services.scheduler.state.run_times import MAX_TASKS_OF_ONE
+from warrener.scheduling.graph import build_successor_lists, compute_upward_ranks, find_downstream
+from warrener.scheduling.ordering import NEVER, get_initial_level
+from warrener.scheduling.timetables.deadlines import get_next_wall_time
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunPlan, TaskPlan
+from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.scheduling_policy import (
+    DEFAULT_POLICY,
+    ActivePolicy,
+    SchedulingPolicy,
+    apply_task_classes,
+    load_active_policy,
+)
+from warrener.workflow.targets_config import (
+    EMPTY_TARGETS_CONFIG,
+    NO_ACTIVE_TARGETS,
+    TargetsConfig,
+    apply_targets,
+    load_active_targets,
+)
+from warrener_services.scheduler.state.large_runs import PlanChunk, RejectedPlan
+from warrener_services.scheduler.state.run_times import MAX_TASKS_PER_WORKFLOW
 
-UNKNOWN_S = 1.0
+DEFAULT_DURATION_S = 1.0
 """The expected run time of a task that has no history."""
 
-LARGE_TASKS = 5_000
+LARGE_RUN_TASKS = 5_000
 """A run of more tasks is written in parts."""
-LARGE_BYTES = 8 * 1024 * 1024
+LARGE_RUN_BYTES = 8 * 1024 * 1024
 """A run whose sections are longer together is written in parts too."""
 
-PART_ROWS = 2_000
+CHUNK_ROWS = 2_000
 """How many tasks and needs a part has, unless one task alone has more successors. A tick writes a part in some 100 ms.
 """
-PART_BYTES = 2 * 1024 * 1024
+CHUNK_BYTES = 2 * 1024 * 1024
 """How long the sections of a part are together, without the last one."""
 
 
 @dataclass(frozen=True, slots=True)
-class NewRun:
+class NewRunPlanningJob:
     """The source of a new large run's parts."""
 
     run: RunId
     now: datetime
 
-    def read(self, tx: Transaction) -> Iterable[PlanPart | RefusedPlan]:
+    def plan(self, tx: Transaction) -> Iterable[PlanChunk | RejectedPlan]:
         """Return the parts that the store does not have yet; none if they are not wanted any more."""
         run = tx.runs.load([self.run]).get(self.run)
-        definition = None if run is None else tx.runs.definition(run.digest)
+        definition = None if run is None else tx.runs.get_definition(run.digest)
         if run is None or definition is None or run.state != RunState.ACCEPTED:
             return ()
-        there = tx.tasks.numbers(run.id) if run.tasks else frozenset[int]()
-        means_s = tx.run_times.of(run.workflow, MAX_TASKS_OF_ONE)
-        above = tx.tasks.load([run.works_for] if run.works_for else [])
-        by = min((row.deadline_at for row in above.values()), default=NEVER)
-        described, file = holding(tx, NO_FILE).described, in_force(tx, InForce()).file
-        return _cut_or_refused(Whole(run, definition, means_s, there, self.now, described, by, file))
+        existing = tx.tasks.list_numbers(run.id) if run.tasks else frozenset[int]()
+        means_s = tx.run_times.get_means(run.workflow, MAX_TASKS_PER_WORKFLOW)
+        parent_tasks = tx.tasks.load([run.parent_task] if run.parent_task else [])
+        latest_deadline = min((row.deadline_at for row in parent_tasks.values()), default=NEVER)
+        targets, file = load_active_targets(tx, NO_ACTIVE_TARGETS).config, load_active_policy(tx, ActivePolicy()).policy
+        return _plan_or_reject(
+            ExpansionInput(run, definition, means_s, existing, self.now, targets, latest_deadline, file)
+        )
 
 
 @dataclass(frozen=True, slots=True)
-class Whole:
+class ExpansionInput:
     """A large run, before it is cut.
 
     `means_s`: earlier run times; `there`: the tasks that the store has already.
@@ -76,93 +90,120 @@ class Whole:
     run: RunRow
     definition: str
     means_s: Mapping[str, float]
-    there: Collection[int]
+    existing: Collection[int]
     now: datetime
-    described: Described = NOTHING
-    by: datetime = NEVER
+    targets: TargetsConfig = EMPTY_TARGETS_CONFIG
+    parent_deadline: datetime = NEVER
     """The deadline of the task that the run works for."""
-    scheduling: Scheduling = USUAL
+    scheduling: SchedulingPolicy = DEFAULT_POLICY
 
 
-def is_large(plan: Plan) -> bool:
+def is_large_plan(plan: RunPlan) -> bool:
     """Tell whether a run is too large for one tick."""
-    return len(plan.tasks) > LARGE_TASKS or plan.size > LARGE_BYTES
+    return len(plan.tasks) > LARGE_RUN_TASKS or plan.size_bytes > LARGE_RUN_BYTES
 
 
-def cut(whole: Whole) -> Iterator[PlanPart]:
+def plan_in_chunks(inputs: ExpansionInput) -> Iterator[PlanChunk]:
     """Plan a run and cut it; raises InvalidWorkflow."""
-    run = whole.run
-    plan = Definition.accepted(whole.definition).plan(json.loads(run.params), run=facts_of(run))
-    plan = fitted(classed(plan, whole.scheduling), whole.described)
+    run = inputs.run
+    plan = WorkflowDefinition.load_stored(inputs.definition).plan(json.loads(run.params), run=get_run_context(run))
+    plan = apply_targets(apply_task_classes(plan, inputs.scheduling), inputs.targets)
     needs = [task.needs for task in plan.tasks]
-    followers = successors_of(needs)
-    paths_s = upward_ranks(needs, [_expected_s(task, whole.means_s) for task in plan.tasks])
-    missing = [n for n in _behind_followers(needs, followers) if n not in whole.there]
+    followers = build_successor_lists(needs)
+    paths_s = compute_upward_ranks(needs, [_get_expected_s(task, inputs.means_s) for task in plan.tasks])
+    missing = [n for n in _iter_reverse_topological(needs, followers) if n not in inputs.existing]
     # Closing tasks have to be there when all others have ended, and all tasks when one of them adds more.
-    late = all_behind((task.n for task in plan.tasks if task.policy.adds), needs.__getitem__)
+    late = find_downstream((task.n for task in plan.tasks if task.policy.adds), needs.__getitem__)
     missing.sort(key=lambda n: (not plan.tasks[n].policy.closes, n in late))
     end = 0
     while True:
-        begin, rows, size = end, 0, 0
-        while end < len(missing) and (end == begin or (rows < PART_ROWS and size < PART_BYTES)):
+        start, rows, size = end, 0, 0
+        while end < len(missing) and (end == start or (rows < CHUNK_ROWS and size < CHUNK_BYTES)):
             rows += 1 + len(followers[missing[end]])
             task = plan.tasks[missing[end]]
-            size += len(task.text) + sum(len(text) for _, text in task.items)
+            size += len(task.spec_json) + sum(len(text) for _, text in task.items)
             end += 1
-        some = missing[begin:end]
-        yield PlanPart(
+        batch = missing[start:end]
+        yield PlanChunk(
             len(plan.tasks),
-            [task_row(run, plan.tasks[n], len(followers[n]), paths_s[n], whole.now, by=whole.by) for n in some],
-            [(run.id, n, follower, plan.tasks[follower].conditions.get(n)) for n in some for follower in followers[n]],
-            [item for n in some for item in items_rows(run, plan.tasks[n])],
-            last=end == len(missing),
+            [
+                build_task_row(
+                    run,
+                    plan.tasks[n],
+                    len(followers[n]),
+                    paths_s[n],
+                    inputs.now,
+                    latest_deadline=inputs.parent_deadline,
+                )
+                for n in batch
+            ],
+            [(run.id, n, follower, plan.tasks[follower].conditions.get(n)) for n in batch for follower in followers[n]],
+            [item for n in batch for item in build_item_rows(run, plan.tasks[n])],
+            is_last=end == len(missing),
         )
         if end == len(missing):
             return
 
 
-def _behind_followers(needs: Sequence[Sequence[int]], followers: Sequence[Sequence[int]]) -> Iterator[int]:
+def _iter_reverse_topological(needs: Sequence[Sequence[int]], followers: Sequence[Sequence[int]]) -> Iterator[int]:
     """Yield all tasks, each after its successors; chain by chain, so that the first can start soon."""
-    left = [len(some) for some in followers]
-    free = [n for n in reversed(range(len(needs))) if not left[n]]
+    remaining = [len(batch) for batch in followers]
+    free = [n for n in reversed(range(len(needs))) if not remaining[n]]
     while free:
         n = free.pop()
         yield n
         for upstream in needs[n]:
-            left[upstream] -= 1
-            if not left[upstream]:
+            remaining[upstream] -= 1
+            if not remaining[upstream]:
                 free.append(upstream)
 
 
-def _expected_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
-    return means_s.get(task.name, UNKNOWN_S) if task.policy.expect_s is None else task.policy.expect_s
+def _get_expected_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
+    return means_s.get(task.name, DEFAULT_DURATION_S) if task.policy.expect_s is None else task.policy.expect_s
 
 
-def task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datetime, *, by: datetime) -> TaskRow:
+def build_task_row(
+    run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datetime, *, latest_deadline: datetime
+) -> TaskRow:
     """Return a task as a row of the store. `fanout` counts its successors; `by` is the latest deadline it can have."""
     deadline_s = task.policy.deadline_s
     if task.policy.deadline_at is not None:
-        by = min(by, next_wall_time(task.policy.deadline_at, run.counts_from or now))
+        latest_deadline = min(latest_deadline, get_next_wall_time(task.policy.deadline_at, run.counts_from or now))
     if task.policy.within != "path":  # all have one path, but that of a later run is a trifle longer with `lifo`
-        path_s = UNKNOWN_S + (task.policy.within == "lifo") * run.accepted_at.timestamp() * 1e-11
+        path_s = DEFAULT_DURATION_S + (task.policy.within == "lifo") * run.accepted_at.timestamp() * 1e-11
     return TaskRow(
-        run=run.id, n=task.n, shard=run.shard, name=task.name, kind=task.kind.value, lane=task.lane,
-        workflow=run.workflow, section=task.text,
-        templated=task.templated, policy=task.policy_text,
-        priority=task.priority, weight=task.weight,
-        deadline_at=by if deadline_s is None else min(by, (run.counts_from or now) + timedelta(seconds=deadline_s)),
-        fanout=fanout, state=State.WAITING, unmet=len(task.needs) + task.policy.closes, level=level_of(task.priority),
-        minus_path_s=-path_s, project=run.project, owner=run.owner,
-    )  # fmt: skip
+        run=run.id,
+        n=task.n,
+        shard=run.shard,
+        name=task.name,
+        kind=task.kind.value,
+        lane=task.task_queue,
+        workflow=run.workflow,
+        section=task.spec_json,
+        templated=task.is_unresolved,
+        policy=task.policy_json,
+        priority=task.priority,
+        weight=task.slots,
+        deadline_at=latest_deadline
+        if deadline_s is None
+        else min(latest_deadline, (run.counts_from or now) + timedelta(seconds=deadline_s)),
+        fanout=fanout,
+        state=TaskState.WAITING,
+        unmet=len(task.needs) + task.policy.closes,
+        level=get_initial_level(task.priority),
+        minus_path_s=-path_s,
+        project=run.project,
+        owner=run.owner,
+    )
 
 
-def items_rows(run: RunRow, task: TaskPlan) -> list[ItemsRow]:
+def build_item_rows(run: RunRow, task: TaskPlan) -> list[MapItemsRow]:
     """Return the items of a map as rows of the store."""
-    return [ItemsRow(run.id, task.n, first, text) for first, text in task.items]
+    return [MapItemsRow(run.id, task.n, first, text) for first, text in task.items]
 
 
-def _cut_or_refused(whole: Whole) -> Iterable[PlanPart | RefusedPlan]:
+def _plan_or_reject(inputs: ExpansionInput) -> Iterable[PlanChunk | RejectedPlan]:
     try:
-        yield from cut(whole)
-    except InvalidWorkflow as error:  # a program of another version accepted the run
-        yield RefusedPlan(str(error))
+        yield from plan_in_chunks(inputs)
+    except InvalidWorkflowError as error:  # a program of another version accepted the run
+        yield RejectedPlan(str(error))

@@ -6,79 +6,108 @@ import json
 from datetime import timedelta
 from typing import Any
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.json_utils import Json, compact
-from warrener.core.task_states import Move, State
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.task_states import TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.planning.unresolved_spec import is_done
-from warrener.workflow.spec.control_flow import FIRST
-from warrener.workflow.spec.policy import is_said, policy_of
-from warrener_services.scheduler.lifecycle.map_readers import is_reader, keep_page
-from warrener_services.scheduler.lifecycle.waits import as_approved
+from warrener.workflow.planning.unresolved_spec import evaluate_until
+from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
+from warrener.workflow.spec.policy import has_flag, parse_policy
+from warrener_services.scheduler.lifecycle.map_readers import is_reader, save_page
+from warrener_services.scheduler.lifecycle.waits import get_approval_cause
 from warrener_services.scheduler.tick.tick import Tick
 
-_SOON = timedelta(seconds=1)
+_CONTINUE_DELAY = timedelta(seconds=1)
 """When a job that asks to be continued begins again: one that does so at once must not keep a scheduler busy."""
 
 
-def begins_again(tick: Tick, row: TaskRow, output: str) -> bool:
+def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
     """Let a task that worked once more begin again, or fail, if it has `repeat`; return False if it is done."""
-    if not is_said(row.policy, "repeats"):
+    if not has_flag(row.policy, "repeats"):
         return False
     if is_reader(row):
-        keep_page(tick, row, output)
+        save_page(tick, row, output)
         return True
-    packed, problem = json.loads(row.section), None
-    last = packed["item"]["iteration"] >= packed["repeat"]["max"]
-    done = last and packed["repeat"]["until"] is None
+    unresolved_spec, problem = json.loads(row.section), None
+    is_last = unresolved_spec["item"]["iteration"] >= unresolved_spec["repeat"]["max"]
+    done = is_last and unresolved_spec["repeat"]["until"] is None
     try:
-        ends = tick.ends_of(row.run, packed)
-        done = done or is_done(packed, ends, json.loads(output), work=tick.effort())
-    except TaskFailed as error:
+        results = tick.get_upstream_results(row.run, unresolved_spec)
+        done = done or evaluate_until(
+            unresolved_spec, results, json.loads(output), eval_budget=tick.new_evaluation_budget()
+        )
+    except TaskFailedError as error:
         problem = str(error)
     if done:
         return False
-    if row.state is State.CANCELLING:
-        tick.move(row, Move.CONFIRM_CANCEL, cause=Cause.CANCELLED)
+    if row.state is TaskState.CANCELLING:
+        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
     elif problem is not None:
-        tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=problem)
-    elif last:
-        says = f"after {packed['repeat']['max']:,} iterations this does not hold: {packed['repeat']['until']}"
-        tick.move(row, Move.FAIL, cause=Cause.ERROR, message=says, output=None)
+        tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=problem)
+    elif is_last:
+        message = (
+            f"after {unresolved_spec['repeat']['max']:,} iterations this does not hold: "
+            f"{unresolved_spec['repeat']['until']}"
+        )
+        tick.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=message, output=None)
     else:
-        _begin_next(tick, row, packed, json.loads(output))
+        _start_next_iteration(tick, row, unresolved_spec, json.loads(output))
     return True
 
 
-def asks_to_go_on(tick: Tick, row: TaskRow, exit_code: int | None) -> bool:
+def continue_if_requested(tick: Tick, row: TaskRow, exit_code: int | None) -> bool:
     """Let a job that has saved its state go on with another attempt, if its exit code asks for that."""
-    if exit_code is None or not is_said(row.policy, "continue_exit") or row.state is State.CANCELLING:
+    if exit_code is None or not has_flag(row.policy, "continue_exit") or row.state is TaskState.CANCELLING:
         return False
-    if exit_code != policy_of(row.policy).continue_exit:
+    if exit_code != parse_policy(row.policy).continue_exit:
         return False
-    tick.end_attempt(row, Move.REPEAT, None, "it has saved its state, and goes on", exit_code)
-    tick.move(
-        row, Move.REPEAT, due_at=tick.now + _SOON, worker=None, boot=None, ordered_at=None, started_at=None,
-        cause=as_approved(row), message=None, exit_code=None,
-    )  # fmt: skip
+    tick.record_attempt(row, Transition.REPEAT, None, "it has saved its state, and goes on", exit_code)
+    tick.transition(
+        row,
+        Transition.REPEAT,
+        due_at=tick.now + _CONTINUE_DELAY,
+        worker=None,
+        boot=None,
+        ordered_at=None,
+        started_at=None,
+        cause=get_approval_cause(row),
+        message=None,
+        exit_code=None,
+    )
     return True
 
 
-def begin_anew(tick: Tick, row: TaskRow) -> None:
+def reset_iterations(tick: Tick, row: TaskRow) -> None:
     """Let a task with `repeat` that a person runs again begin with its first iteration."""
-    packed = json.loads(row.section)
-    tick.rewrite(row, compact({**packed, "item": {**packed["item"], **FIRST}}), templated=True)
-    tick.start_over(row)
+    unresolved_spec = json.loads(row.section)
+    tick.replace_spec(
+        row,
+        dump_json({**unresolved_spec, "item": {**unresolved_spec["item"], **FIRST_ITERATION_CONTEXT}}),
+        templated=True,
+    )
+    tick.reset_resume_point(row)
 
 
-def _begin_next(tick: Tick, row: TaskRow, packed: dict[str, Any], output: Json) -> None:
-    iteration = packed["item"]["iteration"]
-    packed = {**packed, "item": {**packed["item"], "iteration": iteration + 1, "former": output}}
-    packed.get("passed", {}).pop("met", None)  # its conditions may name the iteration
-    tick.end_attempt(row, Move.REPEAT, None, f"iteration {iteration:,}", row.exit_code)
-    tick.move(
-        row, Move.REPEAT, due_at=tick.now + timedelta(seconds=packed["repeat"]["delay_s"]), tries=0, worker=None,
-        boot=None, ordered_at=None, started_at=None, cause=as_approved(row), message=None, exit_code=None,
-    )  # fmt: skip
-    tick.rewrite(row, compact(packed), templated=True)
-    tick.start_over(row)
+def _start_next_iteration(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], output: Json) -> None:
+    iteration = unresolved_spec["item"]["iteration"]
+    unresolved_spec = {
+        **unresolved_spec,
+        "item": {**unresolved_spec["item"], "iteration": iteration + 1, "former": output},
+    }
+    unresolved_spec.get("passed", {}).pop("met", None)  # its conditions may name the iteration
+    tick.record_attempt(row, Transition.REPEAT, None, f"iteration {iteration:,}", row.exit_code)
+    tick.transition(
+        row,
+        Transition.REPEAT,
+        due_at=tick.now + timedelta(seconds=unresolved_spec["repeat"]["delay_s"]),
+        tries=0,
+        worker=None,
+        boot=None,
+        ordered_at=None,
+        started_at=None,
+        cause=get_approval_cause(row),
+        message=None,
+        exit_code=None,
+    )
+    tick.replace_spec(row, dump_json(unresolved_spec), templated=True)
+    tick.reset_resume_point(row)

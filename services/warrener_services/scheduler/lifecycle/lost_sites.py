@@ -13,92 +13,105 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import timedelta
 
-from warrener.core.errors import Cause
-from warrener.core.kinds import SITE_BOUND
-from warrener.core.run_states import site_name
-from warrener.core.task_queues import BOUND
-from warrener.core.task_states import IN_FLIGHT, Move, State
+from warrener.core.errors import FailureCause
+from warrener.core.kinds import SITE_BOUND_KINDS
+from warrener.core.run_states import parse_site_name
+from warrener.core.task_queues import SITE_BOUND_QUEUES
+from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, Transition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.spec.policy import policy_of
-from warrener_services.scheduler.dispatch.limits import reline_soon
-from warrener_services.scheduler.dispatch.sites import uses_folder
-from warrener_services.scheduler.state.validation import sound
+from warrener.workflow.spec.policy import parse_policy
+from warrener_services.scheduler.dispatch.limits import request_rekey
+from warrener_services.scheduler.dispatch.sites import uses_run_directory
+from warrener_services.scheduler.state.validation import filter_valid_tasks
 from warrener_services.scheduler.tick.tick import Tick
 
-RUNS_A_LOOK, _TASKS_A_LOOK = 20, 1_000
+RUNS_PER_POLL, _TASKS_PER_POLL = 20, 1_000
 """How many runs a look takes, and after how many of their tasks it stops. More would delay submissions."""
-_REST = timedelta(seconds=10)
+_IDLE_POLL_INTERVAL = timedelta(seconds=10)
 
 
-def look_at_stranded(tick: Tick) -> None:
+def poll_lost_sites(tick: Tick) -> None:
     """Look at the next runs whose sites are lost, at most once a second."""
-    book, watch, after = tick.book, tick.book.watch, tick.terms.site_lost_after
-    if not book.sites or (watch.rests_until is not None and tick.now < watch.rests_until):
+    state, monitor, lost_after = tick.state, tick.state.site_monitor, tick.config.site_lost_after
+    if not state.sites or (monitor.next_check_at is not None and tick.now < monitor.next_check_at):
         return
-    lost = watch.silent(book.sites.values(), book.fleet, tick.now, after)
-    if not lost or not book.peers.carried(tick.now, after):
-        watch.round.clear()
-    elif not watch.round:
-        watch.round.extend(run for run, place in book.sites.items() if place in lost)
-        watch.failing.clear()
-    _go_round(tick, lost)
-    watch.rests_until = tick.now + (timedelta(seconds=1) if watch.round else _REST)
+    lost = monitor.find_silent(state.sites.values(), state.fleet, tick.now, lost_after)
+    if not lost or not state.peers.is_broker_healthy(tick.now, lost_after):
+        monitor.runs_to_check.clear()
+    elif not monitor.runs_to_check:
+        monitor.runs_to_check.extend(run for run, location in state.sites.items() if location in lost)
+        monitor.failing.clear()
+    _check_next_runs(tick, lost)
+    monitor.next_check_at = tick.now + (timedelta(seconds=1) if monitor.runs_to_check else _IDLE_POLL_INTERVAL)
 
 
-def _go_round(tick: Tick, lost: set[str]) -> None:
-    book, tasks = tick.book, 0
-    for _ in range(min(RUNS_A_LOOK, len(book.watch.round))):
-        if tick.full or tasks >= _TASKS_A_LOOK:
+def _check_next_runs(tick: Tick, lost: set[str]) -> None:
+    state, tasks = tick.state, 0
+    for _ in range(min(RUNS_PER_POLL, len(state.site_monitor.runs_to_check))):
+        if tick.is_full or tasks >= _TASKS_PER_POLL:
             break
-        name = tick.doing = book.watch.round.popleft()
-        if book.sites.get(name) not in lost or name in book.paused or book.is_aside(name, tick.now):
+        name = tick.current_row = state.site_monitor.runs_to_check.popleft()
+        if state.sites.get(name) not in lost or name in state.paused or state.is_quarantined(name, tick.now):
             continue
-        run = tick.runs.named({name})[name]
+        run = tick.runs.read_many({name})[name]
         tasks += run.tasks
-        if tick.touched(name) or _look_at(tick, run):  # the store has to know first what this tick has done
-            book.watch.round.append(name)
-    tick.doing = None
+        if tick.list_changed_in_run(name) or _fail_blocked_tasks(
+            tick, run
+        ):  # the store has to know first what this tick has done
+            state.site_monitor.runs_to_check.append(name)
+    tick.current_row = None
 
 
-def _look_at(tick: Tick, run: RunRow) -> bool:
+def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
     """Fail the stranded tasks of a run that ask for it; return whether any failed, so that others may follow."""
-    ready = map(tick.row, sound(tick.book, tick.tx.tasks.ready_of_run(run.id, _TASKS_A_LOOK), tick.now))
+    ready = map(
+        tick.get_current,
+        filter_valid_tasks(tick.state, tick.tx.tasks.list_ready_by_run(run.id, _TASKS_PER_POLL), tick.now),
+    )
     # A pool may start its first worker only once a task is ready, so the task has to wait that long, too.
-    by = tick.now if run.id in tick.book.watch.failing else tick.now - tick.terms.site_lost_after
-    stranded = (row for row in ready if uses_folder(row) and row.ready_at is not None and row.ready_at <= by)
-    failing = [row for row in stranded if policy_of(row.policy).on_site_lost == "fail"]
+    cutoff = tick.now if run.id in tick.state.site_monitor.failing else tick.now - tick.config.site_lost_after
+    blocked = (row for row in ready if uses_run_directory(row) and row.ready_at is not None and row.ready_at <= cutoff)
+    failing = [row for row in blocked if parse_policy(row.policy).on_site_lost == "fail"]
     for row in failing:
-        says = f"site {site_name(run.site)} is lost with the files of its run; start a worker there before a retry"
-        tick.move(row, Move.FAIL, cause=Cause.LOST, message=says)
+        message = (
+            f"site {parse_site_name(run.site)} is lost with the files of its run; start a worker there before a retry"
+        )
+        tick.transition(row, Transition.FAIL, cause=FailureCause.LOST, message=message)
     if failing:
-        tick.book.watch.failing.add(run.id)
+        tick.state.site_monitor.failing.add(run.id)
     return bool(failing)
 
 
-def leave_lost_sites(tick: Tick) -> None:
+def unpin_lost_runs(tick: Tick) -> None:
     """Free the runs that lost an attempt in this tick from their sites, unless a finished task binds them."""
-    lost = tick.adrift & tick.book.sites.keys()
+    lost = tick.runs_with_lost_attempts & tick.state.sites.keys()
     if not lost:
         return
-    kept = {row.run for row in tick.book.in_flight.values() if row.run in lost and uses_folder(row)}
-    kept |= {row.run for row in tick.finished if row.state is State.SUCCEEDED and uses_folder(row)}
-    kept |= tick.tx.tasks.done_by_kind(lost - kept, SITE_BOUND)
-    for run_id in sorted(lost - kept):
-        run = tick.runs.get(run_id)
+    pinned = {row.run for row in tick.state.in_flight.values() if row.run in lost and uses_run_directory(row)}
+    pinned |= {row.run for row in tick.finished if row.state is TaskState.SUCCEEDED and uses_run_directory(row)}
+    pinned |= tick.tx.tasks.filter_runs_with_success(lost - pinned, SITE_BOUND_KINDS)
+    for run_id in sorted(lost - pinned):
+        run = tick.runs.get_for_update(run_id)
         if run is not None:
             run.site = None
-            del tick.book.sites[run_id]
-            reline_soon(tick, run_id)
+            del tick.state.sites[run_id]
+            request_rekey(tick, run_id)
 
 
-def leave_if_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
+def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
     """Free a run from its site if no worker is there, and none of its tasks has left anything there."""
-    place = tick.book.sites.get(run.id)
-    if place is None or any(uses_folder(row) and row.state in (State.SUCCEEDED, *IN_FLIGHT) for row in rows):
+    location = tick.state.sites.get(run.id)
+    if location is None or any(
+        uses_run_directory(row) and row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES) for row in rows
+    ):
         return
-    site = tick.book.fleet.folders.called(place)
-    if not any(worker.site == site for lane in BOUND for worker in tick.book.fleet.of_lane(lane, tick.now)):
+    site = tick.state.fleet.site_directories.resolve_location(location)
+    if not any(
+        worker.site == site
+        for task_queue in SITE_BOUND_QUEUES
+        for worker in tick.state.fleet.list_available(task_queue, tick.now)
+    ):
         run.site = None
-        del tick.book.sites[run.id]
-        reline_soon(tick, run.id)
+        del tick.state.sites[run.id]
+        request_rekey(tick, run.id)

@@ -10,27 +10,33 @@ from __future__ import annotations
 
 from pydantic import ValidationError
 
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.json_utils import Json, compact
-from warrener.core.kinds import Kind
-from warrener.core.task_queues import Lane
-from warrener.core.task_states import Move, State
-from warrener.core.validation import printable, show
-from warrener.db.rows.maps import ItemsRow
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.task_queues import TaskQueue
+from warrener.core.task_states import TaskState, Transition
+from warrener.core.validation import describe_value, format_name
+from warrener.db.rows.maps import MapItemsRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.planning.map_items import MAX_FILE_BYTES, MOST_LINES, Page, ReadSection, read_part
-from warrener.workflow.planning.unresolved_spec import context_of
-from warrener.workflow.spec.policy import Policy, policy_of
+from warrener.workflow.planning.map_items import (
+    MAX_ITEM_FILE_BYTES,
+    MAX_ITEM_FILE_LINES,
+    ItemPage,
+    ReadItemsSpec,
+    parse_item_chunk,
+)
+from warrener.workflow.planning.unresolved_spec import build_context
+from warrener.workflow.spec.policy import TaskPolicy, parse_policy
 from warrener.workflow.templates.compiler import compile_template
-from warrener.workflow.templates.filters import Budget, TemplateProblem
-from warrener_services.scheduler.state.maps import Pattern
+from warrener.workflow.templates.filters import RenderBudget, TemplateError
+from warrener_services.scheduler.state.maps import MapItemTemplate
 from warrener_services.scheduler.tick.tick import Tick
 
-_LONGEST_PATH = 4_096
-_MAX_KEPT_BYTES = 2 * MAX_FILE_BYTES
-_LEAST_PAGE_BYTES = 8_192
+_MAX_PATH_LENGTH = 4_096
+_MAX_STORED_BYTES = 2 * MAX_ITEM_FILE_BYTES
+_MIN_PAGE_BYTES = 8_192
 """A page counts as this long at least: each one costs an attempt, and a query in the tick that makes the list."""
-_A_LINE, _A_BYTE = 2_000, 20
+_COST_PER_LINE, _COST_PER_BYTE = 2_000, 20
 """The costs of making a list of pages, as characters that are looked through in the same time."""
 
 
@@ -39,85 +45,113 @@ def is_reader(row: TaskRow) -> bool:
     return row.parent is not None and row.name.partition("[")[2] == "]"
 
 
-def begin_reader(tick: Tick, pattern: Pattern, n: int) -> None:
+def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
     """Make the reader of a map, with this number. Raises TaskFailed(TEMPLATE)."""
-    like, its = pattern.task, policy_of(pattern.policy)
-    policy = Policy(
-        allow_failure=True, repeats=True, closes=its.closes, cleans=its.cleans, on_site_lost=its.on_site_lost
+    map_task, item_policy = template.task, parse_policy(template.policy)
+    policy = TaskPolicy(
+        allow_failure=True,
+        repeats=True,
+        closes=item_policy.closes,
+        cleans=item_policy.cleans,
+        on_site_lost=item_policy.on_site_lost,
     )
     row = TaskRow(
-        run=like.run, n=n, shard=like.shard, name=f"{like.name}[]", kind=Kind.STAGE, lane=Lane(Kind.STAGE.value),
-        workflow=like.workflow, section=compact(_first_order(tick, pattern).body()), templated=False,
-        policy=policy.model_dump_json(exclude_defaults=True), priority=like.priority, weight=1,
-        deadline_at=like.deadline_at, fanout=0, state=State.WAITING, unmet=0, level=like.level,
-        minus_path_s=like.minus_path_s, project=like.project, parent=like.n, owner=like.owner,
-    )  # fmt: skip
+        run=map_task.run,
+        n=n,
+        shard=map_task.shard,
+        name=f"{map_task.name}[]",
+        kind=TaskKind.STAGE,
+        lane=TaskQueue(TaskKind.STAGE.value),
+        workflow=map_task.workflow,
+        section=dump_json(_build_first_request(tick, template).to_payload()),
+        templated=False,
+        policy=policy.model_dump_json(exclude_defaults=True),
+        priority=map_task.priority,
+        weight=1,
+        deadline_at=map_task.deadline_at,
+        fanout=0,
+        state=TaskState.WAITING,
+        unmet=0,
+        level=map_task.level,
+        minus_path_s=map_task.minus_path_s,
+        project=map_task.project,
+        parent=map_task.n,
+        owner=map_task.owner,
+    )
     tick.insert(row)
-    tick.make_ready(row, Move.NEEDS_MET)
+    tick.make_ready(row, Transition.NEEDS_MET)
 
 
-def _first_order(tick: Tick, pattern: Pattern) -> ReadSection:
-    fields = pattern.packed["for_each"]
+def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemsSpec:
+    fields = template.unresolved_spec["for_each"]
     field = "json_lines" if "json_lines" in fields else "lines"
-    place = f"task '{pattern.task.name}', for_each.{field}"
-    context = context_of(pattern.packed, pattern.ends)
+    location = f"task '{template.task.name}', for_each.{field}"
+    context = build_context(template.unresolved_spec, template.upstream_results)
     try:
-        path = compile_template(fields[field]).render(context, Budget(tick.effort(), _LONGEST_PATH))
-        most = min(MOST_LINES, fields.get("max_items", 1_000) * fields.get("batch", 1))
-        return ReadSection(read=path, is_json=field == "json_lines", most=most)
-    except TemplateProblem as problem:
-        raise TaskFailed(Cause.TEMPLATE, f"{place}: {problem}") from problem
+        path = compile_template(fields[field]).render(
+            context, RenderBudget(tick.new_evaluation_budget(), _MAX_PATH_LENGTH)
+        )
+        max_lines = min(MAX_ITEM_FILE_LINES, fields.get("max_items", 1_000) * fields.get("batch", 1))
+        return ReadItemsSpec(read=path, is_json=field == "json_lines", most=max_lines)
+    except TemplateError as problem:
+        raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {problem}") from problem
     except ValidationError as error:
-        says = f"expected the path of a file below the run's folder, relative and without '..', got {show(path)}"
-        raise TaskFailed(Cause.TEMPLATE, f"{place}: {says}") from error
+        message = (
+            f"expected the path of a file below the run's folder, relative and without '..', got {describe_value(path)}"
+        )
+        raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {message}") from error
 
 
-def keep_page(tick: Tick, row: TaskRow, output: str) -> None:
+def save_page(tick: Tick, row: TaskRow, output: str) -> None:
     """Keep the page that a reader reports; the reader goes on with the next one, or ends."""
-    if row.state is State.CANCELLING:
-        tick.move(row, Move.CONFIRM_CANCEL, cause=Cause.CANCELLED)
+    if row.state is TaskState.CANCELLING:
+        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
-    before = ReadSection.model_validate_json(row.section)
+    before = ReadItemsSpec.model_validate_json(row.section)
     try:
-        after, items = _turned(before, output)
+        after, items = _advance_request(before, output)
     except ValueError as error:
-        tick.move(row, Move.FAIL, cause=Cause.ERROR, message=f"{printable(before.read)}: {error}")
+        tick.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=f"{format_name(before.read)}: {error}")
         return
-    tick.changes.new_items.append(ItemsRow(row.run, row.n, before.kept, items))
+    tick.changes.new_items.append(MapItemsRow(row.run, row.n, before.kept, items))
     if after.is_whole:
-        tick.move(row, Move.SUCCEED, output=compact({"lines": after.kept}), cause=None, message=None)
+        tick.transition(row, Transition.SUCCEED, output=dump_json({"lines": after.kept}), cause=None, message=None)
     else:
-        tick.end_attempt(row, Move.REPEAT, None, f"{after.kept:,} lines are read")
-        tick.move(row, Move.REPEAT, due_at=None, cause=None, message=None)
-    tick.rewrite(row, compact(after.body()), templated=False)
+        tick.record_attempt(row, Transition.REPEAT, None, f"{after.kept:,} lines are read")
+        tick.transition(row, Transition.REPEAT, due_at=None, cause=None, message=None)
+    tick.replace_spec(row, dump_json(after.to_payload()), templated=False)
     if not after.is_whole:
-        tick.make_ready(row, Move.NEEDS_MET)
+        tick.make_ready(row, Transition.NEEDS_MET)
 
 
-def _turned(order: ReadSection, output: str) -> tuple[ReadSection, str]:
+def _advance_request(request: ReadItemsSpec, output: str) -> tuple[ReadItemsSpec, str]:
     """Return the order after a page, and the items of the page as JSON; raises ValueError."""
     try:
-        page = Page.model_validate_json(output)
+        page = ItemPage.model_validate_json(output)
     except ValidationError:
         page = None
     if page is None or (page.next is not None and not page.items):
         raise ValueError("its worker has reported something else than lines; look at the log of that worker")
-    items = compact(page.items)
-    kept, kept_bytes = order.kept + len(page.items), order.kept_bytes + max(len(items), _LEAST_PAGE_BYTES)
-    if kept > order.most:
-        how = "raise max_items if they are meant" if order.most < MOST_LINES else "split it"
-        raise ValueError(f"it has more than {order.most:,} lines; {how}")
-    if kept_bytes > _MAX_KEPT_BYTES:
-        raise ValueError(f"its items have more than {_MAX_KEPT_BYTES:,} bytes as JSON; split it")
-    new = {"at": page.next or order.at, "kept": kept, "kept_bytes": kept_bytes, "is_whole": page.next is None}
-    return order.model_copy(update=new), items
+    items = dump_json(page.items)
+    line_count, stored_bytes = request.kept + len(page.items), request.kept_bytes + max(len(items), _MIN_PAGE_BYTES)
+    if line_count > request.most:
+        advice = "raise max_items if they are meant" if request.most < MAX_ITEM_FILE_LINES else "split it"
+        raise ValueError(f"it has more than {request.most:,} lines; {advice}")
+    if stored_bytes > _MAX_STORED_BYTES:
+        raise ValueError(f"its items have more than {_MAX_STORED_BYTES:,} bytes as JSON; split it")
+    new = {"at": page.next or request.at, "kept": line_count, "kept_bytes": stored_bytes, "is_whole": page.next is None}
+    return request.model_copy(update=new), items
 
 
-def lines_of(tick: Tick, reader: TaskRow) -> list[Json]:
+def collect_lines(tick: Tick, reader: TaskRow) -> list[Json]:
     """Return the items of all pages of an ended reader; raises TaskFailed unless it has read the whole file."""
-    order = ReadSection.model_validate_json(reader.section)
-    if not order.is_whole:
-        raise TaskFailed(Cause.ERROR, f"its items cannot be read: {reader.message or f'{reader.name} was stopped'}")
-    tick.deciding += _A_LINE * order.kept + _A_BYTE * order.kept_bytes
-    pages = (tick.tx.maps.items(reader.ref, first) for first in sorted(tick.tx.maps.parts(reader.ref)))
-    return [item for page in pages if page is not None for item in read_part(page.items)]
+    request = ReadItemsSpec.model_validate_json(reader.section)
+    if not request.is_whole:
+        raise TaskFailedError(
+            FailureCause.ERROR, f"its items cannot be read: {reader.message or f'{reader.name} was stopped'}"
+        )
+    tick.evaluation_cost += _COST_PER_LINE * request.kept + _COST_PER_BYTE * request.kept_bytes
+    pages = (
+        tick.tx.maps.get_item_chunk(reader.ref, first) for first in sorted(tick.tx.maps.list_chunk_starts(reader.ref))
+    )
+    return [item for page in pages if page is not None for item in parse_item_chunk(page.items)]

@@ -16,42 +16,53 @@ from functools import partial
 from operator import itemgetter
 from typing import Any
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.json_utils import Json, compact
-from warrener.core.run_states import FINAL, RunState
-from warrener.core.task_states import TAKEN_OUT, Move, SkipReason, State
-from warrener.db.rows.commands import Intervention
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import TAKEN_OUT, SkipReason, TaskState, Transition
+from warrener.db.rows.commands import AuditEntry
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.graph import unmeetable, windows_of
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import Plan, TaskPlan
+from warrener.events.graph import list_run_windows, validate_run_windows
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunPlan, TaskPlan
 from warrener.workflow.planning.revision import (
-    added_in,
-    has_other_course,
-    has_other_form,
-    has_other_work,
+    add_generated_tasks,
+    group_generated_tasks,
+    has_plan_changed,
+    has_structure_changed,
     has_tasks,
-    with_added,
+    has_work_changed,
 )
-from warrener.workflow.planning.submission import facts_of
-from warrener.workflow.spec.policy import is_said
-from warrener_services.scheduler.dispatch.estimates import longest_paths
-from warrener_services.scheduler.handlers.submissions import deadline_above, deployment_problems
-from warrener_services.scheduler.lifecycle.admission import queue_priority
-from warrener_services.scheduler.lifecycle.expansion import LARGE_TASKS, task_row
-from warrener_services.scheduler.lifecycle.maps import close_map, forget_items, keep_items, map_row
-from warrener_services.scheduler.lifecycle.rerun import Course, Unfit, course_of, refuse_busy, reopen, with_another_list
-from warrener_services.scheduler.lifecycle.run_completion import close, looks_back, recall_outcome
-from warrener_services.scheduler.lifecycle.successors import is_idle, is_joining, take_in
+from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.spec.policy import has_flag
+from warrener_services.scheduler.dispatch.estimates import get_longest_paths
+from warrener_services.scheduler.handlers.submissions import deployment_problems, get_parent_deadline
+from warrener_services.scheduler.lifecycle.admission import get_queue_priority
+from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS, build_task_row
+from warrener_services.scheduler.lifecycle.maps import close_map, discard_items, get_map_row, save_items
+from warrener_services.scheduler.lifecycle.rerun import (
+    InvalidStateError,
+    RunGraph,
+    find_maps_to_relist,
+    load_run_graph,
+    reject_active_tasks,
+    reopen_tasks,
+)
+from warrener_services.scheduler.lifecycle.run_completion import (
+    propagate_task_results,
+    reads_run_outcome,
+    recompute_run_outcome,
+)
+from warrener_services.scheduler.lifecycle.successors import apply_upstream_result, is_idle, is_joining
 from warrener_services.scheduler.lifecycle.task_updates import (
-    fits_its_items,
-    has_list,
-    keep_ages,
-    reform_queued,
-    take_urgency,
+    can_keep_items,
+    copy_urgency,
+    has_stored_items,
+    restore_queue_times,
+    update_queued_items,
 )
-from warrener_services.scheduler.lifecycle.waits import forget_passed, with_wait_of
+from warrener_services.scheduler.lifecycle.waits import carry_over_wait, clear_wait_state
 from warrener_services.scheduler.tick.tick import Tick
 
 Edge = tuple[int, int, str | None]
@@ -59,11 +70,11 @@ Edge = tuple[int, int, str | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Revision:
+class RunRevision:
     """A run as it is to be, with its plan before and after; the numbers of tasks are those of the run."""
 
     run: RunRow
-    definition: Definition
+    definition: WorkflowDefinition
     before: Mapping[str, TaskPlan]
     after: Mapping[str, TaskPlan]
     paths_s: Mapping[str, float]
@@ -74,17 +85,23 @@ class Revision:
     deadline_at: datetime
     """That of the task which the run works for."""
 
-    def row_of(self, name: str) -> TaskRow:
+    def build_task_row(self, name: str) -> TaskRow:
         """Return a task as it would be if it were new."""
         run = self.run
-        return task_row(run, self.after[name], 0, self.paths_s[name], run.accepted_at, by=self.deadline_at)
+        return build_task_row(
+            run, self.after[name], 0, self.paths_s[name], run.accepted_at, latest_deadline=self.deadline_at
+        )
 
-    def keeps_items(self, tick: Tick, row: TaskRow) -> bool:
+    def can_keep_map_items(self, tick: Tick, row: TaskRow) -> bool:
         """Tell whether a task is a map that can take its new form with the items that it has."""
         before, after = self.before.get(row.name), self.after[row.name]
-        if is_said(row.policy, "outdated") and not has_list(tick, row, after.items):
+        if has_flag(row.policy, "outdated") and not has_stored_items(tick, row, after.items):
             return False  # an earlier revision has brought another one
-        return before is not None and not has_other_course(before, after) and fits_its_items(row, self.row_of(row.name))
+        return (
+            before is not None
+            and not has_structure_changed(before, after)
+            and can_keep_items(row, self.build_task_row(row.name))
+        )
 
     @property
     def edges(self) -> list[Edge]:
@@ -92,224 +109,260 @@ class Revision:
         return [(need, task.n, task.conditions.get(need)) for task in self.after.values() for need in task.needs]
 
 
-def refuse_large(run: RunRow) -> None:
+def reject_large_run(run: RunRow) -> None:
     """Raise Unfit if a run is too large to be revised."""
-    if run.tasks > LARGE_TASKS:
-        raise Unfit(f"the run has {run.tasks:,} tasks; it can be changed with up to {LARGE_TASKS:,}")
+    if run.tasks > LARGE_RUN_TASKS:
+        raise InvalidStateError(f"the run has {run.tasks:,} tasks; it can be changed with up to {LARGE_RUN_TASKS:,}")
 
 
-def revise(
-    tick: Tick, run: RunRow, course: Course, detail: Mapping[str, Any], again: Collection[int] | None = None,
-    *, instead: Mapping[int, Callable[[], None]] | None = None,
+def revise_run(
+    tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str, Any], rerun: Collection[int] | None = None,
+    *, overrides: Mapping[int, Callable[[], None]] | None = None,
 ) -> None:  # fmt: skip
     """Revise a run as an intent says; raises Unfit, and changes nothing then.
 
     `again`: tasks that run again, together with those that have begun and have another form now; None: no task does.
     `instead`: what happens to some of them in place of their work; then no others run again for their form.
     """
-    _refuse_overtaken(tick, run, detail)
-    revision = _revision(tick, run, course, detail)
-    rows = {row.name: row for row in course.rows.values() if row.parent is None}
-    begun = {name for name, row in rows.items() if _has_begun(row)}
-    outdated = {name for name in rows.keys() & revision.after.keys() if is_said(rows[name].policy, "outdated")}
+    _reject_stale_revision(tick, run, detail)
+    revision = _plan_revision(tick, run, graph, detail)
+    rows = {row.name: row for row in graph.rows.values() if row.parent is None}
+    started = {name for name, row in rows.items() if _has_started(row)}
+    outdated = {name for name in rows.keys() & revision.after.keys() if has_flag(rows[name].policy, "outdated")}
     reworked = revision.reworked | outdated
-    named = begun & (revision.changed | outdated) & {*detail.get("must", ())}
-    _refuse_begun(tick, revision, [rows[name] for name in sorted(named)])
-    new = {task.n: revision.row_of(name) for name, task in revision.after.items() if name not in rows}
-    whole = Course({**course.rows, **new}, sorted([*revision.edges, *_among_items(course)], key=itemgetter(0, 1)))
-    opened = {revision.after[name].n for name in revision.changed - begun}
-    if again is not None:
-        opened |= whole.from_there({*again, *(rows[name].n for name in reworked & begun if not instead)})
-    if (torn_down := whole.torn_down - opened) and torn_down & (needed := whole.with_resources(opened)):
+    named = started & (revision.changed | outdated) & {*detail.get("must", ())}
+    _reject_started_tasks(tick, revision, [rows[name] for name in sorted(named)])
+    new = {task.n: revision.build_task_row(name) for name, task in revision.after.items() if name not in rows}
+    new_graph = RunGraph(
+        {**graph.rows, **new}, sorted([*revision.edges, *_iter_item_edges(graph)], key=itemgetter(0, 1))
+    )
+    opened = {revision.after[name].n for name in revision.changed - started}
+    if rerun is not None:
+        opened |= new_graph.collect_downstream(
+            {*rerun, *(rows[name].n for name in reworked & started if not overrides)}
+        )
+    if (torn_down := new_graph.torn_down - opened) and torn_down & (needed := new_graph.add_cleaned_up_tasks(opened)):
         opened = needed  # a new or changed task uses something that was cleaned up
-    keeps_outcome = again is None
-    if whole.closing and (run.closing is None or run.finished_at) and opened - whole.closing:
-        opened |= whole.closing  # the run goes on, and ends anew
-        keeps_outcome = keeps_outcome and not course.closing
-    if run.state in FINAL and not opened:
-        raise Unfit("no task of it failed or has changed; send edited scripts with `--folder`, or use `--from TASK`")
-    refuse_busy(whole.at_work(opened))
+    keeps_outcome = rerun is None
+    if new_graph.final_tasks and (run.closing is None or run.finished_at) and opened - new_graph.final_tasks:
+        opened |= new_graph.final_tasks  # the run goes on, and ends anew
+        keeps_outcome = keeps_outcome and not graph.final_tasks
+    if run.state in FINAL_RUN_STATES and not opened:
+        raise InvalidStateError(
+            "no task of it failed or has changed; send edited scripts with `--folder`, or use `--from TASK`"
+        )
+    reject_active_tasks(new_graph.list_active(opened))
     ages = [
-        (row, row.ready_at, row.queued_at) for row in course.rows.values() if row.state is State.READY and row.ready_at
+        (row, row.ready_at, row.queued_at)
+        for row in graph.rows.values()
+        if row.state is TaskState.READY and row.ready_at
     ]
-    _take_over(tick, run, revision)
-    reshaped = {revision.after[name].n for name in reworked} & opened
+    _adopt_revision(tick, run, revision)
+    respecified = {revision.after[name].n for name in reworked} & opened
     for task in revision.after.values():
-        if task.n in reshaped and task.items:
-            keep_items(tick, run.id, task.n, task.items)
-    _add(tick, run, new.values())
+        if task.n in respecified and task.items:
+            save_items(tick, run.id, task.n, task.items)
+    _insert_tasks(tick, run, new.values())
     for n in opened - new.keys():
-        _reshape(tick, whole.rows[n], revision)
-    staying = [row for name, row in rows.items() if name in revision.after and row.n not in opened]
-    maps = _go_on_with(tick, revision, staying, reworked)
-    _connect(tick, run, course, whole)
-    gone = [rows[name] for name in revision.before if name in rows and name not in revision.after]
-    taken_out = {row.n: partial(_take_out, tick, run, row) for row in gone if row.n in opened}
-    chosen = again if again and detail.get("tasks") else ()
-    instead = {**taken_out, **(instead or {})}
-    reopen(tick, run, whole, opened, instead=instead, reshaped=reshaped, named=chosen, keeps_outcome=keeps_outcome)
-    recall_outcome(tick, whole.rows.values(), [course.rows[n] for n in maps if looks_back(course.rows[n])])
-    for n, items in course.items_among(course.rows).items():
+        _replace_task_spec(tick, new_graph.rows[n], revision)
+    unchanged = [row for name, row in rows.items() if name in revision.after and row.n not in opened]
+    maps = _update_continuing_tasks(tick, revision, unchanged, reworked)
+    _update_edges(tick, run, graph, new_graph)
+    removed = [rows[name] for name in revision.before if name in rows and name not in revision.after]
+    removals = {row.n: partial(_skip_removed_task, tick, run, row) for row in removed if row.n in opened}
+    chosen = rerun if rerun and detail.get("tasks") else ()
+    overrides = {**removals, **(overrides or {})}
+    reopen_tasks(
+        tick,
+        run,
+        new_graph,
+        opened,
+        overrides=overrides,
+        respecified=respecified,
+        named=chosen,
+        keeps_outcome=keeps_outcome,
+    )
+    recompute_run_outcome(
+        tick, new_graph.rows.values(), [graph.rows[n] for n in maps if reads_run_outcome(graph.rows[n])]
+    )
+    for n, items in graph.group_items_by_map(graph.rows).items():
         if n in maps:
-            reform_queued(tick, course.rows[n], items)
-    for row in gone:
-        _take_out(tick, run, row)
-    keep_ages(tick, ages)
+            update_queued_items(tick, graph.rows[n], items)
+    for row in removed:
+        _skip_removed_task(tick, run, row)
+    restore_queue_times(tick, ages)
 
 
 def revise_unstarted(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
     """Revise a run that has no tasks yet; they will be planned from the new definition. Raises Unfit."""
-    _refuse_overtaken(tick, run, detail)
-    revised = _revised_run(run, detail)
+    _reject_stale_revision(tick, run, detail)
+    revised = _apply_revision_fields(run, detail)
     is_other_work = (revised.digest, json.loads(revised.params)) != (run.digest, json.loads(run.params))
-    if is_other_work and any(one.what == "rescue" for one in tick.tx.intents.of_run(run.id)):
-        raise Unfit("it takes over the results of an earlier run, so only its priority can change before it starts")
-    definition, _ = _plan(tick, revised)
+    if is_other_work and any(entry.what == "rescue" for entry in tick.tx.commands.list_by_run(run.id)):
+        raise InvalidStateError(
+            "it takes over the results of an earlier run, so only its priority can change before it starts"
+        )
+    definition, _ = _plan_run(tick, revised)
     run.digest, run.params, run.priority, run.revised = revised.digest, revised.params, revised.priority, True
-    run.closing, run.on_failure = definition.closing, definition.on_failure
+    run.closing, run.on_failure = definition.finally_count, definition.on_failure
     if definition.groups or run.groups:  # the store would keep the old groups in place of None
-        run.groups = compact(definition.groups or {})
-    run.queue_priority = queue_priority(tick, run)
-    tick.runs.touch(run)
+        run.groups = dump_json(definition.groups or {})
+    run.queue_priority = get_queue_priority(tick, run)
+    tick.runs.mark_dirty(run)
 
 
-def _revised_run(run: RunRow, detail: Mapping[str, Any]) -> RunRow:
+def _apply_revision_fields(run: RunRow, detail: Mapping[str, Any]) -> RunRow:
     return replace(
         run, digest=detail.get("digest", run.digest), priority=detail.get("priority", run.priority),
-        params=compact(detail["params"]) if "params" in detail else run.params,
+        params=dump_json(detail["params"]) if "params" in detail else run.params,
     )  # fmt: skip
 
 
-def _refuse_begun(tick: Tick, revision: Revision, rows: Iterable[TaskRow]) -> None:
+def _reject_started_tasks(tick: Tick, revision: RunRevision, rows: Iterable[TaskRow]) -> None:
     """Raise Unfit if tasks that have begun were named for a change; only a map that goes on can still take one."""
     for row in rows:
-        if row.state is not State.DEFERRED or not revision.keeps_items(tick, row):
-            raise Unfit(f"{row.name} has begun already; after its end, use `warrener rerun --with FILE`")
+        if row.state is not TaskState.DEFERRED or not revision.can_keep_map_items(tick, row):
+            raise InvalidStateError(f"{row.name} has begun already; after its end, use `warrener rerun --with FILE`")
 
 
-def _refuse_overtaken(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
+def _reject_stale_revision(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
     """Raise Unfit if the gateway has built a revision on another state of the run.
 
     It would take added tasks away, or bring in a revision that was refused.
     """
-    built_on, params = detail.get("was", {}), json.loads(run.params)
-    was = built_on.get("digest", run.digest)
-    if was == run.digest and built_on.get("params", params) == params:
+    base, params = detail.get("was", {}), json.loads(run.params)
+    base_digest = base.get("digest", run.digest)
+    if base_digest == run.digest and base.get("params", params) == params:
         return
-    then, now = (added_in(json.loads(text)) if text else {} for text in map(tick.runs.definition, (was, run.digest)))
-    if adding := [name for name in then | now if then.get(name) != now.get(name)]:
-        raise Unfit(f"{adding[0]} has added tasks at the same moment; ask again")
-    raise Unfit("this change builds on an earlier one, which was refused; ask again")
+    added_before, added_now = (
+        group_generated_tasks(json.loads(text)) if text else {}
+        for text in map(tick.runs.get_definition, (base_digest, run.digest))
+    )
+    if adding := [name for name in added_before | added_now if added_before.get(name) != added_now.get(name)]:
+        raise InvalidStateError(f"{adding[0]} has added tasks at the same moment; ask again")
+    raise InvalidStateError("this change builds on an earlier one, which was refused; ask again")
 
 
-def _go_on_with(tick: Tick, revision: Revision, rows: Iterable[TaskRow], reworked: Collection[str]) -> set[int]:
+def _update_continuing_tasks(
+    tick: Tick, revision: RunRevision, rows: Iterable[TaskRow], reworked: Collection[str]
+) -> set[int]:
     """Give tasks that do not begin anew as much of their new form as they can take; return the open maps among them."""
     maps = set()
     for row in rows:
-        is_moved = revision.run.parent is not None and row.deadline_at != revision.row_of(row.name).deadline_at
+        is_moved = revision.run.parent is not None and row.deadline_at != revision.build_task_row(row.name).deadline_at
         if row.name not in revision.changed and not is_moved:  # by the deadline of the task above
             continue
-        if row.name in revision.changed and revision.keeps_items(tick, row):
-            _reshape(tick, row, revision)
+        if row.name in revision.changed and revision.can_keep_map_items(tick, row):
+            _replace_task_spec(tick, row, revision)
         else:
-            take_urgency(tick, row, revision.row_of(row.name))
+            copy_urgency(tick, row, revision.build_task_row(row.name))
         if row.name in reworked:
-            tick.say(row, "outdated")
-        if tick.book.maps.get(row.ref) is not None:
+            tick.set_flag(row, "outdated")
+        if tick.state.maps.get(row.ref) is not None:
             maps.add(row.n)
     return maps
 
 
-def _has_begun(row: TaskRow) -> bool:
+def _has_started(row: TaskRow) -> bool:
     """Tell whether a task has begun; one that a person runs again, and that waits for its needs, has not."""
     if is_idle(row):
         return False
-    if row.state is State.SKIPPED and row.message == TAKEN_OUT:
+    if row.state is TaskState.SKIPPED and row.message == TAKEN_OUT:
         return False  # it may come back
-    return row.state not in (State.WAITING, State.READY) or (row.attempt > 0 and not is_joining(row))
+    return row.state not in (TaskState.WAITING, TaskState.READY) or (row.attempt > 0 and not is_joining(row))
 
 
-def _among_items(course: Course) -> Iterator[Edge]:
+def _iter_item_edges(graph: RunGraph) -> Iterator[Edge]:
     """Yield the edges between items, which no definition has."""
-    return (edge for edge in course.needs if course.rows[edge[1]].parent is not None)
+    return (edge for edge in graph.needs if graph.rows[edge[1]].parent is not None)
 
 
-def take_new_form(
-    tick: Tick, run: RunRow, course: Course, again: set[int], fresh: Collection[int] = (), *, but: int | None = None
+def apply_latest_specs(
+    tick: Tick,
+    run: RunRow,
+    graph: RunGraph,
+    rerun: set[int],
+    fresh: Collection[int] = (),
+    *,
+    skipped: int | None = None,
 ) -> set[int]:
     """Give tasks that run again the form that people have given their run since they began.
 
     Maps have taken theirs at once, if it fitted their items. The others take it when they find their items anew, as
     the `fresh` ones do; return both. `but`: a task that is passed over.
     """
-    done = [*tick.tx.intents.interventions(run.id), *tick.changes.interventions]
-    is_changed = any(one.run == run.id and one.problem is None and _has_revised(one) for one in done)
-    if not is_changed or len(course.rows) > LARGE_TASKS:
+    audit_entries = [*tick.tx.commands.list_audit_entries(run.id), *tick.changes.audit_entries]
+    is_changed = any(
+        entry.run == run.id and entry.problem is None and _is_revision_entry(entry) for entry in audit_entries
+    )
+    if not is_changed or len(graph.rows) > LARGE_RUN_TASKS:
         return {*fresh}
-    revision = _revision(tick, run, course, {})
-    maps = {ref.n for ref in tick.tx.maps.load([course.rows[n].ref for n in again])}
-    maps |= {task.n for task in revision.after.values() if task.templated and "for_each" in task.section}
-    anew, reshaped = with_another_list(course, again, fresh), {*fresh}
-    for row in (course.rows[n] for n in again if n != but and course.rows[n].name in revision.after):
+    revision = _plan_revision(tick, run, graph, {})
+    maps = {ref.n for ref in tick.tx.maps.load([graph.rows[n].ref for n in rerun])}
+    maps |= {task.n for task in revision.after.values() if task.is_unresolved and "for_each" in task.section}
+    relisted, respecified = find_maps_to_relist(graph, rerun, fresh), {*fresh}
+    for row in (graph.rows[n] for n in rerun if n != skipped and graph.rows[n].name in revision.after):
         if row.n not in maps:
-            _reshape(tick, row, revision)
-        elif is_said(row.policy, "outdated") and (row.n in anew or map_row(tick, row.ref) is None):
+            _replace_task_spec(tick, row, revision)
+        elif has_flag(row.policy, "outdated") and (row.n in relisted or get_map_row(tick, row.ref) is None):
             if items := revision.after[row.name].items:
-                keep_items(tick, run.id, row.n, items)
-            _reshape(tick, row, revision)
-            reshaped.add(row.n)
-    return reshaped
+                save_items(tick, run.id, row.n, items)
+            _replace_task_spec(tick, row, revision)
+            respecified.add(row.n)
+    return respecified
 
 
-def _has_revised(done: Intervention) -> bool:
-    return done.what == "change" or (done.what == "rerun" and '"digest"' in (done.detail or ""))
+def _is_revision_entry(entry: AuditEntry) -> bool:
+    return entry.what == "change" or (entry.what == "rerun" and '"digest"' in (entry.detail or ""))
 
 
-def _revision(tick: Tick, run: RunRow, course: Course, detail: Mapping[str, Any]) -> Revision:
+def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str, Any]) -> RunRevision:
     """Plan a run anew; raises Unfit."""
-    revised = _revised_run(run, detail)
-    (_, old), (definition, new) = _plan(tick, run), _plan(tick, revised)
-    revised.groups = compact(definition.groups) if definition.groups else None
-    numbers = {row.name: row.n for row in course.rows.values() if row.parent is None}
-    free = max([tick.tx.maps.last_number(run.id), *course.rows, *tick.reserved(run.id)]) + 1
+    revised = _apply_revision_fields(run, detail)
+    (_, old), (definition, new) = _plan_run(tick, run), _plan_run(tick, revised)
+    revised.groups = dump_json(definition.groups) if definition.groups else None
+    numbers = {row.name: row.n for row in graph.rows.values() if row.parent is None}
+    next_number = max([tick.tx.maps.get_last_task_number(run.id), *graph.rows, *tick.iter_reserved_numbers(run.id)]) + 1
     for task in new.tasks:
         if task.name not in numbers:
-            numbers[task.name], free = free, free + 1
-    paths_s = dict(zip((task.name for task in new.tasks), longest_paths(tick, new), strict=True))
-    before, after = ({task.name: task for task in plan.renumbered(numbers).tasks} for plan in (old, new))
+            numbers[task.name], next_number = next_number, next_number + 1
+    paths_s = dict(zip((task.name for task in new.tasks), get_longest_paths(tick, new), strict=True))
+    before, after = ({task.name: task for task in plan.renumber(numbers).tasks} for plan in (old, new))
     changed = frozenset(
-        name for name, task in after.items() if name not in before or has_other_form(before[name], task)
+        name for name, task in after.items() if name not in before or has_plan_changed(before[name], task)
     )
-    reworked = frozenset(name for name in changed if name not in before or has_other_work(before[name], after[name]))
+    reworked = frozenset(name for name in changed if name not in before or has_work_changed(before[name], after[name]))
     try:  # afterwards, or another targets file would change every job
-        new = tick.fitted(new)
-    except InvalidWorkflow as error:
-        raise Unfit(str(error)) from error
-    after = {task.name: task for task in new.renumbered(numbers).tasks}
-    return Revision(revised, definition, before, after, paths_s, changed, reworked, deadline_above(tick, run))
+        new = tick.prepare_plan(new)
+    except InvalidWorkflowError as error:
+        raise InvalidStateError(str(error)) from error
+    after = {task.name: task for task in new.renumber(numbers).tasks}
+    return RunRevision(revised, definition, before, after, paths_s, changed, reworked, get_parent_deadline(tick, run))
 
 
-def _plan(tick: Tick, run: RunRow) -> tuple[Definition, Plan]:
-    text = tick.runs.definition(run.digest)
+def _plan_run(tick: Tick, run: RunRow) -> tuple[WorkflowDefinition, RunPlan]:
+    text = tick.runs.get_definition(run.digest)
     if text is None:
-        raise Unfit("the definition of the run is gone")
+        raise InvalidStateError("the definition of the run is gone")
     try:
-        definition = Definition.accepted(text)
-        return definition, definition.plan(json.loads(run.params), run=facts_of(run), work=tick.effort())
-    except InvalidWorkflow as error:
-        raise Unfit(str(error)) from error
+        definition = WorkflowDefinition.load_stored(text)
+        return definition, definition.plan(
+            json.loads(run.params), run=get_run_context(run), eval_budget=tick.new_evaluation_budget()
+        )
+    except InvalidWorkflowError as error:
+        raise InvalidStateError(str(error)) from error
 
 
-def _take_over(tick: Tick, run: RunRow, revision: Revision) -> None:
+def _adopt_revision(tick: Tick, run: RunRow, revision: RunRevision) -> None:
     new = revision.run
     run.digest, run.params, run.priority, run.groups = new.digest, new.params, new.priority, new.groups
     run.revised = True
-    tick.runs.touch(run)
-    tick.book.throttles.pop(run.id, None)
-    tick.book.maps.read_anew(run.id)
+    tick.runs.mark_dirty(run)
+    tick.state.throttles.pop(run.id, None)
+    tick.state.maps.invalidate_templates(run.id)
 
 
-def _add(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
+def _insert_tasks(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
     """Add the new tasks to a run."""
     for row in rows:
         tick.insert(row)
@@ -317,80 +370,88 @@ def _add(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
         run.unfinished += 1
 
 
-def _reshape(tick: Tick, row: TaskRow, revision: Revision) -> None:
+def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
     """Give a task its new form."""
     task = revision.after.get(row.name) if row.parent is None else None
     if task is None:
         return
-    if not (task.templated and "for_each" in task.section):  # it may have been a map
+    if not (task.is_unresolved and "for_each" in task.section):  # it may have been a map
         close_map(tick, row.ref)
-        forget_items(tick, row)
-    like = revision.row_of(row.name)
-    if row.name in revision.reworked or is_said(row.policy, "outdated"):
-        tick.start_over(row)
-    forget_passed(tick, row)
-    if row.state is State.READY:
-        tick.move(row, Move.HOLD, due_at=None)  # its place in the line depends on what changes
+        discard_items(tick, row)
+    source = revision.build_task_row(row.name)
+    if row.name in revision.reworked or has_flag(row.policy, "outdated"):
+        tick.reset_resume_point(row)
+    clear_wait_state(tick, row)
+    if row.state is TaskState.READY:
+        tick.transition(row, Transition.HOLD, due_at=None)  # its place in the line depends on what changes
     row.kind, row.lane, row.limits, row.site, row.policy, row.priority, row.weight = (
-        like.kind, like.lane, like.limits, like.site, like.policy, like.priority, like.weight,
+        source.kind, source.lane, source.limits, source.site, source.policy, source.priority, source.weight,
     )  # fmt: skip
-    row.minus_path_s, row.level, row.deadline_at = like.minus_path_s, like.level, like.deadline_at
-    text = compact(with_wait_of(row, task.section)) if task.policy.dispatched and task.templated else task.text
-    tick.rewrite(row, text, templated=task.templated)
+    row.minus_path_s, row.level, row.deadline_at = source.minus_path_s, source.level, source.deadline_at
+    text = (
+        dump_json(carry_over_wait(row, task.section))
+        if task.policy.dispatched and task.is_unresolved
+        else task.spec_json
+    )
+    tick.replace_spec(row, text, templated=task.is_unresolved)
 
 
-def _connect(tick: Tick, run: RunRow, before: Course, after: Course) -> None:
+def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) -> None:
     """Write the edges that are new, and take those away that are gone."""
     old, new = {edge[:2]: edge[2] for edge in before.needs}, {edge[:2]: edge[2] for edge in after.needs}
-    if run.id in tick.edges:  # a second revision of one tick: `before` has the edges of the store
-        tick.changes.cut[:] = [edge for edge in tick.changes.cut if edge[0] != run.id]
-        tick.changes.edges[:] = [edge for edge in tick.changes.edges if edge[0] != run.id]
-    tick.changes.cut.extend((run.id, *edge) for edge in old.keys() - new.keys())
-    tick.changes.edges.extend((run.id, *edge, on) for edge, on in new.items() if edge not in old or old[edge] != on)
+    if run.id in tick.revised_edges:  # a second revision of one tick: `before` has the edges of the store
+        tick.changes.removed_needs[:] = [edge for edge in tick.changes.removed_needs if edge[0] != run.id]
+        tick.changes.revised_needs[:] = [edge for edge in tick.changes.revised_needs if edge[0] != run.id]
+    tick.changes.removed_needs.extend((run.id, *edge) for edge in old.keys() - new.keys())
+    tick.changes.revised_needs.extend(
+        (run.id, *edge, on) for edge, on in new.items() if edge not in old or old[edge] != on
+    )
     followers: dict[int, list[tuple[str | None, TaskRow]]] = defaultdict(list)
     for need, n, on in after.needs:
         followers[need].append((on, after.rows[n]))
-    tick.edges[run.id] = followers
+    tick.revised_edges[run.id] = followers
     for n, row in after.rows.items():
         # Whatever has begun stays as it is, but what cleans up behind it has to hear of its end.
-        cleaned = not is_said(row.policy, "cleaned") and any(is_said(one.policy, "cleans") for _, one in followers[n])
+        cleaned = not has_flag(row.policy, "cleaned") and any(
+            has_flag(entry.policy, "cleans") for _, entry in followers[n]
+        )
         if cleaned:
-            tick.say(row, "cleaned")
+            tick.set_flag(row, "cleaned")
         if row.parent is None and row.fanout != len(followers[n]):
             row.fanout = len(followers[n])
-            tick.rewrite(row, row.section, templated=row.templated)
+            tick.replace_spec(row, row.section, templated=row.templated)
 
 
-def _take_out(tick: Tick, run: RunRow, row: TaskRow) -> None:
+def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
     """Skip a task that the new definition does not have; one that has begun ends as it will."""
-    if row.state is State.READY:
-        tick.move(row, Move.HOLD, due_at=None)
+    if row.state is TaskState.READY:
+        tick.transition(row, Transition.HOLD, due_at=None)
     elif is_idle(row):
-        tick.move(row, Move.UNDEFER)
-    if row.state is State.WAITING:
-        if run.closing is not None and is_said(row.policy, "closes"):
+        tick.transition(row, Transition.UNDEFER)
+    if row.state is TaskState.WAITING:
+        if run.closing is not None and has_flag(row.policy, "closes"):
             run.closing = run.closing - 1 or None
-        tick.move(row, Move.SKIP, cause=SkipReason.ASKED, message=TAKEN_OUT)
+        tick.transition(row, Transition.SKIP, cause=SkipReason.REQUESTED, message=TAKEN_OUT)
 
 
-def add_tasks(tick: Tick, row: TaskRow, output: str) -> str:
+def insert_generated_tasks(tick: Tick, row: TaskRow, output: str) -> str:
     """Add the tasks of an output to the run before the task succeeds; return why they cannot be, or an empty text."""
-    close(tick)  # what follows of the ends of this tick has to come first
-    run = tick.runs.get(row.run)
-    text = None if run is None else tick.runs.definition(run.digest)
+    propagate_task_results(tick)  # what follows of the ends of this tick has to come first
+    run = tick.runs.get_for_update(row.run)
+    text = None if run is None else tick.runs.get_definition(run.digest)
     if run is None or text is None:
         return "the definition of its run is gone"
     if run.state == RunState.ACCEPTED:
         return "its large run was still being written, and could take no further tasks yet; run the task again"
     try:
-        course = course_of(tick, run)
+        graph = load_run_graph(tick, run)
     except ValueError as error:  # a damaged row
         return f"its run can take no further tasks: {error}"
     try:
         definition = _with_added(tick, run, text, row.name, json.loads(output))
-        tick.runs.define(definition)
-        revise(tick, run, course, {"digest": definition.digest})
-    except (InvalidWorkflow, Unfit) as error:
+        tick.runs.save_definition(definition)
+        revise_run(tick, run, graph, {"digest": definition.digest})
+    except (InvalidWorkflowError, InvalidStateError) as error:
         return f"its output adds no right tasks: {error}"
     remove_outdated_tasks(tick, run)
     return ""
@@ -403,42 +464,42 @@ def remove_outdated_tasks(tick: Tick, run: RunRow) -> None:
     the run cannot do without them, for example because a task that an operator has added needs one.
     """
     while (outdated := tick.outdated_additions.pop(run.id, None)) is not None:
-        definition = json.loads(tick.runs.definition(run.digest) or "{}")
+        definition = json.loads(tick.runs.get_definition(run.digest) or "{}")
         for adder in sorted(outdated.adders):
-            definition = with_added(definition, adder, {"tasks": {}})
+            definition = add_generated_tasks(definition, adder, {"tasks": {}})
         try:
-            smaller = Definition.parse(definition, converts=False)
-            tick.runs.define(smaller)
-            revise(tick, run, course_of(tick, run), {"digest": smaller.digest})
-        except (InvalidWorkflow, Unfit):
+            smaller = WorkflowDefinition.parse(definition, add_converters=False)
+            tick.runs.save_definition(smaller)
+            revise_run(tick, run, load_run_graph(tick, run), {"digest": smaller.digest})
+        except (InvalidWorkflowError, InvalidStateError):
             for need, condition, row in outdated.held_back:
                 if is_joining(row):
-                    take_in(tick, need, condition, row)
+                    apply_upstream_result(tick, need, condition, row)
 
 
-def grown_by(tick: Tick, run: RunRow, row: TaskRow, output: Json) -> dict[str, str] | None:
+def build_generated_revision(tick: Tick, run: RunRow, row: TaskRow, output: Json) -> dict[str, str] | None:
     """Return the revision that follows if a person gives a task this output; None if none does. Raises Unfit."""
-    text = tick.runs.definition(run.digest) if is_said(row.policy, "adds") else None
-    if text is None or not (has_tasks(output) or row.name in added_in(json.loads(text))):
+    text = tick.runs.get_definition(run.digest) if has_flag(row.policy, "adds") else None
+    if text is None or not (has_tasks(output) or row.name in group_generated_tasks(json.loads(text))):
         return None
-    refuse_large(run)
+    reject_large_run(run)
     try:
-        grown = _with_added(tick, run, text, row.name, output if has_tasks(output) else {"tasks": {}})
-    except InvalidWorkflow as error:
-        raise Unfit(f"this output of {row.name} adds no right tasks: {error}") from error
-    tick.runs.define(grown)
-    return {"digest": grown.digest}
+        extended = _with_added(tick, run, text, row.name, output if has_tasks(output) else {"tasks": {}})
+    except InvalidWorkflowError as error:
+        raise InvalidStateError(f"this output of {row.name} adds no right tasks: {error}") from error
+    tick.runs.save_definition(extended)
+    return {"digest": extended.digest}
 
 
-def _with_added(tick: Tick, run: RunRow, text: str, parent: str, output: Json) -> Definition:
+def _with_added(tick: Tick, run: RunRow, text: str, parent: str, output: Json) -> WorkflowDefinition:
     """Return the definition of a run with the tasks of an output, which get the checks of a submission.
 
     Raises:
         InvalidWorkflow: The added tasks have problems. Those that the run already had do not count.
     """
-    definition = Definition.parse(with_added(json.loads(text), parent, output), converts=False)
+    definition = WorkflowDefinition.parse(add_generated_tasks(json.loads(text), parent, output), add_converters=False)
     if problems := deployment_problems(tick, definition):
-        known = set(deployment_problems(tick, Definition.accepted(text)))
+        known = set(deployment_problems(tick, WorkflowDefinition.load_stored(text)))
         problems = [problem for problem in problems if problem not in known]
     grown = definition.definition
     added = {
@@ -447,6 +508,6 @@ def _with_added(tick: Tick, run: RunRow, text: str, parent: str, output: Json) -
         "tasks": {name: grown["tasks"][name] for name in output["tasks"]},
         "workflows": output.get("workflows") if output["tasks"] else None,
     }
-    if problems := [*problems, *unmeetable(tick.tx, run, windows_of(added))]:
-        raise InvalidWorkflow(problems)
+    if problems := [*problems, *validate_run_windows(tick.tx, run, list_run_windows(added))]:
+        raise InvalidWorkflowError(problems)
     return definition

@@ -12,17 +12,17 @@ import json
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from warrener.core.json_utils import compact
-from warrener.core.kinds import Kind
-from warrener.core.task_states import TAKEN_OUT, SkipReason, State
+from warrener.core.json_utils import dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.task_states import TAKEN_OUT, SkipReason, TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import MAX_STALE_RANGES
-from warrener.workflow.spec.policy import is_said
+from warrener.workflow.spec.policy import has_flag
 from warrener_services.scheduler.tick.tick import Tick
 
 
-class _Range(NamedTuple):
+class _StaleRange(NamedTuple):
     """The tasks `first` to `last`, whose outputs are stale up to and including `attempt`."""
 
     first: int
@@ -34,51 +34,54 @@ class _Range(NamedTuple):
 
 def mark_replaced_items(run: RunRow, items: Iterable[TaskRow]) -> None:
     """Record that the outputs of these items are stale, because their map computes a new list."""
-    ranges: list[_Range] = []
+    ranges: list[_StaleRange] = []
     for row in sorted(filter(_has_outputs, items), key=lambda row: row.n):
         if ranges and (ranges[-1].last + 1, ranges[-1].after_map) == (row.n, row.parent):
             ranges[-1] = ranges[-1]._replace(last=row.n, attempt=max(ranges[-1].attempt, row.attempt))
         else:
-            ranges.append(_Range(row.n, row.n, row.attempt, row.parent))
+            ranges.append(_StaleRange(row.n, row.n, row.attempt, row.parent))
     if ranges:
-        known = _read(run)
-        starts = {one.first for one in ranges}
-        _write(run, [*(one for one in known if one.first not in starts), *ranges])
+        known = _parse_ranges(run)
+        starts = {entry.first for entry in ranges}
+        _store_ranges(run, [*(entry for entry in known if entry.first not in starts), *ranges])
 
 
 def mark_ended_task(tick: Tick, row: TaskRow) -> None:
     """Update the stale outputs of a run after one of its tasks has ended."""
     if row.parent is None and row.templated and '"for_each"' in row.section:
-        run = tick.runs.get(row.run)
+        run = tick.runs.get_for_update(row.run)
         if run is not None and run.stale_outputs is not None:
-            _write(run, [one._replace(after_map=None) if one.after_map == row.n else one for one in _read(run)])
-    if row.first_attempt is None or not _has_outputs(row) or row.state in (State.SUCCEEDED, State.CANCELLED):
+            _store_ranges(
+                run,
+                [entry._replace(after_map=None) if entry.after_map == row.n else entry for entry in _parse_ranges(run)],
+            )
+    if row.first_attempt is None or not _has_outputs(row) or row.state in (TaskState.SUCCEEDED, TaskState.CANCELLED):
         return
-    is_overridden = row.cause == SkipReason.ASKED and row.message != TAKEN_OUT
-    if is_overridden or (row.state is State.FAILED and is_said(row.policy, "repeats")):
+    is_overridden = row.cause == SkipReason.REQUESTED and row.message != TAKEN_OUT
+    if is_overridden or (row.state is TaskState.FAILED and has_flag(row.policy, "repeats")):
         return  # an operator may rely on the files; a loop keeps those of its finished iterations
-    if (run := tick.runs.get(row.run)) is not None:
-        ranges, new = _read(run), _Range(row.n, row.n, row.first_attempt - 1)
+    if (run := tick.runs.get_for_update(row.run)) is not None:
+        ranges, new = _parse_ranges(run), _StaleRange(row.n, row.n, row.first_attempt - 1)
         if ranges and ranges[-1][1:] == (row.n - 1, new.attempt, None):
             new = new._replace(first=ranges.pop().first)
-        _write(run, [*(one for one in ranges if one[:2] != new[:2]), new])
+        _store_ranges(run, [*(entry for entry in ranges if entry[:2] != new[:2]), new])
 
 
-def stale_ranges(tick: Tick, row: TaskRow) -> list[tuple[int, int, int]]:
+def list_stale_ranges(tick: Tick, row: TaskRow) -> list[tuple[int, int, int]]:
     """Return `Order.stale_outputs` for a task that is being dispatched."""
-    run = tick.runs.named({row.run}).get(row.run) if row.kind in (Kind.JOB, Kind.STAGE) else None
-    return [] if run is None else [one[:3] for one in _read(run) if one.after_map is None]
+    run = tick.runs.read_many({row.run}).get(row.run) if row.kind in (TaskKind.JOB, TaskKind.STAGE) else None
+    return [] if run is None else [entry[:3] for entry in _parse_ranges(run) if entry.after_map is None]
 
 
 def _has_outputs(row: TaskRow) -> bool:
-    if row.kind == Kind.STAGE:
+    if row.kind == TaskKind.STAGE:
         return '"items"' in row.section  # the reader of a map's list has none
-    return row.kind == Kind.JOB and '"outputs"' in row.section
+    return row.kind == TaskKind.JOB and '"outputs"' in row.section
 
 
-def _read(run: RunRow) -> list[_Range]:
-    return [] if run.stale_outputs is None else [_Range(*one) for one in json.loads(run.stale_outputs)]
+def _parse_ranges(run: RunRow) -> list[_StaleRange]:
+    return [] if run.stale_outputs is None else [_StaleRange(*entry) for entry in json.loads(run.stale_outputs)]
 
 
-def _write(run: RunRow, ranges: list[_Range]) -> None:
-    run.stale_outputs = compact([list(one) for one in ranges[-MAX_STALE_RANGES:]])
+def _store_ranges(run: RunRow, ranges: list[_StaleRange]) -> None:
+    run.stale_outputs = dump_json([list(entry) for entry in ranges[-MAX_STALE_RANGES:]])

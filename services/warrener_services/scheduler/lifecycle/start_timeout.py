@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from warrener.core.task_states import Move, State
+from warrener.core.task_states import TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.spec.policy import policy_of
-from warrener.workflow.worker_matching import names_of_task
+from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.scheduler.tick.tick import Tick
 
 _RECHECK_PAUSED = timedelta(seconds=5)
@@ -15,42 +15,48 @@ _TIME_TO_CLAIM = timedelta(seconds=1)
 """A dispatched task can be claimed for at least this long after it became ready, or `grace: 0` could never run."""
 
 
-def grace_deadline(tick: Tick, row: TaskRow) -> datetime | None:
+def get_start_deadline(tick: Tick, row: TaskRow) -> datetime | None:
     """Return when a task expires unless it starts; None if it has no grace, or an attempt of it has started."""
     if "grace_s" not in row.policy or row.ready_at is None:
         return None
-    ends_at = tick.runs.grace_ends_at(row, _grace_from(tick, row, row.ready_at))
+    ends_at = tick.runs.get_start_deadline(row, _get_timeout_origin(tick, row, row.ready_at))
     if ends_at is None or _has_started(tick, row):
         return None
-    return max(ends_at, row.ready_at + _TIME_TO_CLAIM) if row.state is State.ORDERED else ends_at
+    return max(ends_at, row.ready_at + _TIME_TO_CLAIM) if row.state is TaskState.DISPATCHED else ends_at
 
 
-def due_within_grace(tick: Tick, row: TaskRow, due_at: datetime) -> datetime:
+def cap_to_start_deadline(tick: Tick, row: TaskRow, due_at: datetime) -> datetime:
     """Return a due time for a task, or the end of its grace if that is earlier."""
-    deadline = grace_deadline(tick, row)
+    deadline = get_start_deadline(tick, row)
     return due_at if deadline is None else min(due_at, deadline)
 
 
 def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
     """Expire a task whose grace is over, and return whether it has expired. `need` is the task that ended too late."""
-    deadline = grace_deadline(tick, row)
+    deadline = get_start_deadline(tick, row)
     if deadline is None or tick.now < deadline:
         return False
-    why = "no worker could start it within" if need is None else f"{need} ended too late for"
-    tick.move(row, Move.EXPIRE, message=f"{why} its grace of {policy_of(row.policy).grace_s:g} s", worker=None)
+    reason = "no worker could start it within" if need is None else f"{need} ended too late for"
+    tick.transition(
+        row, Transition.EXPIRE, message=f"{reason} its grace of {parse_policy(row.policy).grace_s:g} s", worker=None
+    )
     return True
 
 
 def _has_started(tick: Tick, row: TaskRow) -> bool:
-    if row.attempt <= (row.state is State.ORDERED):  # there is no earlier attempt
+    if row.attempt <= (row.state is TaskState.DISPATCHED):  # there is no earlier attempt
         return False
-    attempts = (*tick.tx.tasks.attempts(row.ref), *tick.changes.attempts)
-    return any(one.started_at or one.ended == Move.SUCCEED for one in attempts if (one.run, one.n) == row.ref)
+    attempts = (*tick.tx.tasks.list_attempts(row.ref), *tick.changes.attempts)
+    return any(
+        attempt.started_at or attempt.ended == Transition.SUCCEED
+        for attempt in attempts
+        if (attempt.run, attempt.n) == row.ref
+    )
 
 
-def _grace_from(tick: Tick, row: TaskRow, ready_at: datetime) -> datetime:
+def _get_timeout_origin(tick: Tick, row: TaskRow, ready_at: datetime) -> datetime:
     """Return when the grace of a task begins: again after a pause, and a while from now during one."""
-    restraints, names = tick.book.fleet.restraints, names_of_task(row)
-    if not restraints.pauses.isdisjoint(names):
+    restrictions, names = tick.state.fleet.restrictions, list_pause_selectors(row)
+    if not restrictions.pauses.isdisjoint(names):
         return tick.now + _RECHECK_PAUSED
-    return max([ready_at, *(restraints.resumed[name] for name in names if name in restraints.resumed)])
+    return max([ready_at, *(restrictions.resumed[name] for name in names if name in restrictions.resumed)])

@@ -7,318 +7,370 @@ from collections.abc import Iterator, Mapping
 from datetime import timedelta
 from typing import Any
 
-from warrener.core.errors import Cause, TaskFailed
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import TaskRef
-from warrener.core.kinds import Kind
-from warrener.core.task_states import Move, SkipReason, State
+from warrener.core.kinds import TaskKind
+from warrener.core.task_states import SkipReason, TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.joins import BEGAN, CASE, EACH, Fate, Verdict, join, verdict_on
-from warrener.workflow.planning.unresolved_spec import Ends, chosen_case, is_wanted, rendered
-from warrener.workflow.spec.policy import APPROVED, is_said, policy_of
-from warrener_services.scheduler.dispatch.attempt_specs import written
-from warrener_services.scheduler.lifecycle.child_runs import begin_child, cancel_child
-from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_damaged
-from warrener_services.scheduler.lifecycle.maps import begin_items, close_map, end_item, forget_items, map_row, open_map
-from warrener_services.scheduler.lifecycle.pausing import release_held
+from warrener.scheduling.joins import (
+    ON_CASE,
+    ON_EACH,
+    ON_STARTED,
+    EdgeVerdict,
+    JoinDecision,
+    evaluate_edge,
+    evaluate_join,
+)
+from warrener.workflow.planning.unresolved_spec import TaskResults, evaluate_switch, evaluate_when, resolve_spec
+from warrener.workflow.spec.policy import APPROVED_CAUSE, has_flag, parse_policy
+from warrener_services.scheduler.dispatch.attempt_specs import serialize_spec
+from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
+from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
+from warrener_services.scheduler.lifecycle.maps import (
+    advance_maps,
+    close_map,
+    discard_items,
+    get_map_row,
+    open_map,
+    record_item_end,
+)
+from warrener_services.scheduler.lifecycle.pausing import release_throttled_tasks
 from warrener_services.scheduler.lifecycle.stale_outputs import mark_ended_task
-from warrener_services.scheduler.lifecycle.waits import give_token, has_awaited, is_blocked, may_work
-from warrener_services.scheduler.state.validation import fault_of
-from warrener_services.scheduler.tick.alerts import task_recovered
+from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, check_cache, is_blocked
+from warrener_services.scheduler.state.validation import find_row_fault
+from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
 
-ASKS = "it waits for a person: warrener approve"
+AWAITING_APPROVAL_MESSAGE = "it waits for a person: warrener approve"
 """The message of a task that waits to be approved."""
 _CLEANUP_RECHECK = timedelta(seconds=1)
-_FAILURES = ("failed", "done")
+_FAILURE_CONDITIONS = ("failed", "done")
 """The conditions by which a task follows a failure."""
 
 
-def follow(tick: Tick) -> None:
+def propagate_to_successors(tick: Tick) -> None:
     """Carry each end of a task in this tick on to its successors, until no task changes any more."""
     while True:
-        release_held(tick, stand_in_line)
-        begin_items(tick)
-        unbegun, tick.unbegun = tick.unbegun, []
-        for row in unbegun:
-            stand_in_line(tick, row)
-        _begin_chains(tick)
-        if tick.followed == len(tick.finished) and not tick.opened:
+        release_throttled_tasks(tick, start_task)
+        advance_maps(tick)
+        unstarted, tick.unstarted_items = tick.unstarted_items, []
+        for row in unstarted:
+            start_task(tick, row)
+        _start_chained_maps(tick)
+        if tick.propagated_count == len(tick.finished) and not tick.opened_maps:
             return
-        frontier = tick.finished[tick.followed :]
-        tick.followed = len(tick.finished)
+        frontier = tick.finished[tick.propagated_count :]
+        tick.propagated_count = len(tick.finished)
         for row in frontier:
-            _account(tick, row)
+            _record_task_end(tick, row)
         # The successors of a cancelled task are cancelled with the run, in this tick or one of the next.
-        ends = {row.ref: row for row in frontier if row.fanout and (not _is_cancelled(row) or _is_heard(row))}
-        for upstream, condition, loaded in _successors(tick, ends):
-            row, need = tick.row(loaded), ends[TaskRef(loaded.run, upstream)]
-            if row.state is State.SUCCEEDED and may_excuse(row, condition):
+        finished = {
+            row.ref: row for row in frontier if row.fanout and (not _is_cancelled(row) or _is_cancel_awaited(row))
+        }
+        for upstream, condition, loaded in _iter_successors(tick, finished):
+            row, need = tick.get_current(loaded), finished[TaskRef(loaded.run, upstream)]
+            if row.state is TaskState.SUCCEEDED and can_handle_failure(row, condition):
                 _excuse(tick, need, row)
-            if not is_joining(row) or (_is_cancelled(need) and not _hears(row, need)):
+            if not is_joining(row) or (_is_cancelled(need) and not _awaits_cancelled(row, need)):
                 continue
-            if condition == EACH and is_followed(tick, need):
+            if condition == ON_EACH and has_map_items(tick, need):
                 continue  # it was taken in when its first items were there
-            if row is not loaded or not fail_damaged(tick, row):
-                take_in(tick, need, condition, row)
+            if row is not loaded or not fail_if_corrupt(tick, row):
+                apply_upstream_result(tick, need, condition, row)
 
 
-def _begin_chains(tick: Tick) -> None:
+def _start_chained_maps(tick: Tick) -> None:
     """Let maps open that follow the items of others, and take in what has ended before its follower was there."""
-    opened, tick.opened = {row.ref: row for row in tick.opened}, []
-    for upstream, condition, loaded in _successors(tick, opened) if opened else ():
-        row = tick.row(loaded)
-        if condition == EACH and is_joining(row) and not fail_damaged(tick, row):
-            take_in(tick, opened[TaskRef(row.run, upstream)], condition, row)
-    behind, tick.behind = tick.behind, []
-    for need, row in behind:
-        take_in(tick, need, None, row)
+    opened, tick.opened_maps = {row.ref: row for row in tick.opened_maps}, []
+    for upstream, condition, loaded in _iter_successors(tick, opened) if opened else ():
+        row = tick.get_current(loaded)
+        if condition == ON_EACH and is_joining(row) and not fail_if_corrupt(tick, row):
+            apply_upstream_result(tick, opened[TaskRef(row.run, upstream)], condition, row)
+    finished_pairs, tick.finished_upstream_items = tick.finished_upstream_items, []
+    for need, row in finished_pairs:
+        apply_upstream_result(tick, need, None, row)
 
 
-def _successors(tick: Tick, ends: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
+def _iter_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
     """Yield the successors of tasks; the store does not have those that this tick has made, revised or expanded."""
-    revised = {ref for ref in ends if ref.run in tick.edges}
-    for ref in ends.keys() & tick.next_items.keys() - revised:
-        yield from ((ref.n, None, row) for row in tick.next_items[ref])
-    yield from tick.tx.tasks.successors(ends.keys() - revised)
-    if any(ref.run in tick.expanded for ref in ends):  # it was cancelled at once
-        yield from _new_successors(tick, ends)
+    revised = {ref for ref in finished if ref.run in tick.revised_edges}
+    for ref in finished.keys() & tick.following_items.keys() - revised:
+        yield from ((ref.n, None, row) for row in tick.following_items[ref])
+    yield from tick.tx.tasks.list_successors(finished.keys() - revised)
+    if any(ref.run in tick.expanded for ref in finished):  # it was cancelled at once
+        yield from _iter_new_successors(tick, finished)
     for ref in revised:
-        yield from ((ref.n, condition, row) for condition, row in tick.edges[ref.run].get(ref.n, ()))
+        yield from ((ref.n, condition, row) for condition, row in tick.revised_edges[ref.run].get(ref.n, ()))
 
 
-def _new_successors(tick: Tick, ends: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
+def _iter_new_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
     found = [
         (upstream, condition, TaskRef(run, n))
         for run, upstream, n, condition in tick.changes.needs
-        if run in tick.expanded and TaskRef(run, upstream) in ends
+        if run in tick.expanded and TaskRef(run, upstream) in finished
     ]
-    stored = tick.tx.tasks.load([ref for _, _, ref in found if tick.recent(ref) is None])
+    stored = tick.tx.tasks.load([ref for _, _, ref in found if tick.get_changed(ref) is None])
     for upstream, condition, ref in found:
-        yield upstream, condition, tick.recent(ref) or stored[ref]
+        yield upstream, condition, tick.get_changed(ref) or stored[ref]
 
 
 def _is_cancelled(row: TaskRow) -> bool:
-    return row.state is State.CANCELLED
+    return row.state is TaskState.CANCELLED
 
 
-def _is_heard(row: TaskRow) -> bool:
+def _is_cancel_awaited(row: TaskRow) -> bool:
     """Tell whether others wait for the end of a cancelled task: clean-ups, or what follows an item."""
     try:
-        return row.parent is not None or policy_of(row.policy).cleaned
+        return row.parent is not None or parse_policy(row.policy).cleaned
     except ValueError:
         return True  # a damaged row cannot tell, and its clean-up would wait for ever
 
 
-def _hears(row: TaskRow, cancelled: TaskRow) -> bool:
+def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
     """Tell whether a task waits for the end of a cancelled one.
 
     A damaged task may be a clean-up that the cancel has spared. A damaged closing task is cancelled like any other.
     """
-    if cancelled.parent is not None or is_said(row.policy, "cleans") or fault_of(row) is not None:
+    if cancelled.parent is not None or has_flag(row.policy, "cleans") or find_row_fault(row) is not None:
         return True
-    return is_said(row.policy, "closes") and fault_of(cancelled) is not None
+    return has_flag(row.policy, "closes") and find_row_fault(cancelled) is not None
 
 
-def _account(tick: Tick, row: TaskRow) -> None:
+def _record_task_end(tick: Tick, row: TaskRow) -> None:
     """Let an end count where it matters besides the successors."""
     if row.parent is not None:
-        end_item(tick, row)
-    if row.state is State.SUCCEEDED and is_said(row.policy, "recovers"):
-        _recover(tick, row)
-    its_map = tick.book.maps.get(row.ref)
-    if its_map is not None:
+        record_item_end(tick, row)
+    if row.state is TaskState.SUCCEEDED and has_flag(row.policy, "recovers"):
+        _excuse_handled_failures(tick, row)
+    active_map = tick.state.maps.get(row.ref)
+    if active_map is not None:
         close_map(tick, row.ref)
-    if its_map is None or (row.state in (State.SKIPPED, State.UPSTREAM_FAILED) and not its_map.ended_by_items):
-        forget_items(tick, row)
-    if row.kind == Kind.WORKFLOW and row.state is State.CANCELLED:
+    if active_map is None or (
+        row.state in (TaskState.SKIPPED, TaskState.UPSTREAM_FAILED) and not active_map.ended_by_items
+    ):
+        discard_items(tick, row)
+    if row.kind == TaskKind.WORKFLOW and row.state is TaskState.CANCELLED:
         cancel_child(tick, row)
-    if row.kind in (Kind.JOB, Kind.STAGE):
+    if row.kind in (TaskKind.JOB, TaskKind.STAGE):
         mark_ended_task(tick, row)
 
 
-def may_excuse(row: TaskRow, condition: str | None) -> bool:
+def can_handle_failure(row: TaskRow, condition: str | None) -> bool:
     """Tell whether the success of a task makes up for the failure of one that it follows by this condition."""
-    return condition in _FAILURES and is_said(row.policy, "recovers")
+    return condition in _FAILURE_CONDITIONS and has_flag(row.policy, "recovers")
 
 
 def is_joining(row: TaskRow) -> bool:
     """Tell whether the ends of its needs still decide about a task; one that waits for a retry has begun."""
-    return row.state is State.WAITING and row.unmet > 0
+    return row.state is TaskState.WAITING and row.unmet > 0
 
 
-def is_asking(row: TaskRow) -> bool:
+def is_awaiting_approval(row: TaskRow) -> bool:
     """Tell whether a task waits to be approved."""
-    return row.state is State.DEFERRED and row.message == ASKS
+    return row.state is TaskState.DEFERRED and row.message == AWAITING_APPROVAL_MESSAGE
 
 
 def is_idle(row: TaskRow) -> bool:
     """Tell whether a task is deferred before its work: for a person, for its conditions, or for the cache."""
-    return is_asking(row) or is_blocked(row)
+    return is_awaiting_approval(row) or is_blocked(row)
 
 
-def take_in(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> None:
+def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> None:
     """Take in the end of one need of a task, which may decide its fate."""
-    if condition in (EACH, BEGAN) and is_followed(tick, need):
-        verdict = Verdict.KEPT  # it has items, however it ends
+    if condition in (ON_EACH, ON_STARTED) and has_map_items(tick, need):
+        verdict = EdgeVerdict.SATISFIED  # it has items, however it ends
     else:
-        has_begun = condition != BEGAN or need.has_worked
-        verdict = verdict_on(condition, need.state, case_of(need), has_begun=has_begun)
-    tick.note(row)
+        has_started = condition != ON_STARTED or need.has_worked
+        verdict = evaluate_edge(condition, need.state, get_chosen_case(need), has_started=has_started)
+    tick.mark_dirty(row)
     row.unmet -= 1
-    fate, seen = join(policy_of(row.policy).join, Verdict(row.joined or 0), verdict, row.unmet)
+    decision, seen = evaluate_join(parse_policy(row.policy).join, EdgeVerdict(row.joined or 0), verdict, row.unmet)
     row.joined = int(seen) or None
-    if verdict in (Verdict.VOID, Verdict.BROKEN):
-        _remember(row, need, condition, verdict)
-    if fate is Fate.RUN:
+    if verdict in (EdgeVerdict.VOID, EdgeVerdict.BROKEN):
+        _record_blocking_reason(row, need, condition, verdict)
+    if decision is JoinDecision.RUN:
         row.unmet, row.cause, row.message = 0, None, None
-        stand_in_line(tick, row)
+        start_task(tick, row)
         if row.ref in tick.overdue:
             tick.overdue[row.ref] = row, need.name
-    elif fate is not None:
-        tick.move(row, Move.SKIP if fate is Fate.SKIP else Move.UPSTREAM_FAIL)
+    elif decision is not None:
+        tick.transition(row, Transition.SKIP if decision is JoinDecision.SKIP else Transition.UPSTREAM_FAIL)
 
 
-def is_followed(tick: Tick, row: TaskRow) -> bool:
+def has_map_items(tick: Tick, row: TaskRow) -> bool:
     """Tell whether a task is a map that has had items, which others may follow one by one."""
-    return map_row(tick, row.ref) is not None
+    return get_map_row(tick, row.ref) is not None
 
 
-def case_of(need: TaskRow) -> str | None:
+def get_chosen_case(need: TaskRow) -> str | None:
     """Return the case that a switch has chosen; None for any other task."""
-    return json.loads(need.output) if need.kind == Kind.SWITCH and need.output else None
+    return json.loads(need.output) if need.kind == TaskKind.SWITCH and need.output else None
 
 
-def _remember(row: TaskRow, need: TaskRow, condition: str | None, verdict: Verdict) -> None:
+def _record_blocking_reason(row: TaskRow, need: TaskRow, condition: str | None, verdict: EdgeVerdict) -> None:
     """Remember why a task may not run: its first broken edge, else its first void one."""
-    if verdict is Verdict.BROKEN:
+    if verdict is EdgeVerdict.BROKEN:
         if row.message is None or row.cause is not None:
             # Of a chain of failures, every task names the first one.
-            first = need.message if need.state is State.UPSTREAM_FAILED else None
-            row.cause, row.message = None, first or f"it needs {need.name}, which {_became(need.state)}"
+            first = need.message if need.state is TaskState.UPSTREAM_FAILED else None
+            row.cause, row.message = None, first or f"it needs {need.name}, which {_describe_state(need.state)}"
     elif row.message is None:
-        by_case = need.state is State.SUCCEEDED and (condition or "").startswith(CASE)
+        by_case = need.state is TaskState.SUCCEEDED and (condition or "").startswith(ON_CASE)
         row.cause = SkipReason.CASE if by_case else SkipReason.NEED
-        became = "has not begun" if condition == BEGAN else _became(need.state)
-        row.message = f"{need.name} has chosen {case_of(need)}" if by_case else f"{need.name} {became}"
+        outcome = "has not begun" if condition == ON_STARTED else _describe_state(need.state)
+        row.message = f"{need.name} has chosen {get_chosen_case(need)}" if by_case else f"{need.name} {outcome}"
 
 
-def _became(state: State) -> str:
-    verb = "is" if state is State.UPSTREAM_FAILED else "was" if state in (State.SKIPPED, State.CANCELLED) else "has"
+def _describe_state(state: TaskState) -> str:
+    verb = (
+        "is"
+        if state is TaskState.UPSTREAM_FAILED
+        else "was"
+        if state in (TaskState.SKIPPED, TaskState.CANCELLED)
+        else "has"
+    )
     return f"{verb} {state.value.replace('_', ' ')}"
 
 
-def _recover(tick: Tick, handler: TaskRow) -> None:
+def _excuse_handled_failures(tick: Tick, handler: TaskRow) -> None:
     """Excuse the failures that a task has made up for."""
-    needs = [TaskRef(handler.run, n) for n, condition in tick.tx.tasks.needs_of(handler.ref) if condition in _FAILURES]
+    needs = [
+        TaskRef(handler.run, n)
+        for n, condition in tick.tx.tasks.list_needs(handler.ref)
+        if condition in _FAILURE_CONDITIONS
+    ]
     for loaded in tick.tx.tasks.load(needs).values():
-        _excuse(tick, tick.row(loaded), handler)
+        _excuse(tick, tick.get_current(loaded), handler)
 
 
 def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
     """Excuse the failure of a task, if it failed; whichever of the two ended first."""
     if not row.has_failed or row.excused:
         return
-    tick.note(row)
+    tick.mark_dirty(row)
     row.excused = True
-    run = tick.runs.get(row.run)
+    run = tick.runs.get_for_update(row.run)
     if run is not None and tick.is_counted(row):
         run.failed -= 1
-        tick.alert(task_recovered(row, handler))
+        tick.alert(build_recovery_alert(row, handler))
 
 
-def stand_in_line(tick: Tick, row: TaskRow) -> None:
+def start_task(tick: Tick, row: TaskRow) -> None:
     """Begin a task whose needs are met: decide what was left open for their ends, and make it ready."""
-    if is_said(row.policy, "cleans") and row.parent is None and tick.runs.named({row.run})[row.run].rerun_pending:
-        tick.note(row)  # the task that it cleans up after may only have been stopped in order to run again
+    if has_flag(row.policy, "cleans") and row.parent is None and tick.runs.read_many({row.run})[row.run].rerun_pending:
+        tick.mark_dirty(row)  # the task that it cleans up after may only have been stopped in order to run again
         row.due_at = tick.now + _CLEANUP_RECHECK
-        tick.book.look_by(row.due_at)
-    elif not row.templated and row.kind != Kind.WORKFLOW:
-        _evaluate_and_begin(tick, row)
-    elif tick.is_long or not tick.cpu.allows(row):
-        tick.note(row)
+        tick.state.schedule_poll(row.due_at)
+    elif not row.templated and row.kind != TaskKind.WORKFLOW:
+        _evaluate_and_start(tick, row)
+    elif tick.is_over_budget or not tick.cpu.allows(row):
+        tick.mark_dirty(row)
         row.due_at = tick.now
-        tick.book.look_by(tick.now)
+        tick.state.schedule_poll(tick.now)
     else:
         with tick.cpu.step(row):
-            _evaluate_and_begin(tick, row)
+            _evaluate_and_start(tick, row)
 
 
-def _evaluate_and_begin(tick: Tick, row: TaskRow) -> None:
+def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
     if row.templated:
-        give_token(tick, row)
+        assign_defer_token(tick, row)
         try:
-            if not row.tries and not _fill_in(tick, row):  # what was open is decided before the first try
+            if not row.tries and not _resolve_spec(tick, row):  # what was open is decided before the first try
                 return
-        except TaskFailed as error:
-            tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=str(error))
+        except TaskFailedError as error:
+            tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
             return
-    if may_begin(tick, row) and (not row.templated or may_work(tick, row)):
-        _begin(tick, row)
+    if check_delay_and_approval(tick, row) and (not row.templated or check_cache(tick, row)):
+        _enqueue_task(tick, row)
 
 
-def _fill_in(tick: Tick, row: TaskRow) -> bool:
+def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     """Decide what was left open; return whether the task goes on to its work. Raises TaskFailed(TEMPLATE)."""
-    packed = json.loads(row.section)
-    ends = tick.ends_of(row.run, packed)
-    if not is_wanted(packed, ends, work=tick.effort()):
-        tick.move(row, Move.SKIP, cause=SkipReason.WHEN, message=f"its condition does not hold: {packed['when']}")
+    unresolved_spec = json.loads(row.section)
+    results = tick.get_upstream_results(row.run, unresolved_spec)
+    if not evaluate_when(unresolved_spec, results, eval_budget=tick.new_evaluation_budget()):
+        tick.transition(
+            row,
+            Transition.SKIP,
+            cause=SkipReason.WHEN,
+            message=f"its condition does not hold: {unresolved_spec['when']}",
+        )
         return False
-    has_waited = tick.book.maps.get(row.ref) is not None  # a map that a person retries
-    if not has_waited and not has_awaited(tick, row, packed, ends):
+    has_waited = tick.state.maps.get(row.ref) is not None  # a map that a person retries
+    if not has_waited and not check_awaits(tick, row, unresolved_spec, results):
         return False
-    if "for_each" in packed or row.kind == Kind.SWITCH:
-        if has_waited or may_begin(tick, row):
-            _decide(tick, row, packed, ends)
+    if "for_each" in unresolved_spec or row.kind == TaskKind.SWITCH:
+        if has_waited or check_delay_and_approval(tick, row):
+            _start_workerless_task(tick, row, unresolved_spec, results)
         return False
-    section = written(row, rendered(packed, ends, attempt=tick.terms.next_attempt(row), work=tick.effort()))
-    if not packed.get("attempt"):
-        tick.rewrite(row, section, templated=False)
+    spec = serialize_spec(
+        row,
+        resolve_spec(
+            unresolved_spec,
+            results,
+            attempt=tick.config.get_next_attempt(row),
+            eval_budget=tick.new_evaluation_budget(),
+        ),
+    )
+    if not unresolved_spec.get("attempt"):
+        tick.replace_spec(row, spec, templated=False)
     return True
 
 
-def _decide(tick: Tick, row: TaskRow, packed: dict[str, Any], ends: Ends) -> None:
+def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> None:
     """Begin a task that no worker does itself. Raises TaskFailed(TEMPLATE)."""
-    if row.kind == Kind.SWITCH:
-        tick.move(row, Move.DECIDE, cause=None, output=json.dumps(chosen_case(packed, ends, work=tick.effort())))
+    if row.kind == TaskKind.SWITCH:
+        tick.transition(
+            row,
+            Transition.RESOLVE,
+            cause=None,
+            output=json.dumps(evaluate_switch(unresolved_spec, results, eval_budget=tick.new_evaluation_budget())),
+        )
     else:
-        open_map(tick, row, packed, ends)
+        open_map(tick, row, unresolved_spec, results)
 
 
-def _begin(tick: Tick, row: TaskRow) -> None:
-    if row.kind != Kind.WORKFLOW:
-        tick.make_ready(row, Move.NEEDS_MET)
+def _enqueue_task(tick: Tick, row: TaskRow) -> None:
+    if row.kind != TaskKind.WORKFLOW:
+        tick.make_ready(row, Transition.NEEDS_MET)
         return
-    if row.run in tick.book.paused or tick.room_for(row) < 1:
-        tick.note(row)
+    if row.run in tick.state.paused or tick.get_throttle_capacity(row) < 1:
+        tick.mark_dirty(row)
         row.due_at = None
         tick.held[row.run].append(row)
         return
     try:
-        begin_child(tick, row)
-    except TaskFailed as error:
-        tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=str(error))
+        start_child_run(tick, row)
+    except TaskFailedError as error:
+        tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
 
 
-def may_begin(tick: Tick, row: TaskRow) -> bool:
+def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
     """Tell whether a task waits neither for its delay nor for a person; if it does, let it wait.
 
     A further try waits for neither.
     """
-    policy = policy_of(row.policy)
-    if policy.delay_s and not _has_waited(tick, row, policy.delay_s):
+    policy = parse_policy(row.policy)
+    if policy.delay_s and not _check_delay(tick, row, policy.delay_s):
         return False
-    if policy.approve is not None and row.cause != APPROVED and not row.tries:
+    if policy.approve is not None and row.cause != APPROVED_CAUSE and not row.tries:
         timeout = policy.approve.timeout
-        tick.move(row, Move.DEFER, message=ASKS, due_at=None if timeout is None else tick.now + timeout)
+        tick.transition(
+            row,
+            Transition.DEFER,
+            message=AWAITING_APPROVAL_MESSAGE,
+            due_at=None if timeout is None else tick.now + timeout,
+        )
         return False
     return True
 
 
-def _has_waited(tick: Tick, row: TaskRow, delay_s: float) -> bool:
+def _check_delay(tick: Tick, row: TaskRow, delay_s: float) -> bool:
     """Let a task wait once it could begin; return whether its delay is over."""
     if row.can_resume or row.ready_at is not None:
         return True  # its first try has begun, or it comes back from its delay
-    tick.note(row)
+    tick.mark_dirty(row)
     row.ready_at, row.due_at = tick.now, tick.now + timedelta(seconds=delay_s)
-    tick.book.look_by(row.due_at)
+    tick.state.schedule_poll(row.due_at)
     return False

@@ -12,119 +12,130 @@ from datetime import datetime
 from operator import attrgetter
 from typing import Any
 
-from warrener.core.json_utils import Json, compact
-from warrener.core.kinds import Kind
-from warrener.core.task_states import Move, State
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.kinds import TaskKind
+from warrener.core.task_states import TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.ordering import aged_level
-from warrener.workflow.planning.map_items import Part
-from warrener.workflow.planning.revision import list_of
-from warrener.workflow.planning.unresolved_spec import open_section
-from warrener.workflow.spec.policy import is_said
-from warrener_services.scheduler.lifecycle.child_runs import pass_urgency_down
+from warrener.scheduling.ordering import get_aged_level
+from warrener.workflow.planning.map_items import ItemChunk
+from warrener.workflow.planning.revision import get_item_source
+from warrener.workflow.planning.unresolved_spec import build_item_spec
+from warrener.workflow.spec.policy import has_flag
+from warrener_services.scheduler.lifecycle.child_runs import propagate_urgency_to_child
 from warrener_services.scheduler.lifecycle.map_readers import is_reader
-from warrener_services.scheduler.lifecycle.maps import UNWRITTEN, map_row, policy_of_items
-from warrener_services.scheduler.lifecycle.priority_inheritance import borrow
-from warrener_services.scheduler.lifecycle.successors import stand_in_line
-from warrener_services.scheduler.lifecycle.waits import forget_passed, is_blocked, with_wait_of
+from warrener_services.scheduler.lifecycle.maps import EMPTY_SPEC, get_item_policy, get_map_row
+from warrener_services.scheduler.lifecycle.priority_inheritance import set_inherited_urgency
+from warrener_services.scheduler.lifecycle.successors import start_task
+from warrener_services.scheduler.lifecycle.waits import carry_over_wait, clear_wait_state, is_blocked
 from warrener_services.scheduler.tick.tick import Tick
 
-_TERMS = ("lane", "limits", "site", "priority", "weight", "deadline_at")
-_terms = attrgetter(*_TERMS)
+_SCHEDULING_FIELDS = ("lane", "limits", "site", "priority", "weight", "deadline_at")
+_get_scheduling_fields = attrgetter(*_SCHEDULING_FIELDS)
 
 
-def take_urgency(tick: Tick, row: TaskRow, like: TaskRow) -> None:
+def copy_urgency(tick: Tick, row: TaskRow, source: TaskRow) -> None:
     """Give a task that waits the priority and the deadline of another row."""
-    borrow(tick, row, None)  # its run asks for its loans again
-    was, priority = row.state, row.priority
-    is_same = (row.priority, row.deadline_at) == (like.priority, like.deadline_at)
-    if is_same or was not in (State.WAITING, State.READY, State.DEFERRED):
+    set_inherited_urgency(tick, row, None)  # its run asks for its loans again
+    old_state, priority = row.state, row.priority
+    is_same = (row.priority, row.deadline_at) == (source.priority, source.deadline_at)
+    if is_same or old_state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         return
-    if was is State.READY:
-        tick.move(row, Move.HOLD, due_at=None)  # its place in the line depends on both
-    row.priority, row.deadline_at = like.priority, like.deadline_at
-    tick.rewrite(row, row.section, templated=row.templated)
-    if was is State.READY:
-        tick.make_ready(row, Move.NEEDS_MET)
-    elif was is State.DEFERRED and row.kind == Kind.WORKFLOW:
-        pass_urgency_down(tick, row, with_priority=row.priority != priority)
+    if old_state is TaskState.READY:
+        tick.transition(row, Transition.HOLD, due_at=None)  # its place in the line depends on both
+    row.priority, row.deadline_at = source.priority, source.deadline_at
+    tick.replace_spec(row, row.section, templated=row.templated)
+    if old_state is TaskState.READY:
+        tick.make_ready(row, Transition.NEEDS_MET)
+    elif old_state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW:
+        propagate_urgency_to_child(tick, row, with_priority=row.priority != priority)
 
 
-def keep_ages(tick: Tick, ages: Iterable[tuple[TaskRow, datetime, datetime | None]]) -> None:
+def restore_queue_times(tick: Tick, ages: Iterable[tuple[TaskRow, datetime, datetime | None]]) -> None:
     """Let tasks that stand in line anew keep the time that they have waited."""
     for row, ready_at, queued_at in ages:
-        if row.state is State.READY and (row.ready_at, row.queued_at) != (ready_at, queued_at):
-            tick.amend(row, ready_at=ready_at, queued_at=queued_at, level=aged_level(row.priority, tick.now - ready_at))
+        if row.state is TaskState.READY and (row.ready_at, row.queued_at) != (ready_at, queued_at):
+            tick.update_task(
+                row, ready_at=ready_at, queued_at=queued_at, level=get_aged_level(row.priority, tick.now - ready_at)
+            )
 
 
-def fits_its_items(row: TaskRow, like: TaskRow) -> bool:
+def can_keep_items(row: TaskRow, source: TaskRow) -> bool:
     """Tell whether a task is a map that can take the form of another row, and keep its items."""
-    if not (row.templated and like.templated and row.kind == like.kind):
+    if not (row.templated and source.templated and row.kind == source.kind):
         return False
-    old, new = json.loads(row.section), json.loads(like.section)
+    old, new = json.loads(row.section), json.loads(source.section)
     return (
         "for_each" in old
-        and list_of(old) == list_of(new)
+        and get_item_source(old) == get_item_source(new)
         and new["ends"].items() <= old["ends"].items()  # others may not have ended
-        and all(is_said(row.policy, word) == is_said(like.policy, word) for word in ("closes", "cleans"))
+        and all(has_flag(row.policy, flag) == has_flag(source.policy, flag) for flag in ("closes", "cleans"))
     )
 
 
-def has_list(tick: Tick, row: TaskRow, parts: Iterable[Part]) -> bool:
+def has_stored_items(tick: Tick, row: TaskRow, chunks: Iterable[ItemChunk]) -> bool:
     """Tell whether the store has these items for a map."""
-    return all((kept := tick.tx.maps.items(row.ref, first)) and kept.items == text for first, text in parts)
+    return all(
+        (stored := tick.tx.maps.get_item_chunk(row.ref, first)) and stored.items == text for first, text in chunks
+    )
 
 
-def reform_queued(tick: Tick, its_map: TaskRow, items: Iterable[TaskRow]) -> None:
+def update_queued_items(tick: Tick, map_task: TaskRow, items: Iterable[TaskRow]) -> None:
     """Give the items that have not begun the form of their map, and the others its urgency."""
     queued = []
     for row in items:
-        if is_blocked(row) or (row.state in (State.WAITING, State.READY) and (not row.attempt or row.unmet)):
+        if is_blocked(row) or (row.state in (TaskState.WAITING, TaskState.READY) and (not row.attempt or row.unmet)):
             queued.append(row)
         else:
-            take_urgency(tick, row, its_map)
+            copy_urgency(tick, row, map_task)
     for row in queued:
-        forget_passed(tick, row)
-        if row.state is State.READY:
-            tick.move(row, Move.HOLD, due_at=None)
+        clear_wait_state(tick, row)
+        if row.state is TaskState.READY:
+            tick.transition(row, Transition.HOLD, due_at=None)
         elif is_blocked(row):
-            tick.move(row, Move.UNDEFER, cause=None, message=None)
-    reform_items(tick, its_map, queued)
+            tick.transition(row, Transition.UNDEFER, cause=None, message=None)
+    update_item_specs(tick, map_task, queued)
     for row in queued:
         if not row.unmet:
-            stand_in_line(tick, row)
+            start_task(tick, row)
 
 
-def reform_items(tick: Tick, its_map: TaskRow, items: list[TaskRow]) -> None:
+def update_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> None:
     """Give items that stand in no line the form that their map has now."""
-    policy = policy_of_items(its_map)
+    policy = get_item_policy(map_task)
     for row in items:
-        if not is_reader(row) and (row.policy != policy or _terms(row) != _terms(its_map)):
+        if not is_reader(row) and (
+            row.policy != policy or _get_scheduling_fields(row) != _get_scheduling_fields(map_task)
+        ):
             row.policy = policy
-            for name in _TERMS:
-                setattr(row, name, getattr(its_map, name))
-            tick.rewrite(row, row.section, templated=row.templated)
-    is_outdated = is_said(its_map.policy, "outdated")
-    if formless := [row for row in items if is_outdated or row.section == UNWRITTEN]:
-        for row, section in _sections(tick, its_map, json.loads(its_map.section), formless):
-            tick.rewrite(row, compact(with_wait_of(row, section)), templated=True)
-            tick.start_over(row)
+            for name in _SCHEDULING_FIELDS:
+                setattr(row, name, getattr(map_task, name))
+            tick.replace_spec(row, row.section, templated=row.templated)
+    is_outdated = has_flag(map_task.policy, "outdated")
+    if stale_items := [row for row in items if is_outdated or row.section == EMPTY_SPEC]:
+        for row, spec in _iter_item_specs(tick, map_task, json.loads(map_task.section), stale_items):
+            tick.replace_spec(row, dump_json(carry_over_wait(row, spec)), templated=True)
+            tick.reset_resume_point(row)
 
 
-def _sections(
-    tick: Tick, its_map: TaskRow, packed: Mapping[str, Any], items: list[TaskRow]
+def _iter_item_specs(
+    tick: Tick, map_task: TaskRow, unresolved_spec: Mapping[str, Any], items: list[TaskRow]
 ) -> Iterator[tuple[TaskRow, dict[str, Json]]]:
     """Yield items of a map's present list with their sections, whose templates are open."""
-    fields, one = packed["for_each"], map_row(tick, its_map.ref)
-    begins, values = 0, list[Json]()
+    fields, stored_map = unresolved_spec["for_each"], get_map_row(tick, map_task.ref)
+    chunk_start, values = 0, list[Json]()
     for row in sorted(items, key=attrgetter("n")):
-        if one is None or row.n < one.first:
+        if stored_map is None or row.n < stored_map.first:
             continue
         if "of" in fields:  # its templates were never filled in
-            own = json.loads(row.section)
-            yield row, open_section(packed, own["item"][fields["as"]], behind=own["ends"][fields["task"]])
+            item_spec = json.loads(row.section)
+            yield (
+                row,
+                build_item_spec(
+                    unresolved_spec, item_spec["item"][fields["as"]], upstream_item=item_spec["ends"][fields["task"]]
+                ),
+            )
             continue
-        place = row.n - one.first
-        if place >= begins + len(values):
-            begins, values = tick.items_around(its_map.ref, place)
-        yield row, open_section(packed, values[place - begins])
+        index = row.n - stored_map.first
+        if index >= chunk_start + len(values):
+            chunk_start, values = tick.get_item_chunk(map_task.ref, index)
+        yield row, build_item_spec(unresolved_spec, values[index - chunk_start])

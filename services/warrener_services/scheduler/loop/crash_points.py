@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from warrener.runtime.crash_points import crash_point, register
+from warrener.runtime.crash_points import crash_point, register_crash_points
 
 __all__ = ["CRASH_POINTS", "crash_point"]
 
@@ -21,4 +21,4 @@ CRASH_POINTS = {
     "scheduler.intent-begun": "an intent takes more than one tick, and one of them is committed",
     "scheduler.wished": "a tick has committed an intent of its own, such as a halt, which is not carried out",
 }
-register(CRASH_POINTS)
+register_crash_points(CRASH_POINTS)

@@ -9,128 +9,144 @@ from contextlib import suppress
 
 from warrener.broker.base import Broker, Message
 from warrener.core.clock import Clock
-from warrener.core.errors import BrokerUnavailable, InvalidMessage, StoreUnavailable
+from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, StoreUnavailableError
 from warrener.core.ids import new_token
-from warrener.core.run_states import site_name
-from warrener.core.task_queues import Lane
+from warrener.core.run_states import parse_site_name
+from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Store
-from warrener.events.conditions.base import WantedLook
-from warrener.events.processor import Dispatcher
-from warrener.external.base import check_output
+from warrener.events.conditions.base import SensorRequest
+from warrener.events.processor import EventProcessor
+from warrener.external.base import validate_output
 from warrener.messages.base import decode, encode
-from warrener.messages.control import Wake
-from warrener.messages.sensors import LOOK_WITHIN_S, MOST_LOOKS, AskLooks, Sighting, Sightings
-from warrener.messages.topology import CONTROL, control_of_worker
-from warrener.runtime.messaging import first_answer
-from warrener.runtime.supervision import lasting
-from warrener_services.scheduler.config import Terms
-from warrener_services.scheduler.engine import Engine
-from warrener_services.scheduler.state.workers.models import KnownWorker
+from warrener.messages.control import WakeupMessage
+from warrener.messages.sensors import (
+    MAX_SENSOR_CHECKS,
+    SENSOR_CHECK_TIMEOUT_S,
+    SensorCheckRequest,
+    SensorCheckResponse,
+    SensorResult,
+)
+from warrener.messages.topology import CONTROL_EXCHANGE, get_worker_control_queue
+from warrener.runtime.messaging import request_reply
+from warrener.runtime.supervision import run_with_restarts
+from warrener_services.scheduler.config import SchedulerConfig
+from warrener_services.scheduler.engine import SchedulerEngine
+from warrener_services.scheduler.state.workers.models import WorkerRecord
 
-_EVERY_S = 1.0
-_REST_S = 0.002
-_MOST_QUESTIONS, _MOST_OF_A_TARGET = 64, 4
+_STEP_INTERVAL_S = 1.0
+_MIN_PAUSE_S = 0.002
+_MAX_REQUESTS, _MAX_REQUESTS_PER_TARGET = 64, 4
 """How many questions are out at a time; a target that hangs leaves room for the others."""
 
 
-class Dispatching:
+class EventProcessorLoop:
     """Steps the dispatcher when it is called, when something is due, and once a second."""
 
-    def __init__(self, engine: Engine, store: Store, broker: Broker, clock: Clock, terms: Terms) -> None:
-        self._engine, self._broker, self._clock, self._terms = engine, broker, clock, terms
-        self._dispatcher = Dispatcher(store, clock.now, terms.shards, terms.rng, terms.cpu_clock)
-        self.called, self._woken = asyncio.Event(), asyncio.Event()
-        self._asked: list[Mapping[str, WantedLook]] = []
-        self._seen: dict[str, tuple[WantedLook, Sighting]] = {}
+    def __init__(
+        self, engine: SchedulerEngine, store: Store, broker: Broker, clock: Clock, config: SchedulerConfig
+    ) -> None:
+        self._engine, self._broker, self._clock, self._config = engine, broker, clock, config
+        self._processor = EventProcessor(store, clock.now, config.shards, config.rng, config.cpu_clock)
+        self.signal, self._has_wakeups = asyncio.Event(), asyncio.Event()
+        self._in_flight: list[Mapping[str, SensorRequest]] = []
+        self._results: dict[str, tuple[SensorRequest, SensorResult]] = {}
 
     async def run(self) -> None:
         """Dispatch until cancelled."""
-        await lasting("dispatching", self._run)
+        await run_with_restarts("dispatching", self._run)
 
     async def _run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._keep_waking())
+            tasks.create_task(self._publish_wakeups())
             while True:
-                self.called.clear()
+                self.signal.clear()
                 if (pause_s := await self._step(tasks)) > 0:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(pause_s):
-                            await self.called.wait()
-                await asyncio.sleep(_REST_S)
+                            await self.signal.wait()
+                await asyncio.sleep(_MIN_PAUSE_S)
 
     async def _step(self, tasks: asyncio.TaskGroup) -> float:
         """Step once; return the seconds until the next step."""
-        due_at, (seen, self._seen) = None, (self._seen, {})
-        with suppress(StoreUnavailable):  # the ticks tell of it
-            if seen:
-                await self._dispatcher.hear(seen)
-            due_at = await self._dispatcher.step()
-        if self._dispatcher.shards:
-            self._woken.set()
-        self._ask_workers(tasks)
-        return _EVERY_S if due_at is None else min(_EVERY_S, (due_at - self._clock.now()).total_seconds())
+        due_at, (results, self._results) = None, (self._results, {})
+        with suppress(StoreUnavailableError):  # the ticks tell of it
+            if results:
+                await self._processor.handle_sensor_results(results)
+            due_at = await self._processor.step()
+        if self._processor.shards_to_wake:
+            self._has_wakeups.set()
+        self._send_sensor_checks(tasks)
+        return (
+            _STEP_INTERVAL_S if due_at is None else min(_STEP_INTERVAL_S, (due_at - self._clock.now()).total_seconds())
+        )
 
-    async def _keep_waking(self) -> None:
+    async def _publish_wakeups(self) -> None:
         """Tell the owners of shards that they have work, all in one message; they look once a second in any case."""
         while True:
-            await self._woken.wait()
-            self._woken.clear()
-            shards = sorted(self._dispatcher.shards)
-            self._dispatcher.shards.clear()
-            body, name = encode(Wake(shards=shards, dispatch=True)), new_token(self._terms.rng)
-            with suppress(BrokerUnavailable):
+            await self._has_wakeups.wait()
+            self._has_wakeups.clear()
+            shards = sorted(self._processor.shards_to_wake)
+            self._processor.shards_to_wake.clear()
+            body, name = encode(WakeupMessage(shards=shards, dispatch=True)), new_token(self._config.rng)
+            with suppress(BrokerUnavailableError):
                 await self._broker.publish(
-                    Message(CONTROL, "wake", Wake.KIND, body, name, durable=False, mandatory=False)
+                    Message(CONTROL_EXCHANGE, "wake", WakeupMessage.KIND, body, name, durable=False, mandatory=False)
                 )
 
-    def _ask_workers(self, tasks: asyncio.TaskGroup) -> None:
-        wanted, fleet, now = self._dispatcher.lookout.wanted, self._engine.book.fleet, self._clock.now()
-        alike = defaultdict[tuple[str, str | None, str | None], list[str]](list)
-        for name in (name for some in (*self._asked, self._seen) for name in some):
+    def _send_sensor_checks(self, tasks: asyncio.TaskGroup) -> None:
+        wanted, fleet, now = self._processor.sensors.requests, self._engine.state.fleet, self._clock.now()
+        groups = defaultdict[tuple[str, str | None, str | None], list[str]](list)
+        for name in (name for batch in (*self._in_flight, self._results) for name in batch):
             wanted.pop(name, None)
-        for name, one in wanted.items():
-            alike[one[1:]].append(name)
-        for (lane, site, circuit), names in alike.items():
-            able = [
-                one
-                for one in fleet.known_of(Lane(lane))
-                if site in (None, site_name(one.site)) and fleet.is_heard(one.name, now)
+        for name, entry in wanted.items():
+            groups[entry[1:]].append(name)
+        for (task_queue, site, circuit), names in groups.items():
+            eligible = [
+                entry
+                for entry in fleet.list_known(TaskQueue(task_queue))
+                if site in (None, parse_site_name(entry.site)) and fleet.is_alive(entry.name, now)
             ]
-            out = sum(next(iter(some.values())).circuit == circuit for some in self._asked)
-            room = min(_MOST_OF_A_TARGET - out, _MOST_QUESTIONS - len(self._asked)) if able else len(names)
-            for first in range(0, len(names), MOST_LOOKS)[: max(0, room)]:
-                some = {name: wanted.pop(name) for name in names[first : first + MOST_LOOKS]}
-                if able:  # else their waits ask again
-                    self._asked.append(some)
-                    tasks.create_task(self._ask(self._terms.rng.choice(able), some))
-
-    async def _ask(self, worker: KnownWorker, wanted: Mapping[str, WantedLook]) -> None:
-        terms = self._terms
-        question = AskLooks(boot=worker.boot, token=new_token(terms.rng), looks=[one.look for one in wanted.values()])
-        try:
-            answer = await first_answer(
-                self._broker,
-                terms.name,
-                f"look.{worker.name}",
-                question,
-                lambda one: decode(one.kind, one.body, Sightings),
-                within_s=LOOK_WITHIN_S + 5,
-                signer=terms.keys.signer,
-                only_to=control_of_worker(worker.name, worker.boot).name,
+            in_flight = sum(next(iter(batch.values())).circuit == circuit for batch in self._in_flight)
+            capacity = (
+                min(_MAX_REQUESTS_PER_TARGET - in_flight, _MAX_REQUESTS - len(self._in_flight))
+                if eligible
+                else len(names)
             )
-            seen = zip(wanted.items(), answer.sightings, strict=False)
-            self._seen |= {name: (one, its) for (name, one), its in seen if _can_be_kept(its)}
-        except (TimeoutError, BrokerUnavailable, InvalidMessage):
+            for first in range(0, len(names), MAX_SENSOR_CHECKS)[: max(0, capacity)]:
+                batch = {name: wanted.pop(name) for name in names[first : first + MAX_SENSOR_CHECKS]}
+                if eligible:  # else their waits ask again
+                    self._in_flight.append(batch)
+                    tasks.create_task(self._request_checks(self._config.rng.choice(eligible), batch))
+
+    async def _request_checks(self, worker: WorkerRecord, wanted: Mapping[str, SensorRequest]) -> None:
+        config = self._config
+        request = SensorCheckRequest(
+            boot=worker.instance_id, token=new_token(config.rng), looks=[entry.check for entry in wanted.values()]
+        )
+        try:
+            response = await request_reply(
+                self._broker,
+                config.name,
+                f"look.{worker.name}",
+                request,
+                lambda entry: decode(entry.kind, entry.body, SensorCheckResponse),
+                timeout_s=SENSOR_CHECK_TIMEOUT_S + 5,
+                signer=config.keys.signer,
+                direct_queue=get_worker_control_queue(worker.name, worker.instance_id).name,
+            )
+            results = zip(wanted.items(), response.sightings, strict=False)
+            self._results |= {name: (entry, result) for (name, entry), result in results if _is_valid_result(result)}
+        except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
             pass  # their waits ask again
         finally:
-            self._asked.remove(wanted)
-            self.called.set()
+            self._in_flight.remove(wanted)
+            self.signal.set()
 
 
-def _can_be_kept(sighting: Sighting) -> bool:
+def _is_valid_result(result: SensorResult) -> bool:
     """Tell whether the output of a sighting is within the bounds that honest workers keep."""
     try:
-        check_output(sighting.output)
+        validate_output(result.output)
     except ValueError:
         return False
     return True

@@ -14,35 +14,35 @@ from typing import NamedTuple
 
 from warrener.broker.base import MAX_PRIORITY, Delivery, Subscription
 
-_AT_ONCE = 1_000
-_BYTES_AT_ONCE = 8 * 1024 * 1024
+_RECEIVE_BATCH_SIZE = 1_000
+_MAX_BATCH_BYTES = 8 * 1024 * 1024
 """A body takes many times the memory of its text once it is read."""
 _LIGHT_BYTES = 32 * 1024
 """A round by itself costs as much as some hundred tasks: fewer small submissions make it no shorter."""
-_SHORT_S = 0.04
-_MOST = 64
-_URGENT_S = 0.5
-_BRIEF = 1
+_TARGET_ROUND_S = 0.04
+_MAX_SUBMISSIONS = 64
+_URGENT_PERIOD_S = 0.5
+_URGENT_BATCH_SIZE = 1
 
-A_ROUND = 200
+MAX_ROUND_MESSAGES = 200
 """The most messages of a round, besides submissions: a bound for the length of a transaction."""
 
 
-class _Waiting(NamedTuple):
+class _BufferedDelivery(NamedTuple):
     minus_priority: int
     number: int
     delivery: Delivery
 
 
-class Inlet:
+class InputBuffer:
     """The deliveries of a subscription, the more urgent first, up to its prefetch.
 
     `run` is its life and belongs into a task; `news` is set with each delivery.
     """
 
-    def __init__(self, subscription: Subscription, news: asyncio.Event) -> None:
-        self._subscription, self._news = subscription, news
-        self._waiting: list[_Waiting] = []
+    def __init__(self, subscription: Subscription, wakeup: asyncio.Event) -> None:
+        self._subscription, self._wakeup = subscription, wakeup
+        self._waiting: list[_BufferedDelivery] = []
         self._numbers = itertools.count()
 
     def __len__(self) -> int:
@@ -56,17 +56,17 @@ class Inlet:
     async def run(self) -> None:
         """Take deliveries in until cancelled; raises BrokerUnavailable when the subscription was closed."""
         while True:
-            self.add(await self._subscription.take(_AT_ONCE))
-            self._news.set()
+            self.add(await self._subscription.receive(_RECEIVE_BATCH_SIZE))
+            self._wakeup.set()
 
-    def pick(self, limit: int, light_bytes: int = 0) -> list[Delivery]:
+    def take_batch(self, limit: int, light_bytes: int = 0) -> list[Delivery]:
         """Return the next messages, fewer if they are large; settle them after they were handled.
 
-        Beyond the limit, small messages are added as long as they have fewer than `light_bytes` together.
+        Beyond the limit, small messages are added as long as they have fewer than `get_extra_bytes` together.
         """
         picked: list[Delivery] = []
         size_bytes = 0
-        while self._waiting and size_bytes < (_BYTES_AT_ONCE if len(picked) < limit else light_bytes):
+        while self._waiting and size_bytes < (_MAX_BATCH_BYTES if len(picked) < limit else light_bytes):
             picked.append(heapq.heappop(self._waiting).delivery)
             size_bytes += len(picked[-1].body)
         return picked
@@ -74,13 +74,13 @@ class Inlet:
     def add(self, deliveries: Iterable[Delivery]) -> None:
         """Take in new deliveries, or picked ones that were not handled, behind others of their priority."""
         for delivery in deliveries:
-            heapq.heappush(self._waiting, _Waiting(-delivery.priority, next(self._numbers), delivery))
+            heapq.heappush(self._waiting, _BufferedDelivery(-delivery.priority, next(self._numbers), delivery))
 
-    async def settle(self, deliveries: Iterable[Delivery]) -> None:
-        await self._subscription.settle(deliveries)
+    async def ack(self, deliveries: Iterable[Delivery]) -> None:
+        await self._subscription.ack(deliveries)
 
 
-class Pace:
+class BatchSizer:
     """The pace: how many messages a round takes.
 
     Long rounds cost less for each message, but an urgent submission waits for the rounds under way. So rounds grow
@@ -90,21 +90,21 @@ class Pace:
 
     def __init__(self) -> None:
         self._submissions = 1
-        self._brief_until_s = 0.0
+        self._urgent_until_s = 0.0
 
-    def messages(self, now_s: float) -> int:
+    def get_message_limit(self, now_s: float) -> int:
         """Return how many messages a round takes at most, besides submissions."""
-        return _BRIEF if now_s < self._brief_until_s else A_ROUND
+        return _URGENT_BATCH_SIZE if now_s < self._urgent_until_s else MAX_ROUND_MESSAGES
 
-    def submissions(self, now_s: float) -> int:
+    def get_submission_limit(self, now_s: float) -> int:
         """Return how many submissions a round takes at most."""
-        return 1 if now_s < self._brief_until_s else self._submissions
+        return 1 if now_s < self._urgent_until_s else self._submissions
 
-    def light_bytes(self, now_s: float) -> int:
+    def get_extra_bytes(self, now_s: float) -> int:
         """Return how many bytes of small submissions a round takes beyond their number."""
-        return 0 if now_s < self._brief_until_s else _LIGHT_BYTES
+        return 0 if now_s < self._urgent_until_s else _LIGHT_BYTES
 
-    def overlaps(self, waiting: int, under_way: int, now_s: float) -> bool:
+    def can_overlap(self, waiting: int, in_progress: int, now_s: float) -> bool:
         """Tell whether a round may begin beside one with this many messages.
 
         Beside a small round the next one waits, to share it with the messages that are about to come.
@@ -113,16 +113,16 @@ class Pace:
 
         While rounds are brief, the place beside one is kept for the next urgent submission: it would wait for two.
         """
-        return waiting >= under_way and now_s >= self._brief_until_s
+        return waiting >= in_progress and now_s >= self._urgent_until_s
 
-    def took(self, submissions: Iterable[Delivery], now_s: float) -> None:
+    def record_batch(self, submissions: Iterable[Delivery], now_s: float) -> None:
         """Note the urgency of a round's messages."""
         if any(delivery.priority == MAX_PRIORITY for delivery in submissions):
-            self._brief_until_s = now_s + _URGENT_S
+            self._urgent_until_s = now_s + _URGENT_PERIOD_S
 
-    def learn(self, *, submissions: int, seconds: float) -> None:
+    def adapt(self, *, submissions: int, seconds: float) -> None:
         """Adapt to a round with this many submissions and this length."""
-        if seconds > 2 * _SHORT_S:
+        if seconds > 2 * _TARGET_ROUND_S:
             self._submissions = max(1, self._submissions // 2)
-        elif seconds < _SHORT_S and submissions >= self._submissions:
-            self._submissions = min(_MOST, 2 * self._submissions)
+        elif seconds < _TARGET_ROUND_S and submissions >= self._submissions:
+            self._submissions = min(_MAX_SUBMISSIONS, 2 * self._submissions)

@@ -13,67 +13,69 @@ import structlog
 
 from warrener.core.clock import Clock
 from warrener.core.ids import RunId
-from warrener_services.scheduler.engine import Engine
-from warrener_services.scheduler.loop.planning_process import Apart, EndedEarly
-from warrener_services.scheduler.state.large_runs import Growth
-from warrener_services.scheduler.state.validation import set_aside
-from warrener_services.scheduler.tick.alerts import run_left_aside
+from warrener_services.scheduler.engine import SchedulerEngine
+from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, PlanningRunner
+from warrener_services.scheduler.state.large_runs import ChunkedExpansion
+from warrener_services.scheduler.state.validation import quarantine_row
+from warrener_services.scheduler.tick.alerts import build_run_quarantined_alert
 
 log = structlog.get_logger(__name__)
 
-_AHEAD = 2
+_MAX_BUFFERED_CHUNKS = 2
 """How many parts of a run wait in memory for their tick."""
-_PAUSE_S = 0.02
+_POLL_INTERVAL_S = 0.02
 
 
-class LargeRuns:
+class LargeRunPlanner:
     """Has large runs thought through, one at a time, beside the scheduler's loop."""
 
-    def __init__(self, engine: Engine, apart: Apart, clock: Clock, woken: Callable[[], object]) -> None:
+    def __init__(
+        self, engine: SchedulerEngine, runner: PlanningRunner, clock: Clock, on_chunk: Callable[[], object]
+    ) -> None:
         """`woken` is called whenever a part is ready for a tick."""
-        self._engine, self._apart, self._clock, self._woken = engine, apart, clock, woken
-        self._asked: asyncio.Queue[RunId] = asyncio.Queue()
+        self._engine, self._runner, self._clock, self._on_chunk = engine, runner, clock, on_chunk
+        self._requests: asyncio.Queue[RunId] = asyncio.Queue()
 
-    def ask(self, run: RunId) -> None:
+    def request(self, run: RunId) -> None:
         """Ask for the parts of a run that a tick found too large."""
-        self._asked.put_nowait(run)
+        self._requests.put_nowait(run)
 
     async def run(self) -> None:
         """Think the runs through that were asked for, until cancelled."""
         while True:
-            run = await self._asked.get()
-            growth = self._engine.book.growths.get(run)
-            if growth is not None:
-                await self._grow(run, growth)
+            run = await self._requests.get()
+            expansion = self._engine.state.expansions.get(run)
+            if expansion is not None:
+                await self._plan_run(run, expansion)
 
-    async def _grow(self, run: RunId, growth: Growth) -> None:
+    async def _plan_run(self, run: RunId, expansion: ChunkedExpansion) -> None:
         """Hand the parts of a run to the ticks, until the last one is written, or the run is cancelled."""
-        book, has_parts = self._engine.book, False
+        state, has_chunks = self._engine.state, False
         try:
-            async with self._apart(self._engine.source(run, growth, self._clock.now())) as parts:
-                async for part in parts:
-                    if not await self._has_room(run, growth, _AHEAD):
+            async with self._runner(self._engine.build_planning_job(run, expansion, self._clock.now())) as chunks:
+                async for chunk in chunks:
+                    if not await self._wait_for_capacity(run, expansion, _MAX_BUFFERED_CHUNKS):
                         return
-                    growth.parts.append(part)
-                    has_parts = True
-                    book.look_by(self._clock.now())
-                    self._woken()
-        except EndedEarly as error:
-            name = run if growth.intent is None else (run, growth.intent.id)
-            set_aside(book, name, str(error), self._clock.now(), run_left_aside(run, str(error)))
-            has_parts = False
-        if has_parts:
-            await self._has_room(run, growth, 0)
-        elif book.growths.get(run) is growth:
-            del book.growths[run]
+                    expansion.chunks.append(chunk)
+                    has_chunks = True
+                    state.schedule_poll(self._clock.now())
+                    self._on_chunk()
+        except PlanningAbortedError as error:
+            name = run if expansion.command is None else (run, expansion.command.id)
+            quarantine_row(state, name, str(error), self._clock.now(), build_run_quarantined_alert(run, str(error)))
+            has_chunks = False
+        if has_chunks:
+            await self._wait_for_capacity(run, expansion, 0)
+        elif state.expansions.get(run) is expansion:
+            del state.expansions[run]
 
-    async def _has_room(self, run: RunId, growth: Growth, most: int) -> bool:
+    async def _wait_for_capacity(self, run: RunId, expansion: ChunkedExpansion, max_chunks: int) -> bool:
         """Wait until fewer parts than `most` wait.
 
         Return False once ticks take none: after any doubt the book is another one.
         """
-        while wanted := self._engine.book.growths.get(run) is growth:
-            if len(growth.parts) < most:
+        while is_wanted := self._engine.state.expansions.get(run) is expansion:
+            if len(expansion.chunks) < max_chunks:
                 break
-            await asyncio.sleep(_PAUSE_S)  # ticks may take them in another thread, which can set no event
-        return wanted
+            await asyncio.sleep(_POLL_INTERVAL_S)  # ticks may take them in another thread, which can set no event
+        return is_wanted

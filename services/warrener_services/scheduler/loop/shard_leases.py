@@ -21,12 +21,12 @@ from typing import Generic, TypeVar
 
 import structlog
 
-from warrener.core.clock import APART
-from warrener.core.errors import Fenced
+from warrener.core.clock import MAX_CLOCK_SKEW
+from warrener.core.errors import FencedError
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.shards import SchedulerRow, ShardRow
-from warrener.scheduling.fleet.rendezvous import shards_of
-from warrener_services.scheduler.dispatch.limits import inherit
+from warrener.scheduling.fleet.rendezvous import get_assigned_shards
+from warrener_services.scheduler.dispatch.limits import inherit_allocations
 
 K = TypeVar("K", bound=Hashable)
 
@@ -34,7 +34,7 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class _ShardsSeen:
+class _ShardSnapshot:
     """All shards, those with a silent owner, and those that we should have."""
 
     rows: Sequence[ShardRow]
@@ -45,55 +45,59 @@ class _ShardsSeen:
         return row.shard in self.wanted and (row.owner is None or row.shard in self.silent)
 
 
-class Ownership:
+class ShardLeaseManager:
     """The shards of one scheduler. `name` is its own in the deployment, `life` that of this process."""
 
-    def __init__(self, store: Store, name: str, life: str, lease: timedelta, now: Callable[[], datetime]) -> None:
-        self._store, self._name, self._life, self._now = store, name, life, now
+    def __init__(
+        self, store: Store, name: str, instance_id: str, lease: timedelta, now: Callable[[], datetime]
+    ) -> None:
+        self._store, self._name, self._instance_id, self._now = store, name, instance_id, now
         self._lease_s = lease.total_seconds()
-        self._shard_beats: _Beats[int] = _Beats(self._lease_s)
-        self._scheduler_beats: _Beats[str] = _Beats(self._lease_s)
+        self._shard_heartbeats: _HeartbeatTracker[int] = _HeartbeatTracker(self._lease_s)
+        self._scheduler_heartbeats: _HeartbeatTracker[str] = _HeartbeatTracker(self._lease_s)
         self.epochs: dict[int, int] = {}
         self.others: frozenset[str] = frozenset()
         """The other schedulers that take part."""
-        self.ahead = timedelta()
+        self.previous_leader_skew = timedelta()
         """How far the clocks of our shards' former owners were ahead."""
 
     @property
-    def pause_s(self) -> float:
+    def renew_interval_s(self) -> float:
         """How often to call `keep` or `take`."""
         return self._lease_s / 4
 
-    async def take(self) -> dict[int, int]:
+    async def acquire(self) -> dict[int, int]:
         """Take all shards that we should have and that are free; return their epochs, perhaps none.
 
         Shards of an earlier session of ours that another scheduler should have now are given up.
         """
         self.epochs = {}
-        picture = await self._look()
-        ours = [row for row in picture.rows if row.owner == self._name]
-        spare = {row.shard: row.epoch for row in ours if row.shard not in picture.wanted}
-        free = [row for row in picture.rows if picture.is_free(row) or (row in ours and row.shard not in spare)]
+        snapshot = await self._poll()
+        ours = [row for row in snapshot.rows if row.owner == self._name]
+        spare = {row.shard: row.epoch for row in ours if row.shard not in snapshot.wanted}
+        free = [row for row in snapshot.rows if snapshot.is_free(row) or (row in ours and row.shard not in spare)]
         if spare or free:
-            self.epochs = await self._store.transact(lambda tx: self._change(tx, spare, free))
+            self.epochs = await self._store.transact(lambda tx: self._swap_shards(tx, spare, free))
         return self.epochs
 
-    def _change(self, tx: Transaction, spare: Mapping[int, int], free: Sequence[ShardRow]) -> dict[int, int]:
+    def _swap_shards(self, tx: Transaction, spare: Mapping[int, int], free: Sequence[ShardRow]) -> dict[int, int]:
         tx.shards.release(spare)
-        taken = tx.shards.take(free, self._name) if free else {}
-        inherit(tx, self._name, taken)
+        taken = tx.shards.acquire(free, self._name) if free else {}
+        inherit_allocations(tx, self._name, taken)
         now = self._now()
-        ahead = {row.shard: row.at - now for row in free if row.shard in taken and row.at and row.at - now >= APART}
-        self.ahead = max(ahead.values(), default=timedelta())
-        if ahead:
-            tx.tasks.set_back(ahead, self.ahead, now)
+        skew = {
+            row.shard: row.at - now for row in free if row.shard in taken and row.at and row.at - now >= MAX_CLOCK_SKEW
+        }
+        self.previous_leader_skew = max(skew.values(), default=timedelta())
+        if skew:
+            tx.tasks.correct_clock_skew(skew, self.previous_leader_skew, now)
         return taken
 
-    async def keep(self) -> bool:
+    async def renew(self) -> bool:
         """Move our beats; return whether shards should come or go now. Raises Fenced if one was lost."""
-        picture = await self._look()
-        coming = any(picture.is_free(row) and row.shard not in self.epochs for row in picture.rows)
-        return coming or not self.epochs.keys() <= picture.wanted
+        snapshot = await self._poll()
+        can_acquire = any(snapshot.is_free(row) and row.shard not in self.epochs for row in snapshot.rows)
+        return can_acquire or not self.epochs.keys() <= snapshot.wanted
 
     async def release(self) -> None:
         """Give the shards up for other schedulers, and take part no more."""
@@ -101,52 +105,56 @@ class Ownership:
 
         def leave(tx: Transaction) -> None:
             tx.shards.release(epochs)
-            tx.schedulers.drop([row for row in tx.schedulers.all() if (row.name, row.life) == (self._name, self._life)])
+            tx.schedulers.delete_stale(
+                [row for row in tx.schedulers.list_all() if (row.name, row.life) == (self._name, self._instance_id)]
+            )
 
         await self._store.transact(leave)
 
-    async def _look(self) -> _ShardsSeen:
+    async def _poll(self) -> _ShardSnapshot:
         loop = asyncio.get_running_loop()
-        asked_s = loop.time()
-        rows, schedulers = await self._store.transact(self._beat)
+        requested_s = loop.time()
+        rows, schedulers = await self._store.transact(self._send_heartbeat)
         read_s = loop.time()
-        silent = self._shard_beats.silent({row.shard: (row.epoch, row.beat) for row in rows}, asked_s, read_s)
-        beats = {row.name: (row.life, row.beat) for row in schedulers if row.name != self._name}
-        gone = self._scheduler_beats.silent(beats, asked_s, read_s)
-        if gone:
-            dead = [row for row in schedulers if row.name in gone]
-            await self._store.transact(lambda tx: tx.schedulers.drop(dead))
-        self._welcome(frozenset(beats) - gone)
-        wanted = shards_of(self._name, self.others | {self._name}, len(rows))
-        return _ShardsSeen(rows, frozenset(silent), wanted)
+        silent = self._shard_heartbeats.find_expired(
+            {row.shard: (row.epoch, row.beat) for row in rows}, requested_s, read_s
+        )
+        heartbeats = {row.name: (row.life, row.beat) for row in schedulers if row.name != self._name}
+        expired = self._scheduler_heartbeats.find_expired(heartbeats, requested_s, read_s)
+        if expired:
+            dead = [row for row in schedulers if row.name in expired]
+            await self._store.transact(lambda tx: tx.schedulers.delete_stale(dead))
+        self._update_peers(frozenset(heartbeats) - expired)
+        wanted = get_assigned_shards(self._name, self.others | {self._name}, len(rows))
+        return _ShardSnapshot(rows, frozenset(silent), wanted)
 
-    def _beat(self, tx: Transaction) -> tuple[Sequence[ShardRow], Sequence[SchedulerRow]]:
-        schedulers = tx.schedulers.all()
+    def _send_heartbeat(self, tx: Transaction) -> tuple[Sequence[ShardRow], Sequence[SchedulerRow]]:
+        schedulers = tx.schedulers.list_all()
         if self.epochs:
-            self._alone_with_our_name(schedulers)
-            tx.shards.keep(self.epochs, self._now())
-        tx.schedulers.beat(self._name, self._life)
-        return tx.shards.all(), schedulers
+            self._check_unique_name(schedulers)
+            tx.shards.renew(self.epochs, self._now())
+        tx.schedulers.record_heartbeat(self._name, self._instance_id)
+        return tx.shards.list_all(), schedulers
 
-    def _alone_with_our_name(self, schedulers: Sequence[SchedulerRow]) -> None:
+    def _check_unique_name(self, schedulers: Sequence[SchedulerRow]) -> None:
         for row in schedulers:
-            if row.name == self._name and row.life != self._life:
-                raise Fenced(f"another scheduler is called {self._name} too; give each its own WARRENER_WORKER")
+            if row.name == self._name and row.life != self._instance_id:
+                raise FencedError(f"another scheduler is called {self._name} too; give each its own WARRENER_WORKER")
 
-    def _welcome(self, others: frozenset[str]) -> None:
+    def _update_peers(self, others: frozenset[str]) -> None:
         if others != self.others:
             log.info("the schedulers that take part changed", others=sorted(others))
         self.others = others
 
 
-class _Beats(Generic[K]):
+class _HeartbeatTracker(Generic[K]):
     """The times since which beats stand still, by our own clock."""
 
     def __init__(self, lease_s: float) -> None:
         self._lease_s = lease_s
         self._seen: dict[K, tuple[object, float]] = {}
 
-    def silent(self, beats: Mapping[K, object], asked_s: float, read_s: float) -> set[K]:
+    def find_expired(self, heartbeats: Mapping[K, object], requested_s: float, read_s: float) -> set[K]:
         """Take in beats that were read between two moments; return those that have not moved for a lease.
 
         A beat surely stood still from the end of the first reading that showed it to the beginning of the last one. So
@@ -154,6 +162,7 @@ class _Beats(Generic[K]):
         """
         known = self._seen
         self._seen = {
-            one: known[one] if one in known and known[one][0] == beat else (beat, read_s) for one, beat in beats.items()
+            key: known[key] if key in known and known[key][0] == heartbeat else (heartbeat, read_s)
+            for key, heartbeat in heartbeats.items()
         }
-        return {one for one, (_, since_s) in self._seen.items() if asked_s - since_s >= self._lease_s}
+        return {key for key, (_, since_s) in self._seen.items() if requested_s - since_s >= self._lease_s}

@@ -6,78 +6,90 @@ from dataclasses import replace
 from datetime import datetime
 from itertools import islice
 
-from warrener.db.rows.schedules import BackfillRow, ScheduleRow, new_fire
-from warrener.scheduling.timetables.cron import Direction
-from warrener.scheduling.timetables.schedule import JUST, FireReason, Schedule
-from warrener.workflow.spec.schedule import readable_schedule, schedule_of
-from warrener_services.scheduler.schedules.occurrences import AT_ONCE, LOOK_AGAIN, FireLedger
+from warrener.db.rows.schedules import BackfillRow, ScheduleRow, new_occurrence
+from warrener.scheduling.timetables.cron import SearchDirection
+from warrener.scheduling.timetables.schedule import EPSILON, OccurrenceReason, Schedule
+from warrener.workflow.spec.schedule import load_schedule, try_load_schedule
+from warrener_services.scheduler.schedules.occurrences import MAX_PER_SCHEDULE, RECHECK_INTERVAL, OccurrenceBatch
 
 _MAX_VERSIONS = 100
 
 
-def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetime | None:
+def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: BackfillRow) -> datetime | None:
     """Start the next runs of a backfill, or end it; return when to look again."""
-    now, slots = ledger.tick.now, ledger.slots
+    now, slots = batch.tick.now, batch.slots
     if backfill.wish == "cancelled":
         backfill.finished_at = now
     if backfill.wish != "running":
         return None
-    if not slots.has_room(row.name, backfill.id, backfill.parallel):
-        return now + LOOK_AGAIN
-    schedule = schedule_of(backfill.deployed.rule or "")
-    times = _next_times(ledger, backfill, schedule)
-    left_out = _left_out(ledger, backfill, times)
-    for logical in times:
-        fire = new_fire(backfill.deployed, logical, backfill.id, schedule.zone, now)
-        if logical in left_out:
+    if not slots.has_capacity(row.name, backfill.id, backfill.parallel):
+        return now + RECHECK_INTERVAL
+    schedule = load_schedule(backfill.deployed.rule or "")
+    times = _list_next_times(batch, backfill, schedule)
+    excluded = _find_excluded_times(batch, backfill, times)
+    for logical_time in times:
+        occurrence = new_occurrence(backfill.deployed, logical_time, backfill.id, schedule.zone, now)
+        if logical_time in excluded:
             if not backfill.only_failed:  # a window would take a time without a run for skipped
-                ledger.skip(fire, FireReason.EXISTS)
+                batch.skip(occurrence, OccurrenceReason.EXISTS)
             backfill.existing += 1
-        elif ledger.must_wait(backfill.deployed):
+        elif batch.must_wait(backfill.deployed):
             return now
-        elif not slots.has_room(row.name, backfill.id, backfill.parallel) or not ledger.has_quota(
+        elif not slots.has_capacity(row.name, backfill.id, backfill.parallel) or not batch.reserve_quota(
             backfill.deployed.owner
         ):
-            return now + LOOK_AGAIN
-        elif ledger.start(fire, backfill.deployed, _schedule_at(ledger, row, schedule, logical), backfill).run is None:
+            return now + RECHECK_INTERVAL
+        elif (
+            batch.start(
+                occurrence, backfill.deployed, _get_schedule_at(batch, row, schedule, logical_time), backfill
+            ).run
+            is None
+        ):
             backfill.refused += 1
         else:
             backfill.started += 1
-            row.filled_to = max(logical, row.filled_to or logical)
-        backfill.cursor = logical
-    if len(times) == AT_ONCE or slots.holders(row.name, backfill.id):
-        return now if len(times) == AT_ONCE else now + LOOK_AGAIN
+            row.filled_to = max(logical_time, row.filled_to or logical_time)
+        backfill.cursor = logical_time
+    if len(times) == MAX_PER_SCHEDULE or slots.get_holders(row.name, backfill.id):
+        return now if len(times) == MAX_PER_SCHEDULE else now + RECHECK_INTERVAL
     backfill.finished_at = now
     return None
 
 
-def _next_times(ledger: FireLedger, backfill: BackfillRow, schedule: Schedule) -> list[datetime]:
+def _list_next_times(batch: OccurrenceBatch, backfill: BackfillRow, schedule: Schedule) -> list[datetime]:
     """Return the next logical times of a backfill. With `only_failed`, these include the times of earlier versions."""
-    timetable = schedule.timetable.within(backfill.begins_at, backfill.ends_at)
+    timetable = schedule.timetable.with_bounds(backfill.begins_at, backfill.ends_at)
     is_backwards, cursor = backfill.newest_first, backfill.cursor
-    times = {*islice(timetable.times(cursor, Direction.EARLIER if is_backwards else Direction.LATER), AT_ONCE)}
-    if backfill.only_failed:
-        rest = (backfill.begins_at, cursor) if is_backwards else (cursor + JUST, backfill.ends_at)
-        times.update(
-            ledger.tick.tx.fires.run_times(backfill.deployed.schedule, *rest, AT_ONCE, newest_first=is_backwards)
+    times = {
+        *islice(
+            timetable.iter_times(cursor, SearchDirection.EARLIER if is_backwards else SearchDirection.LATER),
+            MAX_PER_SCHEDULE,
         )
-    return sorted(times, reverse=is_backwards)[:AT_ONCE]
+    }
+    if backfill.only_failed:
+        rest = (backfill.begins_at, cursor) if is_backwards else (cursor + EPSILON, backfill.ends_at)
+        times.update(
+            batch.tick.tx.occurrences.list_times_with_runs(
+                backfill.deployed.schedule, *rest, MAX_PER_SCHEDULE, newest_first=is_backwards
+            )
+        )
+    return sorted(times, reverse=is_backwards)[:MAX_PER_SCHEDULE]
 
 
-def _schedule_at(ledger: FireLedger, row: ScheduleRow, schedule: Schedule, logical: datetime) -> Schedule:
+def _get_schedule_at(batch: OccurrenceBatch, row: ScheduleRow, schedule: Schedule, logical_time: datetime) -> Schedule:
     """Return a schedule with the timetable that a logical time belongs to, so that `previous` and `next` fit it."""
 
-    def has_time(one: Schedule) -> bool:
-        return one.timetable.within().seek(logical - JUST) == logical
+    def has_time(entry: Schedule) -> bool:
+        return entry.timetable.with_bounds().seek(logical_time - EPSILON) == logical_time
 
     if has_time(schedule):
         return schedule
-    rules = dict.fromkeys(one.rule for one in ledger.tick.tx.schedules.versions(row.name, _MAX_VERSIONS))
-    earlier = next(filter(has_time, filter(None, map(readable_schedule, rules))), schedule)
+    rules = dict.fromkeys(entry.rule for entry in batch.tick.tx.schedules.list_versions(row.name, _MAX_VERSIONS))
+    earlier = next(filter(has_time, filter(None, map(try_load_schedule, rules))), schedule)
     return replace(schedule, timetable=earlier.timetable, zone=earlier.zone)
 
 
-def _left_out(ledger: FireLedger, backfill: BackfillRow, times: list[datetime]) -> set[datetime]:
+def _find_excluded_times(batch: OccurrenceBatch, backfill: BackfillRow, times: list[datetime]) -> set[datetime]:
     if backfill.only_failed:
-        return {*times} - ledger.with_failures(backfill.deployed.schedule, times)
-    return set() if backfill.again else ledger.with_runs(backfill.deployed.schedule, times)
+        return {*times} - batch.filter_failed(backfill.deployed.schedule, times)
+    return set() if backfill.again else batch.filter_with_runs(backfill.deployed.schedule, times)

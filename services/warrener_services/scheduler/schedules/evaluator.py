@@ -7,208 +7,230 @@ from functools import partial
 from zoneinfo import ZoneInfo
 
 from warrener.core.run_states import RunState
-from warrener.core.timezones import stamp, zone_of
-from warrener.db.rows.commands import Wish
-from warrener.db.rows.schedules import CLOCK, DeployedRow, FireRow, ScheduleRow, new_fire
+from warrener.core.timezones import format_timestamp, get_timezone
+from warrener.db.rows.commands import NewRunCommand
+from warrener.db.rows.schedules import SCHEDULE_ORIGIN, DeploymentRow, OccurrenceRow, ScheduleRow, new_occurrence
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.scheduling.timetables.schedule import JUST, MOST_WAITING, FireReason, Schedule
-from warrener.workflow.spec.schedule import readable_schedule
+from warrener.scheduling.timetables.schedule import EPSILON, MAX_WAITING_OCCURRENCES, OccurrenceReason, Schedule
+from warrener.workflow.spec.schedule import try_load_schedule
 from warrener_services.scheduler.lifecycle.admission import SUPERSEDED
-from warrener_services.scheduler.schedules.occurrences import AT_ONCE, LOOK_AGAIN, FireLedger
+from warrener_services.scheduler.schedules.occurrences import MAX_PER_SCHEDULE, RECHECK_INTERVAL, OccurrenceBatch
 
 
-class Firing:
+class ScheduleEvaluator:
     """One look at a schedule."""
 
-    def __init__(self, ledger: FireLedger, row: ScheduleRow, schedule: Schedule) -> None:
-        self._ledger, self._row, self._schedule = ledger, row, schedule
-        self._tick, self._now = ledger.tick, ledger.tick.now
-        self._going = ledger.slots.holders(row.name, CLOCK)
-        self._stored = row.waiting
+    def __init__(self, batch: OccurrenceBatch, row: ScheduleRow, schedule: Schedule) -> None:
+        self._batch, self._row, self._schedule = batch, row, schedule
+        self._tick, self._now = batch.tick, batch.tick.now
+        self._active_runs = batch.slots.get_holders(row.name, SCHEDULE_ORIGIN)
+        self._unread_count = row.waiting
         """How many waiting fires were not read yet; they are older than those of `_waiting`."""
-        self._waiting: list[FireRow] = []
+        self._waiting: list[OccurrenceRow] = []
         self._newest_first = schedule.order == "newest_first"
 
-    def go_on(self) -> datetime | None:
+    def evaluate(self) -> datetime | None:
         """Decide the fires that are due; return when to look again."""
         row = self._row
         if row.cursor < row.deployed.since:
-            self._follow_change()
+            self._apply_schedule_change()
         if row.paused_at is not None:
-            row.next_at, row.waiting = self._schedule.timetable.seek(row.cursor), self._queued
+            row.next_at, row.waiting = self._schedule.timetable.seek(row.cursor), self._queued_count
             return None
-        due_at = self._advance()
-        again_at = None if self._expects_newer(due_at) else self._start_waiting()
-        row.waiting = self._queued
-        if self._schedule.holds_back(row.waiting):
+        due_at = self._advance_cursor()
+        recheck_at = None if self._expects_newer(due_at) else self._start_waiting()
+        row.waiting = self._queued_count
+        if self._schedule.is_backlog_full(row.waiting):
             due_at = self._alert_if_held_too_long()
-        return min(filter(None, (due_at, again_at)), default=None)
+        return min(filter(None, (due_at, recheck_at)), default=None)
 
     def _alert_if_held_too_long(self) -> datetime | None:
         """Alert if `max_waiting` has held the next fire for longer than `late`; otherwise return when it will have."""
-        late_at = self._next_is_late_at()
+        late_at = self._get_next_late_time()
         if late_at is not None and late_at <= self._now:
-            self._trouble("falls behind: `max_waiting` has held back its next fire for longer than `late`")
+            self._alert_lagging("falls behind: `max_waiting` has held back its next fire for longer than `late`")
             return None
         return late_at
 
-    def _next_is_late_at(self) -> datetime | None:
+    def _get_next_late_time(self) -> datetime | None:
         """Return the first moment at which the next fire, which has no row yet, is later than `late`."""
-        logical, schedule = self._schedule.timetable.seek(self._row.cursor), self._schedule
-        return None if logical is None else schedule.due_at(self._row.name, logical) + schedule.late + JUST
+        logical_time, schedule = self._schedule.timetable.seek(self._row.cursor), self._schedule
+        return (
+            None
+            if logical_time is None
+            else schedule.get_due_time(self._row.name, logical_time) + schedule.late + EPSILON
+        )
 
-    def _keeps_up(self) -> bool:
+    def _is_keeping_up(self) -> bool:
         if self._schedule.max_waiting is None:
-            return 2 * self._queued < MOST_WAITING
-        late_at = self._next_is_late_at()
+            return 2 * self._queued_count < MAX_WAITING_OCCURRENCES
+        late_at = self._get_next_late_time()
         return late_at is None or self._now < late_at
 
     @property
-    def _queued(self) -> int:
-        return self._stored + len(self._waiting)
+    def _queued_count(self) -> int:
+        return self._unread_count + len(self._waiting)
 
     def _expects_newer(self, due_at: datetime | None) -> bool:
         """Tell whether the next tick will queue fires that go before the waiting ones."""
-        has_room = self._queued < (self._schedule.max_waiting or MOST_WAITING)
-        return self._newest_first and due_at == self._now and has_room
+        has_capacity = self._queued_count < (self._schedule.max_waiting or MAX_WAITING_OCCURRENCES)
+        return self._newest_first and due_at == self._now and has_capacity
 
-    def _follow_change(self) -> None:
+    def _apply_schedule_change(self) -> None:
         """Leap to the change of the timetable. A fire of the old one that is still in time is kept."""
         row, schedule = self._row, self._schedule
-        if (logical := _overtaken(row)) is not None:
-            is_in_time = schedule.lateness(row.name, logical, self._now) is None
-            former = _former_schedule(self._ledger, row)
-            if former and is_in_time and row.paused_at is None and not schedule.holds_back(self._queued):
-                self._join(self._fire(logical))
-                row.next_at = former.timetable.seek(logical)
-            _skip_overtaken(self._ledger, row, schedule.zone)
+        if (logical_time := _find_superseded_time(row)) is not None:
+            is_in_time = schedule.classify_lateness(row.name, logical_time, self._now) is None
+            previous = _load_previous_schedule(self._batch, row)
+            if previous and is_in_time and row.paused_at is None and not schedule.is_backlog_full(self._queued_count):
+                self._enqueue(self._build_occurrence(logical_time))
+                row.next_at = previous.timetable.seek(logical_time)
+            _skip_superseded_times(self._batch, row, schedule.zone)
         row.cursor = row.deployed.since
 
-    def _advance(self) -> datetime | None:
+    def _advance_cursor(self) -> datetime | None:
         """Move the cursor over the logical times that are due; return when the next one is."""
-        row, schedule, left = self._row, self._schedule, AT_ONCE
+        row, schedule, remaining = self._row, self._schedule, MAX_PER_SCHEDULE
         while True:
-            logical, left_out = schedule.timetable.entry_after(row.cursor)
-            row.next_at = None if left_out else logical
-            if logical is None:
+            logical_time, excluded = schedule.timetable.get_next_entry(row.cursor)
+            row.next_at = None if excluded else logical_time
+            if logical_time is None:
                 return None
-            due_at = logical if left_out else schedule.due_at(row.name, logical)
-            if due_at > self._now or not left or schedule.holds_back(self._queued):
+            due_at = logical_time if excluded else schedule.get_due_time(row.name, logical_time)
+            if due_at > self._now or not remaining or schedule.is_backlog_full(self._queued_count):
                 return max(due_at, self._now)
-            reason = left_out or schedule.lateness(row.name, logical, self._now)
+            reason = excluded or schedule.classify_lateness(row.name, logical_time, self._now)
             if reason is None:
-                self._join(self._fire(logical))
-            elif reason is FireReason.CAUGHT_UP:
-                self._join(self._fire(logical)._replace(reason=reason))
+                self._enqueue(self._build_occurrence(logical_time))
+            elif reason is OccurrenceReason.CAUGHT_UP:
+                self._enqueue(self._build_occurrence(logical_time)._replace(reason=reason))
             else:
-                self._ledger.skip(self._fire(logical), reason)
-            row.cursor, left = logical, left - 1
+                self._batch.skip(self._build_occurrence(logical_time), reason)
+            row.cursor, remaining = logical_time, remaining - 1
 
-    def _join(self, fire: FireRow) -> None:
+    def _enqueue(self, occurrence: OccurrenceRow) -> None:
         """Let a fire wait for its turn, as far as `overlap` allows."""
-        overlap, ahead = self._schedule.overlap, self._queued
-        keeps_all = fire.reason is FireReason.CAUGHT_UP and self._schedule.misfire == "all"
-        if overlap == "skip" and (self._going or ahead) and not keeps_all:
-            blocker = f"run {self._going[0]} goes on" if self._going else "an earlier fire has its turn"
-            self._ledger.skip(fire, FireReason.OVERLAP, blocker)
+        overlap, ahead = self._schedule.overlap, self._queued_count
+        keeps_all = occurrence.reason is OccurrenceReason.CAUGHT_UP and self._schedule.misfire == "all"
+        if overlap == "skip" and (self._active_runs or ahead) and not keeps_all:
+            blocker = f"run {self._active_runs[0]} goes on" if self._active_runs else "an earlier fire has its turn"
+            self._batch.skip(occurrence, OccurrenceReason.OVERLAP, blocker)
         elif overlap in ("replace_waiting", "cancel_running") and not keeps_all:
-            self._supersede(fire)
-        elif ahead >= MOST_WAITING:
-            self._ledger.skip(fire, FireReason.QUEUE_FULL)
-            self._trouble(f"loses fires: {MOST_WAITING:,} of them wait for their turn, and later ones are skipped")
+            self._supersede(occurrence)
+        elif ahead >= MAX_WAITING_OCCURRENCES:
+            self._batch.skip(occurrence, OccurrenceReason.QUEUE_FULL)
+            self._alert_lagging(
+                f"loses fires: {MAX_WAITING_OCCURRENCES:,} of them wait for their turn, and later ones are skipped"
+            )
         else:
-            self._waiting.append(self._ledger.keep(fire))
+            self._waiting.append(self._batch.save(occurrence))
 
-    def _supersede(self, fire: FireRow) -> None:
-        by = f"by the fire of {stamp(fire.logical_time)}"
-        for old in (*self._read(MOST_WAITING), *self._waiting):
-            self._ledger.skip(old, FireReason.SUPERSEDED, by)
-        self._stored, self._waiting = 0, [self._ledger.keep(fire)]
+    def _supersede(self, occurrence: OccurrenceRow) -> None:
+        by = f"by the fire of {format_timestamp(occurrence.logical_time)}"
+        for old in (*self._read_waiting(MAX_WAITING_OCCURRENCES), *self._waiting):
+            self._batch.skip(old, OccurrenceReason.SUPERSEDED, by)
+        self._unread_count, self._waiting = 0, [self._batch.save(occurrence)]
         if self._schedule.overlap == "cancel_running":
-            self._cancel_going(f"{SUPERSEDED} {by}")
+            self._cancel_active_runs(f"{SUPERSEDED} {by}")
 
-    def _cancel_going(self, reason: str) -> None:
+    def _cancel_active_runs(self, reason: str) -> None:
         tick = self._tick
-        asked = {wish.run for wish in tick.changes.wanted if wish.what == "cancel"}
-        for name, run in sorted(tick.runs.named({*self._going} - asked).items()):
+        cancelled = {command.run for command in tick.changes.forwarded_commands if command.what == "cancel"}
+        for name, run in sorted(tick.runs.read_many({*self._active_runs} - cancelled).items()):
             if run.state != RunState.CANCELLING:  # a second cancel would end its closing tasks
-                tick.changes.wanted.append(Wish(name, "cancel", self._now, reason))
-                tick.book.look_by(self._now)
+                tick.changes.forwarded_commands.append(NewRunCommand(name, "cancel", self._now, reason))
+                tick.state.schedule_poll(self._now)
 
     def _start_waiting(self) -> datetime | None:
         """Start the fires whose turn it is; return when to look at the others."""
-        has_room = partial(self._ledger.slots.has_room, self._row.name, CLOCK, self._schedule.max_active)
-        stored = self._read(AT_ONCE if has_room(runs=2) else 1) if has_room() else []
-        while self._stored or self._waiting:
-            if not has_room():
-                return self._now + LOOK_AGAIN
-            is_stored = not self._waiting if self._newest_first else self._stored > 0
-            if (is_stored and not stored) or self._ledger.must_wait(self._row.deployed):
+        has_capacity = partial(
+            self._batch.slots.has_capacity, self._row.name, SCHEDULE_ORIGIN, self._schedule.max_active
+        )
+        stored = self._read_waiting(MAX_PER_SCHEDULE if has_capacity(runs=2) else 1) if has_capacity() else []
+        while self._unread_count or self._waiting:
+            if not has_capacity():
+                return self._now + RECHECK_INTERVAL
+            is_stored = not self._waiting if self._newest_first else self._unread_count > 0
+            if (is_stored and not stored) or self._batch.must_wait(self._row.deployed):
                 return self._now
-            if not self._ledger.has_quota(self._row.deployed.owner):
-                return self._now + LOOK_AGAIN
-            self._stored -= is_stored
+            if not self._batch.reserve_quota(self._row.deployed.owner):
+                return self._now + RECHECK_INTERVAL
+            self._unread_count -= is_stored
             self._start(stored.pop(0) if is_stored else self._waiting.pop(-1 if self._newest_first else 0))
         return None
 
-    def _read(self, most: int) -> list[FireRow]:
-        fires = self._tick.tx.fires
-        found = [*fires.waiting(self._row.name, most, newest_first=self._newest_first)] if self._stored else []
-        self._stored = len(found) if len(found) < most else max(self._stored, most)
+    def _read_waiting(self, limit: int) -> list[OccurrenceRow]:
+        occurrences = self._tick.tx.occurrences
+        found = (
+            [*occurrences.list_waiting(self._row.name, limit, newest_first=self._newest_first)]
+            if self._unread_count
+            else []
+        )
+        self._unread_count = len(found) if len(found) < limit else max(self._unread_count, limit)
         return found
 
-    def _start(self, fire: FireRow) -> None:
-        row, logical = self._row, fire.logical_time
-        if row.filled_to is not None and logical <= row.filled_to and self._ledger.with_runs(row.name, [logical]):
-            self._ledger.skip(fire, FireReason.EXISTS, "a backfill has run it")
-        elif (decided := self._ledger.start(fire, row.deployed, self._schedule)).run is None:
-            self._trouble(f"loses fires: {decided.detail or ''}")
-        elif row.is_troubled and self._keeps_up():
+    def _start(self, occurrence: OccurrenceRow) -> None:
+        row, logical_time = self._row, occurrence.logical_time
+        if (
+            row.filled_to is not None
+            and logical_time <= row.filled_to
+            and self._batch.filter_with_runs(row.name, [logical_time])
+        ):
+            self._batch.skip(occurrence, OccurrenceReason.EXISTS, "a backfill has run it")
+        elif (decided := self._batch.start(occurrence, row.deployed, self._schedule)).run is None:
+            self._alert_lagging(f"loses fires: {decided.detail or ''}")
+        elif row.is_troubled and self._is_keeping_up():
             row.is_troubled = False
-            self._tick.alert(_alert(row.deployed, "keeps up again", over=True))
+            self._tick.alert(_build_alert(row.deployed, "keeps up again", resolved=True))
 
-    def _fire(self, logical: datetime) -> FireRow:
-        return new_fire(self._row.deployed, logical, CLOCK, self._schedule.zone, self._now)
+    def _build_occurrence(self, logical_time: datetime) -> OccurrenceRow:
+        return new_occurrence(self._row.deployed, logical_time, SCHEDULE_ORIGIN, self._schedule.zone, self._now)
 
-    def _trouble(self, says: str) -> None:
+    def _alert_lagging(self, message: str) -> None:
         if not self._row.is_troubled:
             self._row.is_troubled = True
-            self._tick.alert(_alert(self._row.deployed, says))
+            self._tick.alert(_build_alert(self._row.deployed, message))
 
 
-def wind_up(ledger: FireLedger, row: ScheduleRow) -> None:
+def close_removed_schedule(batch: OccurrenceBatch, row: ScheduleRow) -> None:
     """Skip the waiting fires of a workflow that has no schedule any more."""
-    for fire in ledger.tick.tx.fires.waiting(row.name, MOST_WAITING) if row.waiting else ():
-        ledger.skip(fire, FireReason.CHANGED, "its schedule was removed")
-    if _overtaken(row):
-        former = _former_schedule(ledger, row)
-        _skip_overtaken(ledger, row, former.zone if former else zone_of("UTC"))
+    for occurrence in batch.tick.tx.occurrences.list_waiting(row.name, MAX_WAITING_OCCURRENCES) if row.waiting else ():
+        batch.skip(occurrence, OccurrenceReason.CHANGED, "its schedule was removed")
+    if _find_superseded_time(row):
+        previous = _load_previous_schedule(batch, row)
+        _skip_superseded_times(batch, row, previous.zone if previous else get_timezone("UTC"))
     if row.is_troubled:
-        ledger.tick.alert(_alert(row.deployed, "was removed", over=True))
+        batch.tick.alert(_build_alert(row.deployed, "was removed", resolved=True))
     row.waiting, row.next_at, row.is_troubled = 0, None, False
 
 
-def _overtaken(row: ScheduleRow) -> datetime | None:
+def _find_superseded_time(row: ScheduleRow) -> datetime | None:
     """Return the first logical time of the former timetable that had no fire yet when the times were changed."""
     return row.next_at if row.next_at is not None and row.cursor < row.next_at <= row.deployed.since else None
 
 
-def _skip_overtaken(ledger: FireLedger, row: ScheduleRow, zone: ZoneInfo) -> None:
+def _skip_superseded_times(batch: OccurrenceBatch, row: ScheduleRow, zone: ZoneInfo) -> None:
     """Leave one row for all such times."""
-    if (logical := _overtaken(row)) is not None:
-        fire = new_fire(row.deployed, logical, CLOCK, zone, ledger.tick.now)
-        ledger.skip(fire, FireReason.CHANGED, f"like all later ones until {stamp(row.deployed.since)}")
-        row.cursor = logical
+    if (logical_time := _find_superseded_time(row)) is not None:
+        occurrence = new_occurrence(row.deployed, logical_time, SCHEDULE_ORIGIN, zone, batch.tick.now)
+        batch.skip(
+            occurrence, OccurrenceReason.CHANGED, f"like all later ones until {format_timestamp(row.deployed.since)}"
+        )
+        row.cursor = logical_time
 
 
-def _former_schedule(ledger: FireLedger, row: ScheduleRow) -> Schedule | None:
+def _load_previous_schedule(batch: OccurrenceBatch, row: ScheduleRow) -> Schedule | None:
     """Return the schedule that held at the cursor; None if it is damaged."""
-    return readable_schedule(ledger.tick.tx.schedules.rule_at(row.name, row.cursor))
+    return try_load_schedule(batch.tick.tx.schedules.get_rule_at(row.name, row.cursor))
 
 
-def _alert(deployed: DeployedRow, says: str, *, over: bool = False) -> Alert:
+def _build_alert(deployed: DeploymentRow, message: str, *, resolved: bool = False) -> Alert:
     return Alert(
-        AlertKind.SCHEDULE_TROUBLE, deployed.schedule, f"The schedule of {deployed.workflow} {says}.", over=over,
-        owner=deployed.owner, project=deployed.project,
-        look=f"warrener schedules history {deployed.workflow} --project {deployed.project}",
-    )  # fmt: skip
+        AlertKind.SCHEDULE_LAGGING,
+        deployed.schedule,
+        f"The schedule of {deployed.workflow} {message}.",
+        resolved=resolved,
+        owner=deployed.owner,
+        project=deployed.project,
+        suggested_command=f"warrener schedules history {deployed.workflow} --project {deployed.project}",
+    )

@@ -5,140 +5,168 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.field_types import storable
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import new_run_id
-from warrener.core.timezones import stamp
+from warrener.core.timezones import format_timestamp
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import (
     BACKFILL_CLASS,
-    CLOCK,
+    SCHEDULE_ORIGIN,
     BackfillRow,
-    DeployedRow,
-    FireRow,
-    FireState,
+    DeploymentRow,
+    OccurrenceRow,
+    OccurrenceState,
     ScheduleRow,
-    home_shard,
+    get_schedule_shard,
 )
-from warrener.messages.submissions import RunRequest
-from warrener.scheduling.timetables.schedule import FireReason, Schedule
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import Planner
-from warrener.workflow.spec.schedule import params_at
-from warrener.workflow.templates.filters import Effort
-from warrener_services.scheduler.dispatch.estimates import read_run_times
-from warrener_services.scheduler.handlers.submissions import take_in
-from warrener_services.scheduler.lifecycle.admission import OriginSlots, quota_refusal
-from warrener_services.scheduler.tick.tick import MOST_PLANNING, Tick
+from warrener.messages.submissions import RunSubmission
+from warrener.scheduling.timetables.schedule import OccurrenceReason, Schedule
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import SubmissionPlanner
+from warrener.workflow.spec.schedule import render_schedule_params
+from warrener.workflow.templates.filters import EvaluationBudget
+from warrener_services.scheduler.dispatch.estimates import preload_run_times
+from warrener_services.scheduler.handlers.submissions import accept_generated_run
+from warrener_services.scheduler.lifecycle.admission import OriginSlots, check_quota
+from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
 
-AT_ONCE = 100
+MAX_PER_SCHEDULE = 100
 """The most fires of one schedule or backfill in a tick; then others have their turn."""
-LOOK_AGAIN = timedelta(minutes=1)
+RECHECK_INTERVAL = timedelta(minutes=1)
 """The end of a run stirs the schedule that waits for it. Nothing tells it of room in a quota."""
-_MOST_FIRES = 1_000
-_LONGEST_DETAIL = 500
+_MAX_OCCURRENCES = 1_000
+_MAX_DETAIL_LENGTH = 500
 
 
-class FireLedger:
+class OccurrenceBatch:
     """The fires that a tick decides for some schedules."""
 
     def __init__(self, tick: Tick, rows: Collection[ScheduleRow]) -> None:
-        self.tick, self._planned = tick, tick.planning
-        self.fires: dict[tuple[str, datetime, str], FireRow] = {}
+        self.tick, self._initial_planning_cost = tick, tick.planning_cost
+        self.occurrences: dict[tuple[str, datetime, str], OccurrenceRow] = {}
         self._unread = {
-            row.deployed.digest: row.deployed.workflow for row in rows if row.deployed.digest and _may_fire(row, tick)
+            row.deployed.digest: row.deployed.workflow for row in rows if row.deployed.digest and _may_be_due(row, tick)
         }
-        self._texts: dict[str, str] = {}
+        self._definitions: dict[str, str] = {}
         self._last_started: str | None = None
         self.slots = OriginSlots(tick, [row.name for row in rows])
 
     @property
     def is_full(self) -> bool:
         """Whether further fires have to wait for the next tick. Submissions do not count: they cannot starve fires."""
-        return len(self.fires) >= _MOST_FIRES or self.tick.planning - self._planned >= MOST_PLANNING
+        return (
+            len(self.occurrences) >= _MAX_OCCURRENCES
+            or self.tick.planning_cost - self._initial_planning_cost >= MAX_PLANNING_COST
+        )
 
-    def must_wait(self, deployed: DeployedRow) -> bool:
+    def must_wait(self, deployed: DeploymentRow) -> bool:
         """Return whether a schedule has to leave its next run to a later tick; it may always start one."""
         return self.is_full or (self._last_started == deployed.schedule and not self.tick.cpu.allows(deployed))
 
-    def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+    def filter_with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of some logical times that have a run."""
-        return self.tick.tx.fires.with_runs(schedule, times) | self._started(schedule).intersection(times)
+        return self.tick.tx.occurrences.filter_with_runs(schedule, times) | self._get_started_times(
+            schedule
+        ).intersection(times)
 
-    def with_failures(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+    def filter_failed(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of some logical times whose runs have all ended, the last one failed or cancelled."""
-        return self.tick.tx.fires.with_failures(schedule, times) - self._started(schedule)
+        return self.tick.tx.occurrences.filter_failed(schedule, times) - self._get_started_times(schedule)
 
-    def has_quota(self, owner: str) -> bool:
+    def reserve_quota(self, owner: str) -> bool:
         """Tell whether an owner may have one more run, and count it."""
-        return quota_refusal(self.tick, owner) is None
+        return check_quota(self.tick, owner) is None
 
-    def keep(self, fire: FireRow) -> FireRow:
+    def save(self, occurrence: OccurrenceRow) -> OccurrenceRow:
         """Write a fire with this tick."""
-        self.fires[fire.schedule, fire.logical_time, fire.origin] = fire
-        return fire
+        self.occurrences[occurrence.schedule, occurrence.logical_time, occurrence.origin] = occurrence
+        return occurrence
 
-    def skip(self, fire: FireRow, reason: FireReason, detail: str | None = None) -> FireRow:
+    def skip(self, occurrence: OccurrenceRow, reason: OccurrenceReason, detail: str | None = None) -> OccurrenceRow:
         """Decide that a fire gets no run."""
-        return self.keep(fire._replace(state=FireState.SKIPPED, reason=reason, detail=detail, at=self.tick.now))
+        return self.save(
+            occurrence._replace(state=OccurrenceState.SKIPPED, reason=reason, detail=detail, at=self.tick.now)
+        )
 
     def start(
-        self, fire: FireRow, deployed: DeployedRow, schedule: Schedule, backfill: BackfillRow | None = None
-    ) -> FireRow:
-        """Give a fire its run; it is skipped as `refused` if none can be made."""
-        text, self._last_started = self._text(deployed), deployed.schedule
-        try:
-            run = self._run(fire, deployed, schedule, Definition.accepted(text), backfill)
-        except InvalidWorkflow as error:
-            return self.skip(fire, FireReason.REFUSED, storable(error.problems[0][:_LONGEST_DETAIL]))
-        take_in(self.tick, run, text)
-        self.slots.take(run)
-        return self.keep(fire._replace(state=FireState.STARTED, run=run.id, version=deployed.version, at=self.tick.now))
-
-    def _started(self, schedule: str) -> set[datetime]:
-        return {fire.logical_time for fire in self.fires.values() if fire.schedule == schedule and fire.run}
-
-    def _run(
         self,
-        fire: FireRow,
-        deployed: DeployedRow,
+        occurrence: OccurrenceRow,
+        deployed: DeploymentRow,
         schedule: Schedule,
-        definition: Definition,
+        backfill: BackfillRow | None = None,
+    ) -> OccurrenceRow:
+        """Give a fire its run; it is skipped as `refused` if none can be made."""
+        text, self._last_started = self._get_definition(deployed), deployed.schedule
+        try:
+            run = self._build_run(occurrence, deployed, schedule, WorkflowDefinition.load_stored(text), backfill)
+        except InvalidWorkflowError as error:
+            return self.skip(
+                occurrence, OccurrenceReason.REFUSED, sanitize_for_storage(error.problems[0][:_MAX_DETAIL_LENGTH])
+            )
+        accept_generated_run(self.tick, run, text)
+        self.slots.assign_slot(run)
+        return self.save(
+            occurrence._replace(state=OccurrenceState.STARTED, run=run.id, version=deployed.version, at=self.tick.now)
+        )
+
+    def _get_started_times(self, schedule: str) -> set[datetime]:
+        return {
+            occurrence.logical_time
+            for occurrence in self.occurrences.values()
+            if occurrence.schedule == schedule and occurrence.run
+        }
+
+    def _build_run(
+        self,
+        occurrence: OccurrenceRow,
+        deployed: DeploymentRow,
+        schedule: Schedule,
+        definition: WorkflowDefinition,
         backfill: BackfillRow | None,
     ) -> RunRow:
-        tick, terms, planner, work = self.tick, self.tick.terms, Planner(definition, len(self.tick.runs.new)), Effort()
+        tick, config, planner, work = (
+            self.tick,
+            self.tick.config,
+            SubmissionPlanner(definition, len(self.tick.runs.new)),
+            EvaluationBudget(),
+        )
         try:
-            params = params_at(schedule, fire.logical_time, work)
+            params = render_schedule_params(schedule, occurrence.logical_time, work)
             task_class = None if backfill is None else backfill.task_class or BACKFILL_CLASS
-            request = RunRequest(key="fire", params=params, logical_time=fire.logical_time, task_class=task_class)
-            run = planner.run(
-                deployed.owner, request, now=tick.now, shards=terms.shards, rng=terms.rng, project=deployed.project
+            request = RunSubmission(
+                key="fire", params=params, logical_time=occurrence.logical_time, task_class=task_class
+            )
+            run = planner.create_run(
+                deployed.owner, request, now=tick.now, shards=config.shards, rng=config.rng, project=deployed.project
             )
         finally:
-            tick.planning += work.done + planner.done
+            tick.planning_cost += work.cost + planner.cost
         if run.concurrency is None:
-            run.shard = home_shard(fire.schedule, terms.shards)
-            run.id = new_run_id(tick.now, run.shard, terms.rng)
-        run.key = f"{run.workflow}@{stamp(fire.logical_time)}/{run.id}"  # with its id, nobody can have taken it
-        run.origin = fire.origin
+            run.shard = get_schedule_shard(occurrence.schedule, config.shards)
+            run.id = new_run_id(tick.now, run.shard, config.rng)
+        run.key = f"{run.workflow}@{format_timestamp(occurrence.logical_time)}/{run.id}"  # with its id, nobody can have taken it
+        run.origin = occurrence.origin
         if backfill is not None:
             run.origin_max, run.when_full = backfill.parallel, None
             run.retry_class = None if backfill.task_class else ""
-        run.counts_from = fire.logical_time if fire.origin == CLOCK and fire.reason is None else None
+        run.counts_from = (
+            occurrence.logical_time if occurrence.origin == SCHEDULE_ORIGIN and occurrence.reason is None else None
+        )
         return run
 
-    def _text(self, deployed: DeployedRow) -> str:
+    def _get_definition(self, deployed: DeploymentRow) -> str:
         """Return a definition; the short ones of all schedules that may fire are read together, like run times."""
         assert deployed.digest is not None
         if self._unread:
-            read_run_times(self.tick, self._unread.values())
-            self._texts, self._unread = self.tick.tx.runs.short_definitions(self._unread), {}
-        if deployed.digest not in self._texts:
-            text = self.tick.runs.definition(deployed.digest)
+            preload_run_times(self.tick, self._unread.values())
+            self._definitions, self._unread = self.tick.tx.runs.get_short_definitions(self._unread), {}
+        if deployed.digest not in self._definitions:
+            text = self.tick.runs.get_definition(deployed.digest)
             assert text is not None, "its definition is gone"
-            self._texts[deployed.digest] = text
-        return self._texts[deployed.digest]
+            self._definitions[deployed.digest] = text
+        return self._definitions[deployed.digest]
 
 
-def _may_fire(row: ScheduleRow, tick: Tick) -> bool:
+def _may_be_due(row: ScheduleRow, tick: Tick) -> bool:
     return bool(row.waiting) or (row.due_at is not None and row.due_at <= tick.now)

@@ -16,134 +16,158 @@ from itertools import chain, zip_longest
 from operator import attrgetter
 
 from warrener.core.run_states import RunState
-from warrener.db.rows.commands import Intent, Wish
+from warrener.db.rows.commands import NewRunCommand, RunCommand
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import BackfillRow, ScheduleRow, home_shard
-from warrener.workflow.spec.schedule import schedule_of
-from warrener_services.scheduler.handlers.commands import on_intent
-from warrener_services.scheduler.handlers.polling import LOOK_EVERY
-from warrener_services.scheduler.handlers.submissions import expiry
-from warrener_services.scheduler.schedules.backfills import fill
-from warrener_services.scheduler.schedules.evaluator import Firing, wind_up
-from warrener_services.scheduler.schedules.occurrences import FireLedger
+from warrener.db.rows.schedules import BackfillRow, ScheduleRow, get_schedule_shard
+from warrener.workflow.spec.schedule import load_schedule
+from warrener_services.scheduler.handlers.commands import handle_command
+from warrener_services.scheduler.handlers.polling import POLL_INTERVAL
+from warrener_services.scheduler.handlers.submissions import format_expiry_reason
+from warrener_services.scheduler.schedules.backfills import advance_backfill
+from warrener_services.scheduler.schedules.evaluator import ScheduleEvaluator, close_removed_schedule
+from warrener_services.scheduler.schedules.occurrences import OccurrenceBatch
 from warrener_services.scheduler.tick.tick import Tick
 
-_AT_ONCE = 500
-_progress = attrgetter("cursor", "next_at", "due_at", "waiting", "filled_to", "is_troubled")
+_SCHEDULE_BATCH_SIZE = 500
+_get_schedule_progress = attrgetter("cursor", "next_at", "due_at", "waiting", "filled_to", "is_troubled")
 
 
-def fire_due(tick: Tick, by: datetime) -> datetime | None:
+def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
     """Look at the schedules that are due or stirred; return when to look again, as far as it is known up to `by`."""
-    stirs = tick.tx.schedules.stirs(tick.book.epochs, _AT_ONCE)
-    coming = tick.tx.schedules.due(tick.book.epochs, by, _AT_ONCE)
-    due = [name for name, due_at in coming.items() if due_at <= tick.now]
-    is_page_full = _AT_ONCE in (len(stirs), len(due))
-    for exclusion in tick.cpu.exclusions("schedules") if is_page_full else ():
+    refreshes = tick.tx.schedules.list_refreshes(tick.state.epochs, _SCHEDULE_BATCH_SIZE)
+    upcoming = tick.tx.schedules.list_due(tick.state.epochs, horizon, _SCHEDULE_BATCH_SIZE)
+    due = [name for name, due_at in upcoming.items() if due_at <= tick.now]
+    is_page_full = _SCHEDULE_BATCH_SIZE in (len(refreshes), len(due))
+    for exclusion in tick.cpu.get_exclusions("schedules") if is_page_full else ():
         if exclusion.owners:  # the schedules of other owners go first, even if they are queued behind this page
-            stirs = {**tick.tx.schedules.stirs(tick.book.epochs, _AT_ONCE, exclusion.owners), **stirs}
-            due = [*tick.tx.schedules.due(tick.book.epochs, tick.now, _AT_ONCE, exclusion.owners), *due]
+            refreshes = {
+                **tick.tx.schedules.list_refreshes(tick.state.epochs, _SCHEDULE_BATCH_SIZE, exclusion.owners),
+                **refreshes,
+            }
+            due = [
+                *tick.tx.schedules.list_due(tick.state.epochs, tick.now, _SCHEDULE_BATCH_SIZE, exclusion.owners),
+                *due,
+            ]
     # In turns, so that neither sort starves the other.
-    names = [*dict.fromkeys(filter(None, chain(*zip_longest(due, stirs.values()))))]
+    names = [*dict.fromkeys(filter(None, chain(*zip_longest(due, refreshes.values()))))]
     rows = tick.tx.schedules.load(names) if names else {}
-    left = _visit_all(tick, [rows[name] for name in names if name in rows]) if rows else set()
-    tick.changes.heeded += [stir for stir, name in stirs.items() if name not in left]
-    if left or is_page_full:
+    postponed = _evaluate_schedules(tick, [rows[name] for name in names if name in rows]) if rows else set()
+    tick.changes.done_refreshes += [refresh_id for refresh_id, name in refreshes.items() if name not in postponed]
+    if postponed or is_page_full:
         return tick.now if tick.changes.schedules or tick.cpu.retry_at is None else tick.cpu.retry_at
-    return min(filter(None, {**coming, **{name: row.due_at for name, row in rows.items()}}.values()), default=None)
+    return min(filter(None, {**upcoming, **{name: row.due_at for name, row in rows.items()}}.values()), default=None)
 
 
-def _visit_all(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
+def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
     """Look at schedules; return those that have to wait for the next tick."""
-    ledger, left = FireLedger(tick, rows), set()
+    batch, postponed = OccurrenceBatch(tick, rows), set()
     backfills = defaultdict(list)
-    for backfill in tick.tx.schedules.open_backfills([row.name for row in rows]):
+    for backfill in tick.tx.schedules.list_open_backfills([row.name for row in rows]):
         backfills[backfill.deployed.schedule].append(backfill)
     for row in rows:
-        if ledger.is_full or not tick.cpu.allows(row.deployed):
-            left.add(row.name)
+        if batch.is_full or not tick.cpu.allows(row.deployed):
+            postponed.add(row.name)
         elif tick.owns(row.shard):
-            tick.doing, before = ("schedule", row.name), _progress(row)
+            tick.current_row, before = ("schedule", row.name), _get_schedule_progress(row)
             with tick.cpu.step(row.deployed):
-                _visit(ledger, row, backfills[row.name])
-            if _progress(row) != before:
+                _evaluate_schedule(batch, row, backfills[row.name])
+            if _get_schedule_progress(row) != before:
                 tick.changes.schedules.append(row)
-    tick.doing = None
-    tick.changes.fires += ledger.fires.values()
-    return left
+    tick.current_row = None
+    tick.changes.occurrences += batch.occurrences.values()
+    return postponed
 
 
-def _visit(ledger: FireLedger, row: ScheduleRow, backfills: Sequence[BackfillRow]) -> None:
-    tick, moments = ledger.tick, []
-    if tick.book.is_aside(tick.doing, tick.now):
-        row.due_at = tick.book.aside[tick.doing]
+def _evaluate_schedule(batch: OccurrenceBatch, row: ScheduleRow, backfills: Sequence[BackfillRow]) -> None:
+    tick, moments = batch.tick, []
+    if tick.state.is_quarantined(tick.current_row, tick.now):
+        row.due_at = tick.state.quarantined_rows[tick.current_row]
         return
-    ledger.slots.admit_waiting(row)
+    batch.slots.admit_waiting(row)
     if row.deployed.rule is None:
-        wind_up(ledger, row)
+        close_removed_schedule(batch, row)
     else:
-        moments.append(Firing(ledger, row, schedule_of(row.deployed.rule)).go_on())
-    moments += [fill(ledger, row, backfill) for backfill in backfills]
+        moments.append(ScheduleEvaluator(batch, row, load_schedule(row.deployed.rule)).evaluate())
+    moments += [advance_backfill(batch, row, backfill) for backfill in backfills]
     tick.changes.backfills += backfills
     row.due_at = min(filter(None, moments), default=None)
 
 
-def start_due(tick: Tick, by: datetime) -> datetime | None:
+_RUN_TIMER_BATCH_SIZE = 500
+
+
+def process_run_timers(tick: Tick, horizon: datetime) -> datetime | None:
     """Unblock the runs whose time has come, and cancel the expired; return when to look again, if before `by`."""
-    limit = _AT_ONCE + len(tick.book.aside)
-    coming = tick.tx.runs.timed(tick.book.epochs, by, limit)
-    due = sorted({run for moment, run in coming if moment <= tick.now and not tick.book.is_aside(run, tick.now)})
+    limit = _RUN_TIMER_BATCH_SIZE + len(tick.state.quarantined_rows)
+    upcoming = tick.tx.runs.list_timers(tick.state.epochs, horizon, limit)
+    due = sorted(
+        {run for moment, run in upcoming if moment <= tick.now and not tick.state.is_quarantined(run, tick.now)}
+    )
     tick.runs.fetch({*due})
     for run in map(tick.runs.__getitem__, due):
-        tick.doing = run.id
+        tick.current_row = run.id
         if run.not_before is not None and run.not_before <= tick.now:
             run.not_before = run.blocked = None
-            tick.book.look_by(tick.now)
+            tick.state.schedule_poll(tick.now)
         if run.expires_at is not None and run.expires_at <= tick.now:
-            reason, run.expires_at = expiry(run.expires_at), None
-            if not _has_begun(tick, run):
-                _cancel(tick, run, reason)
-    tick.doing = None
-    return tick.now if len(due) >= _AT_ONCE else next((moment for moment, _ in coming if moment > tick.now), None)
+            reason, run.expires_at = format_expiry_reason(run.expires_at), None
+            if not _has_started(tick, run):
+                _cancel_expired_run(tick, run, reason)
+    tick.current_row = None
+    return (
+        tick.now
+        if len(due) >= _RUN_TIMER_BATCH_SIZE
+        else next((moment for moment, _ in upcoming if moment > tick.now), None)
+    )
 
 
-def _has_begun(tick: Tick, run: RunRow) -> bool:
+def _has_started(tick: Tick, run: RunRow) -> bool:
     """Tell whether a task has started. An ordered call may have: its worker need not ask first."""
     if not run.tasks:
         return False
-    ordered = [row for row in tick.touched(run.id) if row.attempt]
-    return tick.tx.runs.has_begun(run.id) or any(row.started_at or row.tries for row in ordered)
+    dispatched = [row for row in tick.list_changed_in_run(run.id) if row.attempt]
+    return tick.tx.runs.has_started(run.id) or any(row.started_at or row.tries for row in dispatched)
 
 
-def _cancel(tick: Tick, run: RunRow, reason: str) -> None:
+def _cancel_expired_run(tick: Tick, run: RunRow, reason: str) -> None:
     if run.state == RunState.CANCELLING:
         return
-    if tick.full or not on_intent(tick, Intent(0, run.id, "cancel", reason)):
-        tick.changes.wanted.append(Wish(run.id, "cancel", tick.now, reason))
-        tick.book.look_by(tick.now)
+    if tick.is_full or not handle_command(tick, RunCommand(0, run.id, "cancel", reason)):
+        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "cancel", tick.now, reason))
+        tick.state.schedule_poll(tick.now)
 
 
-_GATHER = timedelta(seconds=0.25)
+_MIN_POLL_INTERVAL = timedelta(seconds=0.25)
 """The least time between two looks that keep up. Longer: fewer ticks for many schedules, and later fires."""
 
 
-def keep_time(tick: Tick) -> bool:
+def run_due_schedules(tick: Tick) -> bool:
     """Look if it is time; return whether it was."""
-    book, now = tick.book, tick.now
-    if not book.epochs or (book.fire_at is not None and now < book.fire_at <= now + LOOK_EVERY):
+    state, now = tick.state, tick.now
+    if not state.epochs or (
+        state.next_schedule_poll_at is not None and now < state.next_schedule_poll_at <= now + POLL_INTERVAL
+    ):
         return False
-    by = now + 2 * LOOK_EVERY
-    first = min(filter(None, (start_due(tick, by), fire_due(tick, by), by)))
-    book.is_firing = first < by
-    book.fire_at = now if first <= now else min(max(first, now + _GATHER), now + LOOK_EVERY)
+    horizon = now + 2 * POLL_INTERVAL
+    first = min(filter(None, (process_run_timers(tick, horizon), process_due_schedules(tick, horizon), horizon)))
+    state.is_schedule_due = first < horizon
+    state.next_schedule_poll_at = (
+        now if first <= now else min(max(first, now + _MIN_POLL_INTERVAL), now + POLL_INTERVAL)
+    )
     return True
 
 
-def stir_schedules(tick: Tick) -> None:
+def request_schedule_refreshes(tick: Tick) -> None:
     """Stir the schedules of the runs that have ended or wait for a slot, and be awake for the next fire."""
-    book = tick.book
+    state = tick.state
     ended = {run.origin_schedule for run in tick.runs.ended if run.origin is not None}
-    if names := ended | tick.runs.stirred:
-        tick.changes.stirred = [(home_shard(name, tick.terms.shards), name) for name in sorted(names)]
-        book.fire_at, book.is_firing = min(book.fire_at or tick.now, tick.now + _GATHER), True
-    if book.is_firing:
-        book.look_by(book.fire_at)
+    if names := ended | tick.runs.schedules_to_refresh:
+        tick.changes.schedule_refreshes = [
+            (get_schedule_shard(name, tick.config.shards), name) for name in sorted(names)
+        ]
+        state.next_schedule_poll_at, state.is_schedule_due = (
+            min(state.next_schedule_poll_at or tick.now, tick.now + _MIN_POLL_INTERVAL),
+            True,
+        )
+    if state.is_schedule_due:
+        state.schedule_poll(state.next_schedule_poll_at)

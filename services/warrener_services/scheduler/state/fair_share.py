@@ -9,76 +9,87 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import TaskRef
-from warrener.core.task_queues import Lane
-from warrener.db.rows.limits import Charge
+from warrener.core.task_queues import TaskQueue
+from warrener.db.rows.limits import ShareUsageRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.ordering import decay
-from warrener_services.scheduler.state.ready_queues import Lines
-from warrener_services.scheduler.state.run_times import SHORTEST_S
+from warrener.scheduling.ordering import compute_decay
+from warrener_services.scheduler.state.ready_queues import ReadyQueues
+from warrener_services.scheduler.state.run_times import MIN_RUN_TIME_S
 
-_NOTHING_S = 1e-3
+_EPSILON_S = 1e-3
 
 
 @dataclass(slots=True)
-class OwnCharges:
+class FairShareUsage:
     """The charges as a scheduler knows them. `open`: the attempts that were charged ahead, with key and seconds."""
 
     weights: Mapping[str, float] = field(default_factory=dict)
     half_life_s: float = math.inf
-    open: dict[TaskRef, tuple[str, float]] = field(default_factory=dict)
-    unsaved: dict[tuple[Lane, str], float] = field(default_factory=lambda: defaultdict(float))
-    known: dict[tuple[Lane, str, str], Charge] = field(default_factory=dict)
+    in_flight: dict[TaskRef, tuple[str, float]] = field(default_factory=dict)
+    unsaved: dict[tuple[TaskQueue, str], float] = field(default_factory=lambda: defaultdict(float))
+    known: dict[tuple[TaskQueue, str, str], ShareUsageRow] = field(default_factory=dict)
     saved_at: datetime | None = None
-    faded_at: datetime | None = None
+    decayed_at: datetime | None = None
 
-    def start(self, lines: Lines, row: TaskRow, key: str, expected_s: float) -> None:
+    def charge_start(self, ready_queues: ReadyQueues, row: TaskRow, key: str, expected_s: float) -> None:
         """Charge the start of an attempt, for one half-life at most."""
-        ledger, seconds = lines.lanes[row.lane].ledger, max(min(expected_s, self.half_life_s), SHORTEST_S)
-        ledger.start(key, seconds * row.weight, self.weights)
+        share_clock, seconds = (
+            ready_queues.groups[row.lane].share_clock,
+            max(min(expected_s, self.half_life_s), MIN_RUN_TIME_S),
+        )
+        share_clock.start(key, seconds * row.weight, self.weights)
         self.unsaved[row.lane, key] += seconds * row.weight
-        self.open[row.ref] = key, seconds
+        self.in_flight[row.ref] = key, seconds
 
-    def end(self, lines: Lines, row: TaskRow, ran: timedelta) -> None:
+    def charge_end(self, ready_queues: ReadyQueues, row: TaskRow, duration: timedelta) -> None:
         """Correct the charge of an attempt by its real run time."""
-        key, charged_s = self.open.pop(row.ref, ("", 0.0))
+        key, charged_s = self.in_flight.pop(row.ref, ("", 0.0))
         if not key:
             return
-        lines.lanes[row.lane].ledger.end(key, charged_s * row.weight)
-        if slot_s := (max(ran.total_seconds(), SHORTEST_S) - charged_s) * row.weight:
-            slot_s *= decay(ran.total_seconds(), self.half_life_s) if slot_s < 0 else 1  # no more than is left of it
+        ready_queues.groups[row.lane].share_clock.end(key, charged_s * row.weight)
+        if slot_s := (max(duration.total_seconds(), MIN_RUN_TIME_S) - charged_s) * row.weight:
+            slot_s *= (
+                compute_decay(duration.total_seconds(), self.half_life_s) if slot_s < 0 else 1
+            )  # no more than is left of it
             self.unsaved[row.lane, key] += slot_s
-            self._charge(lines, row.lane, key, slot_s)
+            self._charge(ready_queues, row.lane, key, slot_s)
 
-    def to_save(self, scheduler: str, now: datetime) -> list[Charge]:
+    def take_unsaved(self, scheduler: str, now: datetime) -> list[ShareUsageRow]:
         """Return the rows of this scheduler that have changed."""
         rows = [
-            Charge(lane, key, scheduler, max(0.0, slot_s + self._left_s((lane, key, scheduler), now)), now)
-            for (lane, key), slot_s in sorted(self.unsaved.items())
+            ShareUsageRow(
+                task_queue,
+                key,
+                scheduler,
+                max(0.0, slot_s + self._get_decayed_s((task_queue, key, scheduler), now)),
+                now,
+            )
+            for (task_queue, key), slot_s in sorted(self.unsaved.items())
         ]
         self.known.update((row[:3], row) for row in rows)
         self.unsaved.clear()
         return rows
 
-    def take_in(self, lines: Lines, rows: Iterable[Charge]) -> None:
+    def merge_peer_usage(self, ready_queues: ReadyQueues, rows: Iterable[ShareUsageRow]) -> None:
         """Charge what other schedulers have charged since their rows were last read."""
         for row in rows:
-            if slot_s := row.slot_s - self._left_s(row[:3], row.at):
-                self._charge(lines, row.lane, row.key, slot_s)
+            if slot_s := row.slot_s - self._get_decayed_s(row[:3], row.at):
+                self._charge(ready_queues, row.lane, row.key, slot_s)
             self.known[row[:3]] = row
 
-    def fade(self, lines: Lines, now: datetime) -> None:
+    def apply_decay(self, ready_queues: ReadyQueues, now: datetime) -> None:
         """Let all charges decay."""
-        part, self.faded_at = decay((now - (self.faded_at or now)).total_seconds(), self.half_life_s), now
-        for lane in lines.lanes.values():
-            lane.ledger.fade(part, lane.keys)
-        self.known = {key: row for key, row in self.known.items() if self._left_s(key, now) > _NOTHING_S}
-        lines.sort_anew(lines.shared_by)
+        factor, self.decayed_at = compute_decay((now - (self.decayed_at or now)).total_seconds(), self.half_life_s), now
+        for group in ready_queues.groups.values():
+            group.share_clock.decay(factor, group.keys)
+        self.known = {key: row for key, row in self.known.items() if self._get_decayed_s(key, now) > _EPSILON_S}
+        ready_queues.resort(ready_queues.shared_by)
 
-    def _left_s(self, key: tuple[Lane, str, str], at: datetime) -> float:
+    def _get_decayed_s(self, key: tuple[TaskQueue, str, str], at: datetime) -> float:
         row = self.known.get(key)
-        return 0.0 if row is None else row.slot_s * decay((at - row.at).total_seconds(), self.half_life_s)
+        return 0.0 if row is None else row.slot_s * compute_decay((at - row.at).total_seconds(), self.half_life_s)
 
-    def _charge(self, lines: Lines, lane: Lane, key: str, slot_s: float) -> None:
-        lines.lanes[lane].ledger.charge(key, slot_s, self.weights)
-        for band in lines.lanes[lane].bands.values() if slot_s < 0 else ():
-            band.retag(key)
+    def _charge(self, ready_queues: ReadyQueues, task_queue: TaskQueue, key: str, slot_s: float) -> None:
+        ready_queues.groups[task_queue].share_clock.charge(key, slot_s, self.weights)
+        for band in ready_queues.groups[task_queue].bands.values() if slot_s < 0 else ():
+            band.reposition(key)

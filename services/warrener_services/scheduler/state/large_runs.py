@@ -13,15 +13,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from warrener.core.ids import RunId
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Intent
-from warrener.db.rows.maps import ItemsRow
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import RunCommand
+from warrener.db.rows.maps import MapItemsRow
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import Need, TaskRow
+from warrener.db.rows.tasks import DependencyEdge, TaskRow
 
 
 @dataclass(frozen=True, slots=True)
-class PlanPart:
+class PlanChunk:
     """Tasks to be written, their successors, and the items of maps.
 
     `total` counts the tasks of the run; `last`: no part follows.
@@ -29,51 +29,51 @@ class PlanPart:
 
     total: int
     tasks: Sequence[TaskRow]
-    needs: Sequence[Need]
-    items: Sequence[ItemsRow]
-    last: bool
+    needs: Sequence[DependencyEdge]
+    items: Sequence[MapItemsRow]
+    is_last: bool
 
 
 @dataclass(frozen=True, slots=True)
-class RefusedPlan:
+class RejectedPlan:
     """Takes the place of the first part: the run cannot be planned."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class ReopenedPart:
+class ReopenChunk:
     """Changes of a run that goes on though it had ended.
 
     `run`: as it is after the last part; None: it stays as it ended. `last`: no part follows.
     """
 
-    changes: Changes
+    changes: ChangeSet
     run: RunRow | None = None
-    last: bool = False
+    is_last: bool = False
 
 
-Part = PlanPart | RefusedPlan | ReopenedPart
+ExpansionChunk = PlanChunk | RejectedPlan | ReopenChunk
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Growth:
+class ChunkedExpansion:
     """A run that is written in parts, and the parts that wait for their tick.
 
     `intent`: what a person wants of a run that has ended; None: the run is new.
     """
 
-    intent: Intent | None = None
-    parts: deque[Part] = field(default_factory=deque)
+    command: RunCommand | None = None
+    chunks: deque[ExpansionChunk] = field(default_factory=deque)
 
 
-class Bookmarks:
+class RunCursors:
     """The number of the task with which each run goes on."""
 
     def __init__(self) -> None:
         self._numbers: dict[RunId, int] = {}
 
-    def next_of(
+    def read_next(
         self, run: RunId, limit: int, read: Callable[[range | None], Sequence[TaskRow]]
     ) -> tuple[Sequence[TaskRow], bool]:
         """Return the next tasks of a run, and whether no others are left.
@@ -89,6 +89,6 @@ class Bookmarks:
             self._numbers[run] = max(row.n for row in rows) + 1
         return rows, len(rows) < limit
 
-    def forget(self, run: RunId) -> None:
+    def clear(self, run: RunId) -> None:
         """Forget the bookmark of a run that has ended."""
         self._numbers.pop(run, None)

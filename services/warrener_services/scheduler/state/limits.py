@@ -10,25 +10,35 @@ from heapq import nsmallest
 from typing import NamedTuple
 
 from warrener.core.ids import TaskRef
-from warrener.core.task_queues import Lane
-from warrener.db.rows.limits import KeptLimit
+from warrener.core.task_queues import TaskQueue
+from warrener.db.rows.limits import RetainedLimitRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.limits import ATTEMPT, LARGEST, QUOTA, Portion, StartRate, Use, bound_of, entry_of, uses_of
+from warrener.scheduling.limits import (
+    KEEP_FOR_ATTEMPT,
+    MAX_LIMIT_VALUE,
+    QUOTA_PREFIX,
+    LimitAllocation,
+    LimitUse,
+    StartRate,
+    find_limit_entry,
+    get_limit_maximum,
+    parse_limit_uses,
+)
 from warrener.scheduling.placement.resources import ONE_SLOT
-from warrener.scheduling.scheduling_key import read_profile
-from warrener_services.scheduler.state.ready_queues import LIMIT, RATE, Condition
+from warrener.scheduling.scheduling_key import parse_scheduling_key
+from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_LIMIT, BLOCKED_BY_RATE, BlockCondition
 
-TOKENS_LAST = timedelta(seconds=2)
+TOKEN_TTL = timedelta(seconds=2)
 """How long drawn tokens may be spent. The bucket fills meanwhile, so old ones would add to its burst."""
-_MOST_OVERDUE = 100
+_MAX_OVERDUE = 100
 
 
-class LimitsWanted(NamedTuple):
+class LimitDemand(NamedTuple):
     """The limits that the tasks of a line wait for, the last condition that blocked the first one, and since when."""
 
-    uses: Sequence[Use]
+    uses: Sequence[LimitUse]
     tasks: int
-    condition: Condition
+    condition: BlockCondition
     since: datetime
     priority: int
     is_heavy: bool
@@ -40,10 +50,10 @@ class LimitsWanted(NamedTuple):
         return self.is_heavy or sum(use.weight for use in self.uses) > 1
 
 
-class _Overdue(NamedTuple):
+class _OverdueQueue(NamedTuple):
     """A line that was passed for too long, and the part of a limit that tasks up to its priority leave free."""
 
-    line: Lane
+    ready_queue: TaskQueue
     weight: int
     priority: int
 
@@ -52,182 +62,217 @@ class _Overdue(NamedTuple):
 class DrawnTokens:
     """The tokens that a scheduler drew from the bucket of a rate at some moment, and when there will be another."""
 
-    left: int
+    remaining: int
     at: datetime
     next_at: datetime
 
 
 @dataclass(slots=True)
-class OwnPortions:
+class LimitAllocations:
     """One scheduler's portion of each limit, by name. Portions and tokens come from beside the ticks."""
 
-    bounds: Mapping[str, int] = field(default_factory=dict)
+    maximums: Mapping[str, int] = field(default_factory=dict)
     """The limits as people have set them, families among them, less their holds."""
     rates: Mapping[str, StartRate | None] = field(default_factory=dict)
-    looked_at: datetime | None = None
+    polled_at: datetime | None = None
     caps: dict[str, int] = field(default_factory=dict)
     """Up to how much of each limit the attempts of this scheduler may use."""
     used: Counter[str] = field(default_factory=Counter)
     tokens: dict[str, DrawnTokens] = field(default_factory=dict)
-    kept: dict[TaskRef, dict[str, int]] = field(default_factory=dict)
+    retained: dict[TaskRef, dict[str, int]] = field(default_factory=dict)
     """The weights of the limits that tasks keep."""
-    wants: dict[Lane, LimitsWanted] = field(default_factory=dict)
-    overdue: dict[str, _Overdue] = field(default_factory=dict)
-    passed_at: dict[str, datetime] = field(default_factory=dict)
+    demands: dict[TaskQueue, LimitDemand] = field(default_factory=dict)
+    overdue: dict[str, _OverdueQueue] = field(default_factory=dict)
+    last_acquired_at: dict[str, datetime] = field(default_factory=dict)
     """When a task last took each of the limits that others wait for."""
-    eased: deque[Condition] = field(default_factory=deque)
+    relaxed_conditions: deque[BlockCondition] = field(default_factory=deque)
     """The conditions that may block less than at the last release."""
     is_declared: bool = False
     """Whether all that is in use has been read, and told to the other schedulers."""
-    is_short: bool = False
+    needs_rebalance: bool = False
     """Whether a trade is due: a larger portion would let tasks begin, or a bound has changed."""
 
-    def bound(self, bounds: Mapping[str, int]) -> None:
+    def set_maximums(self, maximums: Mapping[str, int]) -> None:
         """Take over the bounds that people have set; a lower one counts at once."""
-        if bounds != self.bounds:
-            self.bounds, self.is_short = bounds, bool(self.caps)
-            self.caps = {name: min(cap, bound_of(name, bounds) or 0) for name, cap in self.caps.items()}
+        if maximums != self.maximums:
+            self.maximums, self.needs_rebalance = maximums, bool(self.caps)
+            self.caps = {name: min(cap, get_limit_maximum(name, maximums) or 0) for name, cap in self.caps.items()}
 
-    def cap(self, caps: dict[str, int]) -> bool:
+    def set_caps(self, caps: dict[str, int]) -> bool:
         """Take over the result of a trade; return whether a portion has grown."""
-        grown = [(LIMIT, name) for name, cap in caps.items() if cap > self.caps.get(name, 0)]
+        grown = [(BLOCKED_BY_LIMIT, name) for name, cap in caps.items() if cap > self.caps.get(name, 0)]
         self.caps = caps
-        self.eased.extend(grown)
+        self.relaxed_conditions.extend(grown)
         return bool(grown)
 
-    def fill(self, drawn: Mapping[str, DrawnTokens]) -> bool:
+    def add_tokens(self, drawn: Mapping[str, DrawnTokens]) -> bool:
         """Take over drawn tokens; return whether there are any."""
         self.tokens.update(drawn)
-        self.eased.extend((RATE, name) for name, one in drawn.items() if one.left)
-        return any(one.left for one in drawn.values())
+        self.relaxed_conditions.extend((BLOCKED_BY_RATE, name) for name, entry in drawn.items() if entry.remaining)
+        return any(entry.remaining for entry in drawn.values())
 
     def count(self, limits: str, attempts: int) -> None:
         """Count attempts that take these limits, or, with a negative number, give them back."""
-        for name, weight, keep in uses_of(limits):
-            if keep == ATTEMPT:
-                self._use(name, weight * attempts)
+        for name, weight, keep in parse_limit_uses(limits):
+            if keep == KEEP_FOR_ATTEMPT:
+                self._add_usage(name, weight * attempts)
 
-    def keep(self, limit: KeptLimit) -> None:
-        self.kept.setdefault(TaskRef(limit.run, limit.n), {})[limit.name] = limit.weight
-        self._use(limit.name, limit.weight)
+    def retain(self, limit: RetainedLimitRow) -> None:
+        self.retained.setdefault(TaskRef(limit.run, limit.n), {})[limit.name] = limit.weight
+        self._add_usage(limit.name, limit.weight)
 
-    def give_back(self, keeper: TaskRef) -> Iterable[str]:
+    def release(self, holder: TaskRef) -> Iterable[str]:
         """Free the limits that a task keeps; return their names."""
-        kept = self.kept.pop(keeper, {})
-        for name, weight in kept.items():
-            self._use(name, -weight)
-        return kept
+        retained = self.retained.pop(holder, {})
+        for name, weight in retained.items():
+            self._add_usage(name, -weight)
+        return retained
 
-    def needed(self, row: TaskRow) -> Sequence[Use]:
+    def list_needed(self, row: TaskRow) -> Sequence[LimitUse]:
         """Return the limits of a task without those that it has already."""
-        uses = uses_of(row.limits)
-        if not self.kept:
+        uses = parse_limit_uses(row.limits)
+        if not self.retained:
             return uses
-        return [use for use in uses if use.keep == ATTEMPT or use.name not in self.kept.get(row.ref, ())]
+        return [use for use in uses if use.keep == KEEP_FOR_ATTEMPT or use.name not in self.retained.get(row.ref, ())]
 
-    def keeps_any(self, row: TaskRow) -> bool:
+    def retains_any(self, row: TaskRow) -> bool:
         """Tell whether a task keeps a limit. It leaves nothing free for others, who may wait for its end."""
-        return bool(self.kept) and row.ref in self.kept
+        return bool(self.retained) and row.ref in self.retained
 
-    def lacking(self, row: TaskRow, line: Lane, now: datetime) -> tuple[Condition, Hashable] | None:
+    def find_blocking_condition(
+        self, row: TaskRow, ready_queue: TaskQueue, now: datetime
+    ) -> tuple[BlockCondition, Hashable] | None:
         """Return the first limit without room for a task, or else its first rate without a token; and its weight."""
-        for name, weight, _ in self.needed(row):
+        for name, weight, _ in self.list_needed(row):
             first = self.overdue.get(name)
-            passes = first is None or first.line == line or row.priority > first.priority or self.keeps_any(row)
-            room = weight if first is None or passes else weight + first.weight
-            if self.used[name] + room > self.caps.get(name, 0):
-                return (LIMIT, name), (weight, first is not None and first.line == line, self.keeps_any(row))
-        for name in self._rated(row):
+            passes = (
+                first is None
+                or first.ready_queue == ready_queue
+                or row.priority > first.priority
+                or self.retains_any(row)
+            )
+            required = weight if first is None or passes else weight + first.weight
+            if self.used[name] + required > self.caps.get(name, 0):
+                return (BLOCKED_BY_LIMIT, name), (
+                    weight,
+                    first is not None and first.ready_queue == ready_queue,
+                    self.retains_any(row),
+                )
+        for name in self._list_rate_limits(row):
             tokens = self.tokens.get(name)
-            if tokens is None or tokens.left <= 0 or abs(now - tokens.at) >= TOKENS_LAST:
-                return (RATE, name), None
+            if tokens is None or tokens.remaining <= 0 or abs(now - tokens.at) >= TOKEN_TTL:
+                return (BLOCKED_BY_RATE, name), None
         return None
 
-    def want(self, row: TaskRow, line: Lane, tasks: int, condition: Condition, now: datetime) -> None:
+    def record_demand(
+        self, row: TaskRow, ready_queue: TaskQueue, tasks: int, condition: BlockCondition, now: datetime
+    ) -> None:
         """Note that so many tasks of a line wait for the limits of this one."""
-        before, uses = self.wants.get(line), self.needed(row)
-        since, is_heavy = now if before is None else before.since, read_profile(row.profile).need != ONE_SLOT
-        self.wants[line] = LimitsWanted(uses, tasks, condition, since, row.priority, is_heavy)
-        self.is_short |= any(self.caps.get(use.name, 0) < (bound_of(use.name, self.bounds) or 0) for use in uses)
+        before, uses = self.demands.get(ready_queue), self.list_needed(row)
+        since, is_heavy = now if before is None else before.since, parse_scheduling_key(row.profile).need != ONE_SLOT
+        self.demands[ready_queue] = LimitDemand(uses, tasks, condition, since, row.priority, is_heavy)
+        self.needs_rebalance |= any(
+            self.caps.get(use.name, 0) < (get_limit_maximum(use.name, self.maximums) or 0) for use in uses
+        )
 
-    def start(self, row: TaskRow, line: Lane, now: datetime) -> None:
+    def record_start(self, row: TaskRow, ready_queue: TaskQueue, now: datetime) -> None:
         """Spend the tokens of a task, and let its line wait anew."""
-        for name in self._rated(row):
-            self.tokens.get(name, DrawnTokens(0, now, now)).left -= 1
-        self.wants.pop(line, None)
-        for name, _, _ in uses_of(row.limits) if self.wants or self.overdue else ():
-            self.passed_at[name] = now
-            if name in self.overdue and self.overdue[name].line == line:
+        for name in self._list_rate_limits(row):
+            self.tokens.get(name, DrawnTokens(0, now, now)).remaining -= 1
+        self.demands.pop(ready_queue, None)
+        for name, _, _ in parse_limit_uses(row.limits) if self.demands or self.overdue else ():
+            self.last_acquired_at[name] = now
+            if name in self.overdue and self.overdue[name].ready_queue == ready_queue:
                 del self.overdue[name]
-                self.eased.append((LIMIT, name))
+                self.relaxed_conditions.append((BLOCKED_BY_LIMIT, name))
 
-    def review(self, waits: Callable[[Lane], bool], has_worker: Callable[[Lane], bool], passed_since: datetime) -> None:
+    def update_overdue(
+        self, waits: Callable[[TaskQueue], bool], has_worker: Callable[[TaskQueue], bool], passed_since: datetime
+    ) -> None:
         """Forget the lines that wait no more, and find the overdue ones. Each has all of its limits kept, or none."""
-        self.wants = {line: want for line, want in self.wants.items() if waits(line)}
-        wanted = {use.name for want in self.wants.values() for use in want.uses}
-        self.passed_at = {name: at for name, at in self.passed_at.items() if name in wanted}
+        self.demands = {ready_queue: demand for ready_queue, demand in self.demands.items() if waits(ready_queue)}
+        wanted = {use.name for demand in self.demands.values() for use in demand.uses}
+        self.last_acquired_at = {name: at for name, at in self.last_acquired_at.items() if name in wanted}
         self.overdue = {}
-        old = [one for one in self.wants.items() if one[1].since <= passed_since and self._is_passed(one[1])]
-        for line, want in nsmallest(_MOST_OVERDUE, old, key=lambda one: (-one[1].priority, one[1].since)):
-            if all(use.name not in self.overdue for use in want.uses) and has_worker(line):
-                self.overdue |= {name: _Overdue(line, weight, want.priority) for name, weight, _ in want.uses}
+        old = [
+            entry for entry in self.demands.items() if entry[1].since <= passed_since and self._is_overtaken(entry[1])
+        ]
+        for ready_queue, demand in nsmallest(_MAX_OVERDUE, old, key=lambda entry: (-entry[1].priority, entry[1].since)):
+            if all(use.name not in self.overdue for use in demand.uses) and has_worker(ready_queue):
+                self.overdue |= {
+                    name: _OverdueQueue(ready_queue, weight, demand.priority) for name, weight, _ in demand.uses
+                }
 
-    def _is_passed(self, want: LimitsWanted) -> bool:
+    def _is_overtaken(self, demand: LimitDemand) -> bool:
         """Tell whether a line waits because others take its limits, and not for a token or for one long holder."""
-        if not want.can_starve or want.condition[0] == RATE:
+        if not demand.can_starve or demand.condition[0] == BLOCKED_BY_RATE:
             return False
-        passed = {name for name, _, _ in want.uses if name in self.passed_at and self.passed_at[name] >= want.since}
+        passed = {
+            name
+            for name, _, _ in demand.uses
+            if name in self.last_acquired_at and self.last_acquired_at[name] >= demand.since
+        }
         return bool(passed) and all(
-            weight + self.used[name] * (name not in passed) <= (bound_of(name, self.bounds) or 0)
-            for name, weight, _ in want.uses
+            weight + self.used[name] * (name not in passed) <= (get_limit_maximum(name, self.maximums) or 0)
+            for name, weight, _ in demand.uses
         )
 
     def are_strict(self, limits: str) -> bool:
         """Tell whether no attempt may run beyond these limits, not even one that was taken back a moment ago."""
         return any(
-            bound_of(name, self.bounds) != LARGEST and not name.startswith(QUOTA) for name, _, _ in uses_of(limits)
+            get_limit_maximum(name, self.maximums) != MAX_LIMIT_VALUE and not name.startswith(QUOTA_PREFIX)
+            for name, _, _ in parse_limit_uses(limits)
         )
 
-    def room(self, limits: str) -> int:
+    def count_startable(self, limits: str) -> int:
         """Return how many more tasks with these limits could begin if other schedulers used nothing of them."""
-        uses = uses_of(limits)
-        left = (max(0, (bound_of(name, self.bounds) or 0) - self.used[name]) // weight for name, weight, _ in uses)
-        return min(left, default=LARGEST)
+        uses = parse_limit_uses(limits)
+        remaining = (
+            max(0, (get_limit_maximum(name, self.maximums) or 0) - self.used[name]) // weight
+            for name, weight, _ in uses
+        )
+        return min(remaining, default=MAX_LIMIT_VALUE)
 
-    def asked(self) -> dict[str, tuple[Portion, int]]:
+    def build_requests(self) -> dict[str, tuple[LimitAllocation, int]]:
         """Return, for each limit in use or wanted, what is known of the own portion, and how much may be in use."""
-        wanted, heaviest = Counter[str](), Counter[str]()
-        for want in list(self.wants.values()):
-            for name, weight, _ in want.uses:
-                if weight <= (bound_of(name, self.bounds) or 0):  # else others would leave room for it in vain
-                    wanted[name] = min(wanted[name] + weight * want.tasks, 1_000 * LARGEST)
-                    heaviest[name] = max(heaviest[name], weight)
+        wanted, max_weights = Counter[str](), Counter[str]()
+        for demand in list(self.demands.values()):
+            for name, weight, _ in demand.uses:
+                if weight <= (
+                    get_limit_maximum(name, self.maximums) or 0
+                ):  # else others would leave room for it in vain
+                    wanted[name] = min(wanted[name] + weight * demand.tasks, 1_000 * MAX_LIMIT_VALUE)
+                    max_weights[name] = max(max_weights[name], weight)
         return {
             name: (
-                Portion(0, self.used[name], wanted[name], heaviest[name]),
+                LimitAllocation(0, self.used[name], wanted[name], max_weights[name]),
                 max(self.used[name], self.caps.get(name, 0)),
             )
             for name in self.caps.keys() | self.used.keys() | wanted.keys()
         }
 
-    def to_draw(self, now: datetime) -> Counter[str]:
+    def get_wanted_tokens(self, now: datetime) -> Counter[str]:
         """Return the rates whose buckets should be visited, with the tokens that are wanted; 0 to give some back."""
         known = dict(self.tokens)
-        wanted = Counter({name: 0 for name, one in known.items() if abs(now - one.at) >= TOKENS_LAST})
-        for want in list(self.wants.values()):
-            word, name = want.condition
-            if word == RATE and (
-                name in wanted or name not in known or (known[name].left <= 0 and known[name].next_at <= now)
+        wanted = Counter({name: 0 for name, entry in known.items() if abs(now - entry.at) >= TOKEN_TTL})
+        for demand in list(self.demands.values()):
+            condition_type, name = demand.condition
+            if condition_type == BLOCKED_BY_RATE and (
+                name in wanted or name not in known or (known[name].remaining <= 0 and known[name].next_at <= now)
             ):
-                wanted[name] += want.tasks
+                wanted[name] += demand.tasks
         return wanted
 
-    def _rated(self, row: TaskRow) -> list[str]:
-        return [use.name for use in uses_of(row.limits) if entry_of(use.name, self.rates)] if self.rates else []
+    def _list_rate_limits(self, row: TaskRow) -> list[str]:
+        return (
+            [use.name for use in parse_limit_uses(row.limits) if find_limit_entry(use.name, self.rates)]
+            if self.rates
+            else []
+        )
 
-    def _use(self, name: str, weight: int) -> None:
+    def _add_usage(self, name: str, weight: int) -> None:
         self.used[name] += weight
         if weight < 0:
-            self.eased.append((LIMIT, name))
+            self.relaxed_conditions.append((BLOCKED_BY_LIMIT, name))
         if not self.used[name]:
             del self.used[name]

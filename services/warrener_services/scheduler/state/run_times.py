@@ -16,142 +16,142 @@ from datetime import datetime, timedelta
 from itertools import islice
 
 from warrener.core.ids import TaskRef
-from warrener.db.rows.tasks import RunTime
-from warrener.scheduling.credit import SOON
-from warrener.scheduling.placement.capacity import SPREAD, rarely_above_s
+from warrener.db.rows.tasks import RunTimeRow
+from warrener.scheduling.credit import FREE_SOON_WINDOW
+from warrener.scheduling.placement.capacity import DEFAULT_SPREAD, estimate_p95_duration_s
 
-SHORTEST_S = 0.01
+MIN_RUN_TIME_S = 0.01
 """Shorter run times count as this: a queue could not tell the difference."""
 
 MAX_WORKFLOWS = 20_000
-MAX_TASKS_OF_ONE = 5_000
+MAX_TASKS_PER_WORKFLOW = 5_000
 MAX_TASKS = 50_000
 
-_WEIGHT = 0.2
+_SMOOTHING = 0.2
 """The weight of the latest run time in the mean: the last ten make nine tenths of it."""
-_MOVED = 0.1
+_CHANGE_THRESHOLD = 0.1
 """The part of itself by which the mean must move to count as changed."""
 
 
 @dataclass(slots=True)
-class _Mean:
+class _RunTimeMean:
     moving_s: float
     settled_s: float
-    spread: float = SPREAD
+    spread: float = DEFAULT_SPREAD
     """The mean deviation, as a part of the mean."""
 
 
 @dataclass(slots=True)
 class _WorkflowMeans:
-    means: dict[str, _Mean] = field(default_factory=dict)
+    means: dict[str, _RunTimeMean] = field(default_factory=dict)
     version: int = 0
     """Grows with each changed mean. While it stays, so do the expectations."""
-    read: bool = False
+    is_loaded: bool = False
     """Whether the store was asked."""
 
 
-class History:
+class RunTimeHistory:
     """The mean run times of tasks, by the names of workflow and task."""
 
     def __init__(self) -> None:
         self._workflows: dict[str, _WorkflowMeans] = {}  # the workflow used last stands last
         self._tasks = 0
-        self._moved: dict[tuple[str, str], None] = {}
+        self._unsaved: dict[tuple[str, str], None] = {}
 
     def __len__(self) -> int:
         return self._tasks
 
-    def expected_s(self, workflow: str, task: str) -> float | None:
+    def get_expected_s(self, workflow: str, task: str) -> float | None:
         """Return the expected run time of a task; None without a history."""
         known = self._workflows.get(workflow)
         mean = known.means.get(task) if known else None
         return None if mean is None else mean.settled_s
 
-    def rarely_above_s(self, workflow: str, task: str, expected_s: float) -> float:
+    def get_p95_s(self, workflow: str, task: str, expected_s: float) -> float:
         """Return the run time that about 95 % of a task's attempts stay below."""
         known = self._workflows.get(workflow)
         mean = known.means.get(task) if known else None
-        return rarely_above_s(expected_s, SPREAD if mean is None else mean.spread)
+        return estimate_p95_duration_s(expected_s, DEFAULT_SPREAD if mean is None else mean.spread)
 
-    def version(self, workflow: str) -> int:
+    def get_version(self, workflow: str) -> int:
         """Return a number that stays while no expectation of a workflow changes."""
         known = self._workflows.get(workflow)
         return known.version if known else -1
 
-    def learn(self, workflow: str, task: str, seconds: float) -> None:
+    def record(self, workflow: str, task: str, seconds: float) -> None:
         """Learn from the run time of a task."""
-        seconds = max(seconds, SHORTEST_S)
-        known = self._workflows.get(workflow) or self._begin(workflow)
+        seconds = max(seconds, MIN_RUN_TIME_S)
+        known = self._workflows.get(workflow) or self._add_workflow(workflow)
         mean = known.means.get(task)
         if mean is None:
-            if len(known.means) >= MAX_TASKS_OF_ONE:
+            if len(known.means) >= MAX_TASKS_PER_WORKFLOW:
                 return
-            known.means[task] = _Mean(seconds, seconds)
+            known.means[task] = _RunTimeMean(seconds, seconds)
             self._tasks += 1
         else:
-            mean.spread += (abs(seconds / max(mean.moving_s, SHORTEST_S) - 1) - mean.spread) * _WEIGHT
-            mean.moving_s += (seconds - mean.moving_s) * _WEIGHT
-            if abs(mean.moving_s - mean.settled_s) <= _MOVED * mean.settled_s:
+            mean.spread += (abs(seconds / max(mean.moving_s, MIN_RUN_TIME_S) - 1) - mean.spread) * _SMOOTHING
+            mean.moving_s += (seconds - mean.moving_s) * _SMOOTHING
+            if abs(mean.moving_s - mean.settled_s) <= _CHANGE_THRESHOLD * mean.settled_s:
                 return
             mean.settled_s = mean.moving_s
         known.version += 1
-        self._moved[workflow, task] = None
-        self._shrink()
+        self._unsaved[workflow, task] = None
+        self._evict()
 
     # ── with the store ───────────────────────────────────────────────────────────────────────────────────────
 
-    def has_read(self, workflow: str) -> bool:
+    def is_loaded(self, workflow: str) -> bool:
         """Tell whether the store's run times of a workflow were taken in; asking counts as a use of them."""
         known = self._workflows.pop(workflow, None)
         if known is None:
             return False
         self._workflows[workflow] = known
-        return known.read
+        return known.is_loaded
 
-    def take_in(self, workflow: str, means_s: Mapping[str, float]) -> None:
+    def load(self, workflow: str, means_s: Mapping[str, float]) -> None:
         """Take in the store's run times of a workflow. Means that were learned here since are newer, and stay."""
-        known = self._workflows.get(workflow) or self._begin(workflow)
-        known.read = True
+        known = self._workflows.get(workflow) or self._add_workflow(workflow)
+        known.is_loaded = True
         known.version += 1
-        for task, mean_s in islice(means_s.items(), MAX_TASKS_OF_ONE - len(known.means)):
+        for task, mean_s in islice(means_s.items(), MAX_TASKS_PER_WORKFLOW - len(known.means)):
             if task not in known.means:
-                known.means[task] = _Mean(mean_s, mean_s)
+                known.means[task] = _RunTimeMean(mean_s, mean_s)
                 self._tasks += 1
-        self._shrink()
+        self._evict()
 
     @property
-    def has_moved(self) -> bool:
+    def has_unsaved(self) -> bool:
         """Whether any mean is to be saved."""
-        return bool(self._moved)
+        return bool(self._unsaved)
 
-    def unsaved(self, limit: int, now: datetime) -> list[RunTime]:
+    def list_unsaved(self, limit: int, now: datetime) -> list[RunTimeRow]:
         """Return some of the means that have changed since they were saved."""
-        some = ((*key, self.expected_s(*key)) for key in islice(self._moved, limit))
-        return [RunTime(workflow, task, mean_s, now) for workflow, task, mean_s in some if mean_s is not None]
+        batch = ((*key, self.get_expected_s(*key)) for key in islice(self._unsaved, limit))
+        return [RunTimeRow(workflow, task, mean_s, now) for workflow, task, mean_s in batch if mean_s is not None]
 
-    def saved(self, rows: list[RunTime]) -> None:
+    def mark_saved(self, rows: list[RunTimeRow]) -> None:
         """Note that the store has these means."""
         for row in rows:
-            self._moved.pop((row.workflow, row.task), None)
+            self._unsaved.pop((row.workflow, row.task), None)
 
-    def _begin(self, workflow: str) -> _WorkflowMeans:
+    def _add_workflow(self, workflow: str) -> _WorkflowMeans:
         known = self._workflows[workflow] = _WorkflowMeans()
         return known
 
-    def _shrink(self) -> None:
+    def _evict(self) -> None:
         """Forget the workflows that were unused for the longest time."""
         while len(self._workflows) > 1 and (len(self._workflows) > MAX_WORKFLOWS or self._tasks > MAX_TASKS):
             workflow, known = next(iter(self._workflows.items()))
             del self._workflows[workflow]
             self._tasks -= len(known.means)
             for task in known.means:
-                self._moved.pop((workflow, task), None)
+                self._unsaved.pop((workflow, task), None)
 
 
-_SPARE = 1_000
+_HEAP_SLACK = 1_000
 
 
-class ExpectedEnds:
+class ExpectedEndTracker:
     """The expected ends of tasks in flight. A task that ended earlier, or is long overdue, does not count."""
 
     def __init__(self) -> None:
@@ -161,22 +161,22 @@ class ExpectedEnds:
     def __len__(self) -> int:
         return len(self._later) + len(self._soon)
 
-    def expect(self, task: TaskRef, at: datetime, in_flight: Container[TaskRef], open_tasks: int) -> None:
+    def add(self, task: TaskRef, at: datetime, in_flight: Container[TaskRef], open_tasks: int) -> None:
         """Note when a newly ordered task will probably end."""
         heapq.heappush(self._later, (at, task))
-        if len(self._later) > 2 * open_tasks + _SPARE:
+        if len(self._later) > 2 * open_tasks + _HEAP_SLACK:
             self._later = [entry for entry in self._later if entry[1] in in_flight]
             heapq.heapify(self._later)
 
-    def soon(self, now: datetime, in_flight: Container[TaskRef]) -> int:
+    def count_ending_soon(self, now: datetime, in_flight: Container[TaskRef]) -> int:
         """Return how many tasks should end within `SOON`, or should just have ended."""
-        while self._later and self._later[0][0] <= now + SOON:
+        while self._later and self._later[0][0] <= now + FREE_SOON_WINDOW:
             at, task = heapq.heappop(self._later)
             self._soon[task] = at
-        self._soon = {task: at for task, at in self._soon.items() if at >= now - SOON and task in in_flight}
+        self._soon = {task: at for task, at in self._soon.items() if at >= now - FREE_SOON_WINDOW and task in in_flight}
         return len(self._soon)
 
 
-def expected_end(now: datetime, seconds: float) -> datetime:
+def compute_expected_end(now: datetime, seconds: float) -> datetime:
     """Return when a task of this length will end; a far future stays within the calendar."""
     return now + timedelta(seconds=min(seconds, 1e8))

@@ -6,79 +6,86 @@ from collections.abc import Sequence
 
 import structlog
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.kinds import Kind
-from warrener.core.validation import sentences
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.kinds import TaskKind
+from warrener.core.validation import format_problems
 from warrener.db.base import Transaction
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import Plan
-from warrener.workflow.scheduling_policy import classed, in_force
-from warrener.workflow.targets_config import Described, fitted, holding, wrong_within
-from warrener_services.scheduler.state.scheduler_state import Book
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunPlan
+from warrener.workflow.scheduling_policy import apply_task_classes, load_active_policy
+from warrener.workflow.targets_config import (
+    TargetsConfig,
+    apply_targets,
+    load_active_targets,
+    validate_sub_workflow_jobs,
+)
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 log = structlog.get_logger(__name__)
 
 
-class TickFiles:
+class TickConfigFiles:
     """The files of admins."""
 
-    def __init__(self, book: Book, tx: Transaction) -> None:
-        self._book, self._tx = book, tx
+    def __init__(self, state: SchedulerState, tx: Transaction) -> None:
+        self._state, self._tx = state, tx
         self._has_targets = False  # whether the book has the present targets file
 
-    def fitted(self, plan: Plan, *, late: bool, is_accepted: bool) -> Plan:
+    def prepare_plan(self, plan: RunPlan, *, late: bool, is_accepted: bool) -> RunPlan:
         """Return a plan with its classes, and as the targets of its jobs take it; raises InvalidWorkflow.
 
         `late`: only its sections are wanted, and a job with templates that its target does not take fails when it
         begins. Gateways accept runs by the same targets file: it is read in the transaction that takes them up.
         """
         if not late:
-            plan = self._classed(plan)
-        if all(task.kind is not Kind.JOB for task in plan.tasks):
+            plan = self._apply_classes(plan)
+        if all(task.kind is not TaskKind.JOB for task in plan.tasks):
             return plan
-        return fitted(plan, self._described(is_accepted=is_accepted), late=late)
+        return apply_targets(plan, self._get_targets(is_accepted=is_accepted), defer_errors=late)
 
-    def wrong_within(self, definition: Definition) -> Sequence[str]:
+    def check_child_jobs(self, definition: WorkflowDefinition) -> Sequence[str]:
         """Return what is wrong with the jobs of the workflows within another one, which are planned later."""
-        return sentences(wrong_within(definition, self._described())) if definition.children else ()
+        return (
+            format_problems(validate_sub_workflow_jobs(definition, self._get_targets())) if definition.children else ()
+        )
 
-    def _classed(self, plan: Plan) -> Plan:
+    def _apply_classes(self, plan: RunPlan) -> RunPlan:
         """Class a plan by the file of the last look; only the present one may refuse it."""
         try:
-            return classed(plan, self._book.scheduling.file)
-        except InvalidWorkflow:
-            read_scheduling_file(self._book, self._tx)
-            return classed(plan, self._book.scheduling.file)
+            return apply_task_classes(plan, self._state.scheduling.policy)
+        except InvalidWorkflowError:
+            refresh_scheduling_policy(self._state, self._tx)
+            return apply_task_classes(plan, self._state.scheduling.policy)
 
-    def _described(self, *, is_accepted: bool = False) -> Described:
+    def _get_targets(self, *, is_accepted: bool = False) -> TargetsConfig:
         """Return the targets file that holds in this transaction."""
         if not self._has_targets:
             try:
-                self._book.targets = holding(self._tx, self._book.targets)
+                self._state.targets = load_active_targets(self._tx, self._state.targets)
             except ValueError as error:
                 if is_accepted:
                     raise  # the run is left aside until the file can be read
-                raise InvalidWorkflow([str(error)]) from error
+                raise InvalidWorkflowError([str(error)]) from error
             self._has_targets = True
-        return self._book.targets.described
+        return self._state.targets.config
 
 
-def read_scheduling_file(book: Book, tx: Transaction) -> None:
+def refresh_scheduling_policy(state: SchedulerState, tx: Transaction) -> None:
     """Go by the present scheduling file; if it cannot be read, by the last one."""
     try:
-        book.scheduling = in_force(tx, book.scheduling)
+        state.scheduling = load_active_policy(tx, state.scheduling)
     except ValueError as error:
         log.error("going on with an earlier scheduling file", reason=str(error))
-        book.scheduling = book.scheduling._replace(version=tx.scheduling.version())
-    shares = book.scheduling.file.shares
+        state.scheduling = state.scheduling._replace(version=tx.scheduling.get_version())
+    shares = state.scheduling.policy.shares
     if shares is not None:
-        book.charges.weights, book.charges.half_life_s = shares.weights, shares.half_life.total_seconds()
-    if (by := "" if shares is None else shares.by) != book.lines.shared_by:
-        book.lines.sort_anew(by)
-    tell_apart(book)
+        state.share_usage.weights, state.share_usage.half_life_s = shares.weights, shares.half_life.total_seconds()
+    if (by := "" if shares is None else shares.by) != state.ready_queues.shared_by:
+        state.ready_queues.resort(by)
+    update_partition_keys(state)
 
 
-def tell_apart(book: Book) -> None:
+def update_partition_keys(state: SchedulerState) -> None:
     """Give owners and projects lines of their own while they have shares, or dedicated workers."""
-    words = {book.lines.shared_by, *(word.partition("=")[0] for word in book.fleet.dedications)}
-    book.told_apart = frozenset(words & {"owner", "project"})
+    keys = {state.ready_queues.shared_by, *(dedication.partition("=")[0] for dedication in state.fleet.dedications)}
+    state.queue_partition_keys = frozenset(keys & {"owner", "project"})

@@ -23,23 +23,23 @@ from datetime import datetime, timedelta
 from typing import NamedTuple, Protocol
 
 from warrener.core.cpu_limit import LONG_S, MAX_STEP_S, CpuClock, CpuLimit
-from warrener.db.base import Changes
-from warrener.db.rows.runs import Exclusion
+from warrener.db.base import ChangeSet
+from warrener.db.rows.runs import RunExclusion
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.scheduler.state.scheduler_state import CpuUsage
 
-SHARE_S = 0.05
+TIER_SHARE_S = 0.05
 """The CPU time of one tier in one phase of a tick. A step that has started may exceed it."""
-_BUSY_S = SHARE_S / 2
+_BUSY_THRESHOLD_S = TIER_SHARE_S / 2
 """The CPU time in one tick after which an owner or a workflow counts as busy."""
-_BUSY_FOR = timedelta(seconds=5)
+_BUSY_PERIOD = timedelta(seconds=5)
 _RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
-_SEARCH_EVERY = timedelta(seconds=0.2)
+_SEARCH_INTERVAL = timedelta(seconds=0.2)
 """A search scans the whole backlog, so not every tick makes one."""
 _MAX_EXCLUDED = 200
 
 
-class Work(Protocol):
+class Chargeable(Protocol):
     """A run, a task or a deployed workflow: whatever a step is charged to."""
 
     @property
@@ -59,7 +59,7 @@ class _Step(NamedTuple):
 class CpuBudget:
     """The CPU time that the steps of one tick have used."""
 
-    def __init__(self, usage: CpuUsage, clock: CpuClock, now: datetime, changes: Changes) -> None:
+    def __init__(self, usage: CpuUsage, clock: CpuClock, now: datetime, changes: ChangeSet) -> None:
         self._usage, self._clock, self._now, self._changes = usage, clock, now, changes
         self._usage.expire(now)
         self._by_tier = [0.0, 0.0, 0.0]
@@ -73,27 +73,27 @@ class CpuBudget:
         """Give each tier a new share."""
         self._by_tier = [0.0, 0.0, 0.0]
 
-    def tier(self, work: Work) -> int:
+    def get_tier(self, work: Chargeable) -> int:
         """Return 0 for the work of a quiet owner, 1 for a quiet workflow of a busy owner, and 2 for a busy workflow."""
         owner = work.owner or ""
         if owner not in self._usage.busy_owners:
             return 0
         return 2 if (owner, work.workflow) in self._usage.busy_workflows else 1
 
-    def allows(self, work: Work) -> bool:
+    def allows(self, work: Chargeable) -> bool:
         """Return whether a step may start or, inside a step, continue. If not, `retry_at` is set."""
         if (work.owner or "") in self._usage.paused_owners:
             self.retry_at = self.retry_at or self._now + _RETRY_PAUSED_AFTER
             return False
         running = self._running
         running_s = running.limit.used_s if running is not None and running.key[0] == (work.owner or "") else 0.0
-        if self._by_tier[self.tier(work)] + running_s < SHARE_S:
+        if self._by_tier[self.get_tier(work)] + running_s < TIER_SHARE_S:
             return True
         self.retry_at = self._now
         return False
 
     @contextmanager
-    def step(self, work: Work) -> Iterator[None]:
+    def step(self, work: Chargeable) -> Iterator[None]:
         """Measure a step, and interrupt its templates at the limit. Steps can be nested."""
         outer, key = self._running, (work.owner or "", work.workflow)
         if outer is not None and outer.key == key:
@@ -109,37 +109,37 @@ class CpuBudget:
                 if outer is not None:
                     outer.limit.exempt(used_s)
 
-    def exclusions(self, table: str) -> list[Exclusion]:
+    def get_exclusions(self, table: str) -> list[RunExclusion]:
         """Return the filters that find the work of tiers 0 and 1 behind a backlog; none if it is too soon to search."""
         usage = self._usage
         if not usage.busy_owners or self._now < usage.next_search_at.get(table, self._now):
             return []
-        usage.next_search_at[table] = self._now + _SEARCH_EVERY
+        usage.next_search_at[table] = self._now + _SEARCH_INTERVAL
         owners, workflows = [*usage.busy_owners], [name for _, name in usage.busy_workflows]
-        return [Exclusion(owners=owners[-_MAX_EXCLUDED:]), Exclusion(workflows=workflows[-_MAX_EXCLUDED:])]
+        return [RunExclusion(owners=owners[-_MAX_EXCLUDED:]), RunExclusion(workflows=workflows[-_MAX_EXCLUDED:])]
 
-    def _charge(self, work: Work, used_s: float) -> None:
+    def _charge(self, work: Chargeable, used_s: float) -> None:
         usage, owner = self._usage, work.owner or ""
-        self._by_tier[self.tier(work)] += used_s
+        self._by_tier[self.get_tier(work)] += used_s
         self._by_owner[owner] += used_s
         self._by_workflow[owner, work.workflow] += used_s
-        if (owner_s := self._by_owner[owner]) < _BUSY_S:
+        if (owner_s := self._by_owner[owner]) < _BUSY_THRESHOLD_S:
             return
         ends_at = self._now + timedelta(seconds=2 * owner_s)  # `now` is the start of the tick
-        usage.busy_owners[owner] = ends_at + _BUSY_FOR
-        if (workflow_s := self._by_workflow[owner, work.workflow]) >= _BUSY_S:
-            usage.busy_workflows[owner, work.workflow] = ends_at + _BUSY_FOR
+        usage.busy_owners[owner] = ends_at + _BUSY_PERIOD
+        if (workflow_s := self._by_workflow[owner, work.workflow]) >= _BUSY_THRESHOLD_S:
+            usage.busy_workflows[owner, work.workflow] = ends_at + _BUSY_PERIOD
         if owner_s >= LONG_S:
             usage.paused_owners[owner] = ends_at
         if workflow_s > MAX_STEP_S >= workflow_s - used_s:
-            self._changes.alerts.append((_alert(work, workflow_s), self._now))
+            self._changes.alerts.append((_build_alert(work, workflow_s), self._now))
 
 
-def _alert(work: Work, used_s: float) -> Alert:
+def _build_alert(work: Chargeable, used_s: float) -> Alert:
     return Alert(
         AlertKind.CPU_LIMIT, f"{work.project}/{work.workflow}",
         f"The workflow {work.workflow} used {used_s:.1f} s of the scheduler's CPU time at once"
         f" (limit: {MAX_STEP_S:g} s). Other runs had to wait for it.",
         cause="It has very expensive templates or a very long list of items, or it adds tasks to a very large run.",
-        owner=work.owner or "", project=work.project, look=f"warrener runs --workflow {work.workflow}",
+        owner=work.owner or "", project=work.project, suggested_command=f"warrener runs --workflow {work.workflow}",
     )  # fmt: skip

@@ -7,41 +7,51 @@ from collections.abc import Set as AbstractSet
 from datetime import datetime, timedelta
 
 from warrener.core.ids import RunId, RunKey
-from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL, HALTED, RunMove, RunState, ending, move_run
-from warrener.core.task_states import State
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.commands import Intent
+from warrener.core.run_states import (
+    COUNTS_AS_CANCELLED,
+    FINAL_RUN_STATES,
+    HALTED_PREFIX,
+    RunState,
+    RunTransition,
+    apply_run_transition,
+    choose_final_transition,
+)
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.commands import RunCommand
 from warrener.db.rows.runs import DefinitionRow, RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
-from warrener.workflow.spec.policy import is_said, policy_of
-from warrener_services.scheduler.state.large_runs import Growth
-from warrener_services.scheduler.state.scheduler_state import DEFINED_FOR, MAX_DEFINED, Book
-from warrener_services.scheduler.tick.alerts import run_ended
-from warrener_services.scheduler.tick.outbox import Outgoing
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.spec.policy import has_flag, parse_policy
+from warrener_services.scheduler.state.large_runs import ChunkedExpansion
+from warrener_services.scheduler.state.scheduler_state import DIGEST_CACHE_TTL, MAX_CACHED_DIGESTS, SchedulerState
+from warrener_services.scheduler.tick.alerts import build_run_end_alerts
+from warrener_services.scheduler.tick.outbox import TickOutbox
 
-_ANEW = (RunMove.REOPEN, RunMove.REPLAN, RunMove.QUEUE)
-_ENDING = {
-    RunState.SUCCEEDED: RunMove.SUCCEED,
-    RunState.FAILED: RunMove.FAIL,
-    RunState.CANCELLED: RunMove.CONFIRM_CANCEL,
+_RESTART_TRANSITIONS = (RunTransition.REOPEN, RunTransition.REPLAN, RunTransition.QUEUE)
+_FINAL_TRANSITIONS = {
+    RunState.SUCCEEDED: RunTransition.SUCCEED,
+    RunState.FAILED: RunTransition.FAIL,
+    RunState.CANCELLED: RunTransition.CONFIRM_CANCEL,
 }
-_TOLD = FINAL | {RunState.RUNNING}
+_EVENT_STATES = FINAL_RUN_STATES | {RunState.RUNNING}
 """The states of a run that cause an event."""
 
 
 class TickRuns:
     """Runs by their ids, each as this tick leaves it."""
 
-    def __init__(self, book: Book, tx: Transaction, now: datetime, out: Outgoing, changes: Changes) -> None:
-        self._book, self._tx, self._now, self._out, self._changes = book, tx, now, out, changes
+    def __init__(
+        self, state: SchedulerState, tx: Transaction, now: datetime, outbox: TickOutbox, changes: ChangeSet
+    ) -> None:
+        self._state, self._tx, self._now, self._outbox, self._changes = state, tx, now, outbox, changes
         self.new: dict[RunId, RunRow] = {}
         self.changed: dict[RunId, RunRow] = {}
         self.definitions: dict[str, DefinitionRow] = {}
         self.large: list[RunId] = []
         """Runs to be planned beside the ticks."""
-        self.halfway: list[str] = []
+        self.crash_points: list[str] = []
         """The crash points behind the commit of this tick: it leaves work on a run to later ticks."""
         self.ended_children: list[RunRow] = []
         """Runs that worked for a task of another run, which does not know of their end yet."""
@@ -49,9 +59,9 @@ class TickRuns:
         """Runs whose `rerun_pending` was cleared since the last count."""
         self.ended: list[RunRow] = []
         """Runs that have given up their admission slots in this tick. They may have restarted since."""
-        self.stirred: set[str] = set()
+        self.schedules_to_refresh: set[str] = set()
         """Deployed workflows with a run that asks for a slot of its origin, or returns one."""
-        self.contended: set[str] = set()
+        self.decided_keys: set[str] = set()
         """The keys of `concurrency` whose runs this tick has decided on."""
         self._keys: dict[RunKey, RunRow | None] = {}
         """The keys that were looked up, with their runs."""
@@ -62,7 +72,7 @@ class TickRuns:
 
     # ── finding them ─────────────────────────────────────────────────────────────────────────────────────────
 
-    def get(self, run: RunId) -> RunRow | None:
+    def get_for_update(self, run: RunId) -> RunRow | None:
         """Return a run to change; the tick saves its changes."""
         self.fetch({run})
         return self.new.get(run) or self.changed.get(run)
@@ -70,47 +80,47 @@ class TickRuns:
     def fetch(self, runs: AbstractSet[RunId]) -> None:
         """Make these runs known to this tick: from the book, else from the store."""
         unknown = runs - self.new.keys() - self.changed.keys()
-        recent = {run: self._book.runs[run] for run in unknown if run in self._book.runs}
+        recent = {run: self._state.runs[run] for run in unknown if run in self._state.runs}
         self.changed.update(recent)
         self.changed.update(self._tx.runs.load(unknown - recent.keys()))
 
-    def fresh(self, loaded: RunRow) -> RunRow:
+    def get_current(self, loaded: RunRow) -> RunRow:
         """Return a run as this tick left it, for a row just read from the store."""
-        return self.new.get(loaded.id) or self.changed.get(loaded.id) or self._book.runs.get(loaded.id) or loaded
+        return self.new.get(loaded.id) or self.changed.get(loaded.id) or self._state.runs.get(loaded.id) or loaded
 
-    def look_up(self, names: Collection[RunKey]) -> None:
+    def preload_keys(self, keys: Collection[RunKey]) -> None:
         """Look up which of these keys have a run already: for all submissions of a tick at once, as that is quicker."""
-        if names:
-            self._keys.update(dict.fromkeys(names))
-            self._keys.update(self._tx.runs.known(names))
+        if keys:
+            self._keys.update(dict.fromkeys(keys))
+            self._keys.update(self._tx.runs.get_by_keys(keys))
 
-    def known(self, name: RunKey) -> RunRow | None:
+    def find_by_key(self, key: RunKey) -> RunRow | None:
         """Return the run of a key, perhaps a run of this tick."""
-        if name not in self._keys:
-            self.look_up([name])
-        run = self._keys[name]
-        return None if run is None else self.fresh(run)
+        if key not in self._keys:
+            self.preload_keys([key])
+        run = self._keys[key]
+        return None if run is None else self.get_current(run)
 
-    def named(self, runs: AbstractSet[RunId]) -> dict[RunId, RunRow]:
+    def read_many(self, runs: AbstractSet[RunId]) -> dict[RunId, RunRow]:
         """Return these runs for reading, as far as they exist; most are in memory."""
         found: dict[RunId, RunRow] = {}
-        for name in runs:
-            run = self.changed.get(name) or self.new.get(name) or self._book.runs.get(name)
+        for run_id in runs:
+            run = self.changed.get(run_id) or self.new.get(run_id) or self._state.runs.get(run_id)
             if run is not None:
-                found[name] = run
+                found[run_id] = run
         unknown = runs - found.keys()
         return {**found, **self._tx.runs.load(unknown)} if unknown else found
 
-    def grace_ends_at(self, row: TaskRow, ready_at: datetime) -> datetime | None:
+    def get_start_deadline(self, row: TaskRow, ready_at: datetime) -> datetime | None:
         """Return when the grace of a task ends; None without one, and after a try."""
-        policy = policy_of(row.policy)
+        policy = parse_policy(row.policy)
         if policy.grace_s is None or row.tries:
             return None
         begins_at = ready_at
         if policy.grace_from != "ready":
-            run = self.named({row.run})[row.run]
+            run = self.read_many({row.run})[row.run]
             while policy.grace_from == "logical" and run.parent is not None:
-                if (outer := self.named({run.parent}).get(run.parent)) is None:
+                if (outer := self.read_many({run.parent}).get(run.parent)) is None:
                     break
                 run = outer  # an inner run has the logical time of its outermost run
             begins_at = run.counts_from or run.accepted_at
@@ -119,81 +129,81 @@ class TickRuns:
 
     # ── making and changing them ─────────────────────────────────────────────────────────────────────────────
 
-    def definition(self, digest: str) -> str | None:
+    def get_definition(self, digest: str) -> str | None:
         """Return a definition of the store, or one that this tick keeps."""
         new = self.definitions.get(digest)
-        return self._tx.runs.definition(digest) if new is None else new.definition
+        return self._tx.runs.get_definition(digest) if new is None else new.definition
 
-    def define(self, definition: Definition) -> None:
+    def save_definition(self, definition: WorkflowDefinition) -> None:
         """Keep the definition of a new run, unless the store is known to have it."""
-        book = self._book
+        state = self._state
         if (
-            len(book.defined) >= MAX_DEFINED
-            or book.defined_since is None
-            or not timedelta() <= self._now - book.defined_since < DEFINED_FOR
+            len(state.stored_digests) >= MAX_CACHED_DIGESTS
+            or state.digests_cached_at is None
+            or not timedelta() <= self._now - state.digests_cached_at < DIGEST_CACHE_TTL
         ):
-            book.defined.clear()  # the store is asked to keep them once more, which changes nothing
-            book.defined_since = self._now
-        if definition.digest not in book.defined:
-            self.definitions[definition.digest] = definition_row(definition, self._now)
-            book.defined.add(definition.digest)
+            state.stored_digests.clear()  # the store is asked to keep them once more, which changes nothing
+            state.digests_cached_at = self._now
+        if definition.digest not in state.stored_digests:
+            self.definitions[definition.digest] = build_definition_row(definition, self._now)
+            state.stored_digests.add(definition.digest)
 
     def add(self, run: RunRow) -> None:
         """Insert a run that is not expanded yet."""
-        self.new[run.id] = self._keys[run.name] = run
+        self.new[run.id] = self._keys[run.run_key] = run
 
-    def touch(self, run: RunRow) -> None:
+    def mark_dirty(self, run: RunRow) -> None:
         """Save a run with this tick."""
         if run.id not in self.new:
             self.changed[run.id] = run
 
-    def grow(self, run: RunRow, intent: Intent | None = None) -> None:
+    def expand_in_chunks(self, run: RunRow, command: RunCommand | None = None) -> None:
         """Have a run planned beside the ticks, which write it in parts; or what a person wants of it."""
-        if run.id not in self._book.growths:
-            self._book.growths[run.id] = Growth(intent)
+        if run.id not in self._state.expansions:
+            self._state.expansions[run.id] = ChunkedExpansion(command)
             self.large.append(run.id)
 
-    def move(self, run: RunRow, what: RunMove) -> None:
+    def transition(self, run: RunRow, transition: RunTransition) -> None:
         """Move a run, and tell of it. Raises IllegalMove, and changes nothing."""
-        run.state = move_run(run.state, what)
-        run.finished_at = self._now if run.state in FINAL else None
-        self.touch(run)
-        if what in _ANEW:
+        run.state = apply_run_transition(run.state, transition)
+        run.finished_at = self._now if run.state in FINAL_RUN_STATES else None
+        self.mark_dirty(run)
+        if transition in _RESTART_TRANSITIONS:
             run.counts_from = self._now
-        if run.state in FINAL:
+        if run.state in FINAL_RUN_STATES:
             run.paused_at = run.not_before = run.expires_at = run.waits_for = run.cancelled_by_operator = None
-            self._book.paused.discard(run.id)
-            self._book.sites.pop(run.id, None)
-            self._book.throttles.pop(run.id, None)
-            self._book.bookmarks.forget(run.id)
-            self._book.anchors.pop(run.id, None)
+            self._state.paused.discard(run.id)
+            self._state.sites.pop(run.id, None)
+            self._state.throttles.pop(run.id, None)
+            self._state.run_cursors.clear(run.id)
+            self._state.affinity_anchors.pop(run.id, None)
             self.ended.append(run)
             if run.notify is not None:
-                self._changes.alerts.extend((alert, self._now) for alert in run_ended(run, run.notify))
+                self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run, run.notify))
             if run.parent is not None:
                 self.ended_children.append(run)
-        if run.state in _TOLD:
-            self._out.run_event(run)
+        if run.state in _EVENT_STATES:
+            self._outbox.add_run_event(run)
 
     def queue(self, run: RunRow) -> None:
         """Make an ended run `accepted` again, and remember its end."""
         run.previous_state, run.previous_finished_at = run.state, run.finished_at
-        self.move(run, RunMove.QUEUE)
+        self.transition(run, RunTransition.QUEUE)
 
     def unqueue(self, run: RunRow) -> None:
-        """Undo `queue`. The caller must reopen the run in this tick, or call `stay_ended`."""
+        """Undo `queue`. The caller must reopen the run in this tick, or call `abandon_restart`."""
         assert run.previous_state is not None
-        run.state = move_run(run.state, _ENDING[run.previous_state])
+        run.state = apply_run_transition(run.state, _FINAL_TRANSITIONS[run.previous_state])
         run.finished_at = run.previous_finished_at or self._now
         run.previous_state = run.previous_finished_at = run.waits_for = None
-        self.touch(run)
+        self.mark_dirty(run)
 
-    def stay_ended(self, run: RunRow) -> None:
+    def abandon_restart(self, run: RunRow) -> None:
         """Give up the restart of a run, and wake those who wait for it. Its owner gets no second notification."""
         run.paused_at = None
-        self._book.paused.discard(run.id)
+        self._state.paused.discard(run.id)
         self.ended.append(run)
-        self._out.run_event(run)
+        self._outbox.add_run_event(run)
         if run.parent is not None:  # its task may have begun to wait for it meanwhile
             self.ended_children.append(run)
 
@@ -202,9 +212,9 @@ class TickRuns:
         if run.rerun_pending and not is_pending:
             self._released[run.id] = run
         run.rerun_pending = is_pending or None
-        self.touch(run)
+        self.mark_dirty(run)
 
-    def count(self, finished: Iterable[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
+    def count_finished(self, finished: Iterable[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
         """Count ended tasks into their runs, and end the runs that are complete.
 
         Return those that seem to have only their closing tasks left, and those that a failure should halt.
@@ -214,21 +224,23 @@ class TickRuns:
             run = counted[row.run] = self[row.run]
             run.unfinished -= 1
             run.failed += row.has_failed and not row.excused
-            if is_said(row.policy, "decides") and row.state is not State.SKIPPED:
-                run.outcome = RunState.SUCCEEDED if row.state is State.SUCCEEDED else RunState.FAILED
+            if has_flag(row.policy, "decides") and row.state is not TaskState.SKIPPED:
+                run.outcome = RunState.SUCCEEDED if row.state is TaskState.SUCCEEDED else RunState.FAILED
             run.cancelled += row.state in COUNTS_AS_CANCELLED
         for run in [*counted.values()]:
             if run.rerun_pending:
-                self._book.look_by(self._now)  # the last task that the rerun waits for may have stopped
+                self._state.schedule_poll(self._now)  # the last task that the rerun waits for may have stopped
                 del counted[run.id]
             elif run.unfinished == 0:
-                self.move(run, ending(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome))
-        going = [run for run in counted.values() if run.unfinished]
+                self.transition(
+                    run, choose_final_transition(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
+                )
+        active = [run for run in counted.values() if run.unfinished]
         return (
-            [run for run in going if run.unfinished <= (run.closing or 0)],
+            [run for run in active if run.unfinished <= (run.closing or 0)],
             [
                 run
-                for run in going
-                if run.failed and run.on_failure is not None and not run.on_failure.startswith(HALTED)
+                for run in active
+                if run.failed and run.on_failure is not None and not run.on_failure.startswith(HALTED_PREFIX)
             ],
         )

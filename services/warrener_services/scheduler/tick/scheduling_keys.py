@@ -6,66 +6,78 @@ import hashlib
 import json
 from functools import lru_cache
 
-from warrener.core.kinds import Kind
-from warrener.core.task_queues import BOUND, line_of
+from warrener.core.kinds import TaskKind
+from warrener.core.task_queues import SITE_BOUND_QUEUES, build_ready_queue_name
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.fleet.quarantine import SUSPECT
-from warrener.scheduling.limits import uses_of
+from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
+from warrener.scheduling.limits import parse_limit_uses
 from warrener.scheduling.ordering import NEVER
-from warrener.scheduling.placement.resources import Amounts, need_of
-from warrener.scheduling.scheduling_key import Profile, profile_text
-from warrener.workflow.spec.policy import policy_of
-from warrener.workflow.worker_matching import workflows_of
-from warrener_services.scheduler.state.scheduler_state import Book
+from warrener.scheduling.placement.resources import ResourceVector, get_required_resources
+from warrener.scheduling.scheduling_key import SchedulingKey, format_scheduling_key
+from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.worker_matching import list_enclosing_workflows
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 
-def profile_of(book: Book, row: TaskRow, section: str | None = None) -> Profile:
+def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None = None) -> SchedulingKey:
     """Return the profile of a task; `section`: that of its next attempt, if it differs from the row's."""
-    profile = _by_policy(row.policy, row.priority, row.weight, row.deadline_at != NEVER)
-    pauses = book.fleet.restraints.pauses
-    if row.kind == Kind.CALL and not (profile.run or book.told_apart or pauses or book.deaths or book.limits.kept):
-        return profile
-    need, marks = profile.need, profile.marks
-    if row.kind == Kind.JOB and '"resources"' in (text := section or row.section):
-        need = need_of(row.weight, json.loads(text))
-    if row.ref in book.deaths:
-        marks += "d" * min(len(book.deaths[row.ref]), SUSPECT)
-    if row.limits and book.limits.kept:
-        needed = book.limits.needed(row)
-        marks += "".join(use.keep[0] for use in uses_of(row.limits) if use not in needed)
-        marks += "k" * book.limits.keeps_any(row)
+    key = _build_key_from_policy(row.policy, row.priority, row.weight, row.deadline_at != NEVER)
+    pauses = state.fleet.restrictions.pauses
+    if row.kind == TaskKind.CALL and not (
+        key.run or state.queue_partition_keys or pauses or state.worker_crashes or state.limits.retained
+    ):
+        return key
+    need, flags = key.need, key.flags
+    if row.kind == TaskKind.JOB and '"resources"' in (text := spec or row.section):
+        need = get_required_resources(row.weight, json.loads(text))
+    if row.ref in state.worker_crashes:
+        flags += "d" * min(len(state.worker_crashes[row.ref]), SUSPECT_CRASH_COUNT)
+    if row.limits and state.limits.retained:
+        needed = state.limits.list_needed(row)
+        flags += "".join(use.keep[0] for use in parse_limit_uses(row.limits) if use not in needed)
+        flags += "k" * state.limits.retains_any(row)
     owner = row.owner
-    return Profile(
-        profile.priority, profile.task_class, need, profile.asks,
-        book.sites.get(row.run, "") if row.lane in BOUND or profile.marks else "",
-        profile.run and row.run,
-        owner if "owner" in book.told_apart or ("owner", owner) in pauses else "",
-        next((name for name in workflows_of(row) if ("workflow", name) in pauses), "") if pauses else "",
-        row.project if "project" in book.told_apart or ("project", row.project) in pauses else "",
-        marks, profile.has_deadline,
+    return SchedulingKey(
+        key.priority, key.task_class, need, key.requirements_digest,
+        state.sites.get(row.run, "") if row.lane in SITE_BOUND_QUEUES or key.flags else "",
+        key.run and row.run,
+        owner if "owner" in state.queue_partition_keys or ("owner", owner) in pauses else "",
+        next((name for name in list_enclosing_workflows(row) if ("workflow", name) in pauses), "") if pauses else "",
+        row.project if "project" in state.queue_partition_keys or ("project", row.project) in pauses else "",
+        flags, key.has_deadline,
     )  # fmt: skip
 
 
-def first_profile(book: Book, row: TaskRow) -> str:
+def format_initial_key(state: SchedulerState, row: TaskRow) -> str:
     """Write the profile of a task that becomes ready. A damaged one is plain, and is left aside in its turn."""
     try:
-        return profile_text(profile_of(book, row))
+        return format_scheduling_key(compute_scheduling_key(state, row))
     except (ValueError, TypeError, AttributeError):
         return ""
 
 
-def has_short_line(book: Book, like: TaskRow) -> bool:
+def is_ready_queue_short(state: SchedulerState, row: TaskRow) -> bool:
     """Tell whether workers might soon want more tasks like this one than are ready."""
-    line = book.lines.get(line_of(like.lane, like.limits, like.site, first_profile(book, like)))
-    return line is None or line.window.is_short
+    ready_queue = state.ready_queues.get(
+        build_ready_queue_name(row.lane, row.limits, row.site, format_initial_key(state, row))
+    )
+    return ready_queue is None or ready_queue.window.is_short
 
 
 @lru_cache(maxsize=4096)
-def _by_policy(text: str, priority: int, weight: int, has_deadline: bool) -> Profile:  # noqa: FBT001 - a cache key
+def _build_key_from_policy(text: str, priority: int, slots: int, has_deadline: bool) -> SchedulingKey:  # noqa: FBT001 - a cache key
     """Return the part of a profile that many tasks share. Any `run` stands for the task's own."""
-    policy = policy_of(text)
-    said = policy.model_dump_json(include={"requires", "spread", "together"}, exclude_defaults=True)
-    asks = "" if said == "{}" else hashlib.blake2b(said.encode(), digest_size=8).hexdigest()
-    guest = ("g" if policy.on_site_lost == "wait" else "G") if policy.portable else ""
+    policy = parse_policy(text)
+    placement = policy.model_dump_json(include={"requires", "spread", "together"}, exclude_defaults=True)
+    requirements_digest = "" if placement == "{}" else hashlib.blake2b(placement.encode(), digest_size=8).hexdigest()
+    cross_site_flag = ("g" if policy.on_site_lost == "wait" else "G") if policy.portable else ""
     run = "*" if policy.spread or policy.together else ""
-    return Profile(priority, policy.task_class, Amounts(weight), asks, run=run, marks=guest, has_deadline=has_deadline)
+    return SchedulingKey(
+        priority,
+        policy.task_class,
+        ResourceVector(slots),
+        requirements_digest,
+        run=run,
+        flags=cross_site_flag,
+        has_deadline=has_deadline,
+    )

@@ -18,40 +18,47 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from warrener.core.errors import Cause
-from warrener.core.ids import AttemptRef, BootId, RunId, TaskRef, WorkerName
+from warrener.core.errors import FailureCause
+from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.json_utils import Json
-from warrener.core.task_states import FINAL, IN_FLIGHT, Move, State, may, move
-from warrener.db.base import Changes, Transaction
-from warrener.db.rows.diagnostics import LogPiece, ParkedMessage
-from warrener.db.rows.events import About, Memo
+from warrener.core.task_states import (
+    FINAL_TASK_STATES,
+    IN_FLIGHT_STATES,
+    TaskState,
+    Transition,
+    apply_transition,
+    can_transition,
+)
+from warrener.db.base import ChangeSet, Transaction
+from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow
+from warrener.db.rows.events import InboxItemRow, InboxItemType
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptRow, Need, TaskChange, TaskRow, UsageRow
-from warrener.events.topics import task_name
+from warrener.db.rows.tasks import AttemptRow, DependencyEdge, TaskChange, TaskRow, UsageRow
+from warrener.events.topics import format_task_key
 from warrener.scheduling.alerts import Alert
-from warrener.scheduling.fleet.quarantine import Penalty
-from warrener.scheduling.ordering import aged_level, level_of
-from warrener.workflow.planning.map_items import read_part
-from warrener.workflow.planning.plan import Plan
-from warrener.workflow.planning.task_results import ends_of
-from warrener.workflow.planning.unresolved_spec import Ends
-from warrener.workflow.run_throttle import Throttle, is_going
-from warrener.workflow.spec.policy import is_said, may_be_dispatched, policy_of
-from warrener.workflow.templates.filters import Effort
-from warrener_services.scheduler.config import Terms
-from warrener_services.scheduler.state.maps import OpenMap
-from warrener_services.scheduler.state.scheduler_state import Book
-from warrener_services.scheduler.tick.alerts import message_parked, task_ended
-from warrener_services.scheduler.tick.config_files import TickFiles
+from warrener.scheduling.fleet.quarantine import HostQuarantine
+from warrener.scheduling.ordering import get_aged_level, get_initial_level
+from warrener.workflow.planning.map_items import parse_item_chunk
+from warrener.workflow.planning.plan import RunPlan
+from warrener.workflow.planning.task_results import load_task_results
+from warrener.workflow.planning.unresolved_spec import TaskResults
+from warrener.workflow.run_throttle import RunThrottle, is_active
+from warrener.workflow.spec.policy import has_flag, may_use_events, parse_policy
+from warrener.workflow.templates.filters import EvaluationBudget
+from warrener_services.scheduler.config import SchedulerConfig
+from warrener_services.scheduler.state.maps import ActiveMap
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.tick.alerts import build_dead_letter_alert, build_task_end_alerts
+from warrener_services.scheduler.tick.config_files import TickConfigFiles
 from warrener_services.scheduler.tick.cpu_budget import CpuBudget
-from warrener_services.scheduler.tick.outbox import TOLD_MOVES, Outgoing
+from warrener_services.scheduler.tick.outbox import EVENT_TRANSITIONS, TickOutbox
 from warrener_services.scheduler.tick.runs import TickRuns
-from warrener_services.scheduler.tick.scheduling_keys import first_profile
+from warrener_services.scheduler.tick.scheduling_keys import format_initial_key
 
-MOST_CHANGED = 5_000
+MAX_CHANGED_TASKS = 5_000
 """A tick that has made or changed this many tasks postpones the rest, because every other run waits for it."""
-MOST_PLANNING = 500_000_000
+MAX_PLANNING_COST = 500_000_000
 """The same bound for the cost of planning, about half a second."""
 
 
@@ -67,252 +74,258 @@ class OutdatedAdditions:
 class Tick:
     """One unit of work over the book and a transaction."""
 
-    def __init__(self, book: Book, terms: Terms, tx: Transaction, now: datetime) -> None:
-        self.book, self.terms, self.tx, self.now = book, terms, tx, now
-        self.out = Outgoing(terms, now, book.fleet.number_of)
-        self.changes = Changes()
+    def __init__(self, state: SchedulerState, config: SchedulerConfig, tx: Transaction, now: datetime) -> None:
+        self.state, self.config, self.tx, self.now = state, config, tx, now
+        self.outbox = TickOutbox(config, now, state.fleet.get_heartbeat_seq)
+        self.changes = ChangeSet()
         """The changes that this tick leaves in the store; `close` completes them."""
-        self.cpu = CpuBudget(book.cpu_usage, terms.cpu_clock, now, self.changes)
-        self.runs = TickRuns(book, tx, now, self.out, self.changes)
+        self.cpu = CpuBudget(state.cpu_usage, config.cpu_clock, now, self.changes)
+        self.runs = TickRuns(state, tx, now, self.outbox, self.changes)
         self.finished: list[TaskRow] = []
-        self.ended: dict[TaskRef, TaskRow] = {}  # the same by their names
-        self.followed = 0  # how many of them were carried on to their successors
+        self.finished_by_ref: dict[TaskRef, TaskRow] = {}  # the same by their names
+        self.propagated_count = 0  # how many of them were carried on to their successors
         self._counted = 0  # how many of them are in the counts of their runs
-        self.freed: set[RunId] = set()  # throttled runs in which fewer tasks go on than before
+        self.unthrottled_runs: set[RunId] = set()  # throttled runs in which fewer tasks go on than before
         self.held: dict[RunId, list[TaskRow]] = defaultdict(list)  # by throttles; the store does not know it yet
         self.retried: dict[TaskRef, AttemptRow] = {}
         """Attempts that failed in this tick, of tasks that are tried again."""
-        self.doing: Hashable | None = None  # the row of the store that the tick works on
-        self.printed: dict[tuple[TaskRef, int, str, int], LogPiece] = {}
-        self.companies: dict[BootId, set[TaskRef]] = {}  # lives that are over, with the attempts that they held
-        self.adrift: set[RunId] = set()  # runs that lost an attempt because its worker fell silent
+        self.current_row: Hashable | None = None  # the row of the store that the tick works on
+        self.log_chunks: dict[tuple[TaskRef, int, str, int], LogChunkRow] = {}
+        self.attempts_of_dead_workers: dict[
+            InstanceId, set[TaskRef]
+        ] = {}  # lives that are over, with the attempts that they held
+        self.runs_with_lost_attempts: set[RunId] = set()  # runs that lost an attempt because its worker fell silent
         # The cost of planning, as `Work` counts it, and that of deciding templates, items, and runs within runs.
-        self.planning = self.deciding = 0
-        self._effort = Effort()
-        self.penalties: dict[str, Penalty | None] = {}  # by host; None takes the penalty away
+        self.planning_cost = self.evaluation_cost = 0
+        self._budget = EvaluationBudget()
+        self.quarantines: dict[str, HostQuarantine | None] = {}  # by host; None takes the penalty away
         self._new_maps: dict[TaskRef, MapRow] = {}
         self._maps: dict[TaskRef, MapRow] = {}
-        self.bodies: dict[tuple[TaskRef, int], str] = {}  # of attempts whose templates were filled in, by their numbers
+        self.rendered_specs: dict[
+            tuple[TaskRef, int], str
+        ] = {}  # of attempts whose templates were filled in, by their numbers
         self.usage: dict[AttemptRef, UsageRow] = {}
         """The new usage and progress of attempts; few attempts tell any."""
-        self.deferred: dict[int, bool] = {}
+        self.deferred_commands: dict[int, bool] = {}
         """The ids of intents that this tick defers until their run is admitted (True), or releases (False)."""
         self.expanded: set[RunId] = set()
         """Runs whose tasks, or some of them, the store does not have yet."""
-        self.edges: dict[RunId, Mapping[int, Sequence[tuple[str | None, TaskRow]]]] = {}
+        self.revised_edges: dict[RunId, Mapping[int, Sequence[tuple[str | None, TaskRow]]]] = {}
         """The successors of each task, with their conditions, in runs that this tick revises."""
         self.outdated_additions: dict[RunId, OutdatedAdditions] = {}
         """The runs in which this tick has reopened a task that had added others."""
-        self.opened: list[TaskRow] = []
+        self.opened_maps: list[TaskRow] = []
         """Maps whose items can begin, with successors that may follow these."""
-        self.later: set[TaskRef] = set()  # maps whose next items have to wait for the next tick
-        self.behind: list[tuple[TaskRow, TaskRow]] = []
+        self.postponed_maps: set[TaskRef] = set()  # maps whose next items have to wait for the next tick
+        self.finished_upstream_items: list[tuple[TaskRow, TaskRow]] = []
         """Ended items, each with one that was made behind it."""
-        self.next_items: dict[TaskRef, list[TaskRow]] = defaultdict(list)
+        self.following_items: dict[TaskRef, list[TaskRow]] = defaultdict(list)
         """The items that this tick has made behind others that go on."""
         self._new_tasks: dict[TaskRef, TaskRow] = {}
-        self._grown: set[RunId] = set()  # runs that got some of these besides tasks that they had before
+        self._runs_with_new_tasks: set[RunId] = set()  # runs that got some of these besides tasks that they had before
         self._changed: dict[TaskRef, TaskChange] = {}
-        self._answered_for: set[int] = set()
-        self.unbegun: list[TaskRow] = []  # new items with data, which begin like other tasks
-        self.files = TickFiles(book, tx)
+        self._fenced_shards: set[int] = set()
+        self.unstarted_items: list[TaskRow] = []  # new items with data, which begin like other tasks
+        self.config_files = TickConfigFiles(state, tx)
         self.overdue: dict[TaskRef, tuple[TaskRow, str | None]] = {}  # ready after their grace, with the last need
-        self.lifted: dict[TaskRef, int] = {}
+        self.boosted_priorities: dict[TaskRef, int] = {}
         """The priorities of the orders that the floor has chosen: those of the tasks that they go before."""
 
-    def fitted(self, plan: Plan, *, late: bool = False) -> Plan:
-        """Return a plan with its classes, and as its targets take it; see `TickFiles.fitted`."""
-        return self.files.fitted(plan, late=late, is_accepted=self.doing is not None)
+    def prepare_plan(self, plan: RunPlan, *, late: bool = False) -> RunPlan:
+        """Return a plan with its classes, and as its targets take it; see `TickConfigFiles.fitted`."""
+        return self.config_files.prepare_plan(plan, late=late, is_accepted=self.current_row is not None)
 
     # ── tasks ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def row(self, loaded: TaskRow) -> TaskRow:
+    def get_current(self, loaded: TaskRow) -> TaskRow:
         """Return the one object of a task in this tick, for a row just read from the store."""
-        return self.recent(loaded.ref) or self.book.find(loaded.ref) or loaded
+        return self.get_changed(loaded.ref) or self.state.find(loaded.ref) or loaded
 
-    def recent(self, ref: TaskRef) -> TaskRow | None:
+    def get_changed(self, ref: TaskRef) -> TaskRow | None:
         """Return a task as this tick left it, if this tick touched it."""
         change = self._changed.get(ref)
         return change.row if change is not None else self._new_tasks.get(ref)
 
-    def touched(self, run: RunId) -> list[TaskRow]:
+    def list_changed_in_run(self, run: RunId) -> list[TaskRow]:
         """Return the tasks of a run that this tick has changed or made."""
         changed = [change.row for ref, change in self._changed.items() if ref.run == run]
         return changed + [row for row in self._new_tasks.values() if row.run == run]
 
     @property
-    def made(self) -> Iterable[TaskRow]:
+    def new_tasks(self) -> Iterable[TaskRow]:
         return self._new_tasks.values()
 
     @property
     def changed(self) -> Iterable[TaskChange]:
         return self._changed.values()
 
-    def note(self, row: TaskRow) -> None:
+    def mark_dirty(self, row: TaskRow) -> None:
         """Remember the store's values of a task before its first change in this tick."""
         if row.ref not in self._new_tasks and row.ref not in self._changed:
             self._changed[row.ref] = TaskChange(row, row.state, row.attempt)
 
-    def move(self, row: TaskRow, what: Move, **fields: Any) -> None:
+    def transition(self, row: TaskRow, transition: Transition, **fields: Any) -> None:
         """Move a task and set the fields that change with it. Raises IllegalMove, and changes nothing."""
-        after = move(row.state, what)
-        throttle = self.throttle_of(row.run) if is_said(row.policy, "groups") else None
-        was_going = throttle is not None and is_going(row)
-        self.note(row)
-        self.book.leave(row)
-        if self.book.charges.open and after not in IN_FLIGHT:
-            self.book.charges.end(
-                self.book.lines, row, self.now - (fields.get("started_at") or row.started_at or self.now)
+        new_state = apply_transition(row.state, transition)
+        throttle = self.get_throttle(row.run) if has_flag(row.policy, "groups") else None
+        was_active = throttle is not None and is_active(row)
+        self.mark_dirty(row)
+        self.state.untrack(row)
+        if self.state.share_usage.in_flight and new_state not in IN_FLIGHT_STATES:
+            self.state.share_usage.charge_end(
+                self.state.ready_queues, row, self.now - (fields.get("started_at") or row.started_at or self.now)
             )
         if fields.get("profile", row.profile) != row.profile and row.ref in self._changed:
             self._changed[row.ref].relined = True
-        row.state = after
+        row.state = new_state
         for name, value in fields.items():
             setattr(row, name, value)
-        if throttle is not None and (change := is_going(row) - was_going):
-            throttle.count(row, change)
+        if throttle is not None and (change := is_active(row) - was_active):
+            throttle.add_active(row, change)
             if change < 0:
-                self.freed.add(row.run)
+                self.unthrottled_runs.add(row.run)
             self._update_outer_throttles(row.run, throttle)
-        if after in FINAL:
+        if new_state in FINAL_TASK_STATES:
             row.due_at, row.finished_at = None, self.now
-            if row.has_failed and is_said(row.policy, "allow_failure"):
+            if row.has_failed and has_flag(row.policy, "allow_failure"):
                 row.excused = True
             self.finished.append(row)
-            self.ended[row.ref] = row
-            if may_be_dispatched(row.policy):  # also if the row is damaged: it may lead others
-                self.memo(About.LEFT, task_name(row.ref))
-            self.book.deaths.pop(row.ref, None)
-            self.book.silences.pop(row.ref, None)
-        if after not in IN_FLIGHT:
-            self.book.forget(row.ref)
-        self.book.enter(row)
-        self.book.look_by(row.due_at)
-        if after in FINAL or what in TOLD_MOVES:
-            self.out.task_event(row)
+            self.finished_by_ref[row.ref] = row
+            if may_use_events(row.policy):  # also if the row is damaged: it may lead others
+                self.add_inbox_item(InboxItemType.TASK_ENDED, format_task_key(row.ref))
+            self.state.worker_crashes.pop(row.ref, None)
+            self.state.silences.pop(row.ref, None)
+        if new_state not in IN_FLIGHT_STATES:
+            self.state.clear_attempt(row.ref)
+        self.state.track(row)
+        self.state.schedule_poll(row.due_at)
+        if new_state in FINAL_TASK_STATES or transition in EVENT_TRANSITIONS:
+            self.outbox.add_task_event(row)
 
-    def make_ready(self, row: TaskRow, what: Move) -> None:
+    def make_ready(self, row: TaskRow, transition: Transition) -> None:
         """Make a task ready: its needs are met, its retry time has come, or `requeue` sends it back."""
-        if what is Move.NEEDS_MET and self.room_for(row) < 1:
-            self.note(row)
+        if transition is Transition.NEEDS_MET and self.get_throttle_capacity(row) < 1:
+            self.mark_dirty(row)
             row.due_at = None  # it is held until another one ends
             self.held[row.run].append(row)
             return
-        is_requeued = what is Move.PLACE_ANEW or (row.requeues and row.due_at)  # at once, or after its back-off
+        is_requeued = transition is Transition.REQUEUE or (
+            row.requeues and row.due_at
+        )  # at once, or after its back-off
         if is_requeued and row.ready_at:
             ready_at, queued_at = row.ready_at, row.queued_at or row.ready_at
         else:
-            ready_at, queued_at = self.now, self._queue_time(row)
-        level = aged_level(row.priority, self.now - ready_at)
-        self.move(
-            row, what, ready_at=ready_at, queued_at=queued_at, level=level,
-            due_at=self.runs.grace_ends_at(row, ready_at),
-            worker=None, boot=None, ordered_at=None, started_at=None, profile=first_profile(self.book, row),
+            ready_at, queued_at = self.now, self._assign_queue_time(row)
+        level = get_aged_level(row.priority, self.now - ready_at)
+        self.transition(
+            row, transition, ready_at=ready_at, queued_at=queued_at, level=level,
+            due_at=self.runs.get_start_deadline(row, ready_at),
+            worker=None, boot=None, ordered_at=None, started_at=None, profile=format_initial_key(self.state, row),
         )  # fmt: skip
         if is_requeued and row.ref in self._changed:
             self._changed[row.ref].relined = True  # a book that was read anew may have given it another profile
-        if row.run in self.book.paused:
-            self.move(row, Move.HOLD, due_at=None)
+        if row.run in self.state.paused:
+            self.transition(row, Transition.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:
             self.overdue[row.ref] = row, None
 
-    def _queue_time(self, row: TaskRow) -> datetime:
-        arrivals = self.book.lanes[row.lane].arrivals
+    def _assign_queue_time(self, row: TaskRow) -> datetime:
+        arrivals = self.state.queue_loads[row.lane].arrivals
         if '"within":"lifo"' in row.policy:  # not parsed: the policy of a damaged row is examined in its turn
-            return arrivals.lifo_queue_time(self.now, self.book.scheduling.file.max_pass)
-        return arrivals.queue_time(row.run, self.now)
+            return arrivals.assign_lifo(self.now, self.state.scheduling.policy.max_pass)
+        return arrivals.assign(row.run, self.now)
 
-    def amend(self, row: TaskRow, **fields: Any) -> None:
+    def update_task(self, row: TaskRow, **fields: Any) -> None:
         """Set fields by which the book counts or orders a task, whose state stays."""
-        self.note(row)
-        self.book.leave(row)
+        self.mark_dirty(row)
+        self.state.untrack(row)
         for name, value in fields.items():
             setattr(row, name, value)
         if row.ref in self._changed:
             self._changed[row.ref].relined = True
-        self.book.enter(row)
+        self.state.track(row)
 
-    def room_for(self, row: TaskRow) -> float:
+    def get_throttle_capacity(self, row: TaskRow) -> float:
         """Return how many more tasks like this one may go on in their run."""
-        if not is_said(row.policy, "groups"):
+        if not has_flag(row.policy, "groups"):
             return math.inf
-        return min(self.throttle_of(row.run).room(row), self.shared_room(row.run))
+        return min(self.get_throttle(row.run).get_capacity(row), self.get_run_capacity(row.run))
 
-    def shared_room(self, run: RunId) -> float:
+    def get_run_capacity(self, run: RunId) -> float:
         """Return how many more tasks a run may start under its own `max_parallel` and that of its enclosing runs.
 
         If an enclosing run is full, it remembers this run, so that it can offer it the next free slot.
         """
-        throttle = self.throttle_of(run)
-        room = throttle.bounds.get("", math.inf) - throttle.going[""]
+        throttle = self.get_throttle(run)
+        capacity = throttle.limits.get("", math.inf) - throttle.active[""]
         if throttle.parent is None:
-            return room
-        available = (throttle.going[""] == 0) + max(0, self.shared_room(throttle.parent))
-        if available < 1 <= room:
-            self.throttle_of(throttle.parent).borrowers[run] = None
-        return min(room, available)
+            return capacity
+        available = (throttle.active[""] == 0) + max(0, self.get_run_capacity(throttle.parent))
+        if available < 1 <= capacity:
+            self.get_throttle(throttle.parent).borrowers[run] = None
+        return min(capacity, available)
 
-    def _update_outer_throttles(self, run: RunId, throttle: Throttle) -> None:
+    def _update_outer_throttles(self, run: RunId, throttle: RunThrottle) -> None:
         while throttle.parent is not None:
-            outer = self.throttle_of(throttle.parent)
-            if outer.lend(run, throttle) < 0:
-                self.freed.add(throttle.parent)
+            outer = self.get_throttle(throttle.parent)
+            if outer.update_lent(run, throttle) < 0:
+                self.unthrottled_runs.add(throttle.parent)
             else:
                 outer.borrowers[run] = None  # a map there may have more items than it found slots
             run, throttle = throttle.parent, outer
 
-    def throttle_of(self, run: RunId) -> Throttle:
+    def get_throttle(self, run: RunId) -> RunThrottle:
         """Return the throttle of a run; when it is first asked for, the tasks that go on are counted."""
-        throttle = self.book.throttles.get(run)
+        throttle = self.state.throttles.get(run)
         if throttle is None:
-            row = self.runs.get(run)
-            bounds = {} if row is None or row.groups is None else json.loads(row.groups)
-            throttle = self.book.throttles[run] = Throttle.of(bounds, self.tasks_of(run))
-            if row is not None and "" in bounds:
+            row = self.runs.get_for_update(run)
+            maximums = {} if row is None or row.groups is None else json.loads(row.groups)
+            throttle = self.state.throttles[run] = RunThrottle.from_rows(maximums, self.list_run_tasks(run))
+            if row is not None and "" in maximums:
                 self._link_throttle(row, throttle)
         return throttle
 
-    def _link_throttle(self, run: RunRow, throttle: Throttle) -> None:
+    def _link_throttle(self, run: RunRow, throttle: RunThrottle) -> None:
         """Connect a throttle that was just counted with those of its parent run and its inner runs."""
-        parent = None if run.parent is None else self.runs.named({run.parent}).get(run.parent)
+        parent = None if run.parent is None else self.runs.read_many({run.parent}).get(run.parent)
         if parent is not None and parent.finished_at is None and "" in json.loads(parent.groups or "{}"):
             throttle.parent = parent.id
-        new = [one.id for one in self.runs.new.values() if one.parent == run.id]
-        stored = () if run.id in self.runs.new else self.tx.runs.children_of(run.id)
-        for name, inner in sorted(self.runs.named({*stored, *new}).items()):
+        new = [entry.id for entry in self.runs.new.values() if entry.parent == run.id]
+        stored = () if run.id in self.runs.new else self.tx.runs.list_active_children(run.id)
+        for name, inner in sorted(self.runs.read_many({*stored, *new}).items()):
             if inner.finished_at is None and inner.groups is not None:
-                self.throttle_of(name).parent = run.id if "" in json.loads(inner.groups) else None
-                throttle.lend(name, self.throttle_of(name))
+                self.get_throttle(name).parent = run.id if "" in json.loads(inner.groups) else None
+                throttle.update_lent(name, self.get_throttle(name))
                 throttle.borrowers[name] = None
 
     def retry(
-        self, row: TaskRow, delay: timedelta, cause: Cause, message: str, exit_code: int | None,
+        self, row: TaskRow, delay: timedelta, cause: FailureCause, message: str, exit_code: int | None,
         *, worker: WorkerName | None,
     ) -> None:  # fmt: skip
         """Try a failed attempt again after a delay."""
-        self.end_attempt(row, Move.RETRY, cause, message, exit_code, worker=worker)
+        self.record_attempt(row, Transition.RETRY, cause, message, exit_code, worker=worker)
         self.retried[row.ref] = self.changes.attempts[-1]
-        self.move(
-            row, Move.RETRY, due_at=self.now + delay, tries=row.tries + 1, worker=None, boot=None,
+        self.transition(
+            row, Transition.RETRY, due_at=self.now + delay, tries=row.tries + 1, worker=None, boot=None,
             ordered_at=None, started_at=None, cause=cause, message=message, exit_code=exit_code,
         )  # fmt: skip
 
-    def start_over(self, row: TaskRow) -> None:
+    def reset_resume_point(self, row: TaskRow) -> None:
         """Make the next attempt of a task start from nothing: no checkpoint, inner run or progress is handed to it."""
         if row.can_resume:
-            self.note(row)
+            self.mark_dirty(row)
             row.first_attempt = row.attempt + 1
 
-    def end_attempt(
-        self, row: TaskRow, what: Move, cause: str | None, message: str, exit_code: int | None = None,
+    def record_attempt(
+        self, row: TaskRow, transition: Transition, cause: str | None, message: str, exit_code: int | None = None,
         *, worker: WorkerName | None = None,
     ) -> None:  # fmt: skip
         """Keep the attempt of a task that goes on."""
-        if what is not Move.PLACE_ANEW:
+        if transition is not Transition.REQUEUE:
             row.requeues = 0
         self.changes.attempts.append(
             AttemptRow(
-                row.run, row.n, row.attempt, what, worker or row.worker, row.ordered_at, row.started_at, self.now,
+                row.run, row.n, row.attempt, transition, worker or row.worker, row.ordered_at, row.started_at, self.now,
                 cause, message, exit_code,
             )
         )  # fmt: skip
@@ -322,74 +335,74 @@ class Tick:
         """Whether any task or run was added or changed, or fetched for a change."""
         return bool(self._changed or self._new_tasks or self.runs.new or self.runs.changed or self.usage)
 
-    def rewrite(self, row: TaskRow, section: str, *, templated: bool) -> None:
+    def replace_spec(self, row: TaskRow, spec: str, *, templated: bool) -> None:
         """Replace the section of a task: its templates were filled in, or are open again."""
-        row.section, row.templated = section, templated
-        self.note(row)
+        row.section, row.templated = spec, templated
+        self.mark_dirty(row)
         if (change := self._changed.get(row.ref)) is not None:
             change.rewritten = True
 
-    def say(self, row: TaskRow, word: str, value: bool = True) -> None:  # noqa: FBT001, FBT002 - it is the word's
+    def set_flag(self, row: TaskRow, flag: str, value: bool = True) -> None:  # noqa: FBT001, FBT002 - it is the word's
         """Let the policy of a task say one thing more, or no more."""
-        row.policy = policy_of(row.policy).model_copy(update={word: value}).model_dump_json(exclude_defaults=True)
-        self.rewrite(row, row.section, templated=row.templated)
+        row.policy = parse_policy(row.policy).model_copy(update={flag: value}).model_dump_json(exclude_defaults=True)
+        self.replace_spec(row, row.section, templated=row.templated)
 
-    def adopt(self, changes: Changes) -> None:
+    def merge_changes(self, changes: ChangeSet) -> None:
         """Make changes of ended runs that were thought through beside the ticks those of this one."""
         for change in changes.tasks:
             self._changed[change.row.ref] = change
-            self.book.look_by(change.row.due_at)
-        for one in changes.new_maps:
-            self.keep_map(one, is_new=True)
-        for one in changes.maps:
-            self.keep_map(one)
-        for one in (*changes.new_maps, *changes.maps):
-            if one.is_open:
-                self.book.maps.add(OpenMap(one))
+            self.state.schedule_poll(change.row.due_at)
+        for entry in changes.new_maps:
+            self.save_map(entry, is_new=True)
+        for entry in changes.maps:
+            self.save_map(entry)
+        for entry in (*changes.new_maps, *changes.maps):
+            if entry.is_open:
+                self.state.maps.add(ActiveMap(entry))
         for name in ("new_items", "old_items", "attempts", "alerts", "wanted", "interventions", "pardoned", "memos"):
             getattr(self.changes, name).extend(getattr(changes, name))
 
-    def open_tasks(self, run: RunRow, stored: Sequence[TaskRow], limit: int) -> list[TaskRow]:
+    def list_cancellable_tasks(self, run: RunRow, stored: Sequence[TaskRow], limit: int) -> list[TaskRow]:
         """Return tasks of a run that can be cancelled: up to `limit` of the store, and those about to start."""
-        rows = {row.ref: row for row in map(self.row, stored)}
+        rows = {row.ref: row for row in map(self.get_current, stored)}
         if run.tasks > limit:
-            known = (*self.book.in_flight.values(), *self.book.ready.values())
+            known = (*self.state.in_flight.values(), *self.state.ready.values())
             rows |= {row.ref: row for row in known if row.run == run.id}
-        if not stored or run.id in self._grown:
+        if not stored or run.id in self._runs_with_new_tasks:
             rows |= {row.ref: row for row in self._new_tasks.values() if row.run == run.id}
-        return [row for row in rows.values() if may(row.state, Move.CANCEL)]
+        return [row for row in rows.values() if can_transition(row.state, Transition.CANCEL)]
 
-    def tasks_of(self, run: RunId) -> list[TaskRow]:
+    def list_run_tasks(self, run: RunId) -> list[TaskRow]:
         """Return every task of a run, those of this tick included."""
-        stored = [self.row(loaded) for loaded in self.tx.tasks.of_run(run)]
+        stored = [self.get_current(loaded) for loaded in self.tx.tasks.list_by_run(run)]
         return stored or [row for row in self._new_tasks.values() if row.run == run]
 
     # ── runs ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def expand(self, run: RunRow, tasks: Iterable[TaskRow], needs: Iterable[Need]) -> None:
+    def expand(self, run: RunRow, tasks: Iterable[TaskRow], needs: Iterable[DependencyEdge]) -> None:
         """Give a run its tasks, all or more of them.
 
         Tasks without needs are ready at once. If something about them is still to be decided, that happens when the
         store has them and their successors.
         """
-        self.runs.touch(run)
+        self.runs.mark_dirty(run)
         self.expanded.add(run.id)
         self.changes.needs.extend(needs)
         for row in tasks:
             self._new_tasks[row.ref] = row
-            if not row.unmet and (row.templated or policy_of(row.policy).waits):
+            if not row.unmet and (row.templated or parse_policy(row.policy).has_start_gate):
                 row.due_at = self.now
-                self.book.look_by(self.now)
+                self.state.schedule_poll(self.now)
             elif not row.unmet:
-                row.level = level_of(row.priority)
-                self.make_ready(row, Move.NEEDS_MET)
+                row.level = get_initial_level(row.priority)
+                self.make_ready(row, Transition.NEEDS_MET)
 
     def insert(self, row: TaskRow) -> None:
         """Add a task to a run that has its others already."""
         self._new_tasks[row.ref] = row
-        self._grown.add(row.run)
+        self._runs_with_new_tasks.add(row.run)
 
-    def keep_map(self, row: MapRow, *, is_new: bool = False) -> None:
+    def save_map(self, row: MapRow, *, is_new: bool = False) -> None:
         """Save a map with this tick."""
         if is_new:
             self._new_maps[row.ref] = row
@@ -397,47 +410,54 @@ class Tick:
         elif row.ref not in self._new_maps:
             self._maps[row.ref] = row
 
-    def recent_map(self, ref: TaskRef) -> MapRow | None:
+    def get_changed_map(self, ref: TaskRef) -> MapRow | None:
         """Return a map as this tick left it, if this tick has changed it."""
         return self._new_maps.get(ref) or self._maps.get(ref)
 
-    def items_around(self, ref: TaskRef, position: int) -> tuple[int, list[Json]]:
+    def get_item_chunk(self, ref: TaskRef, position: int) -> tuple[int, list[Json]]:
         """Return the stored part of a map's list that contains a position, and the position of its first item."""
-        new = [part for part in self.changes.new_items if (part.run, part.n) == ref and part.first <= position]
-        part = new[-1] if new else self.tx.maps.items(ref, position)
-        assert part is not None, "an item is made from its list"
-        return part.first, read_part(part.items)
+        new = [chunk for chunk in self.changes.new_items if (chunk.run, chunk.n) == ref and chunk.first <= position]
+        chunk = new[-1] if new else self.tx.maps.get_item_chunk(ref, position)
+        assert chunk is not None, "an item is made from its list"
+        return chunk.first, parse_item_chunk(chunk.items)
 
-    def ends_of(self, run: RunId, packed: Mapping[str, Any]) -> Ends:
+    def get_upstream_results(self, run: RunId, unresolved_spec: Mapping[str, Any]) -> TaskResults:
         """Return the ends that a packed section asks for, as this tick left them. Raises TaskFailed(TEMPLATE)."""
-        return ends_of(self.tx, run, packed, self.ended, self._maps | self._new_maps, work=self.effort())
+        return load_task_results(
+            self.tx,
+            run,
+            unresolved_spec,
+            self.finished_by_ref,
+            self._maps | self._new_maps,
+            eval_budget=self.new_evaluation_budget(),
+        )
 
-    def reserved(self, run: RunId) -> Iterator[int]:
+    def iter_reserved_numbers(self, run: RunId) -> Iterator[int]:
         """Yield numbers that this tick has given to tasks of a run, and the last ones that its maps have reserved."""
         yield from (row.first + (row.size or row.made) - 1 for row in self._new_maps.values() if row.run == run)
-        if run in self.edges or run in self.expanded:
+        if run in self.revised_edges or run in self.expanded:
             yield from (ref.n for ref in self._new_tasks if ref.run == run)
 
     @property
-    def full(self) -> bool:
+    def is_full(self) -> bool:
         """Whether further runs and intents have to wait for the next tick."""
-        return len(self._new_tasks) + len(self._changed) >= MOST_CHANGED or self.planning >= MOST_PLANNING
+        return len(self._new_tasks) + len(self._changed) >= MAX_CHANGED_TASKS or self.planning_cost >= MAX_PLANNING_COST
 
     @property
-    def is_long(self) -> bool:
+    def is_over_budget(self) -> bool:
         """Whether tasks with something left open have to wait for the next tick.
 
         Their cost is bounded by itself: however many runs are submitted, some of these tasks begin in each tick.
         """
-        return self.deciding + self._effort.done >= MOST_PLANNING
+        return self.evaluation_cost + self._budget.cost >= MAX_PLANNING_COST
 
-    def effort(self) -> Effort:
+    def new_evaluation_budget(self) -> EvaluationBudget:
         """Return the bound for deciding what one task left open; its cost counts in this tick."""
-        self.deciding += self._effort.done
-        self._effort = Effort()
-        return self._effort
+        self.evaluation_cost += self._budget.cost
+        self._budget = EvaluationBudget()
+        return self._budget
 
-    def close_runs(self) -> tuple[list[RunRow], list[RunRow]]:
+    def update_run_counts(self) -> tuple[list[RunRow], list[RunRow]]:
         """Count the ended tasks into their runs, and alert the runs that ended badly.
 
         Return the runs whose closing tasks may begin, and those that a failure should halt.
@@ -445,13 +465,15 @@ class Tick:
         new, self._counted = self.finished[self._counted :], len(self.finished)
         self.runs.fetch({row.run for row in new})
         for row in new:
-            if row.state is not State.SUCCEEDED or row.deadline_at < self.now:
-                self.changes.alerts.extend((alert, self.now) for alert in task_ended(row, self.runs[row.run]))
-        return self.runs.count(new)
+            if row.state is not TaskState.SUCCEEDED or row.deadline_at < self.now:
+                self.changes.alerts.extend(
+                    (alert, self.now) for alert in build_task_end_alerts(row, self.runs[row.run])
+                )
+        return self.runs.count_finished(new)
 
     def is_counted(self, row: TaskRow) -> bool:
         """Tell whether the end of a task is in the counts of its run."""
-        return not any(row is one for one in self.finished[self._counted :])
+        return not any(row is entry for entry in self.finished[self._counted :])
 
     # ── admins ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -459,20 +481,20 @@ class Tick:
         """Alert the admins when this tick is committed; an open alert is only counted once more."""
         self.changes.alerts.append((alert, self.now))
 
-    def memo(self, about: About, subject: str, body: str = "") -> None:
+    def add_inbox_item(self, item_type: InboxItemType, subject: str, body: str = "") -> None:
         """Tell the dispatcher when this tick is committed."""
-        self.changes.memos.append(Memo(0, about, subject, body, self.now))
+        self.changes.inbox_items.append(InboxItemRow(0, item_type, subject, body, self.now))
 
-    def tell_faults(self) -> None:
+    def flush_pending_alerts(self) -> None:
         """Alert the rows that were left aside since the last tick, and those that the store could not read."""
-        self.changes.alerts.extend((alert, self.now) for alert in self.book.faults)
-        self.book.faults.clear()
+        self.changes.alerts.extend((alert, self.now) for alert in self.state.pending_alerts)
+        self.state.pending_alerts.clear()
 
-    def park(self, message: ParkedMessage) -> None:
+    def dead_letter(self, message: DeadLetterRow) -> None:
         """Park a message that no program can handle."""
-        self.changes.parked.append(message)
-        self.book.has_parked = True
-        self.alert(message_parked(message))
+        self.changes.dead_letters.append(message)
+        self.state.has_new_dead_letters = True
+        self.alert(build_dead_letter_alert(message))
 
     # ── shards ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -481,25 +503,25 @@ class Tick:
 
         If it does, the commit checks the shard's epoch: a scheduler that was paused cannot answer from an old book.
         """
-        if not self.book.owns(shard):
+        if not self.state.owns(shard):
             return False
-        self._answered_for.add(shard)
+        self._fenced_shards.add(shard)
         return True
 
-    def rely_on_all_shards(self) -> None:
+    def fence_all_shards(self) -> None:
         """Let the commit check the epochs of all our shards: what this tick does is right only while we own them."""
-        self._answered_for.update(self.book.epochs)
+        self._fenced_shards.update(self.state.epochs)
 
     # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    def close(self, sent: Sequence[str] = ()) -> Changes:
+    def finalize(self, sent: Sequence[str] = ()) -> ChangeSet:
         """Complete `changes` and `out`; `sent`: messages that the broker has confirmed."""
-        self.book.remember(self.runs.new.values())
-        self.book.remember(self.runs.changed.values())
-        self.out.close(self.runs.named(self.out.told_runs))
+        self.state.cache_runs(self.runs.new.values())
+        self.state.cache_runs(self.runs.changed.values())
+        self.outbox.finalize(self.runs.read_many(self.outbox.runs_with_events))
         return replace(
             self.changes,
-            epochs=self._epochs(),
+            epochs=self._collect_epochs(),
             definitions=list(self.runs.definitions.values()),
             new_runs=list(self.runs.new.values()),
             new_tasks=list(self._new_tasks.values()),
@@ -507,22 +529,24 @@ class Tick:
             maps=list(self._maps.values()),
             runs=list(self.runs.changed.values()),
             tasks=list(self._changed.values()),
-            posted=self.out.posted,
-            sent=sent,
-            deferred=[one for one in self.deferred.items() if one[0] not in self.changes.done],
-            logs=list(self.printed.values()),
+            outbox_messages=self.outbox.reliable,
+            sent_message_ids=sent,
+            deferred_commands=[
+                entry for entry in self.deferred_commands.items() if entry[0] not in self.changes.done_commands
+            ],
+            logs=list(self.log_chunks.values()),
             usage=list(self.usage.values()),
-            strays=self.book.first_strays(self.changes.strays),
-            penalties=[one for _, one in sorted(self.penalties.items()) if one is not None],
-            cleared=[host for host, one in sorted(self.penalties.items()) if one is None],
+            stale_reports=self.state.cap_stale_reports(self.changes.stale_reports),
+            quarantines=[entry for _, entry in sorted(self.quarantines.items()) if entry is not None],
+            cleared_quarantines=[host for host, entry in sorted(self.quarantines.items()) if entry is None],
         )
 
-    def _epochs(self) -> dict[int, int]:
+    def _collect_epochs(self) -> dict[int, int]:
         """Return the epochs of the shards that this tick writes to, or answers for."""
-        touched = set(self._answered_for)
+        touched = set(self._fenced_shards)
         touched.update(row.shard for row in self._new_tasks.values())
         touched.update(change.row.shard for change in self._changed.values())
         touched.update(run.shard for run in self.runs.changed.values())
-        epochs = {shard: self.book.epochs[shard] for shard in touched if shard in self.book.epochs}
+        epochs = {shard: self.state.epochs[shard] for shard in touched if shard in self.state.epochs}
         assert len(epochs) == len(touched), "a tick touches owned shards only"
         return epochs

@@ -13,24 +13,24 @@ from aiosmtpd.smtp import SMTP
 
 PORT = 1025
 SECRETS = Path("/run/secrets")
-KEEP = 1000
+MAX_MAILS = 1000
 MAX_BYTES = 1024 * 1024
 
 
-class Kept(Mailbox):
+class BoundedMailbox(Mailbox):
     """A maildir that forgets its oldest mails."""
 
     def handle_message(self, message: Message[str, str]) -> None:
         super().handle_message(message)
-        kept = sorted(Path(self.mail_dir, "new").iterdir(), key=lambda mail: mail.stat().st_mtime)
-        for mail in kept[:-KEEP]:
+        mails = sorted(Path(self.mail_dir, "new").iterdir(), key=lambda mail: mail.stat().st_mtime)
+        for mail in mails[:-MAX_MAILS]:
             mail.unlink(missing_ok=True)
 
 
-async def main(folder: str) -> None:
+async def main(directory: str) -> None:
     for name in ("cur", "new", "tmp"):  # a volume is there before its maildir is, and Mailbox makes none then
-        Path(folder, name).mkdir(exist_ok=True)
-    box = Kept(Path(folder))
+        Path(directory, name).mkdir(exist_ok=True)
+    box = BoundedMailbox(Path(directory))
     loop = asyncio.get_running_loop()
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     tls.load_cert_chain(SECRETS / "mail.crt", SECRETS / "mail.pem")

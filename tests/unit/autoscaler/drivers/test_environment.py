@@ -8,13 +8,15 @@ from typing import Any
 import pytest
 
 from warrener.config.settings import Settings
-from warrener_services.autoscaler.config import Pool, Processes
-from warrener_services.autoscaler.drivers.processes import surroundings
+from warrener_services.autoscaler.config import PoolConfig, ProcessDriverConfig
+from warrener_services.autoscaler.drivers.processes import build_worker_env
 
 
 def made(inherited: dict[str, str], *, environment: dict[str, str] | None = None, **settings: Any) -> dict[str, str]:
-    pool = Pool(serves=("job",), site="east", slots=3, maximum=3, processes=Processes(environment=environment or {}))
-    return surroundings(inherited, Settings(state=Path("/nowhere"), **settings), pool)
+    pool = PoolConfig(
+        serves=("job",), site="east", slots=3, maximum=3, processes=ProcessDriverConfig(environment=environment or {})
+    )
+    return build_worker_env(inherited, Settings(state=Path("/nowhere"), **settings), pool)
 
 
 RULED = {"WARRENER_SLOTS": "3", "WARRENER_SITE": "east"}

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.ids import is_name
+from warrener.core.ids import is_valid_name
 from warrener_services.autoscaler.drivers import processes
 from warrener_services.autoscaler.drivers.processes import ProcessDriver
 
 
 def name_on(host: str) -> str:
-    driver = ProcessDriver("jobs", ["true"], Path("/nowhere"), host=host, environment={}, patience_s=1)
-    return driver._name(1)
+    driver = ProcessDriver("jobs", ["true"], Path("/nowhere"), host=host, environment={}, drain_timeout_s=1)
+    return driver._get_worker_name(1)
 
 
 def test_hosts_whose_names_begin_alike_have_workers_of_other_names() -> None:
@@ -33,7 +33,7 @@ def test_hosts_whose_names_begin_alike_have_workers_of_other_names() -> None:
 )
 def test_a_name_of_a_worker_is_plain_and_short(host: str, name: str) -> None:
     assert name_on(host) == name
-    assert is_name(name)
+    assert is_valid_name(name)
 
 
 def test_a_process_may_have_any_name(tmp_path: Path) -> None:
@@ -41,6 +41,6 @@ def test_a_process_may_have_any_name(tmp_path: Path) -> None:
     program.symlink_to(str(shutil.which("sleep")))
     with subprocess.Popen([program, "60"]) as process:
         try:
-            assert processes._started(process.pid) is not None
+            assert processes._read_start_time(process.pid) is not None
         finally:
             process.kill()

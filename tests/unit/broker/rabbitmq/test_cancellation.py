@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from warrener.broker.rabbitmq.errors import end, stop_if_cancelled
+from warrener.broker.rabbitmq.errors import cancel_and_wait, raise_if_cancelled
 
 
 async def deaf_once(begun: asyncio.Event) -> None:
@@ -22,19 +22,19 @@ async def test_a_task_that_did_not_hear_is_told_again() -> None:
     task = asyncio.create_task(deaf_once(begun))
     await begun.wait()
     async with asyncio.timeout(5):
-        await end(task, again_s=0.01)
+        await cancel_and_wait(task, retry_interval_s=0.01)
     assert task.cancelled()
 
 
 async def test_a_task_that_did_not_hear_can_find_out() -> None:
-    async def asks() -> None:
+    async def requests() -> None:
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
-        stop_if_cancelled()
+        raise_if_cancelled()
 
-    task = asyncio.create_task(asks())
+    task = asyncio.create_task(requests())
     await asyncio.sleep(0)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    stop_if_cancelled()  # this one was not
+    raise_if_cancelled()  # this one was not

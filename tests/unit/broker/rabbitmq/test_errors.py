@@ -7,7 +7,7 @@ import errno
 import pytest
 from aiormq.exceptions import AMQPConnectionError
 
-from warrener.broker.rabbitmq.errors import explain
+from warrener.broker.rabbitmq.errors import describe_error
 
 
 @pytest.mark.parametrize(
@@ -18,4 +18,4 @@ def test_a_host_without_a_route_is_not_said_to_refuse(number: int, why: str) -> 
     below = OSError(number, "Connect call failed ('10.0.0.9', 5672)")
     error = AMQPConnectionError(*below.args)
     error.__cause__ = below
-    assert why in explain(error)
+    assert why in describe_error(error)

@@ -15,17 +15,23 @@ from pamqp.frame import marshal, unmarshal
 from pamqp.header import ContentHeader
 
 from warrener.broker.base import Message
-from warrener.broker.rabbitmq.frames import Connection, Content, Taker, read_properties, write_content
+from warrener.broker.rabbitmq.frames import (
+    AmqpConnection,
+    ChannelFrameHandler,
+    IncomingMessage,
+    encode_content_frames,
+    parse_properties,
+)
 
 TAKEN, OTHER = 1, 2
-WORDS = st.text(max_size=60)
-MAYBE = st.none() | WORDS
+SHORT_TEXTS = st.text(max_size=60)
+MAYBE = st.none() | SHORT_TEXTS
 NAMES = st.text(max_size=32)
 """Of headers: the library cuts them at 128 bytes."""
 
 
-def content(properties: spec.Basic.Properties, body: bytes, channel: int, most: int = 10) -> bytes:
-    parts = [marshal(ContentBody(body[at : at + most]), channel) for at in range(0, len(body), most)]
+def content(properties: spec.Basic.Properties, body: bytes, channel: int, maximum: int = 10) -> bytes:
+    parts = [marshal(ContentBody(body[at : at + maximum]), channel) for at in range(0, len(body), maximum)]
     return marshal(ContentHeader(properties=properties, body_size=len(body)), channel) + b"".join(parts)
 
 
@@ -34,11 +40,11 @@ def delivery(number: int, body: bytes, channel: int = TAKEN) -> bytes:
     return marshal(frame, channel) + content(spec.Basic.Properties(message_id=str(number)), body, channel)
 
 
-async def sifted(pieces: list[bytes], taker: Taker) -> bytes:
+async def sifted(pieces: list[bytes], taker: ChannelFrameHandler) -> bytes:
     """Return what the library reads of a stream that arrives in these pieces."""
     stream = asyncio.StreamReader()
-    connection = Connection("amqp://localhost/")
-    connection.takers[TAKEN] = taker
+    connection = AmqpConnection("amqp://localhost/")
+    connection.frame_handlers[TAKEN] = taker
     factory = connection.kwargs["transport_factory"]
 
     class Given:
@@ -61,16 +67,16 @@ async def sifted(pieces: list[bytes], taker: Taker) -> bytes:
 
 
 @given(
-    kind=WORDS, message_id=WORDS, reply_to=MAYBE, correlation_id=MAYBE, priority=st.integers(0, 9),
+    kind=SHORT_TEXTS, message_id=SHORT_TEXTS, reply_to=MAYBE, correlation_id=MAYBE, priority=st.integers(0, 9),
     durable=st.booleans(), expires=st.none() | st.integers(0, 10_000), body=st.binary(max_size=40),
-    headers=st.dictionaries(NAMES, WORDS, max_size=3),
+    headers=st.dictionaries(NAMES, SHORT_TEXTS, max_size=3),
 )  # fmt: skip
 @example(body=b"", expires=1001, headers={}, durable=True, kind="k", message_id="m", reply_to=None,
          correlation_id=None, priority=4)  # fmt: skip
 def test_what_is_written_says_the_same_to_the_library_and_to_us(body, expires, headers, durable, **said):
-    lives = None if expires is None else timedelta(milliseconds=expires)
-    message = Message("", "key", body=body, expires=lives, headers=headers, durable=durable, **said)
-    header, *parts = write_content(message, 7, 16)
+    instances = None if expires is None else timedelta(milliseconds=expires)
+    message = Message("", "key", body=body, expires=instances, headers=headers, durable=durable, **said)
+    header, *parts = encode_content_frames(message, 7, 16)
     _, channel, read = unmarshal(header)
     assert isinstance(read, ContentHeader)
     properties = read.properties
@@ -82,7 +88,7 @@ def test_what_is_written_says_the_same_to_the_library_and_to_us(body, expires, h
     assert (properties.headers or {}, properties.delivery_mode) == (headers, 2 if durable else 1)
     assert properties.expiration == (None if expires is None else str(expires))
     assert b"".join(unmarshal(part)[2].value for part in parts) == body
-    ours = read_properties(header[7:-1])
+    ours = parse_properties(header[7:-1])
     assert ours._asdict() == {**said, "headers": headers}
 
 
@@ -90,32 +96,32 @@ async def test_deliveries_are_taken_however_the_stream_is_cut_and_the_rest_is_th
     others = [marshal(spec.Basic.CancelOk("queue"), TAKEN), delivery(9, b"for others", OTHER)]
     stream = delivery(1, b"") + others[0] + delivery(2, b"a long body of three frames") + others[1] + delivery(3, b"x")
     for step in (1, 7, 50, len(stream)):
-        heard: list[Content] = []
+        received: list[IncomingMessage] = []
         pieces = [stream[at : at + step] for at in range(0, len(stream), step)]
-        assert await sifted(pieces, Taker(delivered=heard.append)) == b"".join(others)
-        assert [(one.number, one.redelivered, one.properties.message_id, one.body) for one in heard] == [
+        assert await sifted(pieces, ChannelFrameHandler(on_deliver=received.append)) == b"".join(others)
+        assert [(one.delivery_tag, one.redelivered, one.properties.message_id, one.body) for one in received] == [
             (1, False, "1", b""), (2, True, "2", b"a long body of three frames"), (3, False, "3", b"x"),
         ]  # fmt: skip
-        assert heard[0].words == ("queue", "", "key")
+        assert received[0].method_fields == ("queue", "", "key")
 
 
 async def test_confirms_and_returned_messages_are_taken_by_whoever_hears_them():
-    heard: list[Any] = []
+    received: list[Any] = []
     back = marshal(spec.Basic.Return(312, "NO_ROUTE", "orders", "job"), TAKEN)
     back += content(spec.Basic.Properties(message_id="lost"), b"body", TAKEN)
     stream = back + marshal(spec.Basic.Ack(3, multiple=True), TAKEN) + marshal(spec.Basic.Nack(4), TAKEN)
-    taker = Taker(
-        returned=lambda one: heard.append((one.words, one.properties.message_id)),
-        confirmed=lambda *said: heard.append(said),
+    taker = ChannelFrameHandler(
+        on_return=lambda one: received.append((one.method_fields, one.properties.message_id)),
+        on_confirm=lambda *text: received.append(text),
     )
     assert await sifted([stream], taker) == b""
-    assert heard == [(("NO_ROUTE", "orders", "job"), "lost"), (3, True, True), (4, False, False)]
-    assert await sifted([stream], Taker()) == stream
+    assert received == [(("NO_ROUTE", "orders", "job"), "lost"), (3, True, True), (4, False, False)]
+    assert await sifted([stream], ChannelFrameHandler()) == stream
 
 
-@pytest.mark.parametrize("said", [b"AMQP\0\0\x09\x01", b"HTTP/1.1 400 Bad Request\r\n\r\n"])
-async def test_what_is_no_amqp_reaches_the_library_as_it_is(said):
-    assert await sifted([said], Taker()) == said
+@pytest.mark.parametrize("text", [b"AMQP\0\0\x09\x01", b"HTTP/1.1 400 Bad Request\r\n\r\n"])
+async def test_what_is_no_amqp_reaches_the_library_as_it_is(text):
+    assert await sifted([text], ChannelFrameHandler()) == text
 
 
 def nested(depth: int) -> bytes:
@@ -133,15 +139,15 @@ def nested(depth: int) -> bytes:
 def test_headers_that_are_nobodys_are_left_out(value):
     table = b"\x04when" + value
     header = b"\0\x3c\0\0" + bytes(8) + b"\x20\x80" + len(table).to_bytes(4, "big") + table + b"\x02id"
-    assert (read_properties(header).headers, read_properties(header).message_id) == ({}, "id")
+    assert (parse_properties(header).headers, parse_properties(header).message_id) == ({}, "id")
 
 
 def test_words_that_are_no_text_can_be_written_again() -> None:
     """A message that makes no sense is parked with the words of its sender."""
-    word = bytes((255,)) + b"\xff" * 255
-    header = bytes(12) + bytes((0x04, 0xA0)) + word + bytes((0,)) + word
-    found = read_properties(header)
+    token = bytes((255,)) + b"\xff" * 255
+    header = bytes(12) + bytes((0x04, 0xA0)) + token + bytes((0,)) + token
+    found = parse_properties(header)
     assert (found.kind, found.correlation_id) == ("?" * 255, "?" * 255)
     message = Message("e", "k", found.kind, b"", "é" * 255, correlation_id=found.correlation_id)
-    [written] = write_content(message, 1, 1000)
+    [written] = encode_content_frames(message, 1, 1000)
     assert b"?" * 255 in written

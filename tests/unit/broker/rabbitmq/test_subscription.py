@@ -9,11 +9,11 @@ from typing import Any, cast
 import pytest
 from aiormq.exceptions import ChannelInvalidStateError
 
-from tests.support.waiting import until
+from tests.support.waiting import wait_until
 from warrener.broker.base import Delivery
-from warrener.broker.rabbitmq.frames import Content, Properties
+from warrener.broker.rabbitmq.frames import IncomingMessage, MessageProperties
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
-from warrener.messages.topology import orders
+from warrener.messages.topology import get_dispatch_queue
 
 TIMEOUT_S = 0.05
 
@@ -37,8 +37,10 @@ class Channel:
         self.basic_ack = self.basic_nack = self.basic_cancel = self.basic_consume = act
 
 
-def delivered(number: int) -> Content:
-    return Content(number, False, ("orders.job", "orders", "job"), Properties("", "", 0, None, None, {}), b"")
+def delivered(number: int) -> IncomingMessage:
+    return IncomingMessage(
+        number, False, ("orders.job", "orders", "job"), MessageProperties("", "", 0, None, None, {}), b""
+    )
 
 
 async def for_ever() -> None:
@@ -58,7 +60,9 @@ async def gone() -> None:
 @pytest.fixture
 async def subscription() -> AsyncIterator[AmqpSubscription]:
     link = cast("Any", NeverUp())
-    made = AmqpSubscription(link, [orders("job")], prefetch=10, timeout_s=TIMEOUT_S, closed=lambda _: None)
+    made = AmqpSubscription(
+        link, [get_dispatch_queue("job")], prefetch=10, timeout_s=TIMEOUT_S, on_closed=lambda _: None
+    )
     await asyncio.sleep(0)
     yield made
     await made.close()
@@ -75,7 +79,7 @@ def put_on(subscription: AmqpSubscription, then: Callable[[], Any]) -> None:
 @pytest.mark.parametrize("doing", ["settle", "give_back", "pause", "resume"])
 async def test_a_channel_that_neither_takes_nor_fails_holds_nobody_up_and_is_left(subscription, doing, then):
     put_on(subscription, then)
-    deliveries: list[Delivery] = list(await subscription.take(2))
+    deliveries: list[Delivery] = list(await subscription.receive(2))
     if doing == "resume":
         subscription._consuming = set()
     calls = {"pause": subscription.pause, "resume": subscription.resume}
@@ -89,7 +93,7 @@ async def test_a_channel_that_neither_takes_nor_fails_holds_nobody_up_and_is_lef
 async def test_who_does_not_get_the_channel_in_time_goes_on_without_it(subscription, doing):
     """As when a function has held up the whole process: every time is over before anybody had a turn."""
     put_on(subscription, for_ever)
-    deliveries = [] if doing in ("pause", "resume") else [await subscription.take(2)]
+    deliveries = [] if doing in ("pause", "resume") else [await subscription.receive(2)]
     async with asyncio.timeout(5), subscription._lock:
         await getattr(subscription, doing)(*deliveries)
     assert subscription._broken.is_set()
@@ -98,9 +102,9 @@ async def test_who_does_not_get_the_channel_in_time_goes_on_without_it(subscript
 async def test_who_settles_can_still_be_cancelled(subscription):
     put_on(subscription, for_ever)
     subscription._timeout_s = 60
-    deliveries = await subscription.take(2)
-    settling = asyncio.create_task(subscription.settle(deliveries))
-    await until(subscription._lock.locked)
+    deliveries = await subscription.receive(2)
+    settling = asyncio.create_task(subscription.ack(deliveries))
+    await wait_until(subscription._lock.locked)
     settling.cancel()
     with pytest.raises(asyncio.CancelledError):
         await settling

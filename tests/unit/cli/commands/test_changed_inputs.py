@@ -6,20 +6,20 @@ from types import SimpleNamespace
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow, Refused
-from warrener.core.task_states import State
-from warrener.workflow.loader import read_workflow
-from warrener_services.cli.formatting.runs import advice
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.core.task_states import TaskState
+from warrener.workflow.loader import load_workflow
+from warrener_services.cli.formatting.runs import suggest_next_commands
 from warrener_services.cli.parsing import read_params
 
 
 def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):
-    definition = read_workflow("workflow: w\nparams: {samples: [a], rate: 0.5}\ntasks: {t: {job: {argv: [a]}}}")
+    definition = load_workflow("workflow: w\nparams: {samples: [a], rate: 0.5}\ntasks: {t: {job: {argv: [a]}}}")
     file = tmp_path / "params.yaml"
     file.write_text("samples: [1.1, 1.10]")
-    with pytest.raises(Refused, match="put it in quotes"):
+    with pytest.raises(InvalidRequestError, match="put it in quotes"):
         read_params(definition, ["samples=[1.1, 1.10]"], None)
-    with pytest.raises(InvalidWorkflow, match="put it in quotes"):
+    with pytest.raises(InvalidWorkflowError, match="put it in quotes"):
         read_params(definition, [], file)
     assert read_params(definition, ["samples=['1.10']", "rate=0.10"], None) == {"samples": ["1.10"], "rate": 0.1}
 
@@ -27,8 +27,8 @@ def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):
 @pytest.mark.parametrize(("kind", "warns"), [("stage", True), ("job", False)])
 def test_failed_run_warns_that_a_retry_keeps_staged_files(kind, warns):
     tasks = [
-        SimpleNamespace(name="fetch", kind=kind, state=State.SUCCEEDED, worker="a"),
-        SimpleNamespace(name="count", kind="job", state=State.FAILED, worker="a"),
+        SimpleNamespace(name="fetch", kind=kind, state=TaskState.SUCCEEDED, worker="a"),
+        SimpleNamespace(name="count", kind="job", state=TaskState.FAILED, worker="a"),
     ]
-    lines = advice(SimpleNamespace(id="r1", state="failed", tasks=tasks))
+    lines = suggest_next_commands(SimpleNamespace(id="r1", state="failed", tasks=tasks))
     assert any("does not stage files again" in line for line in lines) is warns

@@ -12,7 +12,7 @@ from warrener.api.admin import WorkerView
 from warrener_services.cli.commands import workers as draining
 
 
-class Roll:
+class ScriptedClient:
     """A client whose gateway says one thing after another about one worker."""
 
     def __init__(self, *states: str) -> None:
@@ -26,10 +26,10 @@ class Roll:
 
 
 def test_a_silent_worker_is_not_drained(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.setattr(draining, "_LOOK_EVERY_S", 0)
-    roll = Roll("draining", "silent", "silent", "drained")
-    draining._wait(cast("Any", roll), "job-1", host=False)
+    monkeypatch.setattr(draining, "_DRAIN_POLL_S", 0)
+    roll = ScriptedClient("draining", "silent", "silent", "drained")
+    draining._wait_until_drained(cast("Any", roll), "job-1", host=False)
     assert not roll.states
-    told = "".join(capsys.readouterr())
-    assert "job-1 has 1 in hand" in told
-    assert told.count("job-1 is silent; its attempts are not known") == 1
+    reported = "".join(capsys.readouterr())
+    assert "job-1 has 1 in hand" in reported
+    assert reported.count("job-1 is silent; its attempts are not known") == 1

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from warrener.workflow.loader import read_workflow
+from warrener.workflow.loader import load_workflow
 from warrener_services.cli.__main__ import app
 
 
@@ -31,7 +31,7 @@ def test_the_written_workflow_begins_with_the_lines_that_are_lost(dag: str, tmp_
     written = CliRunner().invoke(app, ["import", dag, "-o", str(file := tmp_path / "x.yaml")])
     assert "not carried over whole" in written.stderr
     assert "# Made of x.dag. Not carried over whole:" in file.read_text()
-    assert read_workflow(file).task_names == ("A", "B")
+    assert load_workflow(file).task_names == ("A", "B")
 
 
 def test_a_workflow_that_lacks_lines_is_not_submitted(dag: str) -> None:
@@ -67,5 +67,5 @@ def test_config_replaces_job_properties_and_a_property_option_wins(tmp_path: Pat
     assert "other.properties" in str(CliRunner().invoke(app, command).exception)
     config.write_text("a=config\nb=config")
     assert CliRunner().invoke(app, command).exit_code == 0
-    params = read_workflow(output).definition["params"]
+    params = load_workflow(output).definition["params"]
     assert [params[name].get("default") for name in "abc"] == ["config", "option", None]

@@ -8,29 +8,31 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from warrener.core.errors import Refused
-from warrener.workflow.loader import read_workflow
+from warrener.core.errors import InvalidRequestError
+from warrener.workflow.loader import load_workflow
 from warrener_services.cli.__main__ import app
-from warrener_services.cli.commands.init import _FOLDER, TEMPLATES, write_template
-from warrener_services.cli.sweep import read_rows
+from warrener_services.cli.commands.init import _TEMPLATES_DIR, TEMPLATES, write_template
+from warrener_services.cli.sweep import read_param_rows
 
 
 @pytest.mark.parametrize("template", TEMPLATES)
 def test_a_template_is_a_right_workflow_with_right_rows(template: str, tmp_path: Path) -> None:
     written = write_template(template, tmp_path / "new")
-    definition = read_workflow(tmp_path / "new" / f"{template}.yaml")
+    definition = load_workflow(tmp_path / "new" / f"{template}.yaml")
     assert definition.name == template
-    rows = [row for path in written if path.suffix == ".csv" for row in read_rows(path, definition.params)]
+    rows = [row for path in written if path.suffix == ".csv" for row in read_param_rows(path, definition.params)]
     assert not [row.problems for row in rows if row.problems]
 
 
 def test_every_folder_of_templates_is_offered() -> None:
-    assert {path.name for path in _FOLDER.iterdir() if path.is_dir() and path.name != "__pycache__"} == set(TEMPLATES)
+    assert {path.name for path in _TEMPLATES_DIR.iterdir() if path.is_dir() and path.name != "__pycache__"} == set(
+        TEMPLATES
+    )
 
 
 def test_a_file_that_is_there_stays_and_nothing_is_written(tmp_path: Path) -> None:
     (tmp_path / "prices.py").write_text("mine")
-    with pytest.raises(Refused, match=r"prices\.py is there already, and nothing was written"):
+    with pytest.raises(InvalidRequestError, match=r"prices\.py is there already, and nothing was written"):
         write_template("calls", tmp_path)
     assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
 

@@ -7,32 +7,35 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from warrener.client.requests import Ask
+from warrener.client.requests import HttpRequest
 from warrener.client.sync_client import Client
 from warrener_services.cli.__main__ import app
 
 RUN = "d1zpmjh0g7qbnmez"
 
 
-def answering(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[Ask]:
+def answering(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[HttpRequest]:
     """Let every request be answered with a run; return the list that collects the requests."""
-    asked: list[Ask] = []
+    request: list[HttpRequest] = []
     run = {"id": RUN, "workflow": "w", "owner": "me", "key": "k", "state": "running"}
     answer = {**run, "accepted_at": "2026-01-01T00:00:00Z", **more}
-    monkeypatch.setattr(Client, "_ask", lambda _, ask: asked.append(ask) or answer)
-    return asked
+    monkeypatch.setattr(Client, "_send", lambda _, make_request: request.append(make_request) or answer)
+    return request
 
 
 @pytest.mark.parametrize("pending", ["", "The request is stored."])
 def test_only_an_intent_that_was_carried_out_is_told_as_done(monkeypatch: pytest.MonkeyPatch, pending: str) -> None:
-    asked = answering(monkeypatch, pending=pending)
+    request = answering(monkeypatch, pending=pending)
     done = CliRunner().invoke(app, ["pause", RUN])
     assert done.output.startswith(pending or f"{RUN} begins nothing new")
-    assert [ask.path for ask in asked] == [f"/runs/{RUN}/pause"]
+    assert [make_request.path for make_request in request] == [f"/runs/{RUN}/pause"]
 
 
 def test_a_task_is_skipped_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = answering(monkeypatch)
+    request = answering(monkeypatch)
     for more in ([], ["--as", "succeeded", "--output", "7"], ["--as", "failed"], ["--output", "7"]):
         CliRunner().invoke(app, ["skip", RUN, "plot", *more])
-    assert [(ask.body["succeeded"], ask.body["output"]) for ask in asked] == [(False, None), (True, 7)]
+    assert [(make_request.body["succeeded"], make_request.body["output"]) for make_request in request] == [
+        (False, None),
+        (True, 7),
+    ]

@@ -10,7 +10,7 @@ import pytest
 
 from warrener.config.settings import Settings
 from warrener_services.cli.doctor import host, runner, services
-from warrener_services.cli.doctor.findings import Condition, Finding, well
+from warrener_services.cli.doctor.findings import CheckStatus, Finding, ok
 
 
 async def stumbles(_: Settings) -> list[Finding]:
@@ -18,7 +18,7 @@ async def stumbles(_: Settings) -> list[Finding]:
 
 
 async def sees(_: Settings) -> list[Finding]:
-    return [well("other", "seen")]
+    return [ok("other", "seen")]
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def told(capsys: pytest.CaptureFixture[str]) -> dict[str, dict[str, str]]:
+def read_findings(capsys: pytest.CaptureFixture[str]) -> dict[str, dict[str, str]]:
     return {(one := json.loads(line))["about"]: one for line in capsys.readouterr().out.splitlines()}
 
 
@@ -39,8 +39,8 @@ def test_wrong_urls_are_told_beside_all_other_findings(
 ) -> None:
     monkeypatch.setenv("WARRENER_BROKER", broker)
     monkeypatch.setenv("WARRENER_STORE", store)
-    assert runner.examine(as_json=True)
-    found = told(capsys)
+    assert runner.run_doctor(as_json=True)
+    found = read_findings(capsys)
     assert "WARRENER_BROKER" in found["broker"]["says"]
     assert "WARRENER_STORE" in found["store"]["says"]
     assert found["state folder"]["says"]
@@ -50,9 +50,9 @@ def test_wrong_urls_are_told_beside_all_other_findings(
 
 @pytest.mark.usefixtures("home")
 def test_a_look_that_stumbles_is_a_finding(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.setattr(runner, "_LOOKS", (("one", stumbles), ("other", sees)))
-    assert runner.examine(as_json=True)
-    found = told(capsys)
+    monkeypatch.setattr(runner, "_CHECKS", (("one", stumbles), ("other", sees)))
+    assert runner.run_doctor(as_json=True)
+    found = read_findings(capsys)
     assert found["one"]["says"] == ("the doctor stumbled: LookupError: postgresql://hare:***@db has no such thing")
     assert "report it" in found["one"]["do"]
     assert found["other"]["says"] == "seen"
@@ -62,16 +62,16 @@ def test_a_look_that_stumbles_is_a_finding(monkeypatch: pytest.MonkeyPatch, caps
 async def test_a_gateway_that_should_be_there_and_is_not_is_a_fault(variable: str, home: Path) -> None:
     url = f"unix:{home}/nobody.sock"
     given = {variable.removeprefix("WARRENER_").lower(): url}
-    (finding,) = await services.look(Settings(**given))
-    assert (finding.health, variable.removeprefix("WARRENER") in finding.do) == (Condition.FAULT, True)
-    (finding,) = await services.look(Settings(state=home, broker="amqp://rabbit"))
-    assert finding.health is Condition.UNUSED
+    (finding,) = await services.check_gateway(Settings(**given))
+    assert (finding.status, variable.removeprefix("WARRENER") in finding.remedy) == (CheckStatus.FAULT, True)
+    (finding,) = await services.check_gateway(Settings(state=home, broker="amqp://rabbit"))
+    assert finding.status is CheckStatus.SKIPPED
 
 
 async def test_one_machine_where_nothing_runs_is_not_well(home: Path) -> None:
-    (finding,) = await services.look(Settings(state=home))
-    assert (finding.health, finding.says.partition(":")[0]) == (Condition.FAULT, "nothing runs here")
-    assert "`warrener up`" in finding.do
+    (finding,) = await services.check_gateway(Settings(state=home))
+    assert (finding.status, finding.message.partition(":")[0]) == (CheckStatus.FAULT, "nothing runs here")
+    assert "`warrener up`" in finding.remedy
 
 
 def test_a_file_system_that_hangs_is_named_and_holds_nobody_up(
@@ -80,10 +80,10 @@ def test_a_file_system_that_hangs_is_named_and_holds_nobody_up(
     file = home / "routes.yaml"
     os.mkfifo(file)  # whoever reads it waits for ever, as on a dead file system
     monkeypatch.setenv("WARRENER_ALERT_ROUTES", str(file))
-    monkeypatch.setattr(runner, "_LIMIT_S", 3.0)
+    monkeypatch.setattr(runner, "_CHECK_TIMEOUT_S", 3.0)
     monkeypatch.setattr(host, "_SLOW_FSYNC_S", 60.0)
-    assert runner.examine(as_json=True)
-    found = told(capsys)
+    assert runner.run_doctor(as_json=True)
+    found = read_findings(capsys)
     assert "no answer within 3 s" in found["mail"]["says"]
     assert "file system" in found["mail"]["do"]
     assert "can be written to" in found["state folder"]["says"]
@@ -93,7 +93,7 @@ def test_a_file_system_that_hangs_is_named_and_holds_nobody_up(
 
 async def test_a_folder_of_two_names_is_told_once(home: Path) -> None:
     given = Settings(state=home, site_root=home)
-    assert [finding.about for name, look in host.LOOKS[2:5] for finding in await look(given) if name] == [
+    assert [finding.subject for name, poll in host.HOST_CHECKS[2:5] for finding in await poll(given) if name] == [
         "state folder", "archive folder"
     ]  # fmt: skip
 
@@ -103,8 +103,8 @@ def test_what_gossip_is_to_tell_and_does_not_is_said(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("WARRENER_JOIN", "meadow:7946")
-    runner.examine(as_json=True)
-    found = told(capsys)
+    runner.run_doctor(as_json=True)
+    found = read_findings(capsys)
     assert found["deployment"]["health"] == "warning"
     assert "unset parts were not looked at" in found["deployment"]["says"]
     assert "`warrener find meadow:7946`" in found["deployment"]["do"]

@@ -5,11 +5,13 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener_services.cli.formatting.graph import FIRST, TASK, TOO_WIDE, draw
+from warrener_services.cli.formatting.graph import ROOT_SYMBOL, TASK_SYMBOL, TOO_WIDE, draw_graph
 
 
 def picture(tasks: str, *edges: str) -> str:
-    return "\n".join(f"{row.columns}{' '.join(row.tasks)}".rstrip() for row in draw(list(tasks), map(tuple, edges)))  # type: ignore[arg-type]
+    return "\n".join(
+        f"{row.columns}{' '.join(row.tasks)}".rstrip() for row in draw_graph(list(tasks), map(tuple, edges))
+    )  # type: ignore[arg-type]
 
 
 def test_lines_lead_from_each_task_to_those_that_need_it() -> None:
@@ -53,15 +55,17 @@ def test_a_drawing_ends_where_it_would_be_too_wide() -> None:
     chains = [(f"{kind}{n}", f"{after}{n}") for n in range(20_000) for kind, after in ("bc", "cd")]
     edges = [("a", f"b{n}") for n in range(20_000)] + chains
     tasks = ["a", *(name for edge in chains for name in edge)]
-    rows = list(draw(list(dict.fromkeys(tasks)), edges))
+    rows = list(draw_graph(list(dict.fromkeys(tasks)), edges))
     assert [row.tasks for row in rows] == [("a",), ()]
     assert rows[-1] is TOO_WIDE
 
 
 @given(st.sets(st.tuples(st.integers(0, 11), st.integers(0, 11)).filter(lambda edge: edge[0] < edge[1]), max_size=40))
 def test_every_task_stands_once_below_what_it_needs(edges: set[tuple[int, int]]) -> None:
-    rows = list(draw([str(n) for n in range(12)], [(str(one), str(other)) for one, other in sorted(edges)]))
+    rows = list(draw_graph([str(n) for n in range(12)], [(str(one), str(other)) for one, other in sorted(edges)]))
     places = {name: n for n, row in enumerate(rows) for name in row.tasks}
     assert len(places) == sum(len(row.tasks) for row in rows) == 12
     assert all(places[str(one)] < places[str(other)] for one, other in edges)
-    assert all(row.columns.count(TASK) + row.columns.count(FIRST) == (1 if row.tasks else 0) for row in rows)
+    assert all(
+        row.columns.count(TASK_SYMBOL) + row.columns.count(ROOT_SYMBOL) == (1 if row.tasks else 0) for row in rows
+    )

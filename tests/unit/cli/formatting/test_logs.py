@@ -6,32 +6,32 @@ from typing import Any
 
 import pytest
 
-from warrener.api.tasks import LogPage, LogPieceView
+from warrener.api.tasks import LogChunkView, LogPage
 from warrener_services.cli.formatting import logs as printed
 
 
-class Lacking:
+class LossyLogGateway:
     """A gateway whose task goes on for many questions, and whose first piece of stderr was lost."""
 
-    questions = 100
+    remaining_polls = 100
 
-    def log_page(self, _run: str, _task: str, *, stream: Any, attempt: int | None, start: int) -> LogPage:
-        self.questions -= 1
-        piece = LogPieceView(start=0, at=9 if stream == "stdout" else 0, text=f"{stream}\n")
+    def get_log_page(self, _run: str, _task: str, *, stream: Any, attempt: int | None, start: int) -> LogPage:
+        self.remaining_polls -= 1
+        piece = LogChunkView(start=0, at=9 if stream == "stdout" else 0, text=f"{stream}\n")
         pieces = [piece] if stream == "stdout" and start == 0 else []
-        return LogPage(attempt=attempt or 1, stream=stream, pieces=pieces, next=7, open=self.questions > 0)
+        return LogPage(attempt=attempt or 1, stream=stream, pieces=pieces, next=7, open=self.remaining_polls > 0)
 
 
 def test_what_stands_behind_a_lost_piece_is_shown_while_the_task_goes_on(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    client: Any = Lacking()
+    client: Any = LossyLogGateway()
     shown_at: list[int] = []
 
     def note(_seconds: float) -> None:
         if not shown_at and capsys.readouterr().out == "stdout\n":
-            shown_at.append(client.questions)
+            shown_at.append(client.remaining_polls)
 
     monkeypatch.setattr(printed.time, "sleep", note)
-    printed.show_logs(client, "r", "t", streams=["stdout", "stderr"], attempt=None, follow=True, as_json=False)
+    printed.print_logs(client, "r", "t", streams=["stdout", "stderr"], attempt=None, follow=True, as_json=False)
     assert shown_at

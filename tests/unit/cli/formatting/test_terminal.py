@@ -9,18 +9,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.alerts import clean
-from warrener_services.cli.formatting.terminal import as_json, one_line, show_table, span
+from warrener.scheduling.alerts import strip_control_characters
+from warrener_services.cli.formatting.terminal import format_duration, format_json, format_one_line, print_table
 
 
 @given(st.text(alphabet=st.characters(exclude_categories=[])))
 def test_no_control_character_but_new_line_and_tab_is_left(text: str) -> None:
-    left = {char for char in clean(text) if unicodedata.category(char) == "Cc"}
+    left = {char for char in strip_control_characters(text) if unicodedata.category(char) == "Cc"}
     assert left <= {"\n", "\t"}
 
 
 @pytest.mark.parametrize(
-    ("printed", "shown"),
+    ("printed", "displayed"),
     [
         ("\x1b[31mred\x1b[0m", "red"),
         ("\x1b]0;a title\x07text", "text"),
@@ -34,13 +34,13 @@ def test_no_control_character_but_new_line_and_tab_is_left(text: str) -> None:
         ("naïve ✓", "naïve ✓"),
     ],
 )
-def test_what_steers_a_terminal_is_taken_out(printed: str, shown: str) -> None:
-    assert clean(printed) == shown
+def test_what_steers_a_terminal_is_taken_out(printed: str, displayed: str) -> None:
+    assert strip_control_characters(printed) == displayed
 
 
 def test_lines_are_joined_and_cut() -> None:
-    assert one_line("a\n\n  b\tc") == "a · b c"
-    assert one_line("x" * 50, 10) == "xxxxxxxxx…"
+    assert format_one_line("a\n\n  b\tc") == "a · b c"
+    assert format_one_line("x" * 50, 10) == "xxxxxxxxx…"
 
 
 def test_a_table_is_cut_only_where_somebody_says_how_wide_it_may_be(
@@ -48,18 +48,18 @@ def test_a_table_is_cut_only_where_somebody_says_how_wide_it_may_be(
 ) -> None:
     rows = [("a", "x" * 300), ("b", "y")]
     monkeypatch.delenv("COLUMNS", raising=False)
-    show_table(("NAME", "WHAT"), rows)
+    print_table(("NAME", "WHAT"), rows)
     assert capsys.readouterr().out.splitlines() == ["NAME  WHAT", f"a     {'x' * 300}", "b     y"]
     monkeypatch.setenv("COLUMNS", "60")
-    show_table(("NAME", "WHAT"), rows)
+    print_table(("NAME", "WHAT"), rows)
     assert max(map(len, capsys.readouterr().out.splitlines())) == 60
 
 
 def test_json_is_whole_and_steers_no_terminal() -> None:
-    told = {"text": "\x1b[31mred\u202e \u200bnaïve"}
-    assert json.loads(as_json(told)) == told
-    assert clean(as_json(told)) == as_json(told)
-    assert "ï" in as_json({"text": "naïve"})
+    reported = {"text": "\x1b[31mred\u202e \u200bnaïve"}
+    assert json.loads(format_json(reported)) == reported
+    assert strip_control_characters(format_json(reported)) == format_json(reported)
+    assert "ï" in format_json({"text": "naïve"})
 
 
 @pytest.mark.parametrize(
@@ -70,4 +70,4 @@ def test_json_is_whole_and_steers_no_terminal() -> None:
     ],
 )  # fmt: skip
 def test_lengths_of_time_read_well(seconds: float, text: str) -> None:
-    assert span(seconds) == text
+    assert format_duration(seconds) == text

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 from warrener_services.cli.launch.apps import load_apps
 
 _WORKERS = 'import warrener\none = warrener.Worker("one")\ntwo = warrener.Worker("two")\n'
@@ -42,5 +42,5 @@ def test_all_workers_of_a_module_are_found_or_the_one_that_is_named() -> None:
     ],
 )
 def test_what_cannot_be_served_is_refused_with_a_sentence(named: list[str], sentence: str) -> None:
-    with pytest.raises(InvalidSettings, match=sentence):
+    with pytest.raises(InvalidSettingsError, match=sentence):
         load_apps(named)

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
+from warrener.core.errors import InvalidSettingsError
 from warrener.scheduling.fleet.slot_shifting import SlotBounds
-from warrener.worker.multi_kind import SETTLE
-from warrener_services.cli.launch.multi_kind_worker import make_worker, read_kinds
+from warrener.worker.multi_kind import REBALANCE_COOLDOWN
+from warrener_services.cli.launch.multi_kind_worker import create_multi_kind_worker, parse_kinds
 
 
 def test_kinds_have_bounds_if_wanted() -> None:
-    assert read_kinds("env, stage:2,job:0-8", []) == {
+    assert parse_kinds("env, stage:2,job:0-8", []) == {
         "env": SlotBounds(),
         "stage": SlotBounds(2),
         "job": SlotBounds(0, 8),
@@ -20,13 +20,13 @@ def test_kinds_have_bounds_if_wanted() -> None:
 
 
 def test_apps_are_served_whether_they_are_named_or_not() -> None:
-    assert read_kinds("job,images:2-4", ["images", "text"]) == {
+    assert parse_kinds("job,images:2-4", ["images", "text"]) == {
         "job": SlotBounds(), "call.images": SlotBounds(2, 4), "call.text": SlotBounds(),
     }  # fmt: skip
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "description"),
     [
         ("jobs", "there is no kind 'jobs', only env"),
         ("job:", "'job:' is no kind; write a kind, with its least and most slots if wanted"),
@@ -35,13 +35,15 @@ def test_apps_are_served_whether_they_are_named_or_not() -> None:
         (" , ", "name a kind at least"),
     ],
 )
-def test_what_is_wrong_is_named(text: str, says: str) -> None:
-    with pytest.raises(InvalidSettings) as caught:
-        read_kinds(text, [])
-    assert says in str(caught.value)
+def test_what_is_wrong_is_named(text: str, description: str) -> None:
+    with pytest.raises(InvalidSettingsError) as caught:
+        parse_kinds(text, [])
+    assert description in str(caught.value)
 
 
 def test_fewer_slots_than_kinds_are_refused_if_a_person_said_so() -> None:
-    with pytest.raises(InvalidSettings, match=r"WARRENER_SLOTS: the lanes have at least 3 slots together, of 2;"):
-        make_worker("env,stage,job", [], SETTLE, Settings(slots=2))
-    make_worker("env,stage,job", [], SETTLE, Settings.model_construct(slots=2, _fields_set=set()))
+    with pytest.raises(InvalidSettingsError, match=r"WARRENER_SLOTS: the lanes have at least 3 slots together, of 2;"):
+        create_multi_kind_worker("env,stage,job", [], REBALANCE_COOLDOWN, Settings(slots=2))
+    create_multi_kind_worker(
+        "env,stage,job", [], REBALANCE_COOLDOWN, Settings.model_construct(slots=2, _fields_set=set())
+    )

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from warrener_services.cli.launch.up import _settings
+from warrener_services.cli.launch.up import _load_local_settings
 
 
 def test_up_is_quiet_unless_it_is_asked_to_speak(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("WARRENER_LOG", raising=False)
-    assert _settings(None, tmp_path).log == "warning"
-    assert _settings(None, tmp_path, verbose=True).log == "info"
+    assert _load_local_settings(None, tmp_path).log == "warning"
+    assert _load_local_settings(None, tmp_path, verbose=True).log == "info"
     monkeypatch.setenv("WARRENER_LOG", "debug")
-    assert _settings(None, tmp_path).log == "debug"
+    assert _load_local_settings(None, tmp_path).log == "debug"

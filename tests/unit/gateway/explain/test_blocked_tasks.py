@@ -6,16 +6,16 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, begin, call, finish
-from warrener.core.errors import NotFound
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener_services.gateway.context import Gateway
-from warrener_services.gateway.queries.runs import find_run, run_detail
-from warrener_services.gateway.routes.runs import why_of_run
-from warrener_services.gateway.routes.tasks import why_of_task
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
+from warrener.core.errors import NotFoundError
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.runs import build_run_detail, find_run
+from warrener_services.gateway.routes.runs import explain_run
+from warrener_services.gateway.routes.tasks import explain_task
 
-pytestmark = pytest.mark.usefixtures("caller")
+pytestmark = pytest.mark.usefixtures("call_worker")
 
 THREE = {"over": [1, 2, 3], "as": "item"}
 SINGLY = {**THREE, "max_parallel": 1}
@@ -25,7 +25,7 @@ DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
 
 
 @pytest.mark.parametrize(
-    ("tasks", "top", "says"),
+    ("tasks", "top", "description"),
     [
         ({"a": call(group="disk"), "b": call(group="disk")}, DISK, "its group disk has `max: 1`, taken by a (ordered)"),
         ({"b": call(group="disk")}, {**DISK, "max_parallel": 1}, "its run has `max_parallel: 1`, taken by a (ordered)"),
@@ -43,59 +43,69 @@ DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
     ],
 )
 async def test_a_task_names_what_holds_it_up(
-    rig: Rig, gateway: Gateway, tasks: dict[str, Any], top: dict[str, Any], says: str
+    harness: SchedulerHarness, gateway: GatewayContext, tasks: dict[str, Any], top: dict[str, Any], description: str
 ) -> None:
-    run = begin(rig, {"a": call(), **tasks}, **top)
-    rig.wait(seconds=1)
-    rig.wait(seconds=1)
-    told = await why_of_task(run, "b", gateway)
-    assert says in told.why
-    assert told in (await why_of_run(run, gateway)).tasks
+    run = submit_run(harness, {"a": call(), **tasks}, **top)
+    harness.advance(seconds=1)
+    harness.advance(seconds=1)
+    reported = await explain_task(run, "b", gateway)
+    assert description in reported.why
+    assert reported in (await explain_run(run, gateway)).tasks
 
 
-async def test_a_task_that_repeats_names_its_next_iteration(rig: Rig, caller: Hand, gateway: Gateway) -> None:
-    run = begin(rig, {"a": call(repeat={"max": 3, "delay": "1m"})})
-    rig.wait(seconds=1)
-    finish(rig, caller, "a")
-    assert (await why_of_task(run, "a", gateway)).why == "It waits until 12:01:01 UTC for iteration 2 of at most 3."
+async def test_a_task_that_repeats_names_its_next_iteration(
+    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
+) -> None:
+    run = submit_run(harness, {"a": call(repeat={"max": 3, "delay": "1m"})})
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "a")
+    assert (await explain_task(run, "a", gateway)).why == "It waits until 12:01:01 UTC for iteration 2 of at most 3."
 
 
-async def test_a_task_names_the_added_tasks_that_it_waits_for(rig: Rig, caller: Hand, gateway: Gateway) -> None:
-    run = begin(rig, {"a": call(adds=True), "b": call(needs=[{"task": "a", "with_added": True}])})
-    finish(rig, caller, "a", output={"tasks": {"more": call()}})
-    assert "more (" in (await why_of_task(run, "b", gateway)).why
+async def test_a_task_names_the_added_tasks_that_it_waits_for(
+    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
+) -> None:
+    run = submit_run(harness, {"a": call(adds=True), "b": call(needs=[{"task": "a", "with_added": True}])})
+    finish_call(harness, call_worker, "a", output={"tasks": {"more": call()}})
+    assert "more (" in (await explain_task(run, "b", gateway)).why
 
 
-async def test_an_item_that_is_not_made_yet_is_explained_by_its_map(rig: Rig, gateway: Gateway) -> None:
-    run = begin(rig, {"a": call(), "m": call(for_each=SINGLY), "whole": call(for_each=THREE)})
-    rig.wait(seconds=1)
-    told = await why_of_task(run, "m[2]", gateway)
-    assert told.why.startswith("m has made no such item yet. Its items work for it: 1 of 3 are made")
+async def test_an_item_that_is_not_made_yet_is_explained_by_its_map(
+    harness: SchedulerHarness, gateway: GatewayContext
+) -> None:
+    run = submit_run(harness, {"a": call(), "m": call(for_each=SINGLY), "whole": call(for_each=THREE)})
+    harness.advance(seconds=1)
+    reported = await explain_task(run, "m[2]", gateway)
+    assert reported.why.startswith("m has made no such item yet. Its items work for it: 1 of 3 are made")
     for name in ("a[0]", "whole[3]", "other[0]"):
-        with pytest.raises(NotFound):
-            await why_of_task(run, name, gateway)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "pause", rig.now)])))
-    rig.wait(seconds=1)
-    assert "Its run is paused since" in (await why_of_task(run, "m[2]", gateway)).why
+        with pytest.raises(NotFoundError):
+            await explain_task(run, name, gateway)
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "pause", harness.now)])))
+    harness.advance(seconds=1)
+    assert "Its run is paused since" in (await explain_task(run, "m[2]", gateway)).why
 
 
-async def test_an_ended_run_tells_of_the_intent_that_lets_it_go_on(rig: Rig, caller: Hand, gateway: Gateway) -> None:
-    run = begin(rig, {"a": call()})
-    finish(rig, caller, "a", code=1)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    assert (await why_of_run(run, gateway)).why.startswith("It goes on once a scheduler")
+async def test_an_ended_run_tells_of_the_intent_that_lets_it_go_on(
+    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
+) -> None:
+    run = submit_run(harness, {"a": call()})
+    finish_call(harness, call_worker, "a", code=1)
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    assert (await explain_run(run, gateway)).why.startswith("It goes on once a scheduler")
 
 
-async def test_a_map_over_a_file_points_to_its_reader(rig: Rig, caller: Hand, gateway: Gateway) -> None:
-    run = begin(rig, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
-    finish(rig, caller, "a")
-    rig.wait(seconds=1)
-    assert f"warrener why '{run}/m[]'" in (await why_of_task(run, "m", gateway)).why
-    assert "stag" in (await why_of_task(run, "m[]", gateway)).why
+async def test_a_map_over_a_file_points_to_its_reader(
+    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
+) -> None:
+    run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
+    finish_call(harness, call_worker, "a")
+    harness.advance(seconds=1)
+    assert f"warrener why '{run}/m[]'" in (await explain_task(run, "m", gateway)).why
+    assert "stag" in (await explain_task(run, "m[]", gateway)).why
 
 
-def test_the_reader_of_a_map_is_not_counted_as_left_out(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
-    finish(rig, caller, "a")
-    rig.wait(seconds=1)
-    assert rig.do(lambda tx: run_detail(tx, find_run(tx, run), 200)).left_out == 0
+def test_the_reader_of_a_map_is_not_counted_as_left_out(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
+    finish_call(harness, call_worker, "a")
+    harness.advance(seconds=1)
+    assert harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run), 200)).left_out == 0

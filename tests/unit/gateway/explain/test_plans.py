@@ -6,26 +6,28 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Rig, job, jobber
+from tests.support.scheduler_harness import SchedulerHarness, job, make_job_worker
 from warrener.api.admin import PlanView
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import facts_of
-from warrener.workflow.scheduling_policy import read_scheduling
-from warrener_services.gateway.explain.placement import Outlook
-from warrener_services.gateway.explain.plans import plan_view
-from warrener_services.gateway.registries import Roll
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.scheduling_policy import parse_scheduling_policy
+from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.explain.plans import build_plan_view
+from warrener_services.gateway.registries import WorkerDirectory
 
 ITEMS = [*range(60)]
 
 
-def planned(rig: Rig, tasks: dict[str, Any], **top: Any) -> PlanView:
+def planned(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> PlanView:
     """Plan a run for one worker with six slots."""
-    roll, run = Roll(), rig.run(rig.submit({"a": job()}))
-    roll.hear(jobber("a", slots=6).beat(), rig.now)
-    definition = Definition.parse({"workflow": "w", "tasks": tasks, **top})
-    plan, workers = definition.plan({}, run=facts_of(run)), roll.call(rig.now)
-    return rig.do(
-        lambda tx: plan_view(Outlook(tx, roll, workers, read_scheduling({}), rig.now), definition, plan, run, [])
+    roll, run = WorkerDirectory(), harness.get_run(harness.submit({"a": job()}))
+    roll.record_heartbeat(make_job_worker("a", slots=6).heartbeat(), harness.now)
+    definition = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **top})
+    plan, workers = definition.plan({}, run=get_run_context(run)), roll.list_workers(harness.now)
+    return harness.transact(
+        lambda tx: build_plan_view(
+            PlacementExplainer(tx, roll, workers, parse_scheduling_policy({}), harness.now), definition, plan, run, []
+        )
     )
 
 
@@ -43,19 +45,19 @@ def minutes(view: PlanView) -> list[tuple[float, float]]:
         ({"for_each": []}, {}, 0),
     ],
 )
-def test_a_map_takes_as_long_as_all_of_its_items(rig: Rig, fields: Any, top: Any, end: int) -> None:
+def test_a_map_takes_as_long_as_all_of_its_items(harness: SchedulerHarness, fields: Any, top: Any, end: int) -> None:
     tasks = {"map": job(**{"for_each": ITEMS, "expect": "1m", **fields}), "merge": job(needs=["map"], expect="1m")}
-    assert minutes(planned(rig, tasks, **top)) == [(0, end), (end, end + 1)]
+    assert minutes(planned(harness, tasks, **top)) == [(0, end), (end, end + 1)]
 
 
-def test_a_chain_overlaps_with_the_map_that_it_follows(rig: Rig) -> None:
+def test_a_chain_overlaps_with_the_map_that_it_follows(harness: SchedulerHarness) -> None:
     tasks = {"b": job(needs=[{"task": "a", "each": True}], expect="2m"), "a": job(for_each=ITEMS, expect="1m")}
-    view = planned(rig, tasks)
+    view = planned(harness, tasks)
     assert minutes(view) == [(1, 21), (0, 10)]
     assert "30 min, because of the 6 slots" in view.bound
 
 
-def test_the_bound_by_slots_stands_beside_tasks_of_unknown_length(rig: Rig) -> None:
-    view = planned(rig, {"map": job(for_each=ITEMS, expect="1m"), "new": job(for_each="tasks.map.output")})
+def test_the_bound_by_slots_stands_beside_tasks_of_unknown_length(harness: SchedulerHarness) -> None:
+    view = planned(harness, {"map": job(for_each=ITEMS, expect="1m"), "new": job(for_each="tasks.map.output")})
     assert "history for new. It takes at least 10 min, because of the 6 slots" in view.bound
     assert "new counts as one item, because its list is not known before the run" in view.warnings

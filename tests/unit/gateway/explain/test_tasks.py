@@ -9,13 +9,13 @@ import pytest
 
 from warrener.api.admin import WorkerView
 from warrener.core.ids import RunId, WorkerName
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import AttemptRow, TaskRow
-from warrener.messages.usage import KnownProgress
+from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
-from warrener_services.gateway.explain.tasks import why, why_run
-from warrener_services.gateway.queries.runs import run_view
+from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
+from warrener_services.gateway.queries.runs import build_run_view
 
 NOW = datetime(2026, 11, 21, 12, 0, 0, tzinfo=UTC)
 RUN_ID = RunId("d1zpagaeg9nc67d8")
@@ -33,7 +33,7 @@ def task(name: str = "plot", **fields: Any) -> TaskRow:
     whole = {
         "run": RUN_ID, "n": 0, "shard": 1, "name": name, "kind": "job", "lane": "job", "workflow": "plots",
         "section": "{}", "templated": False, "policy": "{}", "priority": 4, "weight": 1, "deadline_at": NOW,
-        "fanout": 0, "state": State.WAITING, "unmet": 0, "level": 5,
+        "fanout": 0, "state": TaskState.WAITING, "unmet": 0, "level": 5,
     }  # fmt: skip
     return TaskRow(**(whole | fields))
 
@@ -43,10 +43,16 @@ def worker(name: str = "job-a", **fields: Any) -> WorkerView:
     return WorkerView(**(whole | fields))
 
 
-def said(
-    row: TaskRow, *, of: RunRow | None = None, needs: Any = (), attempts: Any = (), workers: Any = (), says: Any = None
+def get_explanation(
+    row: TaskRow,
+    *,
+    of: RunRow | None = None,
+    needs: Any = (),
+    attempts: Any = (),
+    workers: Any = (),
+    description: Any = None,
 ) -> str:
-    sentence = why(row, of or run(), needs, attempts, workers, NOW, says=says)
+    sentence = explain_task_state(row, of or run(), needs, attempts, workers, NOW, progress=description)
     assert sentence.endswith(".")
     assert "\n" not in sentence
     return sentence
@@ -54,20 +60,20 @@ def said(
 
 def test_a_waiting_task_names_what_must_end_and_where_that_stands() -> None:
     needs = [
-        task("fetch", state=State.RUNNING),
-        task("done", state=State.SUCCEEDED),
-        task("build", state=State.READY),
+        task("fetch", state=TaskState.RUNNING),
+        task("done", state=TaskState.SUCCEEDED),
+        task("build", state=TaskState.READY),
     ]
-    assert said(task(unmet=2), needs=needs) == "It waits for fetch (running) and build (ready) to end."
+    assert get_explanation(task(unmet=2), needs=needs) == "It waits for fetch (running) and build (ready) to end."
 
 
 def test_of_many_needs_only_a_few_are_named() -> None:
     needs = [task(f"t{n}") for n in range(9)]
-    assert "t4 (waiting) and 4 more to end" in said(task(unmet=9), needs=needs)
+    assert "t4 (waiting) and 4 more to end" in get_explanation(task(unmet=9), needs=needs)
 
 
 @pytest.mark.parametrize(
-    ("fields", "says"),
+    ("fields", "description"),
     [
         ({}, "Its items work for it"),
         ({"kind": "workflow", "message": "run d1zpagaeg9nc67d9"}, "Run d1zpagaeg9nc67d9 works for it"),
@@ -76,45 +82,47 @@ def test_of_many_needs_only_a_few_are_named() -> None:
         ({"policy": '{"approve":{}}', "message": "it waits"}, f"`warrener approve {RUN_ID}/plot`"),
     ],
 )
-def test_a_deferred_task_says_who_works_for_it(fields: dict[str, Any], says: str) -> None:
-    assert says in said(task(state=State.DEFERRED, **fields))
+def test_a_deferred_task_says_who_works_for_it(fields: dict[str, Any], description: str) -> None:
+    assert description in get_explanation(task(state=TaskState.DEFERRED, **fields))
 
 
 def test_a_paused_run_says_how_it_goes_on() -> None:
     paused = run(paused_at=NOW - timedelta(minutes=3))
-    assert "paused since" in why_run(paused, 2, NOW)
-    assert f"`warrener resume {RUN_ID}`" in said(task(), of=paused)
+    assert "paused since" in explain_run_state(paused, 2, NOW)
+    assert f"`warrener resume {RUN_ID}`" in get_explanation(task(), of=paused)
 
 
 def test_a_task_between_tries_says_when_the_next_comes_and_why() -> None:
     row = task(tries=1, attempt=1, due_at=NOW + timedelta(seconds=185), policy='{"retry":{"count":2}}')
     failed = AttemptRow(RUN_ID, 0, 1, "failed", "job-a", NOW, NOW, NOW, cause="exit", exit_code=1)
-    assert said(row, attempts=[failed]) == (
+    assert get_explanation(row, attempts=[failed]) == (
         "It waits until 12:03:05 UTC for try 2 of 3, because the last one ended with exit code 1."
     )
 
 
 def test_without_a_worker_of_its_kind_it_says_which_program_to_start() -> None:
-    sentence = said(task(state=State.READY))
+    sentence = get_explanation(task(state=TaskState.READY))
     assert "no worker of kind job is alive" in sentence
     assert "`warrener serve job_submission`" in sentence
     assert "its log says why" in sentence, "its host or its batch system may not answer"
 
 
 def test_a_silent_worker_is_named_as_silent() -> None:
-    assert "(job-a is silent)" in said(task(state=State.READY), workers=[worker(state="silent")])
+    assert "(job-a is silent)" in get_explanation(task(state=TaskState.READY), workers=[worker(state="silent")])
 
 
 def test_a_call_waits_for_a_worker_of_its_own_app() -> None:
-    row = task(state=State.READY, kind="call", lane="call.images")
+    row = task(state=TaskState.READY, kind="call", lane="call.images")
     other = worker("call-b", kind="call", apps=["sounds"])
-    assert "no worker of app images is alive" in said(row, workers=[other])
-    assert "are taken" in said(row, workers=[worker("call-a", kind="call", apps=["images"])])
+    assert "no worker of app images is alive" in get_explanation(row, workers=[other])
+    assert "are taken" in get_explanation(row, workers=[worker("call-a", kind="call", apps=["images"])])
 
 
 def test_taken_slots_are_counted() -> None:
     workers = [worker("job-a"), worker("job-b", slots=2)]
-    assert "all 6 slots of kind job are taken" in said(task(state=State.READY, ready_at=NOW), workers=workers)
+    assert "all 6 slots of kind job are taken" in get_explanation(
+        task(state=TaskState.READY, ready_at=NOW), workers=workers
+    )
 
 
 @pytest.mark.parametrize(
@@ -129,9 +137,9 @@ def test_taken_slots_are_counted() -> None:
     ],
 )
 def test_a_turn_says_by_what_it_comes(fields: Any, turn: str) -> None:
-    row = task(state=State.READY, **fields)
-    assert f"it starts when its turn comes {turn}" in said(row, workers=[worker()])
-    assert f"others of kind job go before it; it starts when its turn comes {turn}" in said(
+    row = task(state=TaskState.READY, **fields)
+    assert f"it starts when its turn comes {turn}" in get_explanation(row, workers=[worker()])
+    assert f"others of kind job go before it; it starts when its turn comes {turn}" in get_explanation(
         row, workers=[worker(free=1)]
     )
 
@@ -144,122 +152,128 @@ def test_a_turn_says_by_what_it_comes(fields: Any, turn: str) -> None:
     ],
 )
 def test_a_heavy_task_says_what_it_cannot_find(weight: int, free: int, sentence: str) -> None:
-    assert sentence in said(task(state=State.READY, weight=weight), workers=[worker(free=free)])
+    assert sentence in get_explanation(task(state=TaskState.READY, weight=weight), workers=[worker(free=free)])
 
 
 def test_a_task_that_workers_died_of_is_said_to_be_tried_apart() -> None:
-    ready = task(state=State.READY, ready_at=NOW, deadline_at=NEVER)
-    sentence = why(ready, run(), (), (), [worker(free=4)], NOW, deaths=2)
+    ready = task(state=TaskState.READY, ready_at=NOW, deadline_at=NEVER)
+    sentence = explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=2)
     assert "workers died 2 times while they did it, and a host gets one such task at a time; it starts when" in sentence
-    assert "died" not in why(ready, run(), (), (), [worker(free=4)], NOW, deaths=1)
+    assert "died" not in explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=1)
 
 
 def test_a_run_bound_to_a_site_waits_for_a_worker_there() -> None:
-    sentence = said(task(state=State.READY), of=run(site="cluster"), workers=[worker()])
+    sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), workers=[worker()])
     assert "alive at site cluster" in sentence
 
 
 def test_a_stranded_task_says_what_will_follow() -> None:
-    row = task(state=State.READY, policy='{"on_site_lost":"fail"}')
-    assert said(row, of=run(site="north"), workers=[worker()]).endswith("WARRENER_SITE_LOST_AFTER, the task fails.")
-    assert "silent" not in said(row, of=run(site="local"), workers=[worker()])
+    row = task(state=TaskState.READY, policy='{"on_site_lost":"fail"}')
+    assert get_explanation(row, of=run(site="north"), workers=[worker()]).endswith(
+        "WARRENER_SITE_LOST_AFTER, the task fails."
+    )
+    assert "silent" not in get_explanation(row, of=run(site="local"), workers=[worker()])
 
 
 def test_at_a_lost_site_the_tasks_are_named_whose_files_are_there() -> None:
-    needs = [task("fetch", kind="stage", lane="stage", state=State.SUCCEEDED), task("ask", lane="call.a")]
-    sentence = said(task(state=State.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
+    needs = [task("fetch", kind="stage", lane="stage", state=TaskState.SUCCEEDED), task("ask", lane="call.a")]
+    sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
     assert "The files of fetch are there; if they are lost, " in sentence
     assert sentence.endswith(f"`warrener rerun {RUN_ID} --from fetch` makes them anew.")
 
 
 def test_a_grace_says_when_it_ends() -> None:
-    row = task(state=State.READY, ready_at=NOW - timedelta(seconds=10), policy='{"grace_s":60}')
+    row = task(state=TaskState.READY, ready_at=NOW - timedelta(seconds=10), policy='{"grace_s":60}')
     row.due_at = NOW + timedelta(seconds=50)
-    assert "(it expires at 12:00:50 UTC)" in said(row, workers=[worker()])
+    assert "(it expires at 12:00:50 UTC)" in get_explanation(row, workers=[worker()])
 
 
 def test_a_task_in_flight_says_where_and_since_when() -> None:
-    ordered = task(state=State.ORDERED, ordered_at=NOW - timedelta(seconds=5), due_at=NOW + timedelta(seconds=55))
-    assert "at 11:59:55 UTC (5 s ago)" in said(ordered)
-    assert "by 12:00:55 UTC, it is ordered again" in said(ordered)
-    row = task(state=State.RUNNING, worker=WorkerName("job-a"), started_at=NOW - timedelta(minutes=5))
-    assert said(row) == "It runs on job-a since 11:55:00 UTC (5 min ago)."
-    assert said(row, says=KnownProgress(words="meshing", at=NOW)).endswith("(5 min ago). It says: meshing.")
-    waiting = said(row, says=KnownProgress(words="job 7 is held there", at=NOW, waits=True))
+    dispatched = task(
+        state=TaskState.DISPATCHED, ordered_at=NOW - timedelta(seconds=5), due_at=NOW + timedelta(seconds=55)
+    )
+    assert "at 11:59:55 UTC (5 s ago)" in get_explanation(dispatched)
+    assert "by 12:00:55 UTC, it is ordered again" in get_explanation(dispatched)
+    row = task(state=TaskState.RUNNING, worker=WorkerName("job-a"), started_at=NOW - timedelta(minutes=5))
+    assert get_explanation(row) == "It runs on job-a since 11:55:00 UTC (5 min ago)."
+    assert get_explanation(row, description=ProgressSnapshot(words="meshing", at=NOW)).endswith(
+        "(5 min ago). It says: meshing."
+    )
+    waiting = get_explanation(row, description=ProgressSnapshot(words="job 7 is held there", at=NOW, waits=True))
     assert ("runs" in waiting, waiting.endswith("which says: job 7 is held there.")) == (False, True)
 
 
 @pytest.mark.parametrize(("on_lost", "then"), [("retry", "placed anew"), ("fail", "it fails"), ("hold", "cancel")])
 def test_an_unreachable_task_says_what_happens_unless_its_worker_comes_back(on_lost: str, then: str) -> None:
-    row = task(state=State.UNREACHABLE, worker=WorkerName("job-a"), policy=f'{{"on_lost":"{on_lost}"}}')
-    assert then in said(row)
+    row = task(state=TaskState.UNREACHABLE, worker=WorkerName("job-a"), policy=f'{{"on_lost":"{on_lost}"}}')
+    assert then in get_explanation(row)
 
 
 def test_a_job_elsewhere_that_nobody_looks_after_says_since_when() -> None:
-    row = task(state=State.UNREACHABLE, worker=WorkerName("hpc"), policy='{"outlives":true}')
+    row = task(state=TaskState.UNREACHABLE, worker=WorkerName("hpc"), policy='{"outlives":true}')
     silent = worker("hpc", state="silent", heard_at=NOW - timedelta(hours=2))
-    assert "nobody has looked after it since 10:00:00 UTC (2 h ago)" in said(row, workers=[silent])
-    assert "nobody has looked after it. Start its worker hpc, there or on another host" in said(row)
+    assert "nobody has looked after it since 10:00:00 UTC (2 h ago)" in get_explanation(row, workers=[silent])
+    assert "nobody has looked after it. Start its worker hpc, there or on another host" in get_explanation(row)
 
 
-@pytest.mark.parametrize("state", list(State))
-def test_every_state_has_a_sentence(state: State) -> None:
-    said(task(state=state, worker=WorkerName("job-a"), started_at=NOW, ordered_at=NOW, finished_at=NOW))
+@pytest.mark.parametrize("state", list(TaskState))
+def test_every_state_has_a_sentence(state: TaskState) -> None:
+    get_explanation(task(state=state, worker=WorkerName("job-a"), started_at=NOW, ordered_at=NOW, finished_at=NOW))
 
 
 def test_a_failure_is_told_in_one_line_with_the_way_back() -> None:
-    row = task(state=State.FAILED, finished_at=NOW, message="the command ended with exit code 3\ndead")
-    assert said(row) == (
+    row = task(state=TaskState.FAILED, finished_at=NOW, message="the command ended with exit code 3\ndead")
+    assert get_explanation(row) == (
         "It failed at 12:00:00 UTC: the command ended with exit code 3: dead;"
         f" `warrener retry {RUN_ID}` gives it another go."
     )
 
 
 def test_a_run_that_nobody_took_up_says_how_to_start_a_scheduler() -> None:
-    assert "`warrener serve scheduler`" in why_run(run(state="accepted"), 0, NOW)
-    assert why_run(run(), 2, NOW) == "It waits for 2 tasks that are not finished."
-    assert why_run(run(state="failed", finished_at=NOW), 0, NOW) == (
+    assert "`warrener serve scheduler`" in explain_run_state(run(state="accepted"), 0, NOW)
+    assert explain_run_state(run(), 2, NOW) == "It waits for 2 tasks that are not finished."
+    assert explain_run_state(run(state="failed", finished_at=NOW), 0, NOW) == (
         f"It failed at 12:00:00 UTC; `warrener status {RUN_ID}` says why."
     )
 
 
 def test_a_run_that_goes_on_in_parts_does_not_claim_to_be_over_or_paused() -> None:
     reopening = run(state="failed", finished_at=NOW, paused_at=NOW, tasks=9_000)
-    assert why_run(reopening, 0, NOW) == (
+    assert explain_run_state(reopening, 0, NOW) == (
         "It is about to go on. It is large: those of its 9,000 tasks that run again are being opened."
     )
-    assert not run_view(reopening).is_over
-    assert run_view(run(state="failed", finished_at=NOW)).is_over
-    assert said(task(), of=reopening) == f"Its run is about to go on; see `warrener why {RUN_ID}`."
+    assert not build_run_view(reopening).is_finished
+    assert build_run_view(run(state="failed", finished_at=NOW)).is_finished
+    assert get_explanation(task(), of=reopening) == f"Its run is about to go on; see `warrener why {RUN_ID}`."
 
 
 def test_a_task_whose_target_is_paused_says_how_it_goes_on() -> None:
-    row = task(state=State.READY, ready_at=NOW, lane="job.hpc")
+    row = task(state=TaskState.READY, ready_at=NOW, lane="job.hpc")
     paused = worker(state="drained", apps=["hpc"], note="its target was paused by ada: new disks")
-    says = "its target was paused by ada: new disks; `warrener targets resume hpc` lets it go on"
-    assert said(row, workers=[paused]) == f"It is ready, but {says}."
+    description = "its target was paused by ada: new disks; `warrener targets resume hpc` lets it go on"
+    assert get_explanation(row, workers=[paused]) == f"It is ready, but {description}."
 
 
 def test_a_task_that_waits_for_drained_or_quarantined_workers_is_told_so() -> None:
-    row = task(state=State.READY, ready_at=NOW)
+    row = task(state=TaskState.READY, ready_at=NOW)
     drained = worker(state="drained", note="drained by anna: new disk")
     boxed = worker("job-b", state="quarantined", note="quarantined until 12:01:00 UTC: no space left on device")
-    assert said(row, workers=[drained, boxed]) == (
+    assert get_explanation(row, workers=[drained, boxed]) == (
         "It is ready, but no worker of kind job takes orders (job-a is drained by anna: new disk and job-b is"
         " quarantined until 12:01:00 UTC: no space left on device): start one with `warrener serve job_submission`."
     )
 
 
 def test_a_task_that_waits_for_a_loaded_host_is_told_so() -> None:
-    row = task(state=State.READY, ready_at=NOW)
+    row = task(state=TaskState.READY, ready_at=NOW)
     loaded = worker(withheld=4, note="4 slots kept empty for the load of its host")
-    assert "(job-a has 4 slots kept empty for the load of its host)" in said(row, workers=[loaded])
+    assert "(job-a has 4 slots kept empty for the load of its host)" in get_explanation(row, workers=[loaded])
 
 
 @pytest.mark.parametrize("gone", [{"heard_at": NOW - timedelta(seconds=16)}, {"state": "gone"}])
 def test_what_runs_on_a_dead_worker_does_not_claim_to_run(gone: dict[str, Any]) -> None:
-    row = task(state=State.RUNNING, worker=WorkerName("job-a"), started_at=NOW, due_at=NOW + timedelta(seconds=20))
-    assert said(row, workers=[worker()]).startswith("It runs on job-a")
-    assert said(row, workers=[worker(**gone)]) == (
+    row = task(state=TaskState.RUNNING, worker=WorkerName("job-a"), started_at=NOW, due_at=NOW + timedelta(seconds=20))
+    assert get_explanation(row, workers=[worker()]).startswith("It runs on job-a")
+    assert get_explanation(row, workers=[worker(**gone)]) == (
         "Its worker job-a does not answer; unless it comes back, it is placed anew at 12:00:20 UTC."
     )

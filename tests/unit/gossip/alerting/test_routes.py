@@ -11,11 +11,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.config.dynamic import configure
+from warrener.config.dynamic import set_overrides
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
-from warrener.scheduling.alerts import FOR_OWNERS, RULES, Alert, AlertKind, Severity
-from warrener_services.gossip.alerting.routes import QuietHours, Route, Routes, quiet_until, read_routes, webhook_name
+from warrener.core.errors import InvalidSettingsError
+from warrener.scheduling.alerts import ALERT_KIND_INFO, OWNER_ALERT_KINDS, Alert, AlertKind, Severity
+from warrener_services.gossip.alerting.routes import (
+    AlertRoute,
+    AlertRouter,
+    QuietHours,
+    get_quiet_end,
+    get_webhook_name,
+    load_alert_router,
+)
 
 NOON = datetime(2026, 3, 4, 12, tzinfo=UTC)  # a Wednesday
 NIGHT = NOON.replace(hour=23)
@@ -33,13 +40,13 @@ MOMENTS = st.integers(0, 2_000_000_000).map(lambda seconds: datetime.fromtimesta
 
 @given(st.lists(HOURS, max_size=3).map(tuple), MOMENTS)
 def test_quiet_hours_end_later_and_then_it_is_not_quiet(hours: tuple[QuietHours, ...], now: datetime) -> None:
-    until = quiet_until(hours, now)
+    until = get_quiet_end(hours, now)
 
-    assert (until is not None) == any(one.end_of(now) is not None for one in hours)
+    assert (until is not None) == any(one.get_end(now) is not None for one in hours)
     if until is not None:
         assert now < until <= now + timedelta(days=15)
         if until <= now + timedelta(days=9):
-            assert quiet_until(hours, until) is None or len(hours) > 1
+            assert get_quiet_end(hours, until) is None or len(hours) > 1
 
 
 @given(HOURS, MOMENTS)
@@ -54,62 +61,62 @@ def test_it_is_quiet_when_the_clock_on_the_wall_says_so(hours: QuietHours, now: 
         return
     time, begin, to = local.strftime("%H:%M"), hours.begin, hours.to
     inside = begin <= time < to if begin < to else time >= begin or time < to
-    assert (hours.end_of(now) is not None) == inside
+    assert (hours.get_end(now) is not None) == inside
 
 
 def test_a_night_ends_in_the_morning_also_when_the_clocks_change() -> None:
     hours = QuietHours.model_validate({**QUIET, "zone": "Europe/Zurich"})
     before = datetime(2026, 3, 28, 23, tzinfo=UTC)  # Sunday 00:00 there; at 02:00 it is 03:00
 
-    assert hours.end_of(before) == datetime(2026, 3, 29, 5, tzinfo=UTC)
+    assert hours.get_end(before) == datetime(2026, 3, 29, 5, tzinfo=UTC)
 
 
 def test_a_weekend_is_quiet_as_a_whole() -> None:
     hours = QuietHours.model_validate({"from": "00:00", "to": "24:00", "days": ["sat", "sun"]})
     saturday = datetime(2026, 3, 7, 9, tzinfo=UTC)
 
-    assert quiet_until((hours,), saturday) == datetime(2026, 3, 9, tzinfo=UTC)
-    assert quiet_until((hours,), NOON) is None
+    assert get_quiet_end((hours,), saturday) == datetime(2026, 3, 9, tzinfo=UTC)
+    assert get_quiet_end((hours,), NOON) is None
 
 
-def told(routes: Routes, kind: str = AlertKind.TASK_FAILED, **fields: str) -> list[str]:
-    return [way.destination for way in routes.ways(Alert(kind, "x", "", **fields))]
+def list_destinations(routes: AlertRouter, kind: str = AlertKind.TASK_FAILED, **fields: str) -> list[str]:
+    return [way.address for way in routes.get_destinations(Alert(kind, "x", "", **fields))]
 
 
 def test_a_route_is_told_of_what_it_names_and_the_rest_goes_elsewhere() -> None:
-    routes = Routes(
+    routes = AlertRouter(
         (
-            Route(to=("ops@x.org",), severity=Severity.CRITICAL),
-            Route(to=("ada@x.org",), owner=("ada",), kind=(AlertKind.TASK_FAILED,)),
-            Route(webhook=(HOOK,), site=("lab",)),
+            AlertRoute(to=("ops@x.org",), severity=Severity.CRITICAL),
+            AlertRoute(to=("ada@x.org",), owner=("ada",), kind=(AlertKind.TASK_FAILED,)),
+            AlertRoute(webhook=(HOOK,), site=("lab",)),
         ),
-        Route(to=("rest@x.org",)),
+        AlertRoute(to=("rest@x.org",)),
     )
 
-    assert told(routes, AlertKind.MEMBER_FAILED) == ["mail:ops@x.org"]
-    assert told(routes, owner="ada", site="lab") == ["mail:ada@x.org", f"webhook:{webhook_name(HOOK)}"]
-    assert told(routes, owner="eve") == ["mail:rest@x.org"]
-    assert told(routes, AlertKind.TEST) == [
-        "mail:ops@x.org", "mail:ada@x.org", f"webhook:{webhook_name(HOOK)}", "mail:rest@x.org"
+    assert list_destinations(routes, AlertKind.MEMBER_FAILED) == ["mail:ops@x.org"]
+    assert list_destinations(routes, owner="ada", site="lab") == ["mail:ada@x.org", f"webhook:{get_webhook_name(HOOK)}"]
+    assert list_destinations(routes, owner="eve") == ["mail:rest@x.org"]
+    assert list_destinations(routes, AlertKind.TEST) == [
+        "mail:ops@x.org", "mail:ada@x.org", f"webhook:{get_webhook_name(HOOK)}", "mail:rest@x.org"
     ]  # fmt: skip
-    assert "secret" not in webhook_name(HOOK)
+    assert "secret" not in get_webhook_name(HOOK)
 
 
 def test_a_route_that_says_no_window_has_the_one_of_now() -> None:
-    routes = read_routes(Settings(mail_to=("ada@x.org",), alert_window=timedelta(minutes=5)))
+    routes = load_alert_router(Settings(mail_to=("ada@x.org",), alert_window=timedelta(minutes=5)))
     alert = Alert(AlertKind.TASK_FAILED, "x", "")
-    assert [way.window for way in routes.ways(alert)] == [timedelta(minutes=5)]
-    configure({"alert_window": "1m"})
+    assert [way.window for way in routes.get_destinations(alert)] == [timedelta(minutes=5)]
+    set_overrides({"alert_window": "1m"})
     try:
-        assert [way.window for way in routes.ways(alert)] == [timedelta(minutes=1)]
+        assert [way.window for way in routes.get_destinations(alert)] == [timedelta(minutes=1)]
     finally:
-        configure({})
+        set_overrides({})
 
 
 @given(
     st.lists(
         st.builds(
-            Route, to=st.sampled_from([("a@x.org",), ("b@x.org",), ("a@x.org", "b@x.org")]),
+            AlertRoute, to=st.sampled_from([("a@x.org",), ("b@x.org",), ("a@x.org", "b@x.org")]),
             kind=st.sampled_from([(), (AlertKind.TASK_FAILED,), (AlertKind.BACKLOG,)]),
             severity=st.sampled_from(list(Severity)), site=st.sampled_from([(), ("lab",)]),
         ),
@@ -118,45 +125,45 @@ def test_a_route_that_says_no_window_has_the_one_of_now() -> None:
     st.sampled_from(list(AlertKind)), st.sampled_from(["", "lab", "hall"]),
 )  # fmt: skip
 def test_every_alert_goes_somewhere_and_nowhere_twice(routes: list, kind: AlertKind, site: str) -> None:
-    given = Routes(tuple(routes), Route(to=("rest@x.org",)))
+    given = AlertRouter(tuple(routes), AlertRoute(to=("rest@x.org",)))
 
-    ways = told(given, kind, site=site)
+    ways = list_destinations(given, kind, site=site)
 
-    assert bool(ways) != (kind in FOR_OWNERS)
+    assert bool(ways) != (kind in OWNER_ALERT_KINDS)
     assert len(ways) == len(set(ways))
 
 
 def test_what_is_critical_does_not_wait_and_the_least_quiet_route_counts() -> None:
-    quiet = Route.model_validate({"to": ["ada@x.org"], "quiet": QUIET})
-    loud = Route(to=("ada@x.org",), kind=(AlertKind.BACKLOG,))
-    routes = Routes((quiet, loud))
+    quiet = AlertRoute.model_validate({"to": ["ada@x.org"], "quiet": QUIET})
+    loud = AlertRoute(to=("ada@x.org",), kind=(AlertKind.BACKLOG,))
+    routes = AlertRouter((quiet, loud))
 
     def loud(kind: str, moment: datetime) -> datetime:
-        return routes.loud_at(Alert(kind, "x", ""), "mail:ada@x.org", moment)
+        return routes.get_next_allowed_time(Alert(kind, "x", ""), "mail:ada@x.org", moment)
 
     assert loud(AlertKind.TASK_FAILED, NIGHT) == NIGHT.replace(day=5, hour=7)
     assert loud(AlertKind.MEMBER_FAILED, NIGHT) == NIGHT
     assert loud(AlertKind.BACKLOG, NIGHT) == NIGHT
-    assert routes.loud_at(Alert(AlertKind.TASK_FAILED, "x", ""), "mail:who@is.this", NIGHT) == NIGHT
+    assert routes.get_next_allowed_time(Alert(AlertKind.TASK_FAILED, "x", ""), "mail:who@is.this", NIGHT) == NIGHT
 
 
 def test_it_is_quiet_while_it_is_for_each_of_two_routes() -> None:
-    late = Route.model_validate({"to": ["ada@x.org"], "quiet": {"from": "23:30", "to": "08:00"}, "window": "30m"})
-    routes = Routes((Route.model_validate({"to": ["ada@x.org"], "quiet": QUIET}), late))
+    late = AlertRoute.model_validate({"to": ["ada@x.org"], "quiet": {"from": "23:30", "to": "08:00"}, "window": "30m"})
+    routes = AlertRouter((AlertRoute.model_validate({"to": ["ada@x.org"], "quiet": QUIET}), late))
 
-    (way,) = routes.ways(Alert(AlertKind.TASK_FAILED, "x", ""))
-    assert way.loud_at(NIGHT) == NIGHT
-    assert way.loud_at(NIGHT.replace(minute=45)) == NIGHT.replace(day=5, hour=7)
+    (way,) = routes.get_destinations(Alert(AlertKind.TASK_FAILED, "x", ""))
+    assert way.get_next_allowed_time(NIGHT) == NIGHT
+    assert way.get_next_allowed_time(NIGHT.replace(minute=45)) == NIGHT.replace(day=5, hour=7)
     assert way.window == timedelta(minutes=5)
 
 
 # ── the file ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def read(tmp_path: Path, text: str, **settings: object) -> Routes:
+def read(tmp_path: Path, text: str, **settings: object) -> AlertRouter:
     file = tmp_path / "routes.yaml"
     file.write_text(text)
-    return read_routes(Settings(alert_routes=file, **settings))
+    return load_alert_router(Settings(alert_routes=file, **settings))
 
 
 def test_a_file_of_routes_is_read(tmp_path: Path) -> None:
@@ -184,7 +191,7 @@ routes:
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "description"),
     [
         ("routes: []", "routes: must not be empty"),
         ("routes:\n  - severity: error", "routes[0]: a route leads somewhere: give to: or webhook:"),
@@ -199,15 +206,15 @@ routes:
         ("- a", "expected a mapping"),
     ],
 )
-def test_what_is_wrong_with_a_file_is_said(tmp_path: Path, text: str, says: str) -> None:
-    with pytest.raises(InvalidSettings) as caught:
+def test_what_is_wrong_with_a_file_is_said(tmp_path: Path, text: str, description: str) -> None:
+    with pytest.raises(InvalidSettingsError) as caught:
         read(tmp_path, text)
-    assert says in str(caught.value)
+    assert description in str(caught.value)
     assert "WARRENER_ALERT_ROUTES" in str(caught.value)
 
 
 @pytest.mark.parametrize(
-    ("settings", "says"),
+    ("settings", "description"),
     [
         ({"mail_to": ("nobody",)}, "WARRENER_MAIL_TO: 'nobody' is no address"),
         ({"mail_to": ("ops@example..org",)}, "WARRENER_MAIL_TO: 'ops@example..org' is no address"),
@@ -216,9 +223,9 @@ def test_what_is_wrong_with_a_file_is_said(tmp_path: Path, text: str, says: str)
         ({"alert_routes": Path("/nowhere/routes.yaml")}, "cannot be read: No such file"),
     ],
 )
-def test_what_is_wrong_with_a_setting_is_said(settings: dict, says: str) -> None:
-    with pytest.raises(InvalidSettings, match=says.replace("(", r"\(")):
-        read_routes(Settings(**settings))
+def test_what_is_wrong_with_a_setting_is_said(settings: dict, description: str) -> None:
+    with pytest.raises(InvalidSettingsError, match=description.replace("(", r"\(")):
+        load_alert_router(Settings(**settings))
 
 
 # ── what the docs say ────────────────────────────────────────────────────────────────────────────────────────
@@ -233,4 +240,4 @@ def test_the_routes_of_the_docs_can_be_read(tmp_path: Path) -> None:
 
 def test_the_docs_name_every_kind_with_its_severity() -> None:
     rows = dict(re.findall(r"^\| `([a-z-]+)` \| (\w+) \|", PAGE, re.MULTILINE))
-    assert rows == {kind: rule.severity for kind, rule in RULES.items()}
+    assert rows == {kind: rule.severity for kind, rule in ALERT_KIND_INFO.items()}

@@ -8,12 +8,12 @@ from email.message import EmailMessage
 import pytest
 
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettings
-from warrener_services.gossip.alerting.smtp import HandedOver, MailServers, Server, Verdict, read_server
+from warrener.core.errors import InvalidSettingsError
+from warrener_services.gossip.alerting.smtp import SendResult, SendStatus, SmtpSender, SmtpServer, parse_server_url
 
 
 @pytest.mark.parametrize(
-    ("url", "says"),
+    ("url", "description"),
     [
         ("mail.example.org", "one of them is no mail server; write smtp://"),
         ("http://mail.example.org", "is no mail server"),
@@ -27,28 +27,30 @@ from warrener_services.gossip.alerting.smtp import HandedOver, MailServers, Serv
         ("plain://hunter2@mail.example.org", "without TLS on this host only"),
     ],
 )
-def test_what_is_no_mail_server_is_said(url: str, says: str) -> None:
-    with pytest.raises(InvalidSettings, match="WARRENER_MAIL_SERVERS") as caught:
-        read_server(url)
-    assert says in str(caught.value)
+def test_what_is_no_mail_server_is_said(url: str, description: str) -> None:
+    with pytest.raises(InvalidSettingsError, match="WARRENER_MAIL_SERVERS") as caught:
+        parse_server_url(url)
+    assert description in str(caught.value)
     assert "hunter2" not in "".join(traceback.format_exception(caught.value))
 
 
-class Scripted(MailServers):
+class Scripted(SmtpSender):
     """Servers a.example and b.example, which do what a test says."""
 
-    def __init__(self, *verdicts: Verdict) -> None:
+    def __init__(self, *verdicts: SendStatus) -> None:
         super().__init__(Settings(mail_servers=("smtp://a.example", "smtp://b.example")))
         self.verdicts, self.tried = list(verdicts), ""
 
-    async def _try(self, server: Server, raw: bytes | None, recipient: str, *, within_s: float) -> HandedOver:
+    async def _try_server(
+        self, server: SmtpServer, raw: bytes | None, recipient: str, *, timeout_s: float
+    ) -> SendResult:
         self.tried += server.host[0]
-        return HandedOver(self.verdicts.pop(0), "")
+        return SendResult(self.verdicts.pop(0), "")
 
-    async def give(self, name: str) -> Verdict:
+    async def give(self, name: str) -> SendStatus:
         mail = EmailMessage()
         mail["Message-ID"] = name
-        return (await self.hand_over(mail, "ada@example.org")).verdict
+        return (await self.send(mail, "ada@example.org")).status
 
 
 async def test_who_may_have_taken_a_mail_is_asked_first_whoever_took_others() -> None:

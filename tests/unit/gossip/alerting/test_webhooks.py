@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from warrener_services.gossip.alerting.channels import verdict_of
+from warrener_services.gossip.alerting.channels import classify_http_status
 
 
 @pytest.mark.parametrize(
@@ -15,4 +15,4 @@ from warrener_services.gossip.alerting.channels import verdict_of
     ],
 )  # fmt: skip
 def test_an_answer_is_taken_for_now_or_for_good(status: int, verdict: str) -> None:
-    assert verdict_of(status) == verdict
+    assert classify_http_status(status) == verdict

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.membership.serf.agent import Trouble, joined_by, told_by
+from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem, parse_joined_count
 
 
 @pytest.mark.parametrize(
-    ("line", "trouble", "part"),
+    ("line", "error", "part"),
     [
         (
             "* Failed to join 127.0.0.1: No installed keys could decrypt the message",
-            Trouble.KEY,
+            AgentProblemKind.KEY,
             "the member at 127.0.0.1 gossips with another key than this host: the file of WARRENER_GOSSIP_KEY",
         ),
         (
             "* Failed to join 127.0.0.1: Remote state is encrypted and encryption is not configured",
-            Trouble.KEY,
+            AgentProblemKind.KEY,
             "another key",
         ),
         (
@@ -25,7 +25,7 @@ from warrener.membership.serf.agent import Trouble, joined_by, told_by
                 "2026/11/21 [ERR] memberlist: failed to receive: No installed keys could decrypt the message "
                 "from=10.1.2.3:52808"
             ),
-            Trouble.STRANGER,
+            AgentProblemKind.STRANGER,
             "an agent at 10.1.2.3 gossips with another key",
         ),
         (
@@ -33,22 +33,22 @@ from warrener.membership.serf.agent import Trouble, joined_by, told_by
                 "[ERR] memberlist: failed to receive: Encryption is configured but remote state is not encrypted "
                 "from=127.0.0.1:52818"
             ),
-            Trouble.STRANGER,
+            AgentProblemKind.STRANGER,
             "an agent at 127.0.0.1 gossips without encryption",
         ),
         (
             "* Failed to join 127.0.0.1: dial tcp 127.0.0.1:27999: connect: connection refused",
-            Trouble.SEED,
+            AgentProblemKind.SEED,
             "the seed 127.0.0.1:27999 does not answer (connection refused)",
         ),
         (
             "* Failed to join 10.0.0.9: dial tcp 10.0.0.9:7946: i/o timeout",
-            Trouble.SEED,
+            AgentProblemKind.SEED,
             "the seed 10.0.0.9:7946 does not answer (i/o timeout)",
         ),
         (
             "* Failed to resolve meadow:7946: lookup meadow on 10.0.0.1:53: no such host",
-            Trouble.SEED,
+            AgentProblemKind.SEED,
             "the seed meadow:7946 has no address",
         ),
         (
@@ -56,17 +56,17 @@ from warrener.membership.serf.agent import Trouble, joined_by, told_by
                 '==> Failed to start the Serf agent: Error creating Serf: Failed to start TCP listener on "::1" port '
                 "27001: listen tcp 127.0.0.1:27001: bind: address already in use"
             ),
-            Trouble.PORT,
+            AgentProblemKind.PORT,
             "another program listens on 127.0.0.1:27001",
         ),
         (
             "==> Error starting RPC listener: listen tcp 127.0.0.1:27101: bind: address already in use",
-            Trouble.PORT,
+            AgentProblemKind.PORT,
             "another program listens on 127.0.0.1:27101",
         ),
         (
             "==> Failed to start the Serf agent: listen tcp 10.99.99.99:27009: bind: cannot assign requested address",
-            Trouble.ADDRESS,
+            AgentProblemKind.ADDRESS,
             "10.99.99.99:27009 is no address of this host: correct WARRENER_AGENT",
         ),
         (
@@ -74,23 +74,31 @@ from warrener.membership.serf.agent import Trouble, joined_by, told_by
                 "[ERR] serf: Node name conflicts with another node at 127.0.0.1:27006. Names must be unique! "
                 "(Resolution enabled: true)"
             ),
-            Trouble.NAME,
+            AgentProblemKind.NAME,
             "the member at 127.0.0.1:27006 has this one's name",
         ),
-        ("[WARN] serf: minority in name conflict resolution, quitting [0 / 0]", Trouble.NAME, "the pool keeps"),
-        ("[WARN] memberlist: Refuting a suspect message (from: hare)", Trouble.SLOW, "the member hare did not hear"),
+        (
+            "[WARN] serf: minority in name conflict resolution, quitting [0 / 0]",
+            AgentProblemKind.NAME,
+            "the pool keeps",
+        ),
+        (
+            "[WARN] memberlist: Refuting a suspect message (from: hare)",
+            AgentProblemKind.SLOW,
+            "the member hare did not hear",
+        ),
         (
             "==> Failed to start the Serf agent: Error creating Serf: key size must be 16, 24 or 32 bytes",
-            Trouble.OTHER,
+            AgentProblemKind.OTHER,
             "Serf says: Error creating Serf: key size",
         ),
     ],
 )
-def test_a_line_becomes_a_sentence(line: str, trouble: Trouble, part: str) -> None:
-    told = told_by(f"    {line}")
-    assert told is not None
-    assert told.trouble is trouble
-    assert part in told.sentence
+def test_a_line_becomes_a_sentence(line: str, error: AgentProblemKind, part: str) -> None:
+    reported = parse_agent_problem(f"    {line}")
+    assert reported is not None
+    assert reported.kind is error
+    assert part in reported.message
 
 
 @pytest.mark.parametrize(
@@ -102,9 +110,9 @@ def test_a_line_becomes_a_sentence(line: str, trouble: Trouble, part: str) -> No
     ],
 )
 def test_what_is_no_trouble_is_passed_over(line: str) -> None:
-    assert told_by(line) is None
+    assert parse_agent_problem(line) is None
 
 
 def test_joining_is_heard() -> None:
-    assert joined_by("2026/11/21 15:49:14 [INFO] agent: joined: 2 nodes") == 2
-    assert joined_by("[INFO] agent: joining: [127.0.0.1:27001] replay: false") is None
+    assert parse_joined_count("2026/11/21 15:49:14 [INFO] agent: joined: 2 nodes") == 2
+    assert parse_joined_count("[INFO] agent: joining: [127.0.0.1:27001] replay: false") is None

@@ -21,14 +21,22 @@ from warrener.membership.serf.rpc.models import (
     QueryEvent,
     QueryResponse,
     UserEvent,
-    read_coordinate,
-    read_event,
-    read_key_report,
-    read_members,
-    read_query_record,
-    read_stats,
+    parse_coordinate,
+    parse_event,
+    parse_key_report,
+    parse_members,
+    parse_query_record,
+    parse_stats,
 )
-from warrener.membership.serf.rpc.protocol import AnswerBody, Decoder, Header, MalformedAnswer, Part, encode, text
+from warrener.membership.serf.rpc.protocol import (
+    ResponseBody,
+    ResponseDecoder,
+    ResponseHeader,
+    ResponsePart,
+    SerfProtocolError,
+    decode_text,
+    encode_request,
+)
 
 RAW = {
     "Addr": bytes([10, 0, 0, 7]),
@@ -44,13 +52,13 @@ def pack(*items: object) -> bytes:
 
 
 def members_of(**changes: object) -> object:
-    (body,) = Decoder().feed(pack({"Members": [{**RAW, **changes}]}))
-    assert isinstance(body, AnswerBody)
-    (member,) = read_members(body)
+    (body,) = ResponseDecoder().feed(pack({"Members": [{**RAW, **changes}]}))
+    assert isinstance(body, ResponseBody)
+    (member,) = parse_members(body)
     return member
 
 
-headers = st.builds(Header, st.integers(0, 2**64 - 1), st.text())
+headers = st.builds(ResponseHeader, st.integers(0, 2**64 - 1), st.text())
 values = st.recursive(
     st.none() | st.booleans() | st.integers(0, 2**32) | st.binary(max_size=40),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.binary(max_size=8), inner, max_size=3),
@@ -58,15 +66,15 @@ values = st.recursive(
 )
 field_names = st.binary(max_size=8) | st.sampled_from([b"Seq", b"Error"])
 bodies = st.builds(
-    AnswerBody,
+    ResponseBody,
     st.dictionaries(field_names, values, max_size=4).filter(
         lambda fields: not (b"Seq" in fields and b"Error" in fields)
     ),
 )
 
 
-def written(part: Part) -> bytes:
-    if isinstance(part, Header):
+def written(part: ResponsePart) -> bytes:
+    if isinstance(part, ResponseHeader):
         return pack({"Seq": part.seq, "Error": part.error})
     return pack(dict(part.fields))
 
@@ -75,38 +83,38 @@ def written(part: Part) -> bytes:
 def test_parts_are_the_same_however_their_bytes_are_cut(parts, cuts):
     raw = b"".join(map(written, parts))
     edges = sorted({0, len(raw), *(cut % (len(raw) + 1) for cut in cuts)})
-    decoder = Decoder()
+    decoder = ResponseDecoder()
     read = [part for start, end in itertools.pairwise(edges) for part in decoder.feed(raw[start:end])]
     assert read == parts
 
 
 def test_an_answer_is_read_byte_by_byte():
     raw = pack({"Seq": 3, "Error": ""}, {"Members": [RAW]})
-    decoder = Decoder()
+    decoder = ResponseDecoder()
     parts = [part for place in range(len(raw)) for part in decoder.feed(raw[place : place + 1])]
-    assert parts[0] == Header(3, "")
-    assert read_members(parts[1])[0].address == "10.0.0.7:7946"
+    assert parts[0] == ResponseHeader(3, "")
+    assert parse_members(parts[1])[0].address == "10.0.0.7:7946"
 
 
 @settings(max_examples=case_count(300))
 @given(chunks=st.lists(st.binary(max_size=200), max_size=5))
 def test_any_bytes_are_read_or_refused_and_never_raise_anything_else(chunks):
-    decoder = Decoder()
+    decoder = ResponseDecoder()
     try:
         parts = [part for chunk in chunks for part in decoder.feed(chunk)]
-    except MalformedAnswer:
-        with pytest.raises(MalformedAnswer):
+    except SerfProtocolError:
+        with pytest.raises(SerfProtocolError):
             decoder.feed(b"")
         return
-    assert all(isinstance(part, Header | AnswerBody) for part in parts)
+    assert all(isinstance(part, ResponseHeader | ResponseBody) for part in parts)
 
 
 @settings(max_examples=case_count(300))
 @given(body=bodies, event=st.sampled_from([b"member-join", b"user", b"query", None]), members=values)
 def test_any_body_is_read_or_refused(body, event, members):
-    strange = AnswerBody({**body.fields, b"Event": event, b"Members": members})
-    for read in (read_event, read_members, read_stats):
-        with suppress(MalformedAnswer):
+    strange = ResponseBody({**body.fields, b"Event": event, b"Members": members})
+    for read in (parse_event, parse_members, parse_stats):
+        with suppress(SerfProtocolError):
             read(strange)
 
 
@@ -116,23 +124,23 @@ def test_any_body_is_read_or_refused(body, event, members):
     ids=["number", "list", "text", "Seq that is no number", "Error that is no text"],
 )
 def test_what_is_no_answer_is_refused(item):
-    with pytest.raises(MalformedAnswer, match="the Serf agent sent"):
-        Decoder().feed(pack(item))
+    with pytest.raises(SerfProtocolError, match="the Serf agent sent"):
+        ResponseDecoder().feed(pack(item))
 
 
 def test_a_list_that_claims_to_be_huge_is_refused_before_it_is_made():
-    with pytest.raises(MalformedAnswer, match="not MessagePack"):
-        Decoder().feed(b"\xdd\xff\xff\xff\xff")
+    with pytest.raises(SerfProtocolError, match="not MessagePack"):
+        ResponseDecoder().feed(b"\xdd\xff\xff\xff\xff")
 
 
 def test_a_request_is_a_header_and_perhaps_a_body():
-    plain, with_body = encode("members", 4), encode("stop", 5, {"Stop": 2})
+    plain, with_body = encode_request("members", 4), encode_request("stop", 5, {"Stop": 2})
     assert list(_unpacked(plain)) == [{b"Command": b"members", b"Seq": 4}]
     assert list(_unpacked(with_body)) == [{b"Command": b"stop", b"Seq": 5}, {b"Stop": 2}]
 
 
 def test_bytes_and_text_are_written_in_the_old_format_that_the_agent_reads():
-    assert encode("event", 1, {"Payload": b"\xff" * 40}).endswith(b"\xda\x00\x28" + b"\xff" * 40)
+    assert encode_request("event", 1, {"Payload": b"\xff" * 40}).endswith(b"\xda\x00\x28" + b"\xff" * 40)
 
 
 @pytest.mark.parametrize(
@@ -154,47 +162,47 @@ def test_an_address_of_ip_version_six_has_brackets_before_its_port():
 
 
 def test_text_that_is_not_utf_8_stays_readable_and_distinct():
-    assert text(b"ab\xff") == "ab\\xff"
-    assert text(b"ab\xff") != text(b"ab\xfe")
+    assert decode_text(b"ab\xff") == "ab\\xff"
+    assert decode_text(b"ab\xff") != decode_text(b"ab\xfe")
     assert members_of(Tags={b"k": b"\xe9"}).tags == {"k": "\\xe9"}
 
 
 def test_an_empty_list_written_as_nil_is_an_empty_list():
-    assert read_members(AnswerBody({b"Members": None})) == ()
+    assert parse_members(ResponseBody({b"Members": None})) == ()
 
 
 def test_events_are_told_apart():
     user = {b"Event": b"user", b"Name": b"deploy", b"Payload": b"\xff", b"LTime": 9, b"Coalesce": False}
-    assert read_event(AnswerBody(user)) == UserEvent("deploy", b"\xff", 9, coalesce=False)
-    assert read_event(AnswerBody({b"Event": b"member-reap", b"Members": []})) == MemberEvent("member-reap", ())
+    assert parse_event(ResponseBody(user)) == UserEvent("deploy", b"\xff", 9, coalesce=False)
+    assert parse_event(ResponseBody({b"Event": b"member-reap", b"Members": []})) == MemberEvent("member-reap", ())
     query = {b"Event": b"query", b"ID": 5, b"Name": b"where", b"Payload": b"\xff", b"LTime": 9}
-    assert read_event(AnswerBody(query)) == QueryEvent(5, "where", b"\xff", 9)
-    assert read_event(AnswerBody({b"Event": b"burrow", b"ID": 5})) == OtherEvent("burrow")
+    assert parse_event(ResponseBody(query)) == QueryEvent(5, "where", b"\xff", 9)
+    assert parse_event(ResponseBody({b"Event": b"burrow", b"ID": 5})) == OtherEvent("burrow")
 
 
 def test_records_of_a_query_are_told_apart():
-    assert read_query_record(AnswerBody({b"Type": b"ack", b"From": b"hare"})) == QueryAck("hare")
-    assert read_query_record(
-        AnswerBody({b"Type": b"response", b"From": b"hare", b"Payload": b"\xff"})
+    assert parse_query_record(ResponseBody({b"Type": b"ack", b"From": b"hare"})) == QueryAck("hare")
+    assert parse_query_record(
+        ResponseBody({b"Type": b"response", b"From": b"hare", b"Payload": b"\xff"})
     ) == QueryResponse("hare", b"\xff")
-    assert read_query_record(AnswerBody({b"Type": b"done"})) == QueryDone()
-    with pytest.raises(MalformedAnswer):
-        read_query_record(AnswerBody({b"Type": b"carrot"}))
+    assert parse_query_record(ResponseBody({b"Type": b"done"})) == QueryDone()
+    with pytest.raises(SerfProtocolError):
+        parse_query_record(ResponseBody({b"Type": b"carrot"}))
 
 
 def test_coordinates_are_read_or_unknown():
     fields = {b"Vec": [0.1, 0], b"Height": 0.5, b"Adjustment": 0, b"Error": 1.5}
-    assert read_coordinate(AnswerBody({b"Ok": True, b"Coord": fields})) == Coordinate((0.1, 0.0), 0.5, 0.0, 1.5)
-    assert read_coordinate(AnswerBody({b"Ok": False, b"Coord": None})) is None
+    assert parse_coordinate(ResponseBody({b"Ok": True, b"Coord": fields})) == Coordinate((0.1, 0.0), 0.5, 0.0, 1.5)
+    assert parse_coordinate(ResponseBody({b"Ok": False, b"Coord": None})) is None
     for wrong in (None, {}, {b"Vec": [b"x"]}):
-        with pytest.raises(MalformedAnswer):
-            read_coordinate(AnswerBody({b"Ok": True, b"Coord": wrong}))
+        with pytest.raises(SerfProtocolError):
+            parse_coordinate(ResponseBody({b"Ok": True, b"Coord": wrong}))
 
 
 def test_reports_about_keys_are_read():
     body = {b"NumNodes": 2, b"NumResp": 2, b"NumErr": 1, b"Keys": {b"a2V5": 1}, b"Messages": {b"hare": b"no"}}
-    assert read_key_report(AnswerBody(body)) == KeyReport(2, 2, 1, {"a2V5": 1}, {"hare": "no"})
-    assert read_key_report(AnswerBody({b"NumNodes": 1, b"NumResp": 1, b"NumErr": 0, b"Keys": None})) == KeyReport(
+    assert parse_key_report(ResponseBody(body)) == KeyReport(2, 2, 1, {"a2V5": 1}, {"hare": "no"})
+    assert parse_key_report(ResponseBody({b"NumNodes": 1, b"NumResp": 1, b"NumErr": 0, b"Keys": None})) == KeyReport(
         1, 1, 0
     )
 

@@ -6,129 +6,157 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, job
-from warrener.core.errors import Cause
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
+from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener.messages.reports import Outcome
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener.messages.reports import AttemptOutcome
 
 
-def fail(rig: Rig, worker: Hand, cause: Cause) -> float | None:
+def fail(harness: SchedulerHarness, worker: FakeWorker, cause: FailureCause) -> float | None:
     """Let the present attempt fail; return how long it might have run."""
-    order = rig.take_order()
-    rig.deliver(worker.report(rig.grant(worker, order), Outcome.FAILED, cause=cause, message="late\nlast lines"))
-    rig.wait(seconds=1)
-    return order.timeout_s
+    dispatch = harness.last_dispatch()
+    harness.deliver(
+        worker.report(harness.grant(worker, dispatch), AttemptOutcome.FAILED, cause=cause, message="late\nlast lines")
+    )
+    harness.advance(seconds=1)
+    return dispatch.timeout_s
 
 
-def submit(rig: Rig, **grow: object) -> RunId:
-    return rig.submit({"a": job(timeout="1m", retry={"count": 9, "delay": 0, "grow": grow})})
+def submit(harness: SchedulerHarness, **grow: object) -> RunId:
+    return harness.submit({"a": job(timeout="1m", retry={"count": 9, "delay": 0, "grow": grow})})
 
 
-def test_the_timeout_grows_after_a_timeout_and_after_nothing_else(rig: Rig, worker: Hand) -> None:
-    submit(rig, timeout="2x")
-    causes = [Cause.TIMEOUT, Cause.EXIT, Cause.TIMEOUT, Cause.ERROR]
-    assert [fail(rig, worker, cause) for cause in causes] == [60, 120, 120, 240]
+def test_the_timeout_grows_after_a_timeout_and_after_nothing_else(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
+    submit(harness, timeout="2x")
+    causes = [FailureCause.TIMEOUT, FailureCause.EXIT, FailureCause.TIMEOUT, FailureCause.ERROR]
+    assert [fail(harness, worker, cause) for cause in causes] == [60, 120, 120, 240]
 
 
-def test_a_task_that_cannot_grow_any_more_fails_at_once_and_says_so(rig: Rig, worker: Hand) -> None:
-    run = submit(rig, timeout="3x", max="2m")
-    assert [fail(rig, worker, Cause.TIMEOUT) for _ in range(2)] == [60, 120]
-    row = rig.task(run)
-    assert (row.state, row.cause, row.tries) == (State.FAILED, "timeout", 2)
+def test_a_task_that_cannot_grow_any_more_fails_at_once_and_says_so(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
+    run = submit(harness, timeout="3x", max="2m")
+    assert [fail(harness, worker, FailureCause.TIMEOUT) for _ in range(2)] == [60, 120]
+    row = harness.get_task(run)
+    assert (row.state, row.cause, row.tries) == (TaskState.FAILED, "timeout", 2)
     assert row.message == "late; it is not tried again, because its timeout cannot grow any more\nlast lines"
 
 
-def test_growth_outlives_the_scheduler_and_ends_with_a_retry_by_a_person(rig: Rig, worker: Hand) -> None:
-    run = submit(rig, timeout=["5m"])
-    assert fail(rig, worker, Cause.TIMEOUT) == 60
-    rig.crash()
-    rig.hire(worker)
-    assert fail(rig, worker, Cause.TIMEOUT) == 300
-    assert rig.task(run).state is State.FAILED
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    rig.wait(seconds=1)
-    assert fail(rig, worker, Cause.TIMEOUT) == 60
+def test_growth_outlives_the_scheduler_and_ends_with_a_retry_by_a_person(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
+    run = submit(harness, timeout=["5m"])
+    assert fail(harness, worker, FailureCause.TIMEOUT) == 60
+    harness.crash()
+    harness.add_workers(worker)
+    assert fail(harness, worker, FailureCause.TIMEOUT) == 300
+    assert harness.get_task(run).state is TaskState.FAILED
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.advance(seconds=1)
+    assert fail(harness, worker, FailureCause.TIMEOUT) == 60
 
 
-def test_it_grows_also_if_it_is_tried_again_in_the_tick_of_its_failure(rig: Rig, worker: Hand) -> None:
-    submit(rig, timeout="2x")
-    grant = rig.grant(worker, rig.take_order())
+def test_it_grows_also_if_it_is_tried_again_in_the_tick_of_its_failure(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
+    submit(harness, timeout="2x")
+    grant = harness.grant(worker, harness.last_dispatch())
     for _ in range(6):
-        rig.now += timedelta(seconds=5)
-        rig.deliver(worker.beat(grant))
-    rig.now += timedelta(seconds=5.5)  # only heartbeats have extended its lease, so the store says that it is due
-    rig.deliver(worker.report(grant, Outcome.FAILED, cause=Cause.TIMEOUT))
-    rig.wait(seconds=1)
-    assert [order.timeout_s for order in rig.orders] == [60, 120]
+        harness.now += timedelta(seconds=5)
+        harness.deliver(worker.heartbeat(grant))
+    harness.now += timedelta(seconds=5.5)  # only heartbeats have extended its lease, so the store says that it is due
+    harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.TIMEOUT))
+    harness.advance(seconds=1)
+    assert [dispatch.timeout_s for dispatch in harness.dispatches] == [60, 120]
 
 
 @pytest.mark.parametrize("lost", [1, 3])
-def test_lost_attempts_do_not_let_it_grow(rig: Rig, worker: Hand, lost: int) -> None:
-    submit(rig, timeout="2x")
-    fail(rig, worker, Cause.TIMEOUT)
+def test_lost_attempts_do_not_let_it_grow(harness: SchedulerHarness, worker: FakeWorker, lost: int) -> None:
+    submit(harness, timeout="2x")
+    fail(harness, worker, FailureCause.TIMEOUT)
     for _ in range(lost):
-        grant = rig.grant(worker, rig.take_order())
-        rig.deliver(worker.report(grant, Outcome.FAILED, cause=Cause.LOST))
-        rig.wait(seconds=1)
-    assert fail(rig, worker, Cause.TIMEOUT) == 120
+        grant = harness.grant(worker, harness.last_dispatch())
+        harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.LOST))
+        harness.advance(seconds=1)
+    assert fail(harness, worker, FailureCause.TIMEOUT) == 120
 
 
 def numbered(text: str, **fields: object) -> dict[str, object]:
     return {"job": {"argv": ["run", text]}, **fields}
 
 
-def test_a_template_with_the_attempt_is_filled_in_for_each_of_them(rig: Rig, worker: Hand) -> None:
-    run = rig.submit({"a": numbered("{{ run.workflow }}-{{ attempt }}", retry={"count": 2, "delay": 0})})
-    rig.wait(seconds=1)
-    rig.deliver(worker.report(rig.grant(worker, rig.take_order()), Outcome.FAILED, cause=Cause.EXIT))
-    rig.wait(seconds=1)
-    rig.deliver(worker.report(rig.grant(worker, rig.take_order()), Outcome.FAILED, cause=Cause.LOST))
-    rig.crash()
-    rig.hire(worker)
-    assert list(dict.fromkeys(order.body["argv"][1] for order in rig.orders)) == ["w-1", "w-2", "w-3"]
-    assert rig.task(run).templated
+def test_a_template_with_the_attempt_is_filled_in_for_each_of_them(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
+    run = harness.submit({"a": numbered("{{ run.workflow }}-{{ attempt }}", retry={"count": 2, "delay": 0})})
+    harness.advance(seconds=1)
+    harness.deliver(
+        worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
+    )
+    harness.advance(seconds=1)
+    harness.deliver(
+        worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.LOST)
+    )
+    harness.crash()
+    harness.add_workers(worker)
+    assert list(dict.fromkeys(dispatch.body["argv"][1] for dispatch in harness.dispatches)) == ["w-1", "w-2", "w-3"]
+    assert harness.get_task(run).templated
 
 
-def test_it_may_stand_beside_outputs_of_other_tasks(rig: Rig, worker: Hand) -> None:
+def test_it_may_stand_beside_outputs_of_other_tasks(harness: SchedulerHarness, worker: FakeWorker) -> None:
     again = numbered("{{ tasks.first.output }}{{ attempt }}", retry={"count": 1, "delay": 0})
-    rig.submit({"first": job(), "then": again})
-    rig.deliver(worker.report(rig.grant(worker, rig.take_order("first")), output="x"))
-    rig.deliver(worker.report(rig.grant(worker, rig.take_order("then")), Outcome.FAILED, cause=Cause.EXIT))
-    rig.wait(seconds=1)
-    assert [order.body["argv"][1] for order in rig.orders if order.task_name == "then"] == ["x1", "x2"]
+    harness.submit({"first": job(), "then": again})
+    harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch("first")), output="x"))
+    harness.deliver(
+        worker.report(
+            harness.grant(worker, harness.last_dispatch("then")), AttemptOutcome.FAILED, cause=FailureCause.EXIT
+        )
+    )
+    harness.advance(seconds=1)
+    assert [dispatch.body["argv"][1] for dispatch in harness.dispatches if dispatch.task_name == "then"] == ["x1", "x2"]
 
 
-def test_a_task_fails_if_a_later_attempt_cannot_be_filled_in(rig: Rig, worker: Hand) -> None:
-    run = rig.submit({"a": numbered("{{ [1][attempt - 1] }}", retry={"count": 2, "delay": 0}), "b": job(needs=["a"])})
-    rig.wait(seconds=1)
-    rig.deliver(worker.report(rig.grant(worker, rig.take_order()), Outcome.FAILED, cause=Cause.EXIT))
-    rig.wait(seconds=1)
-    rig.wait(seconds=1)
-    row = rig.task(run)
-    assert (row.state, row.cause, row.attempt) == (State.FAILED, "template", 1)
-    assert rig.states(run)["b"] is State.UPSTREAM_FAILED
-    rig.check()
+def test_a_task_fails_if_a_later_attempt_cannot_be_filled_in(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    run = harness.submit(
+        {"a": numbered("{{ [1][attempt - 1] }}", retry={"count": 2, "delay": 0}), "b": job(needs=["a"])}
+    )
+    harness.advance(seconds=1)
+    harness.deliver(
+        worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
+    )
+    harness.advance(seconds=1)
+    harness.advance(seconds=1)
+    row = harness.get_task(run)
+    assert (row.state, row.cause, row.attempt) == (TaskState.FAILED, "template", 1)
+    assert harness.get_states(run)["b"] is TaskState.UPSTREAM_FAILED
+    harness.check_invariants()
 
 
-def test_a_cause_gives_the_tries_after_it_other_parameters(rig: Rig, worker: Hand) -> None:
+def test_a_cause_gives_the_tries_after_it_other_parameters(harness: SchedulerHarness, worker: FakeWorker) -> None:
     retry = {"count": 3, "delay": 0, "change": {"timeout": {"solver": "coarse"}}}
-    submit = rig.ask({"a": numbered("{{ params.solver }}", retry=retry)})
-    rig.reply(submit.model_copy(update={"workflow": {**submit.workflow, "params": {"solver": "fine"}}}))
-    rig.wait(seconds=1)
-    for cause in (Cause.EXIT, Cause.TIMEOUT, Cause.EXIT):
-        fail(rig, worker, cause)
-    assert [order.body["argv"][1] for order in rig.orders] == ["fine", "fine", "coarse", "coarse"]
+    submit = harness.make_submission({"a": numbered("{{ params.solver }}", retry=retry)})
+    harness.submit_and_get_reply(
+        submit.model_copy(update={"workflow": {**submit.workflow, "params": {"solver": "fine"}}})
+    )
+    harness.advance(seconds=1)
+    for cause in (FailureCause.EXIT, FailureCause.TIMEOUT, FailureCause.EXIT):
+        fail(harness, worker, cause)
+    assert [dispatch.body["argv"][1] for dispatch in harness.dispatches] == ["fine", "fine", "coarse", "coarse"]
 
 
-def test_the_memory_grows_after_a_job_had_too_little(rig: Rig, worker: Hand) -> None:
-    asked = {"argv": ["run"], "resources": {"memory": "1GiB", "cpus": 2}}
-    run = rig.submit({"a": {"job": asked, "retry": {"count": 9, "delay": 0, "grow": {"memory": "2x", "max": "3GiB"}}}})
-    for cause in (Cause.EXIT, Cause.OOM, Cause.OOM):
-        grant = rig.grant(worker, rig.take_order())
-        rig.deliver(worker.report(grant, Outcome.FAILED, cause=cause, exit_code=137))
-        rig.wait(seconds=1)
-    grown = [order.body["resources"]["memory"] / 2**30 for order in rig.orders]
-    assert (grown, rig.task(run).state) == ([1, 1, 2, 3], State.ORDERED)
+def test_the_memory_grows_after_a_job_had_too_little(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    request = {"argv": ["run"], "resources": {"memory": "1GiB", "cpus": 2}}
+    run = harness.submit(
+        {"a": {"job": request, "retry": {"count": 9, "delay": 0, "grow": {"memory": "2x", "max": "3GiB"}}}}
+    )
+    for cause in (FailureCause.EXIT, FailureCause.OOM, FailureCause.OOM):
+        grant = harness.grant(worker, harness.last_dispatch())
+        harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=cause, exit_code=137))
+        harness.advance(seconds=1)
+    grown = [dispatch.body["resources"]["memory"] / 2**30 for dispatch in harness.dispatches]
+    assert (grown, harness.get_task(run).state) == ([1, 1, 2, 3], TaskState.DISPATCHED)

@@ -6,21 +6,21 @@ from itertools import pairwise
 
 import pytest
 
-from tests.support.cluster_harness import Yard, nap
-from warrener.messages.submissions import Acceptance
+from tests.support.cluster_harness import ClusterHarness, sleep_job
+from warrener.messages.submissions import SubmissionResult
 
 
-def submit(yard: Yard, when_full: str, owner: str = "me", key: str = "x") -> Acceptance:
+def submit(cluster: ClusterHarness, when_full: str, owner: str = "me", key: str = "x") -> SubmissionResult:
     top = {"params": {"k": ""}, "concurrency": {"key": "{{ params.k }}", "when_full": when_full}, "finally": ["last"]}
-    answer = yard.ask({"a": nap(9), "last": nap(2)}, owner, top, params={"k": key})
-    yard.work(2)
+    answer = cluster.try_submit({"a": sleep_job(9), "last": sleep_job(2)}, owner, top, params={"k": key})
+    cluster.run_for(2)
     return answer
 
 
 @pytest.fixture
-def yard() -> Yard:
-    found = Yard(2)
-    found.hire("a", 9)
+def cluster() -> ClusterHarness:
+    found = ClusterHarness(2)
+    found.add_worker("a", 9)
     return found
 
 
@@ -29,32 +29,34 @@ def yard() -> Yard:
     [("queue", "sss"), ("replace_waiting", "scs"), ("cancel_running", "ccs")],
 )
 def test_runs_with_one_key_go_on_one_after_another_with_their_closing_tasks(
-    yard: Yard, when_full: str, ends: str
+    cluster: ClusterHarness, when_full: str, ends: str
 ) -> None:
-    runs = [submit(yard, when_full).run for _ in range(3)]
-    for rig in yard.rigs:
-        rig.crash()
-    yard.work(50)
-    assert "".join(yard.rig.run(run).state[0] for run in runs) == ends
-    assert all(one.ends_s <= then.at_s and one.order.run <= then.order.run for one, then in pairwise(yard.starts))
+    runs = [submit(cluster, when_full).run for _ in range(3)]
+    for harness in cluster.schedulers:
+        harness.crash()
+    cluster.run_for(50)
+    assert "".join(cluster.first_scheduler.get_run(run).state[0] for run in runs) == ends
+    assert all(
+        one.ends_s <= then.at_s and one.dispatch.run <= then.dispatch.run for one, then in pairwise(cluster.starts)
+    )
 
 
-def test_one_more_is_rejected_and_another_key_is_not(yard: Yard) -> None:
-    first = submit(yard, "reject").run
-    assert f"taken by {first}" in submit(yard, "reject").problems[0]
-    assert submit(yard, "reject", key="y").run
-    assert "concurrency.key" in submit(yard, "reject", key="").problems[0]
+def test_one_more_is_rejected_and_another_key_is_not(cluster: ClusterHarness) -> None:
+    first = submit(cluster, "reject").run
+    assert f"taken by {first}" in submit(cluster, "reject").problems[0]
+    assert submit(cluster, "reject", key="y").run
+    assert "concurrency.key" in submit(cluster, "reject", key="").problems[0]
 
 
-def test_nobody_cancels_the_run_of_another_owner(yard: Yard) -> None:
-    runs = [submit(yard, "cancel_running", owner).run for owner in ("ada", "bob", "eve")]
-    yard.work(50)
-    assert {yard.rig.run(run).state for run in runs} == {"succeeded"}
+def test_nobody_cancels_the_run_of_another_owner(cluster: ClusterHarness) -> None:
+    runs = [submit(cluster, "cancel_running", owner).run for owner in ("ada", "bob", "eve")]
+    cluster.run_for(50)
+    assert {cluster.first_scheduler.get_run(run).state for run in runs} == {"succeeded"}
 
 
-def test_the_newest_runs_stay_when_several_come_at_once(yard: Yard) -> None:
+def test_the_newest_runs_stay_when_several_come_at_once(cluster: ClusterHarness) -> None:
     top, runs = {"concurrency": {"key": "k", "max": 2, "when_full": "cancel_running"}}, []
     for _ in range(2):
-        runs += [yard.submit({"a": nap(99)}, top=top) for _ in range(2)]
-        yard.work(9)
-    assert "".join(yard.rig.run(run).state[0] for run in runs) == "ccrr"
+        runs += [cluster.submit({"a": sleep_job(99)}, top=top) for _ in range(2)]
+        cluster.run_for(9)
+    assert "".join(cluster.first_scheduler.get_run(run).state[0] for run in runs) == "ccrr"

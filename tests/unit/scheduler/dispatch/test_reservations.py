@@ -6,132 +6,142 @@ from collections import Counter
 
 import pytest
 
-from tests.support.cluster_harness import Yard, nap, naps
-from tests.support.sampling import case_count, some
-from warrener.core.ids import shard_of
+from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
+from tests.support.sampling import case_count, sample
+from warrener.core.ids import get_run_shard
 
 
-def stated(yard: Yard) -> list[float]:
+def stated(cluster: ClusterHarness) -> list[float]:
     """Return the bounds that the reservations state, in seconds from now."""
-    return [one.vacancy.in_s for rig in yard.rigs for one in rig.engine.book.lanes["job"].reservations.values()]
+    return [
+        one.vacancy.in_s
+        for harness in cluster.schedulers
+        for one in harness.engine.state.queue_loads["job"].reservations.values()
+    ]
 
 
-def busy(seed: int = 1, schedulers: int = 1, *, timeouts: bool = True) -> Yard:
-    yard = Yard(schedulers, seed=seed)
+def busy(seed: int = 1, schedulers: int = 1, *, timeouts: bool = True) -> ClusterHarness:
+    cluster = ClusterHarness(schedulers, seed=seed)
     for name in "abc":
-        yard.hire(name)
+        cluster.add_worker(name)
     for _ in range(6):
-        lengths = [yard.rng.randint(1, 9) for _ in range(60)]
-        yard.submit({f"t{n}": nap(s, **({"timeout": s + 2} if timeouts else {})) for n, s in enumerate(lengths)})
-    yard.work(yard.rng.randint(3, 12))
-    return yard
+        lengths = [cluster.rng.randint(1, 9) for _ in range(60)]
+        cluster.submit(
+            {f"t{n}": sleep_job(s, **({"timeout": s + 2} if timeouts else {})) for n, s in enumerate(lengths)}
+        )
+    cluster.run_for(cluster.rng.randint(3, 12))
+    return cluster
 
 
-@pytest.mark.parametrize("seed", some(range(100), case_count(5)))
+@pytest.mark.parametrize("seed", sample(range(100), case_count(5)))
 def test_the_heaviest_task_starts_within_its_stated_bound(seed: int) -> None:
-    yard = busy(seed)
-    heavy = yard.submit({"heavy": nap(1, weight=4, priority=yard.rng.choice((0, 9)))})
-    yard.work(30, lambda: stated(yard) or yard.of(heavy))
-    bound_s = yard.now_s + max(stated(yard), default=0)
-    assert bound_s - yard.now_s <= 11
-    yard.work(15, lambda: yard.of(heavy))
-    assert yard.of(heavy)[0].at_s <= bound_s
+    cluster = busy(seed)
+    heavy = cluster.submit({"heavy": sleep_job(1, weight=4, priority=cluster.rng.choice((0, 9)))})
+    cluster.run_for(30, lambda: stated(cluster) or cluster.list_starts(heavy))
+    bound_s = cluster.now_s + max(stated(cluster), default=0)
+    assert bound_s - cluster.now_s <= 11
+    cluster.run_for(15, lambda: cluster.list_starts(heavy))
+    assert cluster.list_starts(heavy)[0].at_s <= bound_s
 
 
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_heavy_tasks_start_one_after_another_without_any_figure_and_light_ones_go_on(schedulers: int) -> None:
-    yard = busy(schedulers=schedulers, timeouts=False)
-    before = len(yard.starts)
-    yard.submit({"giant": nap(1, weight=5, priority=9)})
-    heavy = yard.submit(naps(3, 1, weight=4, priority=8))
-    yard.work(40)
-    assert len(yard.of(heavy)) == 3
-    assert len(yard.starts) - before > 60
+    cluster = busy(schedulers=schedulers, timeouts=False)
+    before = len(cluster.starts)
+    cluster.submit({"giant": sleep_job(1, weight=5, priority=9)})
+    heavy = cluster.submit(sleep_jobs(3, 1, weight=4, priority=8))
+    cluster.run_for(40)
+    assert len(cluster.list_starts(heavy)) == 3
+    assert len(cluster.starts) - before > 60
 
 
 @pytest.fixture
-def yard() -> Yard:
+def cluster() -> ClusterHarness:
     """Have one worker of four slots, of which one is taken, with its GPU, for half a minute."""
-    found = Yard()
-    found.hire("a", has={"gpus": 1})
-    found.submit({"first": nap(29, timeout=30, resources={"gpus": 1})})
-    found.work(1)
+    found = ClusterHarness()
+    found.add_worker("a", attribute_fields={"gpus": 1})
+    found.submit({"first": sleep_job(29, timeout=30, resources={"gpus": 1})})
+    found.run_for(1)
     return found
 
 
-def names(yard: Yard) -> list[str]:
-    return [one.order.task_name for one in yard.starts[1:]]
+def names(cluster: ClusterHarness) -> list[str]:
+    return [one.dispatch.task_name for one in cluster.starts[1:]]
 
 
-def test_only_tasks_that_end_in_time_fill_the_reserved_room(yard: Yard) -> None:
-    yard.submit({"heavy": nap(1, weight=4)})
-    yard.submit({"long": nap(1, timeout=60), "unknown": nap(1), "short": nap(1, timeout=10)}, priority=9)
-    yard.work(32)
-    assert names(yard) == ["short", "heavy", "long", "unknown"]
+def test_only_tasks_that_end_in_time_fill_the_reserved_room(cluster: ClusterHarness) -> None:
+    cluster.submit({"heavy": sleep_job(1, weight=4)})
+    cluster.submit(
+        {"long": sleep_job(1, timeout=60), "unknown": sleep_job(1), "short": sleep_job(1, timeout=10)}, priority=9
+    )
+    cluster.run_for(32)
+    assert names(cluster) == ["short", "heavy", "long", "unknown"]
 
 
-def test_others_may_have_the_room_that_the_heavy_task_leaves_over(yard: Yard) -> None:
-    yard.submit({"heavy": nap(1, weight=2, resources={"gpus": 1})})
-    yard.submit(naps(3, 99))
-    yard.work(29)
-    assert names(yard) == ["t0", "t1", "heavy"]
+def test_others_may_have_the_room_that_the_heavy_task_leaves_over(cluster: ClusterHarness) -> None:
+    cluster.submit({"heavy": sleep_job(1, weight=2, resources={"gpus": 1})})
+    cluster.submit(sleep_jobs(3, 99))
+    cluster.run_for(29)
+    assert names(cluster) == ["t0", "t1", "heavy"]
 
 
-def test_a_task_with_a_reservation_holds_no_limit_and_a_cancel_frees_its_room(yard: Yard) -> None:
-    yard.limit("tape", 1)
-    heavy = yard.submit({"heavy": nap(1, weight=4, limits="tape")})
-    yard.submit({"light": nap(99)})
-    yard.work(2)
-    assert (names(yard), yard.rig.engine.book.limits.used) == ([], {})
-    yard.wish(heavy, "cancel")
-    yard.work(2)
-    assert names(yard) == ["light"]
+def test_a_task_with_a_reservation_holds_no_limit_and_a_cancel_frees_its_room(cluster: ClusterHarness) -> None:
+    cluster.set_limit("tape", 1)
+    heavy = cluster.submit({"heavy": sleep_job(1, weight=4, limits="tape")})
+    cluster.submit({"light": sleep_job(99)})
+    cluster.run_for(2)
+    assert (names(cluster), cluster.first_scheduler.engine.state.limits.used) == ([], {})
+    cluster.send_command(heavy, "cancel")
+    cluster.run_for(2)
+    assert names(cluster) == ["light"]
 
 
-def test_a_reservation_ends_with_its_worker(yard: Yard) -> None:
-    yard.submit({"heavy": nap(1, weight=4)})
-    yard.kill("a")
-    yard.hire("b")
-    yard.work(2)
-    assert (names(yard), stated(yard)) == (["heavy"], [])
+def test_a_reservation_ends_with_its_worker(cluster: ClusterHarness) -> None:
+    cluster.submit({"heavy": sleep_job(1, weight=4)})
+    cluster.kill("a")
+    cluster.add_worker("b")
+    cluster.run_for(2)
+    assert (names(cluster), stated(cluster)) == (["heavy"], [])
 
 
 def test_schedulers_share_workers_that_the_tasks_of_both_require() -> None:
-    yard = Yard(2)
-    yard.hire("cpu", 8)
-    yard.hire("gpu", 4, has={"gpus": 1})
-    runs = [yard.submit(naps(60, 2, requires="gpu.count > 0")) for _ in range(6)]
-    yard.work(60)
-    starts = Counter(shard_of(one.order.run) % 2 for run in runs for one in yard.of(run))
+    cluster = ClusterHarness(2)
+    cluster.add_worker("cpu", 8)
+    cluster.add_worker("gpu", 4, attribute_fields={"gpus": 1})
+    runs = [cluster.submit(sleep_jobs(60, 2, requires="gpu.count > 0")) for _ in range(6)]
+    cluster.run_for(60)
+    starts = Counter(get_run_shard(one.dispatch.run) % 2 for run in runs for one in cluster.list_starts(run))
     assert min(starts[0], starts[1]) >= 25
 
 
-def test_a_mere_expectation_fills_no_reserved_room(yard: Yard) -> None:
-    yard.submit({"heavy": nap(1, weight=4)})
-    yard.submit({"liar": nap(999, expect=1)})
-    yard.work(32)
-    assert names(yard) == ["heavy", "liar"]
+def test_a_mere_expectation_fills_no_reserved_room(cluster: ClusterHarness) -> None:
+    cluster.submit({"heavy": sleep_job(1, weight=4)})
+    cluster.submit({"liar": sleep_job(999, expect=1)})
+    cluster.run_for(32)
+    assert names(cluster) == ["heavy", "liar"]
 
 
 def test_reservations_leave_half_of_the_workers_and_a_higher_priority_gets_its_own() -> None:
-    yard = Yard()
+    cluster = ClusterHarness()
     for name in "abcd":
-        yard.hire(name)
-        yard.submit(naps(1, 999, requires=f"worker == '{name}'"))
-    yard.submit({f"t{n}": nap(1, weight=4, requires=f"slots > {n}") for n in range(4)}, priority=0)
-    yard.work(2)
-    assert len(stated(yard)) == 2
-    yard.submit(naps(1, 1, weight=4, requires="slots > 0"), priority=9)
-    yard.work(2)
-    assert len(stated(yard)) == 3
+        cluster.add_worker(name)
+        cluster.submit(sleep_jobs(1, 999, requires=f"worker == '{name}'"))
+    cluster.submit({f"t{n}": sleep_job(1, weight=4, requires=f"slots > {n}") for n in range(4)}, priority=0)
+    cluster.run_for(2)
+    assert len(stated(cluster)) == 2
+    cluster.submit(sleep_jobs(1, 1, weight=4, requires="slots > 0"), priority=9)
+    cluster.run_for(2)
+    assert len(stated(cluster)) == 3
 
 
 def test_a_scheduler_asks_for_no_more_slots_than_its_tasks_could_fill() -> None:
-    yard = Yard(2)
-    for rig, tasks in zip(yard.rigs, (naps(99, 999, resources={"gpus": 1}), naps(30, 999)), strict=True):
-        while shard_of(run := yard.submit(tasks)) not in rig.epochs:
-            yard.wish(run, "cancel")
-    yard.work(3)
-    yard.hire("a", 16, has={"gpus": 1})
-    yard.work(9)
-    assert len(yard.running) >= 14
+    cluster = ClusterHarness(2)
+    for harness, tasks in zip(
+        cluster.schedulers, (sleep_jobs(99, 999, resources={"gpus": 1}), sleep_jobs(30, 999)), strict=True
+    ):
+        while get_run_shard(run := cluster.submit(tasks)) not in harness.epochs:
+            cluster.send_command(run, "cancel")
+    cluster.run_for(3)
+    cluster.add_worker("a", 16, attribute_fields={"gpus": 1})
+    cluster.run_for(9)
+    assert len(cluster.running) >= 14

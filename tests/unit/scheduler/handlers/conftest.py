@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig
-from warrener.core.kinds import Kind
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
+from warrener.core.kinds import TaskKind
 
 
 @pytest.fixture
-def witness(rig: Rig) -> Hand:
+def other_worker(harness: SchedulerHarness) -> FakeWorker:
     """Lend a worker of another kind, by which others are known to be silent."""
-    hand = Hand("witness", Kind.STAGE, boot="b0")
-    rig.hire(hand)
-    return hand
+    worker = FakeWorker("witness", TaskKind.STAGE, instance_id="b0")
+    harness.add_workers(worker)
+    return worker

@@ -7,177 +7,208 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, at_once, job, jobber
-from warrener.core.errors import Cause
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job, make_job_worker, run_sync
+from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.kinds import Kind
-from warrener.db.base import Changes
-from warrener.messages.dispatches import Grant
-from warrener.messages.heartbeats import EndedLife
-from warrener.messages.reports import Outcome
-from warrener.scheduling.fleet.quarantine import FIRST, strike
+from warrener.core.kinds import TaskKind
+from warrener.db.base import ChangeSet
+from warrener.messages.dispatches import ClaimGrant
+from warrener.messages.heartbeats import EndedInstance
+from warrener.messages.reports import AttemptOutcome
+from warrener.scheduling.fleet.quarantine import INITIAL_QUARANTINE, record_host_failure
 
 
-def fail_at(rig: Rig, hand: Hand, runs: int, **report: Any) -> list[RunId]:
+def fail_at(harness: SchedulerHarness, worker: FakeWorker, runs: int, **report: Any) -> list[RunId]:
     """Let a worker fail at tasks, one after another."""
     found = []
     for _ in range(runs):
-        found.append(rig.submit({"a": job()}))
-        grant = rig.grant(hand, rig.take_order("a"))
-        rig.deliver(hand.report(grant, Outcome.FAILED, **report))
+        found.append(harness.submit({"a": job()}))
+        grant = harness.grant(worker, harness.last_dispatch("a"))
+        harness.deliver(worker.report(grant, AttemptOutcome.FAILED, **report))
     return found
 
 
-def test_a_full_disk_puts_a_host_in_quarantine_and_a_probe_brings_it_back(rig: Rig) -> None:
-    one = jobber("one", slots=4)
-    rig.hire(one, jobber("two", slots=0))
-    other = jobber("other", slots=4)
-    fail_at(rig, one, 3, cause=Cause.ERROR, message="no space left on device", blames_host=True)
-    rig.deliver(other.beat(), one.beat())
-    rig.wait(seconds=1)
-    assert 0 in one.limited_to
+def test_a_full_disk_puts_a_host_in_quarantine_and_a_probe_brings_it_back(harness: SchedulerHarness) -> None:
+    one = make_job_worker("one", slots=4)
+    harness.add_workers(one, make_job_worker("two", slots=0))
+    other = make_job_worker("other", slots=4)
+    fail_at(harness, one, 3, cause=FailureCause.ERROR, message="no space left on device", blames_host=True)
+    harness.deliver(other.heartbeat(), one.heartbeat())
+    harness.advance(seconds=1)
+    assert 0 in one.slot_limits
     assert one.limits[-1].reason == "the penalty box: no space left on device"
-    assert [(alert.subject, alert.site) for alert in rig.alerts if alert.kind == "host-set-aside"] == [("one", "local")]
-    rig.wait(seconds=FIRST.total_seconds())
-    rig.deliver(one.beat(limit=0), other.beat())
-    rig.wait(seconds=1)
-    assert one.limited_to[-1] == 1, "a probe"
-    rig.orders.clear()
-    rig.submit({"p": job()})
-    rig.deliver(one.report(rig.grant(one, rig.take_order("p"))))
-    rig.deliver(one.beat(limit=1))
-    rig.wait(seconds=1)
-    assert one.limited_to[-1] is None
-    assert [alert.over for alert in rig.alerts if alert.kind == "host-set-aside"] == [False, True]
+    assert [(alert.subject, alert.site) for alert in harness.alerts if alert.kind == "host-set-aside"] == [
+        ("one", "local")
+    ]
+    harness.advance(seconds=INITIAL_QUARANTINE.total_seconds())
+    harness.deliver(one.heartbeat(limit=0), other.heartbeat())
+    harness.advance(seconds=1)
+    assert one.slot_limits[-1] == 1, "a probe"
+    harness.dispatches.clear()
+    harness.submit({"p": job()})
+    harness.deliver(one.report(harness.grant(one, harness.last_dispatch("p"))))
+    harness.deliver(one.heartbeat(limit=1))
+    harness.advance(seconds=1)
+    assert one.slot_limits[-1] is None
+    assert [alert.resolved for alert in harness.alerts if alert.kind == "host-set-aside"] == [False, True]
 
 
-def test_what_a_users_command_returns_is_not_held_against_a_host(rig: Rig) -> None:
-    one = jobber("one")
-    rig.hire(one, jobber("two"))
-    fail_at(rig, one, 10, cause=Cause.EXIT, exit_code=1, message="it ended with exit code 1")
-    rig.wait(seconds=1)
+def test_what_a_users_command_returns_is_not_held_against_a_host(harness: SchedulerHarness) -> None:
+    one = make_job_worker("one")
+    harness.add_workers(one, make_job_worker("two"))
+    fail_at(harness, one, 10, cause=FailureCause.EXIT, exit_code=1, message="it ended with exit code 1")
+    harness.advance(seconds=1)
     assert not one.limits
 
 
-def test_a_task_that_kills_its_worker_again_and_again_is_one_strike_against_a_host(rig: Rig, witness: Hand) -> None:
-    rig.submit({"a": job()})
+def test_a_task_that_kills_its_worker_again_and_again_is_one_strike_against_a_host(
+    harness: SchedulerHarness, other_worker: FakeWorker
+) -> None:
+    harness.submit({"a": job()})
     for number in (1, 2, 3):
-        hand = jobber("w", boot=f"b{number}")
-        rig.hire(hand)
-        rig.wait(seconds=1)
-        rig.grant(hand, rig.take_order("a"))
-        rig.outlive(witness)
-    (penalty,) = rig.do(lambda tx: tx.restraints.penalties())
-    assert (penalty.host, penalty.strikes) == ("w", 1)
+        worker = make_job_worker("w", instance_id=f"b{number}")
+        harness.add_workers(worker)
+        harness.advance(seconds=1)
+        harness.grant(worker, harness.last_dispatch("a"))
+        harness.expire_other_workers(other_worker)
+    (penalty,) = harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    assert (penalty.host, penalty.failure_count) == ("w", 1)
 
 
 @pytest.mark.parametrize(("after_s", "strikes"), [(1, 1), (-1, 2)])
 def test_a_strike_since_a_worker_was_last_heard_is_that_for_its_death(
-    rig: Rig, witness: Hand, after_s: int, strikes: int
+    harness: SchedulerHarness, other_worker: FakeWorker, after_s: int, strikes: int
 ) -> None:
-    hand = jobber("w")
-    rig.hire(hand)
-    rig.start(hand)
-    by_another_scheduler = strike(None, "w", "its worker w died", rig.now + timedelta(seconds=after_s))
-    at_once(rig.store.apply(lambda _: (None, Changes(penalties=[by_another_scheduler]))))
-    rig.outlive(witness)
-    assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [strikes]
+    worker = make_job_worker("w")
+    harness.add_workers(worker)
+    harness.start_job(worker)
+    by_another_scheduler = record_host_failure(None, "w", "its worker w died", harness.now + timedelta(seconds=after_s))
+    run_sync(harness.store.apply(lambda _: (None, ChangeSet(quarantines=[by_another_scheduler]))))
+    harness.expire_other_workers(other_worker)
+    assert [
+        penalty.failure_count for penalty in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    ] == [strikes]
 
 
-def test_a_host_that_dies_with_three_workers_gets_one_strike(rig: Rig, witness: Hand) -> None:
+def test_a_host_that_dies_with_three_workers_gets_one_strike(
+    harness: SchedulerHarness, other_worker: FakeWorker
+) -> None:
     for name in "abc":
-        hand = jobber(name, boot=f"b{name}")
-        hand.host = "meadow"
-        rig.hire(hand)
-        rig.start(hand)
-    rig.outlive(witness)
-    assert [(one.host, one.strikes) for one in rig.do(lambda tx: tx.restraints.penalties())] == [("meadow", 1)]
+        worker = make_job_worker(name, instance_id=f"b{name}")
+        worker.host = "meadow"
+        harness.add_workers(worker)
+        harness.start_job(worker)
+    harness.expire_other_workers(other_worker)
+    assert [
+        (one.host, one.failure_count) for one in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    ] == [("meadow", 1)]
 
 
-def come_back(rig: Rig, name: str, boot: str, ended: str, held: Grant) -> None:
+def come_back(harness: SchedulerHarness, name: str, instance_id: str, ended: str, held: ClaimGrant) -> None:
     """Let a worker of the host `meadow` begin a new life, and tell of the attempt that its earlier one held."""
-    hand = rig.hands[name] = jobber(name, boot=boot, slots=8)
-    hand.host = "meadow"
-    rig.now += timedelta(seconds=0.05)
-    life = EndedLife(boot=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
-    rig.deliver(hand.beat(ended=[life]))
+    worker = harness.workers[name] = make_job_worker(name, instance_id=instance_id, slots=8)
+    worker.host = "meadow"
+    harness.now += timedelta(seconds=0.05)
+    instance = EndedInstance(boot=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
+    harness.deliver(worker.heartbeat(ended=[instance]))
 
 
 @pytest.mark.parametrize("with_its_scheduler", [False, True])
-def test_a_host_that_is_back_at_once_with_three_workers_gets_one_strike(rig: Rig, with_its_scheduler: bool) -> None:
+def test_a_host_that_is_back_at_once_with_three_workers_gets_one_strike(
+    harness: SchedulerHarness, with_its_scheduler: bool
+) -> None:
     held = {}
     for name in "abc":
-        hand = jobber(name, boot=f"b{name}")
-        hand.host = "meadow"
-        rig.hire(hand)
-        held[name] = rig.start(hand)[1]
-    rig.wait(seconds=15)
+        worker = make_job_worker(name, instance_id=f"b{name}")
+        worker.host = "meadow"
+        harness.add_workers(worker)
+        held[name] = harness.start_job(worker)[1]
+    harness.advance(seconds=15)
     if with_its_scheduler:
-        rig.crash()
+        harness.crash()
     for name, grant in held.items():
-        come_back(rig, name, f"c{name}", f"b{name}", grant)
-    assert [(one.host, one.strikes) for one in rig.do(lambda tx: tx.restraints.penalties())] == [("meadow", 1)]
+        come_back(harness, name, f"c{name}", f"b{name}", grant)
+    assert [
+        (one.host, one.failure_count) for one in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    ] == [("meadow", 1)]
 
 
-def test_a_worker_that_comes_back_gets_its_host_a_strike_beside_an_earlier_one(rig: Rig) -> None:
-    hand = jobber("w")
-    hand.host = "meadow"
-    rig.hire(hand)
-    _, grant = rig.start(hand)
-    earlier = strike(None, "meadow", "its disk is full", rig.now - timedelta(seconds=1))
-    at_once(rig.store.apply(lambda _: (None, Changes(penalties=[earlier]))))
-    rig.wait(seconds=15)
-    come_back(rig, "w", "b2", "b1", grant)
-    assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [2]
+def test_a_worker_that_comes_back_gets_its_host_a_strike_beside_an_earlier_one(harness: SchedulerHarness) -> None:
+    worker = make_job_worker("w")
+    worker.host = "meadow"
+    harness.add_workers(worker)
+    _, grant = harness.start_job(worker)
+    earlier = record_host_failure(None, "meadow", "its disk is full", harness.now - timedelta(seconds=1))
+    run_sync(harness.store.apply(lambda _: (None, ChangeSet(quarantines=[earlier]))))
+    harness.advance(seconds=15)
+    come_back(harness, "w", "b2", "b1", grant)
+    assert [
+        penalty.failure_count for penalty in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    ] == [2]
 
 
-def test_each_life_of_a_crash_loop_is_a_strike_though_it_is_heard_only_once(rig: Rig) -> None:
-    hand = jobber("w", boot="b0", slots=8)
-    hand.host = "meadow"
-    rig.hire(hand)
-    for life in (1, 2, 3):
-        rig.submit({f"t{life}": job()})
-        held = rig.grant(rig.hands["w"], rig.take_order(f"t{life}"))
-        come_back(rig, "w", f"b{life}", f"b{life - 1}", held)
-        assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [life]
+def test_each_life_of_a_crash_loop_is_a_strike_though_it_is_heard_only_once(harness: SchedulerHarness) -> None:
+    worker = make_job_worker("w", instance_id="b0", slots=8)
+    worker.host = "meadow"
+    harness.add_workers(worker)
+    for instance in (1, 2, 3):
+        harness.submit({f"t{instance}": job()})
+        held = harness.grant(harness.workers["w"], harness.last_dispatch(f"t{instance}"))
+        come_back(harness, "w", f"b{instance}", f"b{instance - 1}", held)
+        assert [
+            penalty.failure_count for penalty in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+        ] == [instance]
 
 
-def test_a_restart_is_one_strike_though_a_busy_scheduler_hears_both_lives_at_once(rig: Rig) -> None:
+def test_a_restart_is_one_strike_though_a_busy_scheduler_hears_both_lives_at_once(harness: SchedulerHarness) -> None:
     before, after = [], []
     for name in "abc":
-        old, new = jobber(name, boot=f"b{name}"), jobber(name, boot=f"c{name}")
+        old, new = make_job_worker(name, instance_id=f"b{name}"), make_job_worker(name, instance_id=f"c{name}")
         old.host = new.host = "meadow"
-        rig.hire(old)
-        _, held = rig.start(old)
-        life = EndedLife(boot=f"b{name}", run=held.run, n=held.n, attempt=held.attempt, token=held.token)
-        before.append(old.beat(held))
-        after.append(new.beat(ended=[life]))
-    rig.now += timedelta(seconds=8)
-    rig.deliver(*before, *after)
-    assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [1]
+        harness.add_workers(old)
+        _, held = harness.start_job(old)
+        instance = EndedInstance(boot=f"b{name}", run=held.run, n=held.n, attempt=held.attempt, token=held.token)
+        before.append(old.heartbeat(held))
+        after.append(new.heartbeat(ended=[instance]))
+    harness.now += timedelta(seconds=8)
+    harness.deliver(*before, *after)
+    assert [
+        penalty.failure_count for penalty in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    ] == [1]
 
 
-def stage_at(rig: Rig, hand: Hand, outcome: Outcome, *, workflow: str, **more: Any) -> None:
-    rig.submit({workflow: {"stage": [{"from": "file:/tmp/x", "to": "x"}]}})
-    rig.deliver(hand.report(rig.grant(hand, rig.take_order(workflow)), outcome, **more))
+def stage_at(
+    harness: SchedulerHarness, worker: FakeWorker, outcome: AttemptOutcome, *, workflow: str, **more: Any
+) -> None:
+    harness.submit({workflow: {"stage": [{"from": "file:/tmp/x", "to": "x"}]}})
+    harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch(workflow)), outcome, **more))
 
 
-def test_staging_that_fails_where_others_can_is_the_hosts_trouble(rig: Rig) -> None:
-    one, two = Hand("one", Kind.STAGE), Hand("two", Kind.STAGE)
-    rig.hire(one, two)
-    stage_at(rig, two, Outcome.SUCCEEDED, workflow="a")
+def test_staging_that_fails_where_others_can_is_the_hosts_trouble(harness: SchedulerHarness) -> None:
+    one, two = FakeWorker("one", TaskKind.STAGE), FakeWorker("two", TaskKind.STAGE)
+    harness.add_workers(one, two)
+    stage_at(harness, two, AttemptOutcome.SUCCEEDED, workflow="a")
     for name in ("b", "c", "d"):
-        stage_at(rig, one, Outcome.FAILED, workflow=name, cause=Cause.STAGE, message="no route to host")
-    rig.wait(seconds=1)
-    assert one.limited_to[-1] == 0
+        stage_at(
+            harness, one, AttemptOutcome.FAILED, workflow=name, cause=FailureCause.STAGE, message="no route to host"
+        )
+    harness.advance(seconds=1)
+    assert one.slot_limits[-1] == 0
 
 
-def test_staging_that_nobody_can_do_is_no_hosts_trouble(rig: Rig) -> None:
-    one, two = Hand("one", Kind.STAGE), Hand("two", Kind.STAGE)
-    rig.hire(one, two)
-    stage_at(rig, two, Outcome.SUCCEEDED, workflow="a")
+def test_staging_that_nobody_can_do_is_no_hosts_trouble(harness: SchedulerHarness) -> None:
+    one, two = FakeWorker("one", TaskKind.STAGE), FakeWorker("two", TaskKind.STAGE)
+    harness.add_workers(one, two)
+    stage_at(harness, two, AttemptOutcome.SUCCEEDED, workflow="a")
     for name in ("b", "c", "d"):
-        for hand in (two, one):
-            stage_at(rig, hand, Outcome.FAILED, workflow=name, cause=Cause.STAGE, message="there is no such file")
-    rig.wait(seconds=1)
-    assert 0 not in one.limited_to
+        for worker in (two, one):
+            stage_at(
+                harness,
+                worker,
+                AttemptOutcome.FAILED,
+                workflow=name,
+                cause=FailureCause.STAGE,
+                message="there is no such file",
+            )
+    harness.advance(seconds=1)
+    assert 0 not in one.slot_limits

@@ -6,331 +6,363 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import DEAD_S, ORDER_TIMEOUT, Hand, Rig, call, job, jobber
-from warrener.core.errors import Cause
+from tests.support.scheduler_harness import (
+    DISPATCH_TIMEOUT,
+    WORKER_DEAD_AFTER_S,
+    FakeWorker,
+    SchedulerHarness,
+    call,
+    job,
+    make_job_worker,
+)
+from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener.messages.heartbeats import EndedLife
-from warrener.messages.reports import Claim, Outcome
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener.messages.heartbeats import EndedInstance
+from warrener.messages.reports import AttemptOutcome, Claim
 
 
-def die_with(rig: Rig, name: str, number: int, *, alive: Hand) -> None:
+def die_with(harness: SchedulerHarness, name: str, number: int, *, alive: FakeWorker) -> None:
     """Let a new worker take a task and die with it."""
-    hand = jobber(f"w{number}", boot=f"b{number}")
-    rig.hire(hand)
-    rig.wait(seconds=1)
-    rig.grant(hand, rig.take_order(name))
-    rig.outlive(alive)
+    worker = make_job_worker(f"w{number}", instance_id=f"b{number}")
+    harness.add_workers(worker)
+    harness.advance(seconds=1)
+    harness.grant(worker, harness.last_dispatch(name))
+    harness.expire_other_workers(alive)
 
 
-def test_a_task_that_three_workers_die_of_is_poison(rig: Rig, witness: Hand) -> None:
-    run = rig.submit({"a": job(retry=5)})
+def test_a_task_that_three_workers_die_of_is_poison(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+    run = harness.submit({"a": job(retry=5)})
     for number in (1, 2):
-        die_with(rig, "a", number, alive=witness)
-        assert rig.states(run) == {"a": State.READY}
-    die_with(rig, "a", 3, alive=witness)
-    task = rig.task(run)
-    assert (task.state, task.cause, task.tries) == (State.FAILED, Cause.POISON, 0)
+        die_with(harness, "a", number, alive=other_worker)
+        assert harness.get_states(run) == {"a": TaskState.READY}
+    die_with(harness, "a", 3, alive=other_worker)
+    task = harness.get_task(run)
+    assert (task.state, task.cause, task.tries) == (TaskState.FAILED, FailureCause.POISON, 0)
     assert task.message == ("workers died 3 times while they did this (w1, w2, w3); it is not tried again by itself")
-    (alert,) = rig.alerts
-    assert (alert.kind, alert.subject, alert.over) == ("task-poison", f"{run}/a", False)
-    assert (alert.owner, alert.site) == (rig.run(run).owner, "local")
+    (alert,) = harness.alerts
+    assert (alert.kind, alert.subject, alert.resolved) == ("task-poison", f"{run}/a", False)
+    assert (alert.owner, alert.site) == (harness.get_run(run).owner, "local")
 
 
-def test_deaths_are_remembered_by_the_next_scheduler(rig: Rig, witness: Hand) -> None:
-    run = rig.submit({"a": job()})
-    die_with(rig, "a", 1, alive=witness)
-    die_with(rig, "a", 2, alive=witness)
-    rig.crash()
-    rig.deliver(witness.beat())
-    die_with(rig, "a", 3, alive=witness)
-    assert rig.task(run).cause == Cause.POISON
+def test_deaths_are_remembered_by_the_next_scheduler(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+    run = harness.submit({"a": job()})
+    die_with(harness, "a", 1, alive=other_worker)
+    die_with(harness, "a", 2, alive=other_worker)
+    harness.crash()
+    harness.deliver(other_worker.heartbeat())
+    die_with(harness, "a", 3, alive=other_worker)
+    assert harness.get_task(run).cause == FailureCause.POISON
 
 
-def test_a_person_may_let_poison_out_and_it_begins_anew(rig: Rig, witness: Hand) -> None:
-    run = rig.submit({"a": job()})
+def test_a_person_may_let_poison_out_and_it_begins_anew(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+    run = harness.submit({"a": job()})
     for number in (1, 2, 3):
-        die_with(rig, "a", number, alive=witness)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    rig.wait(seconds=1)
-    assert [alert.over for alert in rig.alerts if alert.kind == "task-poison"] == [False, True]
+        die_with(harness, "a", number, alive=other_worker)
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.advance(seconds=1)
+    assert [alert.resolved for alert in harness.alerts if alert.kind == "task-poison"] == [False, True]
     for number in (4, 5):
-        die_with(rig, "a", number, alive=witness)
-    assert rig.states(run) == {"a": State.READY}
+        die_with(harness, "a", number, alive=other_worker)
+    assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def life_with(rig: Rig, task: str, number: int) -> tuple[Hand, EndedLife]:
+def start_instance_with(harness: SchedulerHarness, task: str, number: int) -> tuple[FakeWorker, EndedInstance]:
     """Let a life of a worker hold a task; return it, and its end as the next life tells it."""
-    hand = jobber("one", boot=f"b{number}")
-    rig.hire(hand)
-    grant = rig.grant(hand, rig.take_order(task))
-    return hand, EndedLife(run=grant.run, n=grant.n, attempt=grant.attempt, boot=hand.boot, token=grant.token)
+    worker = make_job_worker("one", instance_id=f"b{number}")
+    harness.add_workers(worker)
+    grant = harness.grant(worker, harness.last_dispatch(task))
+    return worker, EndedInstance(
+        run=grant.run, n=grant.n, attempt=grant.attempt, boot=worker.instance_id, token=grant.token
+    )
 
 
-def test_a_worker_that_says_that_it_was_killed_counts_at_once(rig: Rig) -> None:
-    run = rig.submit({"a": job()})
+def test_a_worker_that_says_that_it_was_killed_counts_at_once(harness: SchedulerHarness) -> None:
+    run = harness.submit({"a": job()})
     for number in range(1, 4):
-        _, life = life_with(rig, "a", number)
-        rig.deliver(jobber("one", boot=f"b{number + 1}").beat(ended=[life]))
-    assert rig.task(run).cause == Cause.POISON
+        _, instance = start_instance_with(harness, "a", number)
+        harness.deliver(make_job_worker("one", instance_id=f"b{number + 1}").heartbeat(ended=[instance]))
+    assert harness.get_task(run).cause == FailureCause.POISON
 
 
-def test_a_direct_call_that_a_life_died_of_travels_alone_and_is_claimed_next_time(rig: Rig) -> None:
+def test_a_direct_call_that_a_life_died_of_travels_alone_and_is_claimed_next_time(harness: SchedulerHarness) -> None:
     """As `warrener up` finds it: scheduler, broker and worker died together, and nobody but the worker's disk knows."""
-    run = rig.submit({"die": call(), "near": call()})
-    rig.hire(Hand("one"))
-    order = next(order for order in rig.orders if order.task_name == "die")
-    rig.crash()
-    rig.lose_queues()
-    rig.routes.clear()
-    life = EndedLife(run=order.run, n=order.n, attempt=order.attempt, boot="b1", token=order.token)
-    again = Hand("one", boot="b2")
-    rig.deliver(again.beat(ended=[life]))
-    rig.deliver(again.beat(ended=[life]))
-    rig.wait(seconds=1)
-    assert sorted(rig.routes) == [("call.demo", ["near"], False), ("worker.one", ["die"], True)]
-    assert [death.boot for death in rig.engine.book.deaths[TaskRef(run, order.n)]] == ["b1"]
+    run = harness.submit({"die": call(), "near": call()})
+    harness.add_workers(FakeWorker("one"))
+    dispatch = next(dispatch for dispatch in harness.dispatches if dispatch.task_name == "die")
+    harness.crash()
+    harness.lose_queues()
+    harness.routes.clear()
+    instance = EndedInstance(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, boot="b1", token=dispatch.token)
+    again = FakeWorker("one", instance_id="b2")
+    harness.deliver(again.heartbeat(ended=[instance]))
+    harness.deliver(again.heartbeat(ended=[instance]))
+    harness.advance(seconds=1)
+    assert sorted(harness.routes) == [("call.demo", ["near"], False), ("worker.one", ["die"], True)]
+    assert [death.boot for death in harness.engine.state.worker_crashes[TaskRef(run, dispatch.n)]] == ["b1"]
 
 
-def dies_of(rig: Rig, number: int, **more: Any) -> None:
+def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
     """Let the life `number` of the one worker start the call, and the next life say that this one died."""
-    hand = Hand("one", boot=f"b{number}")
-    rig.hands["one"] = hand
-    rig.deliver(hand.beat(**more))
-    grant = rig.grant(hand, rig.take_order("a"))
-    life = EndedLife(run=grant.run, n=grant.n, attempt=grant.attempt, boot=hand.boot, token=grant.token)
-    rig.deliver(Hand("one", boot=f"b{number + 1}").beat(ended=[life], **more))
+    worker = FakeWorker("one", instance_id=f"b{number}")
+    harness.workers["one"] = worker
+    harness.deliver(worker.heartbeat(**more))
+    grant = harness.grant(worker, harness.last_dispatch("a"))
+    instance = EndedInstance(
+        run=grant.run, n=grant.n, attempt=grant.attempt, boot=worker.instance_id, token=grant.token
+    )
+    harness.deliver(FakeWorker("one", instance_id=f"b{number + 1}").heartbeat(ended=[instance], **more))
 
 
-def test_a_call_has_a_trial_before_it_is_poison(rig: Rig) -> None:
-    run = rig.submit({"a": call(once=True)})
+def test_a_call_has_a_trial_before_it_is_poison(harness: SchedulerHarness) -> None:
+    run = harness.submit({"a": call(once=True)})
     for number in range(1, 4):
-        dies_of(rig, number, isolates=True)
-    order = rig.take_order("a")
-    assert (order.attempt, order.isolated) == (4, True)
-    hand = rig.hands["one"] = Hand("one", boot="b4")
-    grant = rig.grant(hand, order)
-    rig.deliver(hand.report(grant, Outcome.FAILED, cause=Cause.POISON, message="its process crashed (SIGSEGV)"))
-    task = rig.task(run)
-    assert (task.state, task.cause, task.tries) == (State.FAILED, Cause.POISON, 0)
+        dies_of(harness, number, isolates=True)
+    dispatch = harness.last_dispatch("a")
+    assert (dispatch.attempt, dispatch.isolated) == (4, True)
+    worker = harness.workers["one"] = FakeWorker("one", instance_id="b4")
+    grant = harness.grant(worker, dispatch)
+    harness.deliver(
+        worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.POISON, message="its process crashed (SIGSEGV)")
+    )
+    task = harness.get_task(run)
+    assert (task.state, task.cause, task.tries) == (TaskState.FAILED, FailureCause.POISON, 0)
     assert "workers died 3 times while they did this (one)" in task.message
     assert "SIGSEGV" in task.message
 
 
 @pytest.mark.usefixtures("without_backoff")
-def test_restarts_within_a_long_call_do_not_end_it(rig: Rig) -> None:
-    run = rig.submit({"a": call(once=True)})
+def test_restarts_within_a_long_call_do_not_end_it(harness: SchedulerHarness) -> None:
+    run = harness.submit({"a": call(once=True)})
     for number in range(1, 10):
-        dies_of(rig, number, isolates=True)
-    hand = rig.hands["one"] = Hand("one", boot="b10")
-    rig.deliver(hand.report(rig.grant(hand, rig.take_order("a"))))
-    assert rig.states(run) == {"a": State.SUCCEEDED}
+        dies_of(harness, number, isolates=True)
+    worker = harness.workers["one"] = FakeWorker("one", instance_id="b10")
+    harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch("a"))))
+    assert harness.get_states(run) == {"a": TaskState.SUCCEEDED}
 
 
-def falls_silent_and_comes_back(rig: Rig, hand: Hand, speaks: str) -> bool:
+def falls_silent_and_comes_back(harness: SchedulerHarness, worker: FakeWorker, speaks: str) -> bool:
     """Let a worker start a call, fall silent for longer than it may, and be heard again; tell whether it was apart."""
-    order = rig.take_order("a")
+    dispatch = harness.last_dispatch("a")
     if speaks == "claims":
-        rig.grant(hand, order)
+        harness.grant(worker, dispatch)
     for _ in range(4):
-        rig.wait(seconds=ORDER_TIMEOUT.total_seconds() / 3)
-        rig.deliver(rig.hands["witness"].beat())
-    rig.deliver(hand.beat())
+        harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() / 3)
+        harness.deliver(harness.workers["witness"].heartbeat())
+    harness.deliver(worker.heartbeat())
     if speaks == "reports late":
-        rig.deliver(hand.report(order))
+        harness.deliver(worker.report(dispatch))
     elif speaks == "claims late":
-        claims = hand.claim(order)
-        rig.deliver(claims.model_copy(update={"claims": [claims.claims[0].model_copy(update={"token": order.token})]}))
-    rig.wait(seconds=1)
-    return order.isolated
+        claims = worker.claim(dispatch)
+        harness.deliver(
+            claims.model_copy(update={"claims": [claims.claims[0].model_copy(update={"token": dispatch.token})]})
+        )
+    harness.advance(seconds=1)
+    return dispatch.isolated
 
 
 @pytest.mark.parametrize("speaks", ["claims", "claims late", "reports late"])
 def test_a_call_that_keeps_its_worker_from_answering_gets_a_process_of_its_own(
-    rig: Rig, witness: Hand, speaks: str
+    harness: SchedulerHarness, other_worker: FakeWorker, speaks: str
 ) -> None:
-    del witness
-    hand, once = Hand("one"), speaks == "claims"
-    rig.hire(hand)
-    run = rig.submit({"a": call(once=once)})
-    apart = [falls_silent_and_comes_back(rig, hand, speaks) for _ in range(8)]
+    del other_worker
+    worker, once = FakeWorker("one"), speaks == "claims"
+    harness.add_workers(worker)
+    run = harness.submit({"a": call(once=once)})
+    apart = [falls_silent_and_comes_back(harness, worker, speaks) for _ in range(8)]
     assert apart == sorted(apart)
     assert 5 <= apart.index(True) <= 6
-    order = rig.take_order("a")
-    rig.deliver(hand.report(rig.grant(hand, order) if once else order, Outcome.FAILED, cause=Cause.POISON))
-    assert (rig.task(run).state, rig.task(run).cause) == (State.FAILED, Cause.EXIT)
-    assert not rig.engine.book.silences
+    dispatch = harness.last_dispatch("a")
+    harness.deliver(
+        worker.report(
+            harness.grant(worker, dispatch) if once else dispatch, AttemptOutcome.FAILED, cause=FailureCause.POISON
+        )
+    )
+    assert (harness.get_task(run).state, harness.get_task(run).cause) == (TaskState.FAILED, FailureCause.EXIT)
+    assert not harness.engine.state.silences
 
 
-def test_saying_again_that_one_attempt_was_late_sets_no_call_apart(rig: Rig, caller: Hand) -> None:
+def test_saying_again_that_one_attempt_was_late_sets_no_call_apart(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     """Whoever may claim may repeat it, with any token, and for attempts that there never were."""
-    run = rig.submit({"a": call()})
-    order = rig.take_order("a")
-    rig.wait(seconds=ORDER_TIMEOUT.total_seconds() + 1)
-    rig.deliver(caller.beat())
-    for attempt in (order.attempt, *range(order.attempt, order.attempt + 9)):
-        if attempt != rig.task(run).attempt:
-            late = Claim(run=order.run, n=order.n, attempt=attempt, token="0" * 32)
-            rig.deliver(caller.claim(order).model_copy(update={"claims": [late]}))
-    rig.orders.clear()
-    rig.wait(seconds=ORDER_TIMEOUT.total_seconds() + 1)
-    rig.deliver(caller.beat())
-    assert not rig.take_order("a").isolated
+    run = harness.submit({"a": call()})
+    dispatch = harness.last_dispatch("a")
+    harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() + 1)
+    harness.deliver(call_worker.heartbeat())
+    for attempt in (dispatch.attempt, *range(dispatch.attempt, dispatch.attempt + 9)):
+        if attempt != harness.get_task(run).attempt:
+            late = Claim(run=dispatch.run, n=dispatch.n, attempt=attempt, token="0" * 32)
+            harness.deliver(call_worker.claim(dispatch).model_copy(update={"claims": [late]}))
+    harness.dispatches.clear()
+    harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() + 1)
+    harness.deliver(call_worker.heartbeat())
+    assert not harness.last_dispatch("a").isolated
 
 
-def test_a_call_that_failed_or_waited_often_stays_with_the_others(rig: Rig, caller: Hand) -> None:
-    rig.submit({"a": call(retry={"count": 9, "delay": 0})})
+def test_a_call_that_failed_or_waited_often_stays_with_the_others(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    harness.submit({"a": call(retry={"count": 9, "delay": 0})})
     for _ in range(9):
-        order = rig.take_order("a")
-        assert not order.isolated
-        rig.deliver(caller.report(order, Outcome.FAILED, cause=Cause.ERROR))
-        rig.wait(seconds=1)
-        rig.wait(seconds=ORDER_TIMEOUT.total_seconds() + 1)
-        rig.deliver(caller.beat())
+        dispatch = harness.last_dispatch("a")
+        assert not dispatch.isolated
+        harness.deliver(call_worker.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.ERROR))
+        harness.advance(seconds=1)
+        harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() + 1)
+        harness.deliver(call_worker.heartbeat())
 
 
 @pytest.mark.usefixtures("without_backoff")
-def test_ten_deaths_and_workers_that_cannot_isolate_need_no_trial(rig: Rig) -> None:
+def test_ten_deaths_and_workers_that_cannot_isolate_need_no_trial(harness: SchedulerHarness) -> None:
     for isolates, deaths in ((True, 10), (False, 3)):
-        run = rig.submit({"a": call(once=True)})
+        run = harness.submit({"a": call(once=True)})
         for number in range(1, deaths + 1):
-            assert rig.states(run) != {"a": State.FAILED}
-            dies_of(rig, 100 * deaths + number, isolates=isolates)
-        assert rig.task(run).cause == Cause.POISON
+            assert harness.get_states(run) != {"a": TaskState.FAILED}
+            dies_of(harness, 100 * deaths + number, isolates=isolates)
+        assert harness.get_task(run).cause == FailureCause.POISON
 
 
-def test_only_who_had_the_order_may_say_that_it_died_of_it(rig: Rig) -> None:
-    rig.submit({"a": call()})
-    hand = Hand("one")
-    rig.hire(hand)
-    [order] = rig.orders
-    life = EndedLife(run=order.run, n=order.n, attempt=order.attempt, boot="b0", token="0" * 32)
-    rig.deliver(hand.beat(ended=[life]))
-    assert not rig.engine.book.deaths
+def test_only_who_had_the_order_may_say_that_it_died_of_it(harness: SchedulerHarness) -> None:
+    harness.submit({"a": call()})
+    worker = FakeWorker("one")
+    harness.add_workers(worker)
+    [dispatch] = harness.dispatches
+    instance = EndedInstance(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, boot="b0", token="0" * 32)
+    harness.deliver(worker.heartbeat(ended=[instance]))
+    assert not harness.engine.state.worker_crashes
 
 
 @pytest.mark.usefixtures("without_backoff")
-def test_a_worker_that_leaves_as_planned_did_not_die(rig: Rig) -> None:
-    run = rig.submit({"a": job()})
+def test_a_worker_that_leaves_as_planned_did_not_die(harness: SchedulerHarness) -> None:
+    run = harness.submit({"a": job()})
     for number in range(1, 6):
-        hand, life = life_with(rig, "a", number)
-        rig.deliver(hand.beat(ended=[life], state="leaving"))
-    assert rig.states(run) == {"a": State.READY}
+        worker, instance = start_instance_with(harness, "a", number)
+        harness.deliver(worker.heartbeat(ended=[instance], state="leaving"))
+    assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def test_when_nobody_is_heard_nobody_is_dead(rig: Rig) -> None:
-    run = rig.submit({"a": job()})
+def test_when_nobody_is_heard_nobody_is_dead(harness: SchedulerHarness) -> None:
+    run = harness.submit({"a": job()})
     for number in range(1, 6):
-        hand = jobber(f"w{number}", boot=f"b{number}")
-        rig.hire(hand)
-        rig.grant(hand, rig.take_order("a"))
-        rig.wait(seconds=DEAD_S)
-    assert rig.states(run) == {"a": State.READY}
+        worker = make_job_worker(f"w{number}", instance_id=f"b{number}")
+        harness.add_workers(worker)
+        harness.grant(worker, harness.last_dispatch("a"))
+        harness.advance(seconds=WORKER_DEAD_AFTER_S)
+    assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def test_a_life_that_is_heard_again_was_not_dead(rig: Rig, witness: Hand) -> None:
-    run = rig.submit({"a": job()})
+def test_a_life_that_is_heard_again_was_not_dead(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+    run = harness.submit({"a": job()})
     for number in range(1, 6):
-        die_with(rig, "a", number, alive=witness)
-        rig.deliver(jobber(f"w{number}", boot=f"b{number}").beat(state="draining"))
-    assert rig.states(run) == {"a": State.READY}
+        die_with(harness, "a", number, alive=other_worker)
+        harness.deliver(make_job_worker(f"w{number}", instance_id=f"b{number}").heartbeat(state="draining"))
+    assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def test_bystanders_are_told_from_the_culprit(rig: Rig, witness: Hand) -> None:
+def test_bystanders_are_told_from_the_culprit(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
     """Two tasks die together with two workers; from then on they are kept apart, and only one goes on killing."""
-    run = rig.submit({"a": job(), "b": job()})
+    run = harness.submit({"a": job(), "b": job()})
     for number in (1, 2):
-        hand = jobber(f"w{number}", slots=2, boot=f"b{number}")
-        rig.hire(hand)
-        rig.wait(seconds=1)
+        worker = make_job_worker(f"w{number}", slots=2, instance_id=f"b{number}")
+        harness.add_workers(worker)
+        harness.advance(seconds=1)
         for name in ("a", "b"):
-            rig.grant(hand, rig.take_order(name))
-        rig.outlive(witness)
-    rig.orders.clear()
-    third = jobber("w3", slots=2, boot="b3")
-    rig.hire(third)
-    rig.wait(seconds=1)
-    assert [order.task_name for order in rig.orders] == ["a"], "one suspect at a time on one host"
-    rig.deliver(third.report(rig.grant(third, rig.take_order("a"))))
-    rig.wait(seconds=1)
-    rig.grant(third, rig.take_order("b"))
-    rig.outlive(witness)
-    assert rig.states(run) == {"a": State.SUCCEEDED, "b": State.FAILED}
+            harness.grant(worker, harness.last_dispatch(name))
+        harness.expire_other_workers(other_worker)
+    harness.dispatches.clear()
+    third = make_job_worker("w3", slots=2, instance_id="b3")
+    harness.add_workers(third)
+    harness.advance(seconds=1)
+    assert [dispatch.task_name for dispatch in harness.dispatches] == ["a"], "one suspect at a time on one host"
+    harness.deliver(third.report(harness.grant(third, harness.last_dispatch("a"))))
+    harness.advance(seconds=1)
+    harness.grant(third, harness.last_dispatch("b"))
+    harness.expire_other_workers(other_worker)
+    assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "b": TaskState.FAILED}
 
 
-def test_three_power_cuts_do_not_make_thirty_bystanders_poison(rig: Rig, witness: Hand) -> None:
-    run = rig.submit({f"a{n}": job() for n in range(30)})
+def test_three_power_cuts_do_not_make_thirty_bystanders_poison(
+    harness: SchedulerHarness, other_worker: FakeWorker
+) -> None:
+    run = harness.submit({f"a{n}": job() for n in range(30)})
     for number in (1, 2, 3):
-        hands = [jobber(f"w{k}", slots=10, boot=f"b{number}x{k}") for k in range(3)]
-        rig.orders.clear()
-        rig.deliver(*(hand.beat(host="node7") for hand in hands))
-        rig.wait(seconds=1)
-        for n, order in enumerate(list(rig.orders)):
-            rig.deliver(next(h for h in hands if h.name == f"w{n % 3}").claim(order))
-        rig.outlive(witness)
-    failed = [name for name, state in rig.states(run).items() if state is State.FAILED]
+        workers = [make_job_worker(f"w{k}", slots=10, instance_id=f"b{number}x{k}") for k in range(3)]
+        harness.dispatches.clear()
+        harness.deliver(*(worker.heartbeat(host="node7") for worker in workers))
+        harness.advance(seconds=1)
+        for n, dispatch in enumerate(list(harness.dispatches)):
+            harness.deliver(next(h for h in workers if h.name == f"w{n % 3}").claim(dispatch))
+        harness.expire_other_workers(other_worker)
+    failed = [name for name, state in harness.get_states(run).items() if state is TaskState.FAILED]
     assert len(failed) <= 1
 
 
-def test_a_suspect_travels_alone_and_is_claimed(rig: Rig, witness: Hand) -> None:
-    del witness
-    one, two = Hand("one"), Hand("two")
-    rig.hire(one)
-    run = rig.submit({"a": call(once=True)})
-    rig.grant(one, rig.take_order("a"))
-    rig.deliver(two.beat())
-    rig.outlive(two)
-    lane, names, claim = rig.routes[-1]
-    assert (lane, names, claim) == ("worker.two", ["a"], True)
-    assert rig.states(run) == {"a": State.ORDERED}
+def test_a_suspect_travels_alone_and_is_claimed(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+    del other_worker
+    one, two = FakeWorker("one"), FakeWorker("two")
+    harness.add_workers(one)
+    run = harness.submit({"a": call(once=True)})
+    harness.grant(one, harness.last_dispatch("a"))
+    harness.deliver(two.heartbeat())
+    harness.expire_other_workers(two)
+    task_queue, names, claim = harness.routes[-1]
+    assert (task_queue, names, claim) == ("worker.two", ["a"], True)
+    assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
 
 
-def test_what_died_goes_to_nobody_who_has_missed_a_heartbeat(rig: Rig, witness: Hand) -> None:
-    one, two = jobber("one"), jobber("two", boot="b2")
-    rig.hire(one)
-    run = rig.submit({"a": job()})
-    rig.grant(one, rig.take_order("a"))
-    rig.wait(seconds=DEAD_S - 26)
-    rig.deliver(witness.beat(), two.beat())
+def test_what_died_goes_to_nobody_who_has_missed_a_heartbeat(
+    harness: SchedulerHarness, other_worker: FakeWorker
+) -> None:
+    one, two = make_job_worker("one"), make_job_worker("two", instance_id="b2")
+    harness.add_workers(one)
+    run = harness.submit({"a": job()})
+    harness.grant(one, harness.last_dispatch("a"))
+    harness.advance(seconds=WORKER_DEAD_AFTER_S - 26)
+    harness.deliver(other_worker.heartbeat(), two.heartbeat())
     for _ in range(2):
-        rig.wait(seconds=13)
-        rig.deliver(witness.beat())
-    assert rig.states(run) == {"a": State.READY}
-    rig.deliver(two.beat())
-    assert rig.states(run) == {"a": State.ORDERED}
+        harness.advance(seconds=13)
+        harness.deliver(other_worker.heartbeat())
+    assert harness.get_states(run) == {"a": TaskState.READY}
+    harness.deliver(two.heartbeat())
+    assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
 
 
 @pytest.mark.parametrize(("beats", "goes_to"), [(True, "worker.two"), (False, "worker.three")])
 def test_an_order_for_one_worker_waits_as_long_as_that_one_is_heard(
-    beats: bool, goes_to: str, rig: Rig, witness: Hand
+    beats: bool, goes_to: str, harness: SchedulerHarness, other_worker: FakeWorker
 ) -> None:
-    one, two, three = jobber("one"), jobber("two", boot="b2"), jobber("three", boot="b3")
-    rig.hire(one)
-    run = rig.submit({"a": job()})
-    rig.grant(one, rig.take_order("a"))
-    rig.outlive(witness)
-    rig.deliver(two.beat())
-    assert rig.states(run) == {"a": State.ORDERED}
+    one, two, three = (
+        make_job_worker("one"),
+        make_job_worker("two", instance_id="b2"),
+        make_job_worker("three", instance_id="b3"),
+    )
+    harness.add_workers(one)
+    run = harness.submit({"a": job()})
+    harness.grant(one, harness.last_dispatch("a"))
+    harness.expire_other_workers(other_worker)
+    harness.deliver(two.heartbeat())
+    assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
     for _ in range(3):
-        rig.wait(seconds=7)
-        rig.deliver(three.beat(), *([two.beat()] if beats else []))
-    assert rig.routes[-1][0] == goes_to
+        harness.advance(seconds=7)
+        harness.deliver(three.heartbeat(), *([two.heartbeat()] if beats else []))
+    assert harness.routes[-1][0] == goes_to
 
 
 @pytest.mark.usefixtures("without_backoff")
-def test_what_ended_with_a_worker_that_left_as_planned_is_no_death(rig: Rig) -> None:
+def test_what_ended_with_a_worker_that_left_as_planned_is_no_death(harness: SchedulerHarness) -> None:
     """A function in a thread is still listed in the last heartbeat; the next life says that it is over."""
-    run = rig.submit({"a": job()})
+    run = harness.submit({"a": job()})
     for number in range(1, 6):
-        hand = jobber("one", boot=f"b{number}")
-        rig.hire(hand)
-        grant = rig.grant(hand, rig.take_order("a"))
-        rig.deliver(hand.beat(grant, state="leaving"))
-        life = EndedLife(
-            run=grant.run, n=grant.n, attempt=grant.attempt, boot=hand.boot, token=grant.token, planned=True
+        worker = make_job_worker("one", instance_id=f"b{number}")
+        harness.add_workers(worker)
+        grant = harness.grant(worker, harness.last_dispatch("a"))
+        harness.deliver(worker.heartbeat(grant, state="leaving"))
+        instance = EndedInstance(
+            run=grant.run, n=grant.n, attempt=grant.attempt, boot=worker.instance_id, token=grant.token, planned=True
         )
-        rig.deliver(jobber("one", boot=f"b{number}x").beat(ended=[life]))
-    assert rig.states(run) != {"a": State.FAILED}
-    assert not rig.engine.book.deaths
+        harness.deliver(make_job_worker("one", instance_id=f"b{number}x").heartbeat(ended=[instance]))
+    assert harness.get_states(run) != {"a": TaskState.FAILED}
+    assert not harness.engine.state.worker_crashes

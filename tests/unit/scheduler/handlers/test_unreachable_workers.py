@@ -6,167 +6,178 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, job
-from warrener.core.kinds import Kind
-from warrener.core.task_states import State
-from warrener.db.rows.host_restrictions import Drain
-from warrener.messages.control import Members, MemberSeen
-from warrener.messages.dispatches import Grant
-from warrener_services.scheduler.state.peers import Peers
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
+from warrener.core.kinds import TaskKind
+from warrener.core.task_states import TaskState
+from warrener.db.rows.host_restrictions import DrainRow
+from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.dispatches import ClaimGrant
+from warrener_services.scheduler.state.peers import PeerSchedulers
 
 
 @pytest.fixture
-def hands(rig: Rig) -> tuple[Hand, Hand]:
+def two_workers(harness: SchedulerHarness) -> tuple[FakeWorker, FakeWorker]:
     """Hire a worker that will die, and one that lives; the broker has carried words for a while."""
-    dies, lives = Hand("job-a", Kind.JOB), Hand("job-b", Kind.JOB)
-    rig.hire(dies, lives)
-    live(rig, 20, dies, lives)
-    return dies, lives
+    dies, instances = FakeWorker("job-a", TaskKind.JOB), FakeWorker("job-b", TaskKind.JOB)
+    harness.add_workers(dies, instances)
+    live(harness, 20, dies, instances)
+    return dies, instances
 
 
-def live(rig: Rig, seconds: int, *hands: Hand, held: dict[str, list[Grant]] | None = None) -> None:
+def live(
+    harness: SchedulerHarness, seconds: int, *two_workers: FakeWorker, held: dict[str, list[ClaimGrant]] | None = None
+) -> None:
     """Let time pass in which these workers beat."""
     for second in range(seconds):
-        beats = [hand.beat(*(held or {}).get(hand.name, [])) for hand in hands] if second % 5 == 0 else []
-        rig.now += timedelta(seconds=1)
-        rig.deliver(*beats)
+        beats = (
+            [worker.heartbeat(*(held or {}).get(worker.name, [])) for worker in two_workers] if second % 5 == 0 else []
+        )
+        harness.now += timedelta(seconds=1)
+        harness.deliver(*beats)
 
 
-def told(rig: Rig) -> list[tuple[str, bool]]:
-    return [(alert.subject, alert.over) for alert in rig.alerts if alert.kind == "worker-lost"]
+def list_lost_alerts(harness: SchedulerHarness) -> list[tuple[str, bool]]:
+    return [(alert.subject, alert.resolved) for alert in harness.alerts if alert.kind == "worker-lost"]
 
 
 def test_the_admins_are_told_once_of_a_worker_that_died_and_once_when_it_is_back(
-    rig: Rig, hands: tuple[Hand, Hand]
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
-    dies, lives = hands
-    live(rig, 9, lives)
-    assert told(rig) == []
-    live(rig, 40, lives)
-    assert told(rig) == [("job-a", False)]
-    live(rig, 5, dies, lives)
-    assert told(rig) == [("job-a", False), ("job-a", True)]
+    dies, instances = two_workers
+    live(harness, 9, instances)
+    assert list_lost_alerts(harness) == []
+    live(harness, 40, instances)
+    assert list_lost_alerts(harness) == [("job-a", False)]
+    live(harness, 5, dies, instances)
+    assert list_lost_alerts(harness) == [("job-a", False), ("job-a", True)]
 
 
 def test_what_a_silent_worker_holds_is_unreachable_and_runs_again_with_its_next_heartbeat(
-    rig: Rig, hands: tuple[Hand, Hand]
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
-    dies, lives = hands
-    run, grant = rig.start(dies)
-    live(rig, 17, lives)
-    assert rig.task(run).state is State.UNREACHABLE
-    live(rig, 1, dies, lives, held={"job-a": [grant]})
-    assert (rig.task(run).state, rig.task(run).attempt) == (State.RUNNING, 1)
+    dies, instances = two_workers
+    run, grant = harness.start_job(dies)
+    live(harness, 17, instances)
+    assert harness.get_task(run).state is TaskState.UNREACHABLE
+    live(harness, 1, dies, instances, held={"job-a": [grant]})
+    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 
 
 def test_what_a_worker_held_that_no_scheduler_in_this_life_has_heard_is_unreachable_too(
-    rig: Rig, hands: tuple[Hand, Hand]
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
-    dies, lives = hands
-    run, _ = rig.start(dies)
-    rig.crash()
-    live(rig, 18, lives)
-    assert rig.task(run).state is State.UNREACHABLE
-    assert told(rig) == [("job-a", False)]
+    dies, instances = two_workers
+    run, _ = harness.start_job(dies)
+    harness.crash()
+    live(harness, 18, instances)
+    assert harness.get_task(run).state is TaskState.UNREACHABLE
+    assert list_lost_alerts(harness) == [("job-a", False)]
 
 
-def test_a_scheduler_that_was_restarted_says_when_a_worker_is_back(rig: Rig, hands: tuple[Hand, Hand]) -> None:
-    dies, lives = hands
-    live(rig, 20, lives)
-    rig.crash()
-    live(rig, 5, dies, lives)
-    assert told(rig) == [("job-a", False), ("job-a", True)]
+def test_a_scheduler_that_was_restarted_says_when_a_worker_is_back(
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
+) -> None:
+    dies, instances = two_workers
+    live(harness, 20, instances)
+    harness.crash()
+    live(harness, 5, dies, instances)
+    assert list_lost_alerts(harness) == [("job-a", False), ("job-a", True)]
 
 
 def test_nobody_is_told_of_a_worker_that_leaves_is_drained_or_whose_host_failed(
-    rig: Rig, hands: tuple[Hand, Hand]
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
-    dies, lives = hands
-    drained, cut_off = Hand("job-c", Kind.JOB), Hand("job-d", Kind.JOB)
-    rig.hire(drained, cut_off)
-    rig.do(lambda tx: tx.restraints.drain(Drain("worker", "job-c", "ada", "", rig.now)))
-    live(rig, 3, dies, lives, drained, cut_off)
-    rig.deliver(dies.beat(state="leaving"))
-    rig.deliver(Members(members=[MemberSeen(name="job-d", status="failed", address="")], full=False))
-    live(rig, 40, lives)
-    assert told(rig) == []
+    dies, instances = two_workers
+    drained, cut_off = FakeWorker("job-c", TaskKind.JOB), FakeWorker("job-d", TaskKind.JOB)
+    harness.add_workers(drained, cut_off)
+    harness.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow("worker", "job-c", "ada", "", harness.now)))
+    live(harness, 3, dies, instances, drained, cut_off)
+    harness.deliver(dies.heartbeat(state="leaving"))
+    harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-d", status="failed", address="")], full=False))
+    live(harness, 40, instances)
+    assert list_lost_alerts(harness) == []
 
 
-def test_nobody_is_told_of_a_worker_that_restarts_while_its_job_runs_on(rig: Rig, hands: tuple[Hand, Hand]) -> None:
-    restarts, lives = hands
-    run, grant = rig.start(restarts)
-    rig.deliver(restarts.beat(grant, state="leaving"))
-    live(rig, 5, lives)
-    assert rig.task(run).state is State.RUNNING
-    live(rig, 15, lives)
-    assert rig.task(run).state is State.UNREACHABLE
-    assert told(rig) == []
+def test_nobody_is_told_of_a_worker_that_restarts_while_its_job_runs_on(
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
+) -> None:
+    restarts, instances = two_workers
+    run, grant = harness.start_job(restarts)
+    harness.deliver(restarts.heartbeat(grant, state="leaving"))
+    live(harness, 5, instances)
+    assert harness.get_task(run).state is TaskState.RUNNING
+    live(harness, 15, instances)
+    assert harness.get_task(run).state is TaskState.UNREACHABLE
+    assert list_lost_alerts(harness) == []
 
 
 def test_a_broker_that_carries_nothing_kills_nobody(
-    rig: Rig, hands: tuple[Hand, Hand], monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    dies, _ = hands
-    run, _ = rig.start(dies)
+    dies, _ = two_workers
+    run, _ = harness.start_job(dies)
     with monkeypatch.context() as cut:
-        cut.setattr(Peers, "hear", lambda *_: None)
-        live(rig, 25)
-    live(rig, 5)
-    assert rig.task(run).state is State.RUNNING
-    assert told(rig) == []
+        cut.setattr(PeerSchedulers, "record_demand", lambda *_: None)
+        live(harness, 25)
+    live(harness, 5)
+    assert harness.get_task(run).state is TaskState.RUNNING
+    assert list_lost_alerts(harness) == []
 
 
-def gossip(rig: Rig, member: str, status: str) -> None:
-    rig.deliver(Members(members=[MemberSeen(name=member, status=status, address="")], full=False))
+def gossip(harness: SchedulerHarness, member: str, status: str) -> None:
+    harness.deliver(MembershipUpdate(members=[MemberInfo(name=member, status=status, address="")], full=False))
 
 
 @pytest.mark.parametrize(("reconnects_s", "alerts"), [(20, []), (40, [("job-a", False), ("job-a", True)])])
 def test_the_worker_of_a_returning_host_has_time_to_reconnect(
-    rig: Rig, hands: tuple[Hand, Hand], reconnects_s: int, alerts: list[tuple[str, bool]]
+    harness: SchedulerHarness,
+    two_workers: tuple[FakeWorker, FakeWorker],
+    reconnects_s: int,
+    alerts: list[tuple[str, bool]],
 ) -> None:
-    away, lives = hands
-    gossip(rig, "job-a", "failed")
-    live(rig, 30, lives)
-    gossip(rig, "job-a", "alive")
-    live(rig, reconnects_s, lives)
-    live(rig, 5, away, lives)
-    assert told(rig) == alerts
+    unavailable, instances = two_workers
+    gossip(harness, "job-a", "failed")
+    live(harness, 30, instances)
+    gossip(harness, "job-a", "alive")
+    live(harness, reconnects_s, instances)
+    live(harness, 5, unavailable, instances)
+    assert list_lost_alerts(harness) == alerts
 
 
-def test_a_full_worker_does_not_look_empty_after_a_false_failure(rig: Rig) -> None:
-    full = Hand("job-a", Kind.JOB, slots=2)
-    rig.hire(full)
-    run, grant = rig.start(full, weight=2)
-    gossip(rig, "job-a", "failed")
-    gossip(rig, "job-a", "alive")
-    waiting = rig.submit({"b": job(weight=2)})
-    assert (rig.task(run).state, rig.task(waiting).state) == (State.UNREACHABLE, State.READY)
-    live(rig, 1, full, held={"job-a": [grant]})
-    assert (rig.task(run).state, rig.task(waiting).state) == (State.RUNNING, State.READY)
+def test_a_full_worker_does_not_look_empty_after_a_false_failure(harness: SchedulerHarness) -> None:
+    full = FakeWorker("job-a", TaskKind.JOB, slots=2)
+    harness.add_workers(full)
+    run, grant = harness.start_job(full, weight=2)
+    gossip(harness, "job-a", "failed")
+    gossip(harness, "job-a", "alive")
+    waiting = harness.submit({"b": job(weight=2)})
+    assert (harness.get_task(run).state, harness.get_task(waiting).state) == (TaskState.UNREACHABLE, TaskState.READY)
+    live(harness, 1, full, held={"job-a": [grant]})
+    assert (harness.get_task(run).state, harness.get_task(waiting).state) == (TaskState.RUNNING, TaskState.READY)
 
 
-def outage(rig: Rig, monkeypatch: pytest.MonkeyPatch, seconds: int) -> None:
+def outage(harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch, seconds: int) -> None:
     with monkeypatch.context() as cut:
-        cut.setattr(rig, "_publish", lambda _: None)
-        live(rig, seconds)
+        cut.setattr(harness, "_publish", lambda _: None)
+        live(harness, seconds)
 
 
 def test_a_job_that_ends_during_a_long_outage_of_the_broker_does_not_run_again(
-    rig: Rig, hands: tuple[Hand, Hand], monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    slow, quick = hands
-    run, grant = rig.start(slow)
-    outage(rig, monkeypatch, 60)
-    live(rig, 12, quick)
-    rig.deliver(slow.report(grant))
-    assert (rig.task(run).state, rig.task(run).attempt) == (State.SUCCEEDED, 1)
+    slow, quick = two_workers
+    run, grant = harness.start_job(slow)
+    outage(harness, monkeypatch, 60)
+    live(harness, 12, quick)
+    harness.deliver(slow.report(grant))
+    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.SUCCEEDED, 1)
 
 
 def test_the_job_of_a_worker_that_died_during_an_outage_is_requeued_afterwards(
-    rig: Rig, hands: tuple[Hand, Hand], monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    dies, lives = hands
-    run, _ = rig.start(dies)
-    outage(rig, monkeypatch, 40)
-    live(rig, 21, lives)
-    assert rig.task(run).attempt == 2
+    dies, instances = two_workers
+    run, _ = harness.start_job(dies)
+    outage(harness, monkeypatch, 40)
+    live(harness, 21, instances)
+    assert harness.get_task(run).attempt == 2

@@ -9,7 +9,7 @@ import pytest
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 
 TWO_STEPS = {"tasks": {"drain": call(), "delete": call(needs=["drain"])}}
 FORMS = {
@@ -40,7 +40,7 @@ def test_teardown_survives_a_pause_automatic_cancels_and_one_operator_cancel(rol
     driver.cancel()
     driver.command("cancel")
     assert driver.finish() == FORMS[form][1]
-    assert driver.rig.states(driver.run)["down"] is State.SUCCEEDED
+    assert driver.harness.get_states(driver.run)["down"] is TaskState.SUCCEEDED
 
 
 @each_form
@@ -48,7 +48,7 @@ def test_second_operator_cancel_stops_teardown(form: str) -> None:
     driver = RunDriver(**with_teardown("finally", form), workflows={"two-steps": TWO_STEPS})
     driver.succeed("up")
     driver.cancel()
-    driver.rig.crash()
+    driver.harness.crash()
     driver.cancel()
     assert (driver.finish(), driver.state) == ([], RunState.CANCELLED)
 
@@ -92,7 +92,7 @@ def test_inner_run_finishes_its_teardown_whatever_stops_it(role: str, has_starte
     if "cancel" in cause:
         driver.cancel()
     assert driver.finish() == ["drain", "delete"]
-    assert (driver.rig.states(driver.run)["part"] is State.SUCCEEDED) == has_started
+    assert (driver.harness.get_states(driver.run)["part"] is TaskState.SUCCEEDED) == has_started
 
 
 def test_pause_holds_the_teardown_of_an_inner_run_that_was_stopped() -> None:

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, begin, call, finish, job
-from warrener.core.errors import InvalidWorkflow
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, job, submit_run
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener.messages.reports import Outcome
-from warrener.workflow.planning.definition import Definition
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener.messages.reports import AttemptOutcome
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 CHAIN: dict[str, Any] = {
     "get": call(for_each={"over": [5, 6, 7], "tolerate": 1}, args={"x": "{{ item }}"}),
@@ -24,52 +24,57 @@ CHAIN: dict[str, Any] = {
 }
 
 
-def test_each_item_goes_through_the_chain_by_itself(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, CHAIN)
-    rig.wait(seconds=1)
-    finish(rig, caller, "get[1]", output="b")
-    assert rig.take_order("cut[1]").body["args"] == {"x": 6, "y": "b"}
-    finish(rig, caller, "cut[1]", output="B")
-    assert rig.take_order("put[1]").body["args"] == {"y": "B"}
-    assert (rig.states(run)["cut[0]"], rig.states(run)["put"]) == (State.WAITING, State.DEFERRED)
-    finish(rig, caller, "put[1]", output=1)
+def test_each_item_goes_through_the_chain_by_itself(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, CHAIN)
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "get[1]", output="b")
+    assert harness.last_dispatch("cut[1]").body["args"] == {"x": 6, "y": "b"}
+    finish_call(harness, call_worker, "cut[1]", output="B")
+    assert harness.last_dispatch("put[1]").body["args"] == {"y": "B"}
+    assert (harness.get_states(run)["cut[0]"], harness.get_states(run)["put"]) == (
+        TaskState.WAITING,
+        TaskState.DEFERRED,
+    )
+    finish_call(harness, call_worker, "put[1]", output=1)
     for n, name in ((0, "a"), (2, "c")):
-        finish(rig, caller, f"get[{n}]", output=name)
-        finish(rig, caller, f"cut[{n}]", output=name.upper())
-        finish(rig, caller, f"put[{n}]", output=n)
-    assert rig.take_order("all").body["args"] == {"them": [0, 1, 2]}
-    finish(rig, caller, "all")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+        finish_call(harness, call_worker, f"get[{n}]", output=name)
+        finish_call(harness, call_worker, f"cut[{n}]", output=name.upper())
+        finish_call(harness, call_worker, f"put[{n}]", output=n)
+    assert harness.last_dispatch("all").body["args"] == {"them": [0, 1, 2]}
+    finish_call(harness, call_worker, "all")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_failed_item_fails_what_follows_it_and_a_retry_runs_only_that(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {**CHAIN, "get": call(for_each=[5, 6], args={"x": "{{ item }}"})})
-    rig.wait(seconds=1)
-    finish(rig, caller, "get[0]", code=1)
+def test_a_failed_item_fails_what_follows_it_and_a_retry_runs_only_that(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {**CHAIN, "get": call(for_each=[5, 6], args={"x": "{{ item }}"})})
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "get[0]", code=1)
     for name in ("get[1]", "cut[1]", "put[1]"):
-        finish(rig, caller, name, output=name)
-    states = rig.states(run)
-    assert {states[name] for name in ("cut[0]", "put[0]", "cut", "put", "all")} == {State.UPSTREAM_FAILED}
-    assert rig.task(run, 3).message == "it needs get, which has failed"
-    assert rig.run(run).state == RunState.FAILED
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    rig.wait(seconds=2)
-    orders = len(rig.orders)
+        finish_call(harness, call_worker, name, output=name)
+    states = harness.get_states(run)
+    assert {states[name] for name in ("cut[0]", "put[0]", "cut", "put", "all")} == {TaskState.UPSTREAM_FAILED}
+    assert harness.get_task(run, 3).message == "it needs get, which has failed"
+    assert harness.get_run(run).state == RunState.FAILED
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.advance(seconds=2)
+    dispatches = len(harness.dispatches)
     for name in ("get[0]", "cut[0]", "put[0]"):
-        finish(rig, caller, name, output=name)
-    assert [order.task_name for order in rig.orders[orders:]] == ["cut[0]", "put[0]", "all"]
-    assert rig.take_order("all").body["args"] == {"them": ["put[0]", "put[1]"]}
-    finish(rig, caller, "all")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+        finish_call(harness, call_worker, name, output=name)
+    assert [dispatch.task_name for dispatch in harness.dispatches[dispatches:]] == ["cut[0]", "put[0]", "all"]
+    assert harness.last_dispatch("all").body["args"] == {"them": ["put[0]", "put[1]"]}
+    finish_call(harness, call_worker, "all")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("tolerate", [0, 1])
 @pytest.mark.parametrize("inner", [False, True])
 @pytest.mark.parametrize("failing", ["get", "cut", "put"])
 def test_a_merge_runs_only_if_the_map_of_the_failed_item_tolerates_it(
-    rig: Rig, caller: Hand, failing: str, inner: bool, tolerate: int
+    harness: SchedulerHarness, call_worker: FakeWorker, failing: str, inner: bool, tolerate: int
 ) -> None:
     def step(name: str, **fields: Any) -> dict[str, Any]:
         if inner:
@@ -84,139 +89,170 @@ def test_a_merge_runs_only_if_the_map_of_the_failed_item_tolerates_it(
         "tidy": call(cleanup={"of": "put"}, args={"at": "tidy"}),
     }
     workflows = {"step": {"params": {"at": ""}, "tasks": {"work": call(args={"at": "{{ params.at }}"})}}}
-    run, ran = begin(rig, tasks, workflows=workflows), []
+    run, ran = submit_run(harness, tasks, workflows=workflows), []
     for _ in range(12):
-        rig.wait(seconds=1)
-        for order in rig.orders[len(ran) :]:
-            ran.append(order.body["args"]["at"])
-            rig.deliver(caller.report(order, Outcome.FAILED if ran[-1] == f"{failing} 0" else Outcome.SUCCEEDED))
+        harness.advance(seconds=1)
+        for dispatch in harness.dispatches[len(ran) :]:
+            ran.append(dispatch.body["args"]["at"])
+            harness.deliver(
+                call_worker.report(
+                    dispatch, AttemptOutcome.FAILED if ran[-1] == f"{failing} 0" else AttemptOutcome.SUCCEEDED
+                )
+            )
     is_tolerated = failing == "get" and tolerate == 1
     assert {"put 1", "tidy"} <= set(ran)
-    assert rig.states(run)["merge"] is (State.SUCCEEDED if is_tolerated else State.UPSTREAM_FAILED)
-    assert rig.run(run).state == (RunState.SUCCEEDED if is_tolerated else RunState.FAILED)
-    rig.check()
+    assert harness.get_states(run)["merge"] is (TaskState.SUCCEEDED if is_tolerated else TaskState.UPSTREAM_FAILED)
+    assert harness.get_run(run).state == (RunState.SUCCEEDED if is_tolerated else RunState.FAILED)
+    harness.check_invariants()
 
 
-def test_an_expired_item_fails_the_chain_and_a_skipped_item_does_not(rig: Rig, caller: Hand) -> None:
+def test_an_expired_item_fails_the_chain_and_a_skipped_item_does_not(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     tasks = {
         "late": job(for_each=[1], grace="5s"),  # no worker takes jobs
         "after-late": call(needs=[{"task": "late", "each": True}]),
         "none": call(for_each=[1], when="item > 1"),
         "after-none": call(needs=[{"task": "none", "each": True}]),
     }
-    run = begin(rig, tasks)
+    run = submit_run(harness, tasks)
     for _ in range(2):
-        rig.wait(seconds=6)
-    states = rig.states(run)
-    assert (states["late[0]"], states["after-late"]) == (State.EXPIRED, State.UPSTREAM_FAILED)
-    assert (states["after-none[0]"], states["after-none"]) == (State.SKIPPED, State.SUCCEEDED)
+        harness.advance(seconds=6)
+    states = harness.get_states(run)
+    assert (states["late[0]"], states["after-late"]) == (TaskState.EXPIRED, TaskState.UPSTREAM_FAILED)
+    assert (states["after-none[0]"], states["after-none"]) == (TaskState.SKIPPED, TaskState.SUCCEEDED)
 
 
-def test_the_merge_runs_once_an_operator_accepts_the_failed_item(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {**CHAIN, "get": call(for_each=[5, 6])})
-    rig.wait(seconds=1)
-    finish(rig, caller, "get[0]", code=1)
+def test_the_merge_runs_once_an_operator_accepts_the_failed_item(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {**CHAIN, "get": call(for_each=[5, 6])})
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "get[0]", code=1)
     for name in ("get[1]", "cut[1]", "put[1]"):
-        finish(rig, caller, name, output=1)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "skip", rig.now, None, '{"tasks":["get[0]"]}')])))
-    rig.wait(seconds=2)
-    assert rig.take_order("all").body["args"] == {"them": [None, 1]}
-    rig.check()
+        finish_call(harness, call_worker, name, output=1)
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get[0]"]}')])
+        )
+    )
+    harness.advance(seconds=2)
+    assert harness.last_dispatch("all").body["args"] == {"them": [None, 1]}
+    harness.check_invariants()
 
 
-def test_the_list_may_be_found_late_and_be_empty(rig: Rig, caller: Hand) -> None:
+def test_the_list_may_be_found_late_and_be_empty(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {**CHAIN, "a": call(), "get": call(for_each="tasks.a.output")}
-    run = begin(rig, tasks)
-    finish(rig, caller, "a", output=[])
-    assert rig.take_order("all").body["args"] == {"them": []}
-    finish(rig, caller, "all")
-    assert rig.run(run).state == RunState.SUCCEEDED
+    run = submit_run(harness, tasks)
+    finish_call(harness, call_worker, "a", output=[])
+    assert harness.last_dispatch("all").body["args"] == {"them": []}
+    finish_call(harness, call_worker, "all")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_whole_chain_may_begin_behind_an_item_that_has_failed(rig: Rig, caller: Hand) -> None:
+def test_a_whole_chain_may_begin_behind_an_item_that_has_failed(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     cut = call(needs=["a", {"task": "get", "each": True}])
     tasks = {"a": call(), "get": call(for_each=[5, 6]), "cut": cut, "put": call(needs=[{"task": "cut", "each": True}])}
-    run = begin(rig, tasks)
-    rig.wait(seconds=1)
-    finish(rig, caller, "get[0]", code=1)
+    run = submit_run(harness, tasks)
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "get[0]", code=1)
     for what in ("pause", "resume"):  # so the items of both maps behind begin in one tick
-        rig.do(lambda tx, what=what: tx.write(Changes(wanted=[Wish(run, what, rig.now)])))  # type: ignore[misc]
-        rig.wait(seconds=1)
+        harness.transact(
+            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+        )  # type: ignore[misc]
+        harness.advance(seconds=1)
         if what == "pause":
-            finish(rig, caller, "a")
-            rig.wait(seconds=1)
+            finish_call(harness, call_worker, "a")
+            harness.advance(seconds=1)
     for name in ("get[1]", "cut[1]", "put[1]"):
-        finish(rig, caller, name)
-    assert (rig.states(run)["put[0]"], rig.run(run).state) == (State.UPSTREAM_FAILED, RunState.FAILED)
-    rig.check()
+        finish_call(harness, call_worker, name)
+    assert (harness.get_states(run)["put[0]"], harness.get_run(run).state) == (
+        TaskState.UPSTREAM_FAILED,
+        RunState.FAILED,
+    )
+    harness.check_invariants()
 
 
-def test_a_chain_waits_for_the_person_who_is_asked_before_its_first_map(rig: Rig, caller: Hand) -> None:
+def test_a_chain_waits_for_the_person_who_is_asked_before_its_first_map(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     tasks = {
         "a": call(),
         "get": call(for_each=[5], approve=True),
         "cut": call(needs=["a", {"task": "get", "each": True}]),
     }
-    run = begin(rig, tasks)
-    rig.wait(seconds=1)
-    finish(rig, caller, "a")
+    run = submit_run(harness, tasks)
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "a")
     for what, name in (("rerun", "a"), ("approve", "get")):
-        rig.do(lambda tx, what=what, name=name: tx.write(  # type: ignore[misc]
-            Changes(wanted=[Wish(run, what, rig.now, None, f'{{"tasks": ["{name}"]}}')])))  # fmt: skip
-        rig.wait(seconds=1)
+        harness.transact(
+            lambda tx, what=what, name=name: tx.write(  # type: ignore[misc]
+                ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, f'{{"tasks": ["{name}"]}}')])
+            )
+        )
+        harness.advance(seconds=1)
     for name in ("a", "get[0]", "cut[0]"):
-        finish(rig, caller, name)
-        rig.wait(seconds=1)
-    assert rig.run(run).state == RunState.SUCCEEDED
+        finish_call(harness, call_worker, name)
+        harness.advance(seconds=1)
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_retry_goes_on_with_the_items_behind_a_map_that_failed_fast(rig: Rig, caller: Hand) -> None:
+def test_a_retry_goes_on_with_the_items_behind_a_map_that_failed_fast(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     get = call(for_each={"over": [1, 2, 3], "max_parallel": 1, "on_failure": "fail_fast"})
-    run = begin(rig, {"get": get, "cut": call(needs=[{"task": "get", "each": True}])})
-    rig.wait(seconds=1)
-    finish(rig, caller, "get[0]", code=1)
-    assert (rig.states(run)["cut"], rig.run(run).state) == (State.UPSTREAM_FAILED, RunState.FAILED)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    rig.wait(seconds=1)
+    run = submit_run(harness, {"get": get, "cut": call(needs=[{"task": "get", "each": True}])})
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "get[0]", code=1)
+    assert (harness.get_states(run)["cut"], harness.get_run(run).state) == (TaskState.UPSTREAM_FAILED, RunState.FAILED)
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.advance(seconds=1)
     for n in range(3):
-        finish(rig, caller, f"get[{n}]")
-        finish(rig, caller, f"cut[{n}]")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+        finish_call(harness, call_worker, f"get[{n}]")
+        finish_call(harness, call_worker, f"cut[{n}]")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_what_follows_an_item_that_is_cancelled_with_its_map_is_upstream_failed(rig: Rig, caller: Hand) -> None:
+def test_what_follows_an_item_that_is_cancelled_with_its_map_is_upstream_failed(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     get = call(for_each={"over": [1, 2], "on_failure": "fail_fast"})
-    run = begin(rig, {"get": get, "cut": call(needs=[{"task": "get", "each": True}])})
-    rig.wait(seconds=1)
-    finish(rig, caller, "get[0]", code=1)
+    run = submit_run(harness, {"get": get, "cut": call(needs=[{"task": "get", "each": True}])})
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "get[0]", code=1)
     for _ in range(2):
-        rig.wait(seconds=6)
-    assert (rig.states(run)["cut[1]"], rig.run(run).state) == (State.UPSTREAM_FAILED, RunState.FAILED)
-    rig.check()
+        harness.advance(seconds=6)
+    assert (harness.get_states(run)["cut[1]"], harness.get_run(run).state) == (
+        TaskState.UPSTREAM_FAILED,
+        RunState.FAILED,
+    )
+    harness.check_invariants()
 
 
 @pytest.mark.slow
-def test_a_long_list_is_followed_by_many_ticks(rig: Rig) -> None:
-    caller = Hand("call-a", slots=3_000)
-    rig.hire(caller)
+def test_a_long_list_is_followed_by_many_ticks(harness: SchedulerHarness) -> None:
+    caller = FakeWorker("call-a", slots=3_000)
+    harness.add_workers(caller)
     each = call(for_each={"over": "tasks.a.output", "max_items": 5_000})
-    run = begin(rig, {"a": call(), "get": each, "cut": call(needs=[{"task": "get", "each": True}])})
-    finish(rig, caller, "a", output=list(range(2_500)))
+    run = submit_run(harness, {"a": call(), "get": each, "cut": call(needs=[{"task": "get", "each": True}])})
+    finish_call(harness, caller, "a", output=list(range(2_500)))
     for _ in range(60):
-        rig.wait(seconds=0.1)
-        if rig.run(run).state == RunState.SUCCEEDED:
+        harness.advance(seconds=0.1)
+        if harness.get_run(run).state == RunState.SUCCEEDED:
             break
-        orders = [order for order in rig.orders if order.task_name != "a"]
-        rig.orders.clear()
-        for order in orders:
-            rig.deliver(caller.report(order))
-    assert (rig.run(run).state, rig.run(run).tasks) == (RunState.SUCCEEDED, 5_003)
-    rig.check()
+        dispatches = [dispatch for dispatch in harness.dispatches if dispatch.task_name != "a"]
+        harness.dispatches.clear()
+        for dispatch in dispatches:
+            harness.deliver(caller.report(dispatch))
+    assert (harness.get_run(run).state, harness.get_run(run).tasks) == (RunState.SUCCEEDED, 5_003)
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize(
-    ("tasks", "says"),
+    ("tasks", "description"),
     [
         ({"a": call(), "b": call(needs=[{"task": "a", "each": True}])}, "'a' runs once, without for_each"),
         ({"b": call(needs=[{"task": "b", "each": True}])}, "'b' runs once"),
@@ -232,81 +268,94 @@ def test_a_long_list_is_followed_by_many_ticks(rig: Rig) -> None:
         ),
     ],
 )
-def test_what_cannot_be_a_chain_is_refused(tasks: dict[str, Any], says: str) -> None:
-    with pytest.raises(InvalidWorkflow) as told:
-        Definition.parse({"workflow": "w", "tasks": tasks})
-    assert says in str(told.value)
+def test_what_cannot_be_a_chain_is_refused(tasks: dict[str, Any], description: str) -> None:
+    with pytest.raises(InvalidWorkflowError) as reported:
+        WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
+    assert description in str(reported.value)
 
 
-@pytest.mark.parametrize(("output", "state"), [([1, 2], State.FAILED), ([], State.SUCCEEDED)])
+@pytest.mark.parametrize(("output", "state"), [([1, 2], TaskState.FAILED), ([], TaskState.SUCCEEDED)])
 def test_the_items_of_a_map_that_was_passed_over_cannot_be_followed(
-    rig: Rig, caller: Hand, output: list[int], state: State
+    harness: SchedulerHarness, call_worker: FakeWorker, output: list[int], state: TaskState
 ) -> None:
-    run = begin(rig, {"first": call(), **CHAIN, "get": call(needs=["first"], for_each=[5, 6])})
+    run = submit_run(harness, {"first": call(), **CHAIN, "get": call(needs=["first"], for_each=[5, 6])})
     detail = json.dumps({"tasks": ["get"], "succeeded": True, "output": output})
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "skip", rig.now, None, detail)])))
-    rig.wait(seconds=1)
-    assert rig.states(run)["cut"] is state
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "skip", harness.now, None, detail)]))
+    )
+    harness.advance(seconds=1)
+    assert harness.get_states(run)["cut"] is state
     if output:
-        assert rig.task(run, 2).message == (
+        assert harness.get_task(run, 2).message == (
             "task 'cut': get was passed over, and has no items that it could follow; rerun that one"
         )
-    rig.check()
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize(
-    ("get", "state"), [({"when": "false"}, State.SKIPPED), ({"for_each": "tasks.a.output"}, State.UPSTREAM_FAILED)]
+    ("get", "state"),
+    [({"when": "false"}, TaskState.SKIPPED), ({"for_each": "tasks.a.output"}, TaskState.UPSTREAM_FAILED)],
 )
 def test_a_chain_ends_with_a_map_that_never_had_items(
-    rig: Rig, caller: Hand, get: dict[str, Any], state: State
+    harness: SchedulerHarness, call_worker: FakeWorker, get: dict[str, Any], state: TaskState
 ) -> None:
     cut = call(needs=["a", {"task": "get", "each": True}], join="all_done")
-    run = begin(rig, {"a": call(), "get": call(**{"needs": ["a"], "for_each": [1], **get}), "cut": cut})
-    finish(rig, caller, "a", output=7)
-    assert rig.states(run)["cut"] is state
-    rig.check()
+    run = submit_run(harness, {"a": call(), "get": call(**{"needs": ["a"], "for_each": [1], **get}), "cut": cut})
+    finish_call(harness, call_worker, "a", output=7)
+    assert harness.get_states(run)["cut"] is state
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize(
     ("found", "state", "follows"),
     [
-        ([], State.SUCCEEDED, State.SUCCEEDED),
-        (0, State.SKIPPED, State.SKIPPED),
-        (7, State.FAILED, State.UPSTREAM_FAILED),
+        ([], TaskState.SUCCEEDED, TaskState.SUCCEEDED),
+        (0, TaskState.SKIPPED, TaskState.SKIPPED),
+        (7, TaskState.FAILED, TaskState.UPSTREAM_FAILED),
     ],
 )
 def test_a_map_that_has_no_items_any_more_leaves_nothing_of_them(
-    rig: Rig, caller: Hand, found: Any, state: State, follows: State
+    harness: SchedulerHarness, call_worker: FakeWorker, found: Any, state: TaskState, follows: TaskState
 ) -> None:
-    run = begin(rig, {
+    run = submit_run(harness, {
         "a": call(),
         "get": call(for_each="tasks.a.output", when="tasks.a.output != 0"),
         "cut": call(needs=["a", {"task": "get", "each": True}], join="none_failed"),
         "all": call(needs=["get"], join="all_done", args={"them": "{{ tasks.get.output | default('none') }}"}),
     })  # fmt: skip
-    finish(rig, caller, "a", output=[1])
-    rig.wait(seconds=1)
+    finish_call(harness, call_worker, "a", output=[1])
+    harness.advance(seconds=1)
     for name in ("get[0]", "cut[0]", "all"):
-        finish(rig, caller, name, output=1)
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "rerun", rig.now, None, '{"tasks":["a"]}')])))
-    rig.wait(seconds=1)
-    finish(rig, caller, "a", output=found)
-    assert rig.take_order("all").body["args"] == {"them": found if found == [] else "none"}
-    assert (rig.states(run)["get"], rig.states(run)["cut"]) == (state, follows)
-    finish(rig, caller, "all")
-    assert rig.run(run).state == (RunState.FAILED if state is State.FAILED else RunState.SUCCEEDED)
-    rig.check()
+        finish_call(harness, call_worker, name, output=1)
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"]}')])
+        )
+    )
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "a", output=found)
+    assert harness.last_dispatch("all").body["args"] == {"them": found if found == [] else "none"}
+    assert (harness.get_states(run)["get"], harness.get_states(run)["cut"]) == (state, follows)
+    finish_call(harness, call_worker, "all")
+    assert harness.get_run(run).state == (RunState.FAILED if state is TaskState.FAILED else RunState.SUCCEEDED)
+    harness.check_invariants()
 
 
-def test_a_chain_ends_if_a_person_skips_its_first_map(rig: Rig, caller: Hand) -> None:
+def test_a_chain_ends_if_a_person_skips_its_first_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     put = call(needs=[{"task": "cut", "each": True}])
-    run = begin(rig, {"get": call(for_each=[1]), "cut": call(needs=[{"task": "get", "each": True}]), "put": put})
-    rig.wait(seconds=1)
-    finish(rig, caller, "get[0]", code=1)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "skip", rig.now, None, '{"tasks":["get"]}')])))
-    rig.wait(seconds=1)
-    states = rig.states(run)
-    assert [states[name] for name in ("get", "cut", "put")] == [State.SKIPPED] * 3
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+    run = submit_run(
+        harness, {"get": call(for_each=[1]), "cut": call(needs=[{"task": "get", "each": True}]), "put": put}
+    )
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "get[0]", code=1)
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get"]}')])
+        )
+    )
+    harness.advance(seconds=1)
+    states = harness.get_states(run)
+    assert [states[name] for name in ("get", "cut", "put")] == [TaskState.SKIPPED] * 3
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()

@@ -7,204 +7,240 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, begin, call
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, submit_run
 from warrener import Workflow
-from warrener.core.errors import Cause, InvalidWorkflow
+from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import EVERYTHING, Wish
-from warrener.messages.reports import Outcome
-from warrener.messages.submissions import RunRequest, Submit
-from warrener.workflow.loader import read_workflow
-from warrener.workflow.planning.definition import Definition
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import CANCEL_ALL_DETAIL, NewRunCommand
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.workflow.loader import load_workflow
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 CLEAN = {"params": {"file": {"type": "string"}}, "tasks": {"wash": call(args={"it": "{{ params.file }}"})}}
 
 
-def submit(rig: Rig, tasks: dict[str, Any], **workflows: Any) -> RunId:
+def submit(harness: SchedulerHarness, tasks: dict[str, Any], **workflows: Any) -> RunId:
     workflow = {"workflow": "w", "tasks": tasks, "workflows": workflows}
-    accepted = rig.reply(Submit(owner="me", workflow=workflow, runs=[RunRequest(key="k")])).results[0]
+    accepted = harness.submit_and_get_reply(
+        SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k")])
+    ).results[0]
     assert accepted.run is not None, accepted.problems
-    rig.wait(seconds=1)
+    harness.advance(seconds=1)
     return accepted.run
 
 
-def child(rig: Rig, run: RunId, n: int = 0) -> RunId:
-    found = rig.do(lambda tx: tx.runs.child_of(TaskRef(run, n)))
+def child(harness: SchedulerHarness, run: RunId, n: int = 0) -> RunId:
+    found = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, n)))
     assert found is not None
     return found.id
 
 
-def end(rig: Rig, caller: Hand, name: str, output: Any = None, *, well: bool = True) -> None:
-    order = rig.take_order(name)
+def end(
+    harness: SchedulerHarness, call_worker: FakeWorker, name: str, output: Any = None, *, well: bool = True
+) -> None:
+    dispatch = harness.last_dispatch(name)
     if well:
-        rig.deliver(caller.report(order, output=output))
+        harness.deliver(call_worker.report(dispatch, output=output))
     else:
-        rig.deliver(caller.report(order, Outcome.FAILED, cause=Cause.ERROR, message="no"))
+        harness.deliver(call_worker.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="no"))
 
 
-def test_a_task_runs_a_workflow_and_gets_its_outputs(rig: Rig, caller: Hand) -> None:
+def test_a_task_runs_a_workflow_and_gets_its_outputs(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {
         "a": call(),
         "clean": {"workflow": "clean", "params": {"file": "{{ tasks.a.output }}"}},
         "then": call(args={"x": "{{ tasks.clean.output.outputs.wash }}"}),
     }
-    run = submit(rig, tasks, clean=CLEAN)
-    end(rig, caller, "a", "f.csv")
-    inner = child(rig, run, 1)
-    assert (rig.states(run)["clean"], rig.task(run, 1).message) == (State.DEFERRED, f"run {inner}")
-    assert rig.take_order("wash").body["args"] == {"it": "f.csv"}
-    end(rig, caller, "wash", 7)
-    assert rig.run(inner).state == RunState.SUCCEEDED
-    assert rig.take_order("then").body["args"] == {"x": 7}
-    end(rig, caller, "then")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+    run = submit(harness, tasks, clean=CLEAN)
+    end(harness, call_worker, "a", "f.csv")
+    inner = child(harness, run, 1)
+    assert (harness.get_states(run)["clean"], harness.get_task(run, 1).message) == (TaskState.DEFERRED, f"run {inner}")
+    assert harness.last_dispatch("wash").body["args"] == {"it": "f.csv"}
+    end(harness, call_worker, "wash", 7)
+    assert harness.get_run(inner).state == RunState.SUCCEEDED
+    assert harness.last_dispatch("then").body["args"] == {"x": 7}
+    end(harness, call_worker, "then")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_the_output_of_a_map_within_is_the_list_of_its_items(rig: Rig, caller: Hand) -> None:
+def test_the_output_of_a_map_within_is_the_list_of_its_items(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     inner = {"tasks": {"each": call(for_each=["a", "b"]), "none": call(for_each=[]), "no": call(when="false")}}
     submit(
-        rig, {"in": {"workflow": "inner"}, "then": call(args={"x": "{{ tasks['in'].output.outputs }}"})}, inner=inner
+        harness,
+        {"in": {"workflow": "inner"}, "then": call(args={"x": "{{ tasks['in'].output.outputs }}"})},
+        inner=inner,
     )
-    rig.wait(seconds=1)
-    end(rig, caller, "each[1]", "B")
-    end(rig, caller, "each[0]", "A")
-    assert rig.take_order("then").body["args"] == {"x": {"each": ["A", "B"], "none": []}}
+    harness.advance(seconds=1)
+    end(harness, call_worker, "each[1]", "B")
+    end(harness, call_worker, "each[0]", "A")
+    assert harness.last_dispatch("then").body["args"] == {"x": {"each": ["A", "B"], "none": []}}
 
 
-def test_a_retry_goes_on_with_what_failed_within(rig: Rig, caller: Hand) -> None:
+def test_a_retry_goes_on_with_what_failed_within(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     clean = {"tasks": {"one": call(), "two": call(needs=["one"])}}
-    run = submit(rig, {"clean": {"workflow": "clean", "retry": {"count": 1, "delay": "5s"}}}, clean=clean)
-    inner = child(rig, run)
-    end(rig, caller, "one")
-    end(rig, caller, "two", well=False)
-    assert rig.states(run) == {"clean": State.WAITING}
-    rig.wait(seconds=7)
-    rig.wait(seconds=1)
-    assert (child(rig, run), rig.states(inner)) == (inner, {"one": State.SUCCEEDED, "two": State.ORDERED})
-    end(rig, caller, "two", well=False)
-    assert rig.task(run).message == f"its run {inner} has failed"
-    assert rig.run(run).state == RunState.FAILED
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
+    run = submit(harness, {"clean": {"workflow": "clean", "retry": {"count": 1, "delay": "5s"}}}, clean=clean)
+    inner = child(harness, run)
+    end(harness, call_worker, "one")
+    end(harness, call_worker, "two", well=False)
+    assert harness.get_states(run) == {"clean": TaskState.WAITING}
+    harness.advance(seconds=7)
+    harness.advance(seconds=1)
+    assert (child(harness, run), harness.get_states(inner)) == (
+        inner,
+        {"one": TaskState.SUCCEEDED, "two": TaskState.DISPATCHED},
+    )
+    end(harness, call_worker, "two", well=False)
+    assert harness.get_task(run).message == f"its run {inner} has failed"
+    assert harness.get_run(run).state == RunState.FAILED
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
     for _ in range(3):
-        rig.wait(seconds=2)
-    end(rig, caller, "two")
-    assert rig.run(run).state == RunState.SUCCEEDED
+        harness.advance(seconds=2)
+    end(harness, call_worker, "two")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_cancel_goes_down(rig: Rig, caller: Hand) -> None:
-    run = submit(rig, {"clean": {"workflow": "clean", "params": {"file": "f"}}}, clean=CLEAN)
-    inner = child(rig, run)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now)])))
+def test_a_cancel_goes_down(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit(harness, {"clean": {"workflow": "clean", "params": {"file": "f"}}}, clean=CLEAN)
+    inner = child(harness, run)
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
     for _ in range(3):
-        rig.wait(seconds=6)
-    assert (rig.run(run).state, rig.run(inner).state) == (RunState.CANCELLED, RunState.CANCELLED)
+        harness.advance(seconds=6)
+    assert (harness.get_run(run).state, harness.get_run(inner).state) == (RunState.CANCELLED, RunState.CANCELLED)
 
 
-def test_a_second_cancel_ends_what_cleans_up_within(rig: Rig, caller: Hand) -> None:
+def test_a_second_cancel_ends_what_cleans_up_within(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     inner = {"workflow": "in", "tasks": {"w": call(), "c": call(cleanup={"of": "w"})}}
-    run = submit(rig, {"i": {"workflow": "in"}}, **{"in": inner})
-    rig.wait(seconds=1)
-    for detail in (None, EVERYTHING):
-        rig.do(lambda tx, detail=detail: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now, None, detail)])))
+    run = submit(harness, {"i": {"workflow": "in"}}, **{"in": inner})
+    harness.advance(seconds=1)
+    for detail in (None, CANCEL_ALL_DETAIL):
+        harness.transact(
+            lambda tx, detail=detail: tx.write(
+                ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now, None, detail)])
+            )
+        )
         for _ in range(4):
-            rig.wait(seconds=3)
+            harness.advance(seconds=3)
         if detail is None:
-            assert rig.states(child(rig, run))["c"] is State.ORDERED
-    assert rig.states(child(rig, run)) == {"w": State.CANCELLED, "c": State.CANCELLED}
-    assert rig.run(run).state == RunState.CANCELLED
-    rig.check()
+            assert harness.get_states(child(harness, run))["c"] is TaskState.DISPATCHED
+    assert harness.get_states(child(harness, run)) == {"w": TaskState.CANCELLED, "c": TaskState.CANCELLED}
+    assert harness.get_run(run).state == RunState.CANCELLED
+    harness.check_invariants()
 
 
-def test_what_closes_a_cancelled_run_waits_for_the_runs_within(rig: Rig, caller: Hand) -> None:
+def test_what_closes_a_cancelled_run_waits_for_the_runs_within(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     tasks = {"clean": {"workflow": "clean"}, "unlock": call(), "stop": call(cleanup={"of": "clean"})}
     inner = {"tasks": {"wash": call(), "dry": call(cleanup={"of": "wash"})}}
     workflow = {"workflow": "w", "tasks": tasks, "workflows": {"clean": inner}, "finally": ["unlock"]}
-    accepted = rig.reply(Submit(owner="me", workflow=workflow, runs=[RunRequest(key="k")])).results[0]
+    accepted = harness.submit_and_get_reply(
+        SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k")])
+    ).results[0]
     assert accepted.run is not None
-    rig.wait(seconds=1)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(accepted.run, "cancel", rig.now, "no")])))
+    harness.advance(seconds=1)
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(accepted.run, "cancel", harness.now, "no")]))
+    )
     for _ in range(3):
-        rig.wait(seconds=6)
+        harness.advance(seconds=6)
     for name in ("dry", "stop", "unlock"):
-        assert rig.orders[-1].task_name == name
-        end(rig, caller, name)
-    states = {"clean": State.CANCELLED, "unlock": State.SUCCEEDED, "stop": State.SUCCEEDED}
-    assert (rig.run(accepted.run).state, rig.states(accepted.run)) == (RunState.CANCELLED, states)
-    rig.check()
+        assert harness.dispatches[-1].task_name == name
+        end(harness, call_worker, name)
+    states = {"clean": TaskState.CANCELLED, "unlock": TaskState.SUCCEEDED, "stop": TaskState.SUCCEEDED}
+    assert (harness.get_run(accepted.run).state, harness.get_states(accepted.run)) == (RunState.CANCELLED, states)
+    harness.check_invariants()
 
 
-def test_an_inner_run_that_failed_in_a_pause_goes_on_with_a_retry(rig: Rig, caller: Hand) -> None:
-    run = submit(rig, {"clean": {"workflow": "clean"}}, clean={"tasks": {"wash": call()}})
+def test_an_inner_run_that_failed_in_a_pause_goes_on_with_a_retry(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit(harness, {"clean": {"workflow": "clean"}}, clean={"tasks": {"wash": call()}})
     for what in ("pause", "resume", "retry"):
-        rig.do(lambda tx, what=what: tx.write(Changes(wanted=[Wish(run, what, rig.now)])))
+        harness.transact(
+            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+        )
         for _ in range(3):
-            rig.wait(seconds=1)
+            harness.advance(seconds=1)
         if what == "pause":
-            end(rig, caller, "wash", well=False)
-    end(rig, caller, "wash")
-    assert rig.run(run).state == RunState.SUCCEEDED
+            end(harness, call_worker, "wash", well=False)
+    end(harness, call_worker, "wash")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_paused_run_begins_no_inner_run(rig: Rig, caller: Hand) -> None:
-    run = submit(rig, {"a": call(), "clean": {"workflow": "clean", "needs": ["a"]}}, clean={"tasks": {"wash": call()}})
+def test_a_paused_run_begins_no_inner_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit(
+        harness, {"a": call(), "clean": {"workflow": "clean", "needs": ["a"]}}, clean={"tasks": {"wash": call()}}
+    )
     for what in ("pause", "resume"):
-        rig.do(lambda tx, what=what: tx.write(Changes(wanted=[Wish(run, what, rig.now)])))
-        rig.wait(seconds=1)
+        harness.transact(
+            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+        )
+        harness.advance(seconds=1)
         if what == "pause":
-            end(rig, caller, "a")
-            rig.wait(seconds=2)
-            assert rig.states(run)["clean"] is State.WAITING
-    rig.wait(seconds=1)
-    end(rig, caller, "wash")
-    assert rig.run(run).state == RunState.SUCCEEDED
+            end(harness, call_worker, "a")
+            harness.advance(seconds=2)
+            assert harness.get_states(run)["clean"] is TaskState.WAITING
+    harness.advance(seconds=1)
+    end(harness, call_worker, "wash")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_pause_goes_down_and_so_does_the_end_of_it(rig: Rig, caller: Hand) -> None:
+def test_a_pause_goes_down_and_so_does_the_end_of_it(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     deep = {
         "middle": {"tasks": {"t": {"workflow": "deepest"}}},
         "deepest": {"tasks": {"a": call(), "b": call(needs=["a"])}},
     }
-    run = submit(rig, {"clean": {"workflow": "middle"}}, **deep)
+    run = submit(harness, {"clean": {"workflow": "middle"}}, **deep)
     for what in ("pause", "resume"):
-        rig.do(lambda tx, what=what: tx.write(Changes(wanted=[Wish(run, what, rig.now)])))
+        harness.transact(
+            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+        )
         for _ in range(3):
-            rig.wait(seconds=1)
-        assert [rig.run(one).paused_at is None for one in rig.all_runs()] == [what == "resume"] * 3
+            harness.advance(seconds=1)
+        assert [harness.get_run(one).paused_at is None for one in harness.list_runs()] == [what == "resume"] * 3
         if what == "pause":
-            end(rig, caller, "a")
-            rig.wait(seconds=2)
-            assert rig.orders[-1].task_name == "a"
-    end(rig, caller, "b")
-    assert rig.run(run).state == RunState.SUCCEEDED
+            end(harness, call_worker, "a")
+            harness.advance(seconds=2)
+            assert harness.dispatches[-1].task_name == "a"
+    end(harness, call_worker, "b")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_workflow_runs_for_each_item(rig: Rig, caller: Hand) -> None:
+def test_a_workflow_runs_for_each_item(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     each = {"workflow": "clean", "params": {"file": "{{ item }}"}, "for_each": ["a", "b"]}
-    run = submit(rig, {"each": each, "last": call(args={"all": "{{ tasks.each.output }}"})}, clean=CLEAN)
-    files = {order.body["args"]["it"]: order for order in rig.orders if order.task_name == "wash"}
+    run = submit(harness, {"each": each, "last": call(args={"all": "{{ tasks.each.output }}"})}, clean=CLEAN)
+    files = {dispatch.body["args"]["it"]: dispatch for dispatch in harness.dispatches if dispatch.task_name == "wash"}
     assert files.keys() == {"a", "b"}
     for name in "ba":
-        rig.deliver(caller.report(files[name], output=name.upper()))
-    assert [one["outputs"] for one in rig.take_order("last").body["args"]["all"]] == [{"wash": "A"}, {"wash": "B"}]
-    end(rig, caller, "last")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+        harness.deliver(call_worker.report(files[name], output=name.upper()))
+    assert [one["outputs"] for one in harness.last_dispatch("last").body["args"]["all"]] == [
+        {"wash": "A"},
+        {"wash": "B"},
+    ]
+    end(harness, call_worker, "last")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("each", [{}, {"for_each": [1]}])
-def test_the_parameters_of_a_workflow_may_name_the_attempt(rig: Rig, caller: Hand, each: dict[str, Any]) -> None:
-    run = submit(rig, {"clean": {"workflow": "clean", "params": {"file": "f{{ attempt }}"}, **each}}, clean=CLEAN)
-    assert rig.take_order("wash").body["args"] == {"it": "f1"}
-    end(rig, caller, "wash")
-    assert rig.run(run).state == RunState.SUCCEEDED
+def test_the_parameters_of_a_workflow_may_name_the_attempt(
+    harness: SchedulerHarness, call_worker: FakeWorker, each: dict[str, Any]
+) -> None:
+    run = submit(harness, {"clean": {"workflow": "clean", "params": {"file": "f{{ attempt }}"}, **each}}, clean=CLEAN)
+    assert harness.last_dispatch("wash").body["args"] == {"it": "f1"}
+    end(harness, call_worker, "wash")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 @pytest.mark.parametrize(
-    ("task", "workflows", "says"),
+    ("task", "workflows", "description"),
     [
         (
             {"workflow": "cleen"},
@@ -219,16 +255,18 @@ def test_the_parameters_of_a_workflow_may_name_the_attempt(rig: Rig, caller: Han
         ({**call(), "params": {"x": 1}}, {}, "tasks.t.params: only a task with workflow: has parameters"),
     ],
 )
-def test_what_cannot_run_is_refused_with_its_place(task: dict[str, Any], workflows: dict[str, Any], says: str) -> None:
-    with pytest.raises(InvalidWorkflow) as caught:
-        Definition.parse({"workflow": "w", "tasks": {"t": task}, "workflows": workflows})
-    assert says in "\n".join(caught.value.problems)
+def test_what_cannot_run_is_refused_with_its_place(
+    task: dict[str, Any], workflows: dict[str, Any], description: str
+) -> None:
+    with pytest.raises(InvalidWorkflowError) as caught:
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": task}, "workflows": workflows})
+    assert description in "\n".join(caught.value.problems)
 
 
 def test_workflows_that_run_one_another_too_deep_are_refused() -> None:
     deep = {f"w{n}": {"tasks": {"t": {"workflow": f"w{n + 1}"} if n < 25 else call()}} for n in range(26)}
-    with pytest.raises(InvalidWorkflow, match="more than 20 levels deep"):
-        Definition.parse({"workflow": "w", "tasks": {"t": {"workflow": "w0"}}, "workflows": deep})
+    with pytest.raises(InvalidWorkflowError, match="more than 20 levels deep"):
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"workflow": "w0"}}, "workflows": deep})
 
 
 def test_a_workflow_in_python_runs_another_one() -> None:
@@ -236,82 +274,99 @@ def test_a_workflow_in_python_runs_another_one() -> None:
     inner.call("a.b", it=inner.params["x"])
     outer = Workflow("outer")
     outer.task("run", workflow=inner, params={"x": 2})
-    assert read_workflow(outer.to_yaml()).digest == outer.parse().digest
+    assert load_workflow(outer.to_yaml()).digest == outer.parse().digest
     assert outer.parse().children["inner"].task_names == ("b",)
 
 
-def test_many_inner_runs_begin_over_several_ticks(rig: Rig) -> None:
+def test_many_inner_runs_begin_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
-    run = submit(rig, {"each": {"workflow": "inner", "for_each": list(range(12))}}, inner=inner)
-    begun = [len(rig.states(run)) - 1]
+    run = submit(harness, {"each": {"workflow": "inner", "for_each": list(range(12))}}, inner=inner)
+    begun = [len(harness.get_states(run)) - 1]
     while begun[-1] < 12:
-        rig.wait(seconds=1)
-        begun.append(len(rig.states(run)) - 1)
+        harness.advance(seconds=1)
+        begun.append(len(harness.get_states(run)) - 1)
         assert begun[-2] < begun[-1]
     assert 0 < begun[0] < 12
-    rig.check()
+    harness.check_invariants()
 
 
-def test_inner_runs_of_tasks_side_by_side_wait_for_the_next_tick_too(rig: Rig) -> None:
+def test_inner_runs_of_tasks_side_by_side_wait_for_the_next_tick_too(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
-    run = submit(rig, {f"a{n}": {"workflow": "inner"} for n in range(12)}, inner=inner)
-    assert set(rig.states(run).values()) == {State.DEFERRED, State.WAITING}
-    rig.wait(seconds=1)
-    assert set(rig.states(run).values()) == {State.DEFERRED}
-    rig.check()
+    run = submit(harness, {f"a{n}": {"workflow": "inner"} for n in range(12)}, inner=inner)
+    assert set(harness.get_states(run).values()) == {TaskState.DEFERRED, TaskState.WAITING}
+    harness.advance(seconds=1)
+    assert set(harness.get_states(run).values()) == {TaskState.DEFERRED}
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("is_over", [False, True])
-def test_a_person_may_retry_the_inner_run_before_its_task_does(rig: Rig, caller: Hand, is_over: bool) -> None:
+def test_a_person_may_retry_the_inner_run_before_its_task_does(
+    harness: SchedulerHarness, call_worker: FakeWorker, is_over: bool
+) -> None:
     run = submit(
-        rig, {"clean": {"workflow": "clean", "retry": {"count": 1, "delay": "5s"}}}, clean={"tasks": {"wash": call()}}
+        harness,
+        {"clean": {"workflow": "clean", "retry": {"count": 1, "delay": "5s"}}},
+        clean={"tasks": {"wash": call()}},
     )
-    inner = child(rig, run)
-    end(rig, caller, "wash", well=False)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(inner, "retry", rig.now)])))
-    rig.wait(seconds=2)
+    inner = child(harness, run)
+    end(harness, call_worker, "wash", well=False)
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(inner, "retry", harness.now)])))
+    harness.advance(seconds=2)
     if is_over:
-        end(rig, caller, "wash", 7)
-    rig.wait(seconds=7)
+        end(harness, call_worker, "wash", 7)
+    harness.advance(seconds=7)
     if not is_over:
-        end(rig, caller, "wash", 7)
-    assert (rig.run(run).state, child(rig, run), len(rig.all_runs())) == (RunState.SUCCEEDED, inner, 2)
-    assert json.loads(rig.task(run).output or "") == {"run": inner, "outputs": {"wash": 7}}
+        end(harness, call_worker, "wash", 7)
+    assert (harness.get_run(run).state, child(harness, run), len(harness.list_runs())) == (RunState.SUCCEEDED, inner, 2)
+    assert json.loads(harness.get_task(run).output or "") == {"run": inner, "outputs": {"wash": 7}}
 
 
-def test_what_a_person_has_mended_within_is_not_done_again(rig: Rig, caller: Hand) -> None:
-    run = submit(rig, {"clean": {"workflow": "clean"}}, clean={"tasks": {"wash": call()}})
-    inner = child(rig, run)
-    end(rig, caller, "wash", well=False)
+def test_what_a_person_has_mended_within_is_not_done_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit(harness, {"clean": {"workflow": "clean"}}, clean={"tasks": {"wash": call()}})
+    inner = child(harness, run)
+    end(harness, call_worker, "wash", well=False)
     for one in (inner, run):
-        rig.do(lambda tx, one=one: tx.write(Changes(wanted=[Wish(one, "retry", rig.now)])))
-        rig.wait(seconds=2)
+        harness.transact(
+            lambda tx, one=one: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(one, "retry", harness.now)]))
+        )
+        harness.advance(seconds=2)
         if one == inner:
-            end(rig, caller, "wash", 7)
-    assert (rig.run(run).state, len(rig.all_runs())) == (RunState.SUCCEEDED, 2)
-    assert json.loads(rig.task(run).output or "") == {"run": inner, "outputs": {"wash": 7}}
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "rerun", rig.now, None, '{"tasks":["clean"]}')])))
-    rig.wait(seconds=2)
-    assert (rig.states(run), len(rig.all_runs())) == ({"clean": State.DEFERRED}, 3)
+            end(harness, call_worker, "wash", 7)
+    assert (harness.get_run(run).state, len(harness.list_runs())) == (RunState.SUCCEEDED, 2)
+    assert json.loads(harness.get_task(run).output or "") == {"run": inner, "outputs": {"wash": 7}}
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["clean"]}')])
+        )
+    )
+    harness.advance(seconds=2)
+    assert (harness.get_states(run), len(harness.list_runs())) == ({"clean": TaskState.DEFERRED}, 3)
 
 
-def test_items_within_items_have_a_bound(rig: Rig, caller: Hand) -> None:
+def test_items_within_items_have_a_bound(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     deepest = {"tasks": {f"t{n}": call() for n in range(3)}}
     middle = {"tasks": {"each": {"workflow": "deepest", "for_each": {"over": list(range(1_000)), "max_parallel": 1}}}}
     outer = {"outer": {"workflow": "middle", "for_each": {"over": "tasks.a.output", "max_parallel": 1}}, "a": call()}
-    submit(rig, outer, middle=middle, deepest=deepest)
-    end(rig, caller, "a", list(range(1_000)))
-    rig.wait(seconds=1)
-    rows = [row for inner in rig.all_runs() for row in rig.do(lambda tx, inner=inner: tx.tasks.of_run(inner))]
+    submit(harness, outer, middle=middle, deepest=deepest)
+    end(harness, call_worker, "a", list(range(1_000)))
+    harness.advance(seconds=1)
+    rows = [
+        row
+        for inner in harness.list_runs()
+        for row in harness.transact(lambda tx, inner=inner: tx.tasks.list_by_run(inner))
+    ]
     assert any("3,000,000 tasks; 1,000,000 are taken at most" in (row.message or "") for row in rows)
 
 
-def test_a_cancel_reaches_an_inner_run_that_began_in_the_same_tick(rig: Rig) -> None:
-    run = begin(rig, {"a": {"workflow": "in", "approve": True}}, workflows={"in": {"tasks": {"b": call()}}})
-    rig.wait(seconds=1)
-    wishes = [Wish(run, "approve", rig.now, None, '{"tasks": ["a"]}'), Wish(run, "cancel", rig.now)]
-    rig.do(lambda tx: tx.write(Changes(wanted=wishes)))
+def test_a_cancel_reaches_an_inner_run_that_began_in_the_same_tick(harness: SchedulerHarness) -> None:
+    run = submit_run(harness, {"a": {"workflow": "in", "approve": True}}, workflows={"in": {"tasks": {"b": call()}}})
+    harness.advance(seconds=1)
+    commands = [
+        NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["a"]}'),
+        NewRunCommand(run, "cancel", harness.now),
+    ]
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=commands)))
     for _ in range(3):
-        rig.wait(seconds=10)
-    assert [rig.run(one).state for one in rig.all_runs()] == [RunState.CANCELLED] * 2
-    rig.check()
+        harness.advance(seconds=10)
+    assert [harness.get_run(one).state for one in harness.list_runs()] == [RunState.CANCELLED] * 2
+    harness.check_invariants()

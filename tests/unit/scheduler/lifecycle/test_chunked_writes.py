@@ -10,18 +10,18 @@ from typing import Any
 
 import pytest
 
-from tests.support.sampling import case_count, some
-from tests.support.scheduler_harness import Hand, Rig, begin, call, finish, in_parts
+from tests.support.sampling import case_count, sample
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, force_chunking, submit_run
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.run_states import FINAL, RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import What, Wish
-from warrener.messages.submissions import CancelRuns
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.messages.submissions import CancelRunsMessage
 from warrener_services.scheduler.handlers import commands
 from warrener_services.scheduler.lifecycle import chunked_writes
-from warrener_services.scheduler.state.large_runs import ReopenedPart
-from warrener_services.scheduler.state.validation import set_aside
+from warrener_services.scheduler.state.large_runs import ReopenChunk
+from warrener_services.scheduler.state.validation import quarantine_row
 
 TASKS = {
     "a": call(),
@@ -40,94 +40,98 @@ TASKS = {
 }
 
 
-def wish(rig: Rig, run: RunId, what: What, detail: Mapping[str, Any]) -> None:
-    wanted = Wish(run, what, rig.now, None, json.dumps(detail))
-    rig.do(lambda tx: tx.write(Changes(wanted=[wanted])))
+def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, detail: Mapping[str, Any]) -> None:
+    wanted = NewRunCommand(run, what, harness.now, None, json.dumps(detail))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[wanted])))
 
 
-def work(rig: Rig, caller: Hand, run: RunId, seed: int) -> None:
+def work(harness: SchedulerHarness, call_worker: FakeWorker, run: RunId, seed: int) -> None:
     """Do what is ordered until the run is over; the seed and the name of a task decide how it ends."""
     for _ in range(80):
-        rig.wait(seconds=2)
-        for name in [name for name, state in rig.states(run).items() if state is State.ORDERED]:
-            chance = Random(f"{seed} {name}")
-            finish(rig, caller, name, code=chance.random() < 0.3, output=chance.randrange(3))
-        if rig.run(run).state in FINAL:
+        harness.advance(seconds=2)
+        for name in [name for name, state in harness.get_states(run).items() if state is TaskState.DISPATCHED]:
+            rng = Random(f"{seed} {name}")
+            finish_call(harness, call_worker, name, code=rng.random() < 0.3, output=rng.randrange(3))
+        if harness.get_run(run).state in FINAL_RUN_STATES:
             return
-    raise AssertionError(f"the run does not end: {rig.states(run)}")
+    raise AssertionError(f"the run does not end: {harness.get_states(run)}")
 
 
-def ended(rig: Rig, caller: Hand, seed: int) -> RunId:
-    run = begin(rig, TASKS, **{"finally": ["tell"]})
-    work(rig, caller, run, seed)
+def ended(harness: SchedulerHarness, call_worker: FakeWorker, seed: int) -> RunId:
+    run = submit_run(harness, TASKS, **{"finally": ["tell"]})
+    work(harness, call_worker, run, seed)
     return run
 
 
-def go_on(rig: Rig, run: RunId, crash_at: int | None = None) -> int:
+def go_on(harness: SchedulerHarness, run: RunId, crash_at: int | None = None) -> int:
     """Tick until nothing is wanted of the run any more, and return how often; lose the memory at one of these ticks."""
     for tick in range(100):
         if tick == crash_at:
-            hands = list(rig.hands.values())
-            rig.crash()
-            rig.hire(*hands)
-        rig.wait(seconds=0 if tick else 1)
-        if not rig.do(lambda tx: tx.intents.pending(rig.epochs, 9)):
+            workers = list(harness.workers.values())
+            harness.crash()
+            harness.add_workers(*workers)
+        harness.advance(seconds=0 if tick else 1)
+        if not harness.transact(lambda tx: tx.commands.list_pending(harness.epochs, 9)):
             return tick
     raise AssertionError("the run does not go on")
 
 
-def picture(rig: Rig, run: RunId) -> dict[str, Any]:
+def picture(harness: SchedulerHarness, run: RunId) -> dict[str, Any]:
     """Return what is there of a run, without moments."""
     rows = {
         row.name: (row.state, row.unmet, row.joined, row.excused, row.attempt, row.output, row.cause, row.message)
-        for row in rig.do(lambda tx: tx.tasks.of_run(run))
+        for row in harness.transact(lambda tx: tx.tasks.list_by_run(run))
     }
-    row = rig.run(run)
+    row = harness.get_run(run)
     counts = row.state, row.tasks, row.unfinished, row.failed, row.cancelled, row.closing, row.outcome, row.paused_at
     return {**rows, "": counts}
 
 
-WISHES: list[tuple[What, dict[str, Any]]] = [
+COMMANDS: list[tuple[CommandAction, dict[str, Any]]] = [
     ("retry", {}), ("rerun", {}), ("rerun", {"tasks": ["a"]}), ("rerun", {"tasks": ["each", "make"]}),
     ("rerun", {"tasks": ["b"], "alone": True}), ("rerun", {"tasks": ["tell"]}), ("rerun", {"tasks": ["each[1]"]}),
     ("skip", {"tasks": ["a"]}), ("skip", {"tasks": ["c"], "succeeded": True, "output": 1}),
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("seed", some(range(400), case_count(40)))
+@pytest.mark.parametrize("seed", sample(range(400), case_count(40)))
 def test_a_run_goes_on_in_parts_as_it_would_at_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    chance = Random(seed)
-    what, detail = chance.choice(WISHES)
+    rng = Random(seed)
+    what, detail = rng.choice(COMMANDS)
     found = []
     for is_large in (False, True):
-        rig, caller = Rig(seed=seed), Hand("caller", slots=99)
-        rig.hire(caller)
-        run = ended(rig, caller, seed)
-        wish(rig, run, what, detail)
+        harness, caller = SchedulerHarness(seed=seed), FakeWorker("caller", slots=99)
+        harness.add_workers(caller)
+        run = ended(harness, caller, seed)
+        send_command(harness, run, what, detail)
         if is_large:
-            with in_parts(monkeypatch):
-                assert go_on(rig, run, chance.choice((None, 1, 2, 3, 5, 8))) > 0
+            with force_chunking(monkeypatch):
+                assert go_on(harness, run, rng.choice((None, 1, 2, 3, 5, 8))) > 0
         else:
-            assert go_on(rig, run) == 0
-        alerts = {(alert.kind, alert.subject.partition("/")[2], alert.over) for alert in rig.alerts}
-        found.append({**picture(rig, run), "alerts": alerts})
-        if rig.run(run).state == RunState.RUNNING:
-            work(rig, caller, run, seed + 1)
-        rig.wait(seconds=2)
-        rig.check()
-        found[-1]["end"] = picture(rig, run)
+            assert go_on(harness, run) == 0
+        alerts = {(alert.kind, alert.subject.partition("/")[2], alert.resolved) for alert in harness.alerts}
+        found.append({**picture(harness, run), "alerts": alerts})
+        if harness.get_run(run).state == RunState.RUNNING:
+            work(harness, caller, run, seed + 1)
+        harness.advance(seconds=2)
+        harness.check_invariants()
+        found[-1]["end"] = picture(harness, run)
     assert found[1] == found[0], (what, detail)
 
 
-def test_no_part_has_much_more_than_its_bytes(rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_part_has_much_more_than_its_bytes(
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     long = call(needs=["a"], args={"x": "x" * 400})
-    run = begin(rig, {"a": call(), **{f"b{n}": long for n in range(9)}})
-    finish(rig, caller, "a", code=1)
-    wish(rig, run, "retry", {})
-    monkeypatch.setattr(commands, "LARGE_TASKS", 0)
-    monkeypatch.setattr(chunked_writes, "PART_BYTES", 1_000)
-    rig.wait(seconds=1)
-    parts = [part.changes.tasks for part in rig.engine.book.growths[run].parts if isinstance(part, ReopenedPart)]
+    run = submit_run(harness, {"a": call(), **{f"b{n}": long for n in range(9)}})
+    finish_call(harness, call_worker, "a", code=1)
+    send_command(harness, run, "retry", {})
+    monkeypatch.setattr(commands, "LARGE_RUN_TASKS", 0)
+    monkeypatch.setattr(chunked_writes, "CHUNK_BYTES", 1_000)
+    harness.advance(seconds=1)
+    parts = [
+        part.changes.tasks for part in harness.engine.state.expansions[run].chunks if isinstance(part, ReopenChunk)
+    ]
     assert sum(map(len, parts)) == 10
     assert max(sum(len(change.row.section) for change in part) for part in parts) < 1_500
 
@@ -135,149 +139,149 @@ def test_no_part_has_much_more_than_its_bytes(rig: Rig, caller: Hand, monkeypatc
 INNER = {"w": call(), "v": call(needs=["w"]), "x": call()}
 
 
-def begin_within(rig: Rig, caller: Hand) -> tuple[RunId, RunId]:
+def begin_within(harness: SchedulerHarness, call_worker: FakeWorker) -> tuple[RunId, RunId]:
     """Begin a run whose only task has an inner one; it has failed, and both with it."""
-    run = begin(rig, {"i": {"workflow": "in"}}, workflows={"in": {"tasks": INNER}})
-    rig.wait(seconds=1)
-    finish(rig, caller, "w", code=1)
-    finish(rig, caller, "x")
-    child = rig.do(lambda tx: tx.runs.child_of(TaskRef(run, 0)))
+    run = submit_run(harness, {"i": {"workflow": "in"}}, workflows={"in": {"tasks": INNER}})
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "w", code=1)
+    finish_call(harness, call_worker, "x")
+    child = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, 0)))
     assert child is not None
-    assert (rig.run(run).state, rig.run(child.id).state) == (RunState.FAILED, RunState.FAILED)
+    assert (harness.get_run(run).state, harness.get_run(child.id).state) == (RunState.FAILED, RunState.FAILED)
     return run, child.id
 
 
 @pytest.mark.parametrize("ticks", range(5))
 @pytest.mark.parametrize("is_large", [False, True])
 def test_a_cancel_and_a_pause_reach_an_inner_run_that_is_about_to_go_on(
-    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
 ) -> None:
-    run, child = begin_within(rig, caller)
-    with in_parts(monkeypatch, 1 if is_large else 99):  # the outer one has one task
+    run, child = begin_within(harness, call_worker)
+    with force_chunking(monkeypatch, 1 if is_large else 99):  # the outer one has one task
         for what in ("pause", "resume", "cancel"):
-            wish(rig, run, "retry" if what == "pause" else what, {})
+            send_command(harness, run, "retry" if what == "pause" else what, {})
             for _ in range(ticks if what == "pause" else 0):
-                rig.wait(seconds=1)
+                harness.advance(seconds=1)
             if what == "pause":
-                wish(rig, run, what, {})
+                send_command(harness, run, what, {})
             for _ in range(12):
-                rig.wait(seconds=1)
-            found = rig.run(run).paused_at, rig.run(child).paused_at
+                harness.advance(seconds=1)
+            found = harness.get_run(run).paused_at, harness.get_run(child).paused_at
             assert all(found) if what == "pause" else not any(found)
-    rig.wait(seconds=9)
-    assert (rig.run(run).state, rig.run(child).state) == (RunState.CANCELLED, RunState.CANCELLED)
-    rig.check()
+    harness.advance(seconds=9)
+    assert (harness.get_run(run).state, harness.get_run(child).state) == (RunState.CANCELLED, RunState.CANCELLED)
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("ticks", range(5))
 @pytest.mark.parametrize("is_large", [False, True])
 def test_a_task_that_is_cancelled_takes_along_the_inner_run_that_is_about_to_go_on(
-    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
 ) -> None:
-    run, child = begin_within(rig, caller)
-    with in_parts(monkeypatch, 1 if is_large else 99):
-        wish(rig, run, "retry", {})
+    run, child = begin_within(harness, call_worker)
+    with force_chunking(monkeypatch, 1 if is_large else 99):
+        send_command(harness, run, "retry", {})
         for _ in range(ticks):
-            rig.wait(seconds=1)
-        wish(rig, run, "cancel", {})
+            harness.advance(seconds=1)
+        send_command(harness, run, "cancel", {})
         for _ in range(20):
-            rig.wait(seconds=1)
-    assert (rig.run(run).state, rig.run(child).state) == (RunState.CANCELLED, RunState.CANCELLED)
-    rig.check()
+            harness.advance(seconds=1)
+    assert (harness.get_run(run).state, harness.get_run(child).state) == (RunState.CANCELLED, RunState.CANCELLED)
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("is_large", [False, True])
 def test_a_run_that_ended_while_it_was_paused_goes_on(
-    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch, *, is_large: bool
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, *, is_large: bool
 ) -> None:
-    run = begin(rig, {"a": call()})
-    wish(rig, run, "pause", {})
-    rig.wait(seconds=1)
-    finish(rig, caller, "a", code=1)
-    assert (rig.run(run).state, rig.run(run).paused_at) == (RunState.FAILED, None)
-    wish(rig, run, "retry", {})
-    with in_parts(monkeypatch, 0 if is_large else 99):
-        go_on(rig, run)
-    rig.wait(seconds=1)
-    assert rig.states(run) == {"a": State.ORDERED}
+    run = submit_run(harness, {"a": call()})
+    send_command(harness, run, "pause", {})
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "a", code=1)
+    assert (harness.get_run(run).state, harness.get_run(run).paused_at) == (RunState.FAILED, None)
+    send_command(harness, run, "retry", {})
+    with force_chunking(monkeypatch, 0 if is_large else 99):
+        go_on(harness, run)
+    harness.advance(seconds=1)
+    assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
 
 
 def test_a_run_that_goes_on_in_parts_can_be_cancelled_meanwhile(
-    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run = ended(rig, caller, 1)
-    wish(rig, run, "rerun", {"tasks": ["a", "make"]})
-    with in_parts(monkeypatch):
-        rig.wait(seconds=1)
-        assert (rig.run(run).state in FINAL, rig.run(run).reopens) == (True, True)
-        rig.deliver(CancelRuns(owner="me", runs=[run], reason="no"))
-        go_on(rig, run)
-    work(rig, caller, run, 1)
-    assert (rig.run(run).state, rig.run(run).reopens) == (RunState.CANCELLED, False)
+    run = ended(harness, call_worker, 1)
+    send_command(harness, run, "rerun", {"tasks": ["a", "make"]})
+    with force_chunking(monkeypatch):
+        harness.advance(seconds=1)
+        assert (harness.get_run(run).state in FINAL_RUN_STATES, harness.get_run(run).is_reopening) == (True, True)
+        harness.deliver(CancelRunsMessage(owner="me", runs=[run], reason="no"))
+        go_on(harness, run)
+    work(harness, call_worker, run, 1)
+    assert (harness.get_run(run).state, harness.get_run(run).is_reopening) == (RunState.CANCELLED, False)
 
 
 def test_a_run_that_goes_on_in_parts_does_not_leave_the_store(
-    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run, later = ended(rig, caller, 1), rig.now + timedelta(days=99)
-    shard = rig.run(run).shard
-    old = rig.do(lambda tx: tx.past.find(shard, later, 999))
+    run, later = ended(harness, call_worker, 1), harness.now + timedelta(days=99)
+    shard = harness.get_run(run).shard
+    old = harness.transact(lambda tx: tx.retention.find_expired_rows(shard, later, 999))
     assert {row.run for row in old} == {run}
-    wish(rig, run, "rerun", {"tasks": ["a", "make"]})
-    with in_parts(monkeypatch):
-        rig.wait(seconds=1)
-        while rig.run(run).state in FINAL:
-            assert not rig.do(lambda tx: tx.past.find(shard, later, 999))
-            rig.do(lambda tx: tx.past.drop(old, later))  # what was found before the wish
-            rig.wait(seconds=0)
-    work(rig, caller, run, 2)
-    rig.check()
+    send_command(harness, run, "rerun", {"tasks": ["a", "make"]})
+    with force_chunking(monkeypatch):
+        harness.advance(seconds=1)
+        while harness.get_run(run).state in FINAL_RUN_STATES:
+            assert not harness.transact(lambda tx: tx.retention.find_expired_rows(shard, later, 999))
+            harness.transact(lambda tx: tx.retention.delete_rows(old, later))  # what was found before the wish
+            harness.advance(seconds=0)
+    work(harness, call_worker, run, 2)
+    harness.check_invariants()
 
 
-def end_early(rig: Rig, run: RunId) -> None:
+def kill_planning_process(harness: SchedulerHarness, run: RunId) -> None:
     """Let the process die that thinks a run through."""
-    intent = rig.engine.book.growths.pop(run).intent
-    assert intent is not None
-    set_aside(rig.engine.book, (run, intent.id), "no memory", rig.now)
+    command = harness.engine.state.expansions.pop(run).command
+    assert command is not None
+    quarantine_row(harness.engine.state, (run, command.id), "no memory", harness.now)
 
 
 def test_a_cancel_withdraws_what_cannot_be_thought_through(
-    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run = ended(rig, caller, 1)
-    before = picture(rig, run)
+    run = ended(harness, call_worker, 1)
+    before = picture(harness, run)
 
-    monkeypatch.setattr(rig, "grow", lambda run: end_early(rig, run))
-    with in_parts(monkeypatch):
-        wish(rig, run, "rerun", {"tasks": ["a"]})
-        rig.wait(seconds=1)
-        assert rig.run(run).reopens
-        wish(rig, run, "cancel", {})
-        rig.wait(seconds=1)
-        rig.wait(minutes=2)
-    assert picture(rig, run) == before
-    told = [(one.what, one.problem) for one in rig.do(lambda tx: tx.intents.interventions(run))]
-    assert told == [("rerun", "the run was cancelled before it could go on"), ("cancel", None)]
+    monkeypatch.setattr(harness, "expand_run", lambda run: kill_planning_process(harness, run))
+    with force_chunking(monkeypatch):
+        send_command(harness, run, "rerun", {"tasks": ["a"]})
+        harness.advance(seconds=1)
+        assert harness.get_run(run).is_reopening
+        send_command(harness, run, "cancel", {})
+        harness.advance(seconds=1)
+        harness.advance(minutes=2)
+    assert picture(harness, run) == before
+    reported = [(one.what, one.problem) for one in harness.transact(lambda tx: tx.commands.list_audit_entries(run))]
+    assert reported == [("rerun", "the run was cancelled before it could go on"), ("cancel", None)]
 
 
 def test_a_cancel_ends_the_tasks_that_the_first_parts_have_opened(
-    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run = ended(rig, caller, 1)
-    before = rig.states(run)
-    monkeypatch.setattr(commands, "AT_ONCE", 2)
-    with in_parts(monkeypatch):
-        wish(rig, run, "rerun", {"tasks": ["a"]})
+    run = ended(harness, call_worker, 1)
+    before = harness.get_states(run)
+    monkeypatch.setattr(commands, "CANCEL_BATCH_SIZE", 2)
+    with force_chunking(monkeypatch):
+        send_command(harness, run, "rerun", {"tasks": ["a"]})
         for _ in range(4):
-            rig.wait(seconds=1)
-        opened = {name for name, state in rig.states(run).items() if state is State.WAITING}
+            harness.advance(seconds=1)
+        opened = {name for name, state in harness.get_states(run).items() if state is TaskState.WAITING}
         assert len(opened) == 3
-        end_early(rig, run)
-        wish(rig, run, "cancel", {})
-        go_on(rig, run)
-        assert rig.states(run) == {**before, **dict.fromkeys(opened, State.CANCELLED)}
-        assert (rig.run(run).state in FINAL, rig.run(run).reopens) == (True, False)
-        wish(rig, run, "retry", {})
-        go_on(rig, run)
-    work(rig, caller, run, 2)
-    rig.check()
+        kill_planning_process(harness, run)
+        send_command(harness, run, "cancel", {})
+        go_on(harness, run)
+        assert harness.get_states(run) == {**before, **dict.fromkeys(opened, TaskState.CANCELLED)}
+        assert (harness.get_run(run).state in FINAL_RUN_STATES, harness.get_run(run).is_reopening) == (True, False)
+        send_command(harness, run, "retry", {})
+        go_on(harness, run)
+    work(harness, call_worker, run, 2)
+    harness.check_invariants()

@@ -8,55 +8,70 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, begin, call, finish
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener_services.gateway.routes.revisions import rescue
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener_services.gateway.routes.revisions import get_rescue_file
 
 WORK = {"make": call(), "use": call(needs=["make"])}
 CLEANUP = call(cleanup={"of": "make"})
 
 
-def wish(rig: Rig, run: RunId, what: Any, **detail: Any) -> None:
-    rig.do(
-        lambda tx: tx.write(Changes(wanted=[Wish(run, what, rig.now, None, json.dumps(detail) if detail else None)]))
+def send_command(harness: SchedulerHarness, run: RunId, what: Any, **detail: Any) -> None:
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(
+                forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail) if detail else None)]
+            )
+        )
     )
-    rig.wait(seconds=2)
+    harness.advance(seconds=2)
 
 
-def end(rig: Rig, caller: Hand, codes: dict[str, int]) -> None:
+def end(harness: SchedulerHarness, call_worker: FakeWorker, codes: dict[str, int]) -> None:
     for name, code in codes.items():
-        finish(rig, caller, name, code=code)
+        finish_call(harness, call_worker, name, code=code)
 
 
-def test_what_a_map_has_taken_back_is_made_anew(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {**WORK, "back": CLEANUP | {"for_each": [1]}})
-    end(rig, caller, {"make": 0, "use": 1, "back[0]": 0})
-    reader: Any = rig.store  # all that a rescue file needs of a gateway
-    assert asyncio.run(rescue(run, reader))["tasks"] == {}
-    wish(rig, run, "retry")
-    assert (rig.states(run)["make"], rig.states(run)["use"]) == (State.ORDERED, State.WAITING)
+def test_what_a_map_has_taken_back_is_made_anew(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {**WORK, "back": CLEANUP | {"for_each": [1]}})
+    end(harness, call_worker, {"make": 0, "use": 1, "back[0]": 0})
+    reader: Any = harness.store  # all that a rescue file needs of a gateway
+    assert asyncio.run(get_rescue_file(run, reader))["tasks"] == {}
+    send_command(harness, run, "retry")
+    assert (harness.get_states(run)["make"], harness.get_states(run)["use"]) == (
+        TaskState.DISPATCHED,
+        TaskState.WAITING,
+    )
 
 
-def test_rerun_of_one_task_between_the_tries_of_a_cleanup_recreates_the_resource(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {**WORK, "back": CLEANUP | {"retry": {"count": 1, "delay": "1h"}}})
-    end(rig, caller, {"make": 0, "use": 1, "back": 1})
-    wish(rig, run, "rerun", tasks=["use"], alone=True)
-    assert rig.states(run) == {"make": State.ORDERED, "use": State.WAITING, "back": State.WAITING}
-    end(rig, caller, {"make": 0, "use": 0, "back": 0})
-    assert rig.run(run).state == RunState.SUCCEEDED
+def test_rerun_of_one_task_between_the_tries_of_a_cleanup_recreates_the_resource(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {**WORK, "back": CLEANUP | {"retry": {"count": 1, "delay": "1h"}}})
+    end(harness, call_worker, {"make": 0, "use": 1, "back": 1})
+    send_command(harness, run, "rerun", tasks=["use"], alone=True)
+    assert harness.get_states(run) == {
+        "make": TaskState.DISPATCHED,
+        "use": TaskState.WAITING,
+        "back": TaskState.WAITING,
+    }
+    end(harness, call_worker, {"make": 0, "use": 0, "back": 0})
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 @pytest.mark.parametrize("order", [("succeeded", "failed"), ("failed", "succeeded")])
-def test_of_two_aborts_the_failure_counts_also_after_a_retry(rig: Rig, caller: Hand, order: tuple[str, str]) -> None:
+def test_of_two_aborts_the_failure_counts_also_after_a_retry(
+    harness: SchedulerHarness, call_worker: FakeWorker, order: tuple[str, str]
+) -> None:
     aborts = {outcome: call(abort_on={"exit": 0, "as": outcome}) for outcome in order}
-    run = begin(rig, {"make": call(), **aborts, "back": call(approve=True)}, **{"finally": ["back"]})
-    finish(rig, caller, "make")
-    rig.deliver(*(caller.report(rig.take_order(name)) for name in order))
-    wish(rig, run, "reject", tasks=["back"])
-    assert rig.run(run).state == RunState.FAILED
-    wish(rig, run, "retry")
-    assert rig.states(run)["back"] is State.DEFERRED
+    run = submit_run(harness, {"make": call(), **aborts, "back": call(approve=True)}, **{"finally": ["back"]})
+    finish_call(harness, call_worker, "make")
+    harness.deliver(*(call_worker.report(harness.last_dispatch(name)) for name in order))
+    send_command(harness, run, "reject", tasks=["back"])
+    assert harness.get_run(run).state == RunState.FAILED
+    send_command(harness, run, "retry")
+    assert harness.get_states(run)["back"] is TaskState.DEFERRED

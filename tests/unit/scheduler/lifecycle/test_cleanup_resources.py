@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import RunState
-from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 NESTED = {
     "net": call(),
@@ -90,7 +90,9 @@ def test_added_task_gets_a_resource_that_was_already_cleaned_up() -> None:
 def test_cache_is_rejected_where_a_hit_would_contradict_a_cleanup(name: str, form: dict[str, Any]) -> None:
     workflows = {"middle": {"tasks": {"a": {"workflow": "inner"}}}, "inner": {"tasks": {"b": call(cache=True)}}}
     tasks = {**CLUSTER, name: {**form, **({"cleanup": {"of": "start"}} if name == "stop" else {})}}
-    with pytest.raises(InvalidWorkflow, match=f"tasks.{name}.*a cache hit would"):
-        Definition.parse({"workflow": "w", "tasks": tasks, "workflows": workflows})
+    with pytest.raises(InvalidWorkflowError, match=f"tasks.{name}.*a cache hit would"):
+        WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "workflows": workflows})
     user = {**form, "needs": ["start"]}
-    assert Definition.parse({"workflow": "w", "tasks": {**CLUSTER, "train": user}, "workflows": workflows}).uses_cache
+    assert WorkflowDefinition.parse(
+        {"workflow": "w", "tasks": {**CLUSTER, "train": user}, "workflows": workflows}
+    ).uses_cache

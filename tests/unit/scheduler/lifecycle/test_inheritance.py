@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from tests.support.run_driver import RunDriver
-from tests.support.scheduler_harness import Rig, call, job
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.run_states import FINAL, RunState
+from tests.support.scheduler_harness import SchedulerHarness, call, job
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.spec.policy import policy_of
-from warrener.workflow.spec.task import Defaults
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.spec.task import TaskDefaultsSpec
 
 SETTINGS: dict[str, Any] = {
     "priority": 7, "weight": 2, "timeout": "9m", "lease": "50s", "grace": "8m", "grace_from": "logical",
@@ -25,11 +25,13 @@ SETTINGS: dict[str, Any] = {
 }  # fmt: skip
 
 
-def with_limits(**maximums: int) -> Rig:
-    rig = Rig()
+def with_limits(**maximums: int) -> SchedulerHarness:
+    harness = SchedulerHarness()
     for name, maximum in maximums.items():
-        rig.do(lambda tx, name=name, maximum=maximum: tx.limits.set(LimitRow(name, maximum, "anna", "", rig.now)))
-    return rig
+        harness.transact(
+            lambda tx, name=name, maximum=maximum: tx.limits.set(LimitRow(name, maximum, "anna", "", harness.now))
+        )
+    return harness
 
 
 def nested(tasks: dict[str, Any]) -> dict[str, Any]:
@@ -38,17 +40,21 @@ def nested(tasks: dict[str, Any]) -> dict[str, Any]:
 
 
 def rows_of(driver: RunDriver) -> dict[str, TaskRow]:
-    rig = driver.rig
-    return {row.name: row for run in rig.all_runs() for row in rig.do(lambda tx, run=run: tx.tasks.of_run(run))}
+    harness = driver.harness
+    return {
+        row.name: row
+        for run in harness.list_runs()
+        for row in harness.transact(lambda tx, run=run: tx.tasks.list_by_run(run))
+    }
 
 
 def settings_of(row: TaskRow) -> tuple[Any, ...]:
-    policy = policy_of(row.policy).model_dump(exclude={"outer_workflows", "deadline_s", "deadline_at"})
+    policy = parse_policy(row.policy).model_dump(exclude={"outer_workflows", "deadline_s", "deadline_at"})
     return policy, row.limits, row.site, row.priority, row.weight, row.deadline_at
 
 
 def test_every_default_applies_to_inner_tasks_as_it_does_to_outer_ones() -> None:
-    assert SETTINGS.keys() == {field.alias or name for name, field in Defaults.model_fields.items()}
+    assert SETTINGS.keys() == {field.alias or name for name, field in TaskDefaultsSpec.model_fields.items()}
     own = {"limits": [], "weight": 1, "retry": 5}
     driver = RunDriver(
         {"flat": job(), "flat-own": job(**own), "part": {"workflow": "middle"}},
@@ -61,7 +67,7 @@ def test_every_default_applies_to_inner_tasks_as_it_does_to_outer_ones() -> None
     rows = rows_of(driver)
     assert settings_of(rows["moved"]) == settings_of(rows["flat"])
     assert settings_of(rows["moved-own"]) == settings_of(rows["flat-own"])
-    assert [policy_of(rows[name].policy).retry.count for name in ("part", "down")] == [0, 0]
+    assert [parse_policy(rows[name].policy).retry.count for name in ("part", "down")] == [0, 0]
 
 
 def test_fields_of_the_calling_task_apply_to_inner_tasks() -> None:
@@ -74,7 +80,7 @@ def test_fields_of_the_calling_task_apply_to_inner_tasks() -> None:
     )
     rows = rows_of(driver)
     assert settings_of(rows["moved"]) == settings_of(rows["flat"])
-    assert (rows["own"].limits, policy_of(rows["own"].policy).requires) == (
+    assert (rows["own"].limits, parse_policy(rows["own"].policy).requires) == (
         "db:a*2,tape",
         ("cpus > 1", "gpu.count > 0"),
     )
@@ -106,7 +112,7 @@ def test_max_parallel_is_shared_with_inner_runs(seed: int) -> None:
         assert len(driver.running) == min(2 + seed, left)
         driver.succeed(rng.choice(driver.running))
         if left == 9 - seed:
-            driver.rig.crash()
+            driver.harness.crash()
             driver.settle()
     assert driver.state == RunState.SUCCEEDED
 
@@ -122,11 +128,11 @@ def test_fail_fast_stops_all_tasks_when_an_inner_task_fails() -> None:
 
 def test_pause_of_a_workflow_by_name_holds_its_inner_tasks() -> None:
     driver = RunDriver({"part": {"workflow": "middle"}}, workflows=nested({"one": call(), "two": call(needs=["one"])}))
-    driver.rig.drain("workflow", "w")
+    driver.harness.drain("workflow", "w")
     driver.settle(seconds=2)
     driver.succeed("one")
     assert driver.running == []
-    assert driver.state not in FINAL
+    assert driver.state not in FINAL_RUN_STATES
 
 
 @pytest.mark.parametrize(
@@ -143,5 +149,7 @@ def test_pause_of_a_workflow_by_name_holds_its_inner_tasks() -> None:
 def test_field_that_cannot_take_effect_is_rejected(fields: dict[str, Any], message: str) -> None:
     tasks = {"first": call(), "part": {"workflow": "plain", "needs": ["first"], **fields}}
     workflows = {"plain": {"tasks": {"a": call()}}, **nested({"a": call(group="archive")})}
-    with pytest.raises(InvalidWorkflow, match=f"tasks.part.{message}"):
-        Definition.parse({"workflow": "w", "tasks": tasks, "workflows": workflows, "groups": {"archive": {"max": 1}}})
+    with pytest.raises(InvalidWorkflowError, match=f"tasks.part.{message}"):
+        WorkflowDefinition.parse(
+            {"workflow": "w", "tasks": tasks, "workflows": workflows, "groups": {"archive": {"max": 1}}}
+        )

@@ -2,85 +2,89 @@
 
 from __future__ import annotations
 
-from tests.support.scheduler_harness import Hand, Rig, job
-from warrener.core.errors import Cause
-from warrener.core.kinds import Kind
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
+from warrener.core.errors import FailureCause
+from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener.messages.reports import Outcome
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener.messages.reports import AttemptOutcome
 
 
-def test_a_run_stays_at_its_site(rig: Rig) -> None:
-    north, south = Hand("job-n", Kind.JOB, site="north"), Hand("job-s", Kind.JOB, site="south")
-    rig.hire(north, south)
-    run = rig.submit({"a": job(), "b": job(needs=["a"]), "c": job(needs=["b"])})
-    rig.deliver(north.report(rig.grant(north, rig.take_order("a"))))
-    assert rig.run(run).site == "north"
-    assert rig.routes[-1] == ("worker.job-n", ["b"], True)
-    rig.crash()
-    rig.deliver(north.beat(), south.beat())
-    rig.deliver(south.claim(rig.take_order("b")))
+def test_a_run_stays_at_its_site(harness: SchedulerHarness) -> None:
+    north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
+    harness.add_workers(north, south)
+    run = harness.submit({"a": job(), "b": job(needs=["a"]), "c": job(needs=["b"])})
+    harness.deliver(north.report(harness.grant(north, harness.last_dispatch("a"))))
+    assert harness.get_run(run).site == "north"
+    assert harness.routes[-1] == ("worker.job-n", ["b"], True)
+    harness.crash()
+    harness.deliver(north.heartbeat(), south.heartbeat())
+    harness.deliver(south.claim(harness.last_dispatch("b")))
     assert south.grants == []
-    rig.deliver(north.report(rig.grant(north, rig.take_order("b"))))
-    assert rig.routes[-1] == ("worker.job-n", ["c"], True)
+    harness.deliver(north.report(harness.grant(north, harness.last_dispatch("b"))))
+    assert harness.routes[-1] == ("worker.job-n", ["c"], True)
 
 
-def test_a_run_whose_site_is_lost_begins_at_another_one(rig: Rig) -> None:
-    north, south = Hand("job-n", Kind.JOB, site="north"), Hand("job-s", Kind.JOB, site="south")
-    rig.hire(north, south)
-    run = rig.submit({"a": job(), "b": job(needs=["a"])})
-    rig.grant(north, rig.take_order("a"))
-    rig.outlive(south)
-    assert rig.run(run).site is None
-    rig.deliver(south.report(rig.grant(south, rig.take_order("a"))))
-    assert rig.run(run).site == "south"
-    rig.deliver(south.report(rig.grant(south, rig.take_order("b"))))
-    assert rig.run(run).state == RunState.SUCCEEDED
+def test_a_run_whose_site_is_lost_begins_at_another_one(harness: SchedulerHarness) -> None:
+    north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
+    harness.add_workers(north, south)
+    run = harness.submit({"a": job(), "b": job(needs=["a"])})
+    harness.grant(north, harness.last_dispatch("a"))
+    harness.expire_other_workers(south)
+    assert harness.get_run(run).site is None
+    harness.deliver(south.report(harness.grant(south, harness.last_dispatch("a"))))
+    assert harness.get_run(run).site == "south"
+    harness.deliver(south.report(harness.grant(south, harness.last_dispatch("b"))))
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_run_waits_for_the_lost_site_where_something_of_it_is_done(rig: Rig) -> None:
-    north, south = Hand("job-n", Kind.JOB, site="north"), Hand("job-s", Kind.JOB, site="south")
-    rig.hire(north, south)
-    run = rig.submit({"a": job(), "b": job(needs=["a"])})
-    rig.deliver(north.report(rig.grant(north, rig.take_order("a"))))
-    rig.grant(north, rig.take_order("b"))
-    rig.orders.clear()
-    rig.outlive(south)
-    assert rig.run(run).site == "north"
-    assert not rig.orders
-    rig.deliver(north.beat())
-    rig.deliver(north.report(rig.grant(north, rig.take_order("b"))))
-    assert rig.run(run).state == RunState.SUCCEEDED
+def test_a_run_waits_for_the_lost_site_where_something_of_it_is_done(harness: SchedulerHarness) -> None:
+    north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
+    harness.add_workers(north, south)
+    run = harness.submit({"a": job(), "b": job(needs=["a"])})
+    harness.deliver(north.report(harness.grant(north, harness.last_dispatch("a"))))
+    harness.grant(north, harness.last_dispatch("b"))
+    harness.dispatches.clear()
+    harness.expire_other_workers(south)
+    assert harness.get_run(run).site == "north"
+    assert not harness.dispatches
+    harness.deliver(north.heartbeat())
+    harness.deliver(north.report(harness.grant(north, harness.last_dispatch("b"))))
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_run_that_begins_anew_leaves_a_lost_site(rig: Rig) -> None:
-    north, south = Hand("job-n", Kind.JOB, site="north"), Hand("job-s", Kind.JOB, site="south")
-    rig.hire(north, south)
-    run = rig.submit({"a": job(), "b": job(needs=["a"])})
-    rig.deliver(north.report(rig.grant(north, rig.take_order("a"))))
-    rig.grant(north, rig.take_order("b"))
-    rig.outlive(south)
+def test_a_run_that_begins_anew_leaves_a_lost_site(harness: SchedulerHarness) -> None:
+    north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
+    harness.add_workers(north, south)
+    run = harness.submit({"a": job(), "b": job(needs=["a"])})
+    harness.deliver(north.report(harness.grant(north, harness.last_dispatch("a"))))
+    harness.grant(north, harness.last_dispatch("b"))
+    harness.expire_other_workers(south)
     for again, site in (("b", "north"), ("a", None)):
-        rig.do(
+        harness.transact(
             lambda tx, again=again: tx.write(
-                Changes(wanted=[Wish(run, "rerun", rig.now, None, f'{{"tasks":["{again}"]}}')])
+                ChangeSet(
+                    forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, f'{{"tasks":["{again}"]}}')]
+                )
             )
         )
-        rig.wait(seconds=2)
-        assert rig.run(run).site == site
-    rig.deliver(south.beat())
+        harness.advance(seconds=2)
+        assert harness.get_run(run).site == site
+    harness.deliver(south.heartbeat())
     for task in ("a", "b"):
-        rig.deliver(south.report(rig.grant(south, rig.take_order(task))))
-    assert rig.run(run).state == RunState.SUCCEEDED
+        harness.deliver(south.report(harness.grant(south, harness.last_dispatch(task))))
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_retried_run_goes_back_to_its_site(rig: Rig) -> None:
-    north, south = Hand("job-n", Kind.JOB, site="north"), Hand("job-s", Kind.JOB, site="south")
-    rig.hire(north, south)
-    run = rig.submit({"a": job()})
-    rig.deliver(north.report(rig.grant(north, rig.take_order()), Outcome.FAILED, cause=Cause.EXIT))
-    assert rig.engine.book.sites == {}
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    rig.wait(seconds=2)
-    assert rig.routes[-1] == ("worker.job-n", ["a"], True)
+def test_a_retried_run_goes_back_to_its_site(harness: SchedulerHarness) -> None:
+    north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
+    harness.add_workers(north, south)
+    run = harness.submit({"a": job()})
+    harness.deliver(
+        north.report(harness.grant(north, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
+    )
+    assert harness.engine.state.sites == {}
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.advance(seconds=2)
+    assert harness.routes[-1] == ("worker.job-n", ["a"], True)

@@ -9,155 +9,170 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import START, Hand, Rig, call, job, jobber
-from warrener.core.errors import Cause
+from tests.support.scheduler_harness import START, FakeWorker, SchedulerHarness, call, job, make_job_worker
+from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.task_states import State
-from warrener.messages.reports import Outcome
+from warrener.core.task_states import TaskState
+from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.alerts import AlertKind
 from warrener_services.scheduler.lifecycle import requeue
-from warrener_services.scheduler.lifecycle.requeue import MAX_LOST
+from warrener_services.scheduler.lifecycle.requeue import MAX_LOST_ATTEMPTS
 
 
 @pytest.fixture
-def worker(rig: Rig) -> Hand:
-    hand = jobber("job-a")
-    rig.hire(hand)
-    return hand
+def worker(harness: SchedulerHarness) -> FakeWorker:
+    worker = make_job_worker("job-a")
+    harness.add_workers(worker)
+    return worker
 
 
-def lose(rig: Rig, worker: Hand, *, begun: bool = True) -> None:
-    rig.deliver(worker.report(rig.grant(worker, rig.take_order()), Outcome.FAILED, cause=Cause.LOST, begun=begun))
+def lose(harness: SchedulerHarness, worker: FakeWorker, *, begun: bool = True) -> None:
+    harness.deliver(
+        worker.report(
+            harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.LOST, begun=begun
+        )
+    )
 
 
-def grant_too_late(rig: Rig, worker: Hand) -> None:
-    lose(rig, worker, begun=False)
+def grant_too_late(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    lose(harness, worker, begun=False)
 
 
-def lose_queue(rig: Rig, _: Hand) -> None:
-    rig.lose_queues()
-    rig.wait(seconds=1)
+def lose_queue(harness: SchedulerHarness, _: FakeWorker) -> None:
+    harness.lose_queues()
+    harness.advance(seconds=1)
 
 
-def never_claim(rig: Rig, worker: Hand) -> None:
-    rig.now += timedelta(seconds=61)
-    rig.deliver(worker.beat())
+def never_claim(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    harness.now += timedelta(seconds=61)
+    harness.deliver(worker.heartbeat())
 
 
-def sit_out_backoff(rig: Rig, worker: Hand, run: RunId) -> None:
-    if rig.task(run).state is State.WAITING:
-        rig.now = rig.task(run).due_at
-        rig.deliver(worker.beat())
+def sit_out_backoff(harness: SchedulerHarness, worker: FakeWorker, run: RunId) -> None:
+    if harness.get_task(run).state is TaskState.WAITING:
+        harness.now = harness.get_task(run).due_at
+        harness.deliver(worker.heartbeat())
 
 
 @pytest.mark.parametrize("fault", [lose, grant_too_late, lose_queue, never_claim])
 def test_repeated_attempts_slow_down_and_end(
-    rig: Rig, worker: Hand, fault: Callable[[Rig, Hand], None], monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness,
+    worker: FakeWorker,
+    fault: Callable[[SchedulerHarness, FakeWorker], None],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(requeue, "MAX_REQUEUES", 12)
-    run, ordered_at = rig.submit({"a": job()}), []
-    while rig.task(run).state is State.ORDERED and len(ordered_at) < 20:
-        assert rig.task(run).ready_at == START, "it keeps its age"
-        ordered_at.append(rig.task(run).ordered_at)
-        fault(rig, worker)
-        sit_out_backoff(rig, worker, run)
-    row = rig.task(run)
+    run, ordered_at = harness.submit({"a": job()}), []
+    while harness.get_task(run).state is TaskState.DISPATCHED and len(ordered_at) < 20:
+        assert harness.get_task(run).ready_at == START, "it keeps its age"
+        ordered_at.append(harness.get_task(run).ordered_at)
+        fault(harness, worker)
+        sit_out_backoff(harness, worker, run)
+    row = harness.get_task(run)
     assert (row.state, row.cause, row.attempt, row.tries) == (
-        State.FAILED,
+        TaskState.FAILED,
         "lost",
-        MAX_LOST if fault is lose else 12,
+        MAX_LOST_ATTEMPTS if fault is lose else 12,
         0,
     )
     gaps_s = [(after - before).total_seconds() for before, after in pairwise(ordered_at)]
-    assert all(gap_s >= least_s for gap_s, least_s in zip(gaps_s[3:9], (1, 2, 4, 8, 16, 32), strict=True))
+    assert all(gap_s >= min_s for gap_s, min_s in zip(gaps_s[3:9], (1, 2, 4, 8, 16, 32), strict=True))
 
 
-def test_waiting_for_a_busy_worker_never_fails_a_task(rig: Rig, worker: Hand, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_for_a_busy_worker_never_fails_a_task(
+    harness: SchedulerHarness, worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(requeue, "MAX_REQUEUES", 3)
-    run = rig.submit({"a": job()})
+    run = harness.submit({"a": job()})
     for _ in range(5):
-        rig.now += timedelta(seconds=61)
-        rig.deliver(worker.beat(free=0))
-    assert (rig.task(run).state, rig.task(run).attempt) == (State.ORDERED, 6)
+        harness.now += timedelta(seconds=61)
+        harness.deliver(worker.heartbeat(free=0))
+    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 6)
 
 
-def test_a_failed_try_resets_the_count(rig: Rig, worker: Hand) -> None:
-    run = rig.submit({"a": job(retry={"count": 1, "delay": 5})})
+def test_a_failed_try_resets_the_count(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    run = harness.submit({"a": job(retry={"count": 1, "delay": 5})})
     for _ in range(2):
-        for _ in range(MAX_LOST - 1):
-            lose(rig, worker)
-            sit_out_backoff(rig, worker, run)
-        rig.deliver(worker.report(rig.grant(worker, rig.take_order()), Outcome.FAILED, cause=Cause.EXIT))
-        sit_out_backoff(rig, worker, run)
-    assert (rig.task(run).cause, rig.task(run).tries) == ("exit", 2)
+        for _ in range(MAX_LOST_ATTEMPTS - 1):
+            lose(harness, worker)
+            sit_out_backoff(harness, worker, run)
+        harness.deliver(
+            worker.report(
+                harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT
+            )
+        )
+        sit_out_backoff(harness, worker, run)
+    assert (harness.get_task(run).cause, harness.get_task(run).tries) == ("exit", 2)
 
 
-def test_a_lease_that_is_too_short_to_start_anything_is_rejected(rig: Rig) -> None:
-    answer = rig.reply(rig.ask({"a": job(lease="1ms")})).results[0]
+def test_a_lease_that_is_too_short_to_start_anything_is_rejected(harness: SchedulerHarness) -> None:
+    answer = harness.submit_and_get_reply(harness.make_submission({"a": job(lease="1ms")})).results[0]
     assert "must be 2s or more" in str(answer.problems)
 
 
-def assert_expired(rig: Rig, run: RunId) -> None:
-    assert (rig.task(run).state, rig.run(run).state) == (State.EXPIRED, "failed")
-    assert AlertKind.GRACE_MISSED in {alert.kind for alert in rig.alerts}
+def assert_expired(harness: SchedulerHarness, run: RunId) -> None:
+    assert (harness.get_task(run).state, harness.get_run(run).state) == (TaskState.EXPIRED, "failed")
+    assert AlertKind.START_TIMEOUT in {alert.kind for alert in harness.alerts}
 
 
 @pytest.mark.parametrize("task", [job(grace="3s"), job(grace="3s", weight=2), call(grace="3s")])
 @pytest.mark.parametrize("first", ["claim", "timer", "restart"])
-def test_a_dispatched_task_expires_at_the_end_of_its_grace(rig: Rig, task: dict[str, Any], first: str) -> None:
-    hand = jobber("a", slots=2) if "job" in task else Hand("a")
-    rig.hire(hand)
-    run = rig.submit({"a": task})
-    assert rig.take_order().token is None, "it must not start without a claim"
+def test_a_dispatched_task_expires_at_the_end_of_its_grace(
+    harness: SchedulerHarness, task: dict[str, Any], first: str
+) -> None:
+    worker = make_job_worker("a", slots=2) if "job" in task else FakeWorker("a")
+    harness.add_workers(worker)
+    run = harness.submit({"a": task})
+    assert harness.last_dispatch().token is None, "it must not start without a claim"
     if first == "restart":
-        rig.crash()
-    rig.now += timedelta(seconds=3)
+        harness.crash()
+    harness.now += timedelta(seconds=3)
     if first != "claim":
-        rig.deliver(hand.beat())
-        assert_expired(rig, run)
-    rig.deliver(hand.claim(rig.take_order()))
-    assert (len(hand.grants), len(hand.refusals)) == (0, 1)
-    assert_expired(rig, run)
+        harness.deliver(worker.heartbeat())
+        assert_expired(harness, run)
+    harness.deliver(worker.claim(harness.last_dispatch()))
+    assert (len(worker.grants), len(worker.refusals)) == (0, 1)
+    assert_expired(harness, run)
 
 
-def test_grants_that_start_nothing_do_not_stop_the_grace(rig: Rig, worker: Hand) -> None:
-    run = rig.submit({"a": job(grace="5s")})
-    while rig.now < START + timedelta(seconds=5):
-        grant_too_late(rig, worker)
-        sit_out_backoff(rig, worker, run)
-    rig.deliver()
-    assert_expired(rig, run)
-    assert rig.task(run).finished_at == START + timedelta(seconds=5)
+def test_grants_that_start_nothing_do_not_stop_the_grace(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    run = harness.submit({"a": job(grace="5s")})
+    while harness.now < START + timedelta(seconds=5):
+        grant_too_late(harness, worker)
+        sit_out_backoff(harness, worker, run)
+    harness.deliver()
+    assert_expired(harness, run)
+    assert harness.get_task(run).finished_at == START + timedelta(seconds=5)
 
 
-def test_a_task_that_has_started_once_does_not_expire(rig: Rig, worker: Hand) -> None:
-    run = rig.submit({"a": job(grace="3s")})
-    lose(rig, worker)
-    rig.wait(seconds=9)
-    rig.grant(worker, rig.take_order())
-    assert rig.task(run).state is State.RUNNING
+def test_a_task_that_has_started_once_does_not_expire(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    run = harness.submit({"a": job(grace="3s")})
+    lose(harness, worker)
+    harness.advance(seconds=9)
+    harness.grant(worker, harness.last_dispatch())
+    assert harness.get_task(run).state is TaskState.RUNNING
 
 
-def test_a_task_without_any_grace_period_runs_on_an_idle_worker(rig: Rig, worker: Hand) -> None:
-    run = rig.submit({"a": job(grace=0)})
-    rig.wait(milliseconds=100)
-    rig.grant(worker, rig.take_order())
-    assert rig.task(run).state is State.RUNNING
+def test_a_task_without_any_grace_period_runs_on_an_idle_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    run = harness.submit({"a": job(grace=0)})
+    harness.advance(milliseconds=100)
+    harness.grant(worker, harness.last_dispatch())
+    assert harness.get_task(run).state is TaskState.RUNNING
 
 
-def test_a_call_with_a_distant_grace_needs_no_claim(rig: Rig) -> None:
-    rig.hire(Hand("a"))
-    rig.submit({"a": call(grace="7d")})
-    assert rig.take_order().token is not None
+def test_a_call_with_a_distant_grace_needs_no_claim(harness: SchedulerHarness) -> None:
+    harness.add_workers(FakeWorker("a"))
+    harness.submit({"a": call(grace="7d")})
+    assert harness.last_dispatch().token is not None
 
 
-def test_a_task_does_not_wait_behind_an_overbooked_worker_while_another_is_idle(rig: Rig) -> None:
-    first, second = jobber("a", slots=2), jobber("b", slots=2)
-    rig.hire(first, second)
-    rig.submit({"shared": job()})
-    run = rig.submit({"heavy": job(weight=2)})
-    chosen, idle = (first, second) if rig.task(run).worker == "a" else (second, first)
-    rig.grant(chosen, rig.take_order("shared"))
+def test_a_task_does_not_wait_behind_an_overbooked_worker_while_another_is_idle(harness: SchedulerHarness) -> None:
+    first, second = make_job_worker("a", slots=2), make_job_worker("b", slots=2)
+    harness.add_workers(first, second)
+    harness.submit({"shared": job()})
+    run = harness.submit({"heavy": job(weight=2)})
+    chosen, idle = (first, second) if harness.get_task(run).worker == "a" else (second, first)
+    harness.grant(chosen, harness.last_dispatch("shared"))
     for _ in range(4):
-        rig.wait(seconds=1)
-    assert (rig.task(run).state, rig.task(run).worker) == (State.ORDERED, idle.name)
+        harness.advance(seconds=1)
+    assert (harness.get_task(run).state, harness.get_task(run).worker) == (TaskState.DISPATCHED, idle.name)

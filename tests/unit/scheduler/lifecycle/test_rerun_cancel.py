@@ -6,32 +6,32 @@ from typing import Any
 
 import pytest
 
-from tests.support.events_harness import Mill
-from tests.support.scheduler_harness import call, job, jobber
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import call, job, make_job_worker
 from warrener.core.ids import RunId
-from warrener.core.task_states import State
-from warrener.messages.reports import Outcome
+from warrener.core.task_states import TaskState
+from warrener.messages.reports import AttemptOutcome
 
 TOP = {"concurrency": {"key": "k"}, "notify": {"on": ["ended"]}}
 
 
-class Stopping:
+class StoppableRun:
     """A run whose jobs `a` and `b` are running, on a worker that stops them when the test says so."""
 
     def __init__(self, tasks: dict[str, Any], top: dict[str, Any]) -> None:
-        self.mill, self.worker = Mill(), jobber("worker", slots=9)
-        self.mill.hire(self.worker)
-        self.outer = self.mill.begin(tasks, top=top)
-        self.grants = [self.mill.grant(self.worker, order) for order in self.mill.flying()]
+        self.harness, self.worker = EventsHarness(), make_job_worker("worker", slots=9)
+        self.harness.add_workers(self.worker)
+        self.outer = self.harness.start_run(tasks, top=top)
+        self.grants = [self.harness.grant(self.worker, dispatch) for dispatch in self.harness.list_in_flight()]
         self.run: RunId = self.grants[0].run
 
     def stop_next(self) -> None:
-        self.mill.deliver(self.worker.report(self.grants.pop(0), Outcome.FAILED, cause="cancelled"))
-        self.mill.later(seconds=2)
-        self.mill.check()
+        self.harness.deliver(self.worker.report(self.grants.pop(0), AttemptOutcome.FAILED, cause="cancelled"))
+        self.harness.advance_and_settle(seconds=2)
+        self.harness.check_invariants()
 
     def active(self) -> list[str]:
-        return sorted(order.task_name for order in self.mill.flying())
+        return sorted(dispatch.task_name for dispatch in self.harness.list_in_flight())
 
 
 @pytest.mark.parametrize("crashes", [False, True])
@@ -43,32 +43,37 @@ def test_nothing_sees_the_run_end_while_its_tasks_stop(shape: str, crashes: bool
         top["finally"] = ["last"]
     elif shape == "inner":
         tasks, top["workflows"] = {"sub": {"workflow": "in"}}, {"in": {"tasks": tasks}}
-    case = Stopping(tasks, top)
-    mill = case.mill
-    waiting = mill.begin({"other": call()}, top=TOP)
-    mill.wish(case.run, "rerun", tasks=["a", "b"], cancel=True)
+    case = StoppableRun(tasks, top)
+    events_harness = case.harness
+    waiting = events_harness.start_run({"other": call()}, top=TOP)
+    events_harness.send_command(case.run, "rerun", tasks=["a", "b"], cancel=True)
     for _ in range(2):
         if crashes:
-            mill.crash()
+            events_harness.crash()
         case.stop_next()
-    assert sorted(order.task_name for order in mill.orders) == ["a", "a", "b", "b"]
-    assert {*mill.told(case.run), *mill.told(case.outer)} == {"running"}
-    assert (mill.run(waiting).state, mill.alerted("run-ended")) == ("accepted", [])
+    assert sorted(dispatch.task_name for dispatch in events_harness.dispatches) == ["a", "a", "b", "b"]
+    assert {*events_harness.list_published_states(case.run), *events_harness.list_published_states(case.outer)} == {
+        "running"
+    }
+    assert (events_harness.get_run(waiting).state, events_harness.list_alerts("run-ended")) == ("accepted", [])
     for _ in range(3):
-        mill.end(case.run)
-    assert mill.run(case.outer).state == "succeeded"
+        events_harness.finish_attempts(case.run)
+    assert events_harness.get_run(case.outer).state == "succeeded"
 
 
 def test_a_cancel_overtakes_a_rerun_that_waits_for_tasks_to_stop() -> None:
     tasks = {"a": job(), "b": job(), "clean": call(cleanup={"of": "a"}), "last": call()}
-    case = Stopping(tasks, {"finally": ["last"]})
-    mill = case.mill
-    mill.wish(case.run, "rerun", tasks=["a", "b"], cancel=True)
+    case = StoppableRun(tasks, {"finally": ["last"]})
+    events_harness = case.harness
+    events_harness.send_command(case.run, "rerun", tasks=["a", "b"], cancel=True)
     case.stop_next()
-    mill.wish(case.run, "cancel")
-    assert mill.run(case.run).state == "cancelling"
+    events_harness.send_command(case.run, "cancel")
+    assert events_harness.get_run(case.run).state == "cancelling"
     case.stop_next()
     for name in ("clean", "last"):
         assert case.active() == [name]
-        mill.end()
-    assert (mill.run(case.run).state, mill.states(case.run)["a"]) == ("cancelled", State.CANCELLED)
+        events_harness.finish_attempts()
+    assert (events_harness.get_run(case.run).state, events_harness.get_states(case.run)["a"]) == (
+        "cancelled",
+        TaskState.CANCELLED,
+    )

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from tests.support.run_driver import RunDriver
-from tests.support.scheduler_harness import accept, call
-from warrener.core.kinds import Kind
+from tests.support.scheduler_harness import call, insert_run
+from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 
 STAGE = {"stage": [{"from": "file:///data/", "to": "in/"}]}
 
@@ -22,7 +22,7 @@ def test_follower_does_not_wait_for_added_tasks_if_their_adder_fails_in_a_rerun(
     driver.succeed("look", output={"tasks": {"dig": call()}})
     driver.finish()
     driver.command("rerun", tasks=["look"])
-    driver.rig.crash()
+    driver.harness.crash()
     driver.fail("look")
     assert driver.finish() == ["tell"]
     assert driver.state == RunState.SUCCEEDED
@@ -39,14 +39,14 @@ def test_added_task_does_not_run_again_unless_it_is_added_again(join: str) -> No
     assert driver.running == ["ask"]
     driver.succeed("ask", output=False)
     assert driver.finish() == []
-    assert driver.rig.states(driver.run)["dig"] is State.SKIPPED
+    assert driver.harness.get_states(driver.run)["dig"] is TaskState.SKIPPED
 
 
 def test_adder_that_finishes_during_a_cancel_adds_its_tasks_in_the_retry() -> None:
     driver = RunDriver({"look": call(adds=True), "other": call()})
-    output, order = {"tasks": {"dig": call()}}, driver.order("look")
+    output, dispatch = {"tasks": {"dig": call()}}, driver.get_dispatch("look")
     driver.cancel()
-    driver.rig.deliver(driver.worker.report(order, output=output))
+    driver.harness.deliver(driver.worker.report(dispatch, output=output))
     driver.finish()
     driver.command("retry")
     driver.succeed("look", output=output)
@@ -64,13 +64,13 @@ def test_adder_does_not_satisfy_the_join_of_an_added_task() -> None:
 
 def test_outputs_of_a_task_that_is_not_added_again_are_stale() -> None:
     merge = {"job": {"argv": ["true"]}, "needs": [{"task": "look", "with_added": True}]}
-    driver = RunDriver({"look": {"job": {"argv": ["true"]}, "adds": True}, "merge": merge}, kind=Kind.JOB)
+    driver = RunDriver({"look": {"job": {"argv": ["true"]}, "adds": True}, "merge": merge}, kind=TaskKind.JOB)
     driver.succeed("look", output={"tasks": {"dig": {"job": {"argv": ["true"], "outputs": ["out/dig"]}}}})
-    n = driver.order("dig").n
+    n = driver.get_dispatch("dig").n
     driver.finish()
     driver.command("rerun", tasks=["look"])
     driver.succeed("look", output={"tasks": {}})
-    assert driver.order("merge").stale_outputs == [(n, n, 1)]
+    assert driver.get_dispatch("merge").stale_outputs == [(n, n, 1)]
 
 
 def test_files_of_a_stage_task_that_is_skipped_in_a_rerun_are_stale() -> None:
@@ -79,25 +79,25 @@ def test_files_of_a_stage_task_that_is_skipped_in_a_rerun_are_stale() -> None:
         "get": STAGE | {"when": "tasks.ask.output"},
         "put": STAGE | {"needs": ["get"], "join": "all_done"},
     }
-    driver = RunDriver(tasks, kind=Kind.STAGE)
+    driver = RunDriver(tasks, kind=TaskKind.STAGE)
     driver.succeed("ask", output=True)
     driver.finish()
     driver.command("rerun", tasks=["ask"])
     driver.succeed("ask", output=False)
-    assert driver.order("put").stale_outputs == [(1, 1, 1)]
+    assert driver.get_dispatch("put").stale_outputs == [(1, 1, 1)]
 
 
 def test_stage_task_is_told_its_iteration() -> None:
-    driver = RunDriver({"get": STAGE | {"repeat": {"max": 2}}}, kind=Kind.STAGE)
+    driver = RunDriver({"get": STAGE | {"repeat": {"max": 2}}}, kind=TaskKind.STAGE)
     driver.succeed("get")
-    assert driver.order("get").iteration == 2
+    assert driver.get_dispatch("get").iteration == 2
 
 
 def rescued(done: dict[str, Any]) -> RunDriver:
     driver = RunDriver({"unrelated": call()})
     driver.finish()
     tasks = {"make": call(), "use": call(needs=["make"]), "drop": call(cleanup={"of": "make"}), "rest": call()}
-    driver.run = accept(driver.rig, tasks, paused=True)
+    driver.run = insert_run(driver.harness, tasks, paused=True)
     driver.command("rescue", done=done)
     driver.settle()
     return driver

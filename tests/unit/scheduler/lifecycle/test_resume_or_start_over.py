@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call, job
-from warrener.core.kinds import Kind
+from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.db.base import Changes
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
+from warrener.db.base import ChangeSet
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
 
 INNER = {"params": {"p": 0}, "tasks": {"load": call(), "check": call(needs=["load"])}}
 PROGRESS = {"progress": {"share": 0.5, "words": "half"}}
@@ -26,10 +26,10 @@ def rerun_source_alone_then_retry(driver: RunDriver) -> None:
 
 
 def rerun_with_another_source(driver: RunDriver) -> None:
-    digest = driver.rig.run(driver.run).digest
-    old = Definition.accepted(driver.rig.do(lambda tx: tx.runs.definition(digest))).definition
-    new = Definition.parse({**old, "tasks": {**old["tasks"], "source": call("demo.other")}})
-    driver.rig.do(lambda tx: tx.write(Changes(definitions=[definition_row(new, driver.rig.now)])))
+    digest = driver.harness.get_run(driver.run).digest
+    old = WorkflowDefinition.load_stored(driver.harness.transact(lambda tx: tx.runs.get_definition(digest))).definition
+    new = WorkflowDefinition.parse({**old, "tasks": {**old["tasks"], "source": call("demo.other")}})
+    driver.harness.transact(lambda tx: tx.write(ChangeSet(definitions=[build_definition_row(new, driver.harness.now)])))
     driver.command("rerun", digest=new.digest)
 
 
@@ -69,15 +69,18 @@ def test_checkpoint_and_progress_are_handed_only_to_a_retry(command: str) -> Non
     driver.succeed("source")
     driver.fail("work", **PROGRESS)
     driver.settle(seconds=2)
-    assert (driver.order("work").first_attempt, bool(driver.order("work").progress)) == (1, True)
+    assert (driver.get_dispatch("work").first_attempt, bool(driver.get_dispatch("work").progress)) == (1, True)
     driver.fail("work", **PROGRESS)
     resumes = run_again(driver, command)
-    driver.rig.crash()
-    order = driver.order("work")
-    assert (order.first_attempt, bool(order.progress)) == ((1, True) if resumes else (3, False))
+    driver.harness.crash()
+    dispatch = driver.get_dispatch("work")
+    assert (dispatch.first_attempt, bool(dispatch.progress)) == ((1, True) if resumes else (3, False))
     driver.fail("work")
     driver.settle(seconds=2)
-    assert (driver.order("work").first_attempt, bool(driver.order("work").progress)) == (order.first_attempt, resumes)
+    assert (driver.get_dispatch("work").first_attempt, bool(driver.get_dispatch("work").progress)) == (
+        dispatch.first_attempt,
+        resumes,
+    )
 
 
 @pytest.mark.parametrize("command", ["retry", "rerun --from source", "rerun --from work", "rerun --only work"])
@@ -86,9 +89,9 @@ def test_map_keeps_its_finished_items_only_in_a_retry(command: str) -> None:
     driver.succeed("source", "work[0]")
     driver.fail("work[1]")
     resumes = run_again(driver, command)
-    orders = [driver.order(name) for name in driver.running]
+    dispatches = [driver.get_dispatch(name) for name in driver.running]
     expected = [("work[1]", True)] if resumes else [("work[0]", False), ("work[1]", False)]
-    assert [(order.task_name, order.first_attempt < order.attempt) for order in orders] == expected
+    assert [(dispatch.task_name, dispatch.first_attempt < dispatch.attempt) for dispatch in dispatches] == expected
 
 
 @pytest.mark.parametrize("how", ["finally", "join"])
@@ -110,16 +113,16 @@ def test_retry_does_not_resume_a_task_whose_parameters_were_changed() -> None:
     driver.command("change", params={"p": 2})
     driver.fail("work")
     driver.command("retry")
-    assert (driver.order("work").body["args"], driver.order("work").first_attempt) == ({"p": 2}, 2)
+    assert (driver.get_dispatch("work").body["args"], driver.get_dispatch("work").first_attempt) == ({"p": 2}, 2)
 
 
 def test_each_iteration_of_a_loop_starts_from_nothing() -> None:
     driver = RunDriver({"work": call(repeat={"max": 3})})
     driver.succeed("work")
-    assert driver.order("work").first_attempt == 2
+    assert driver.get_dispatch("work").first_attempt == 2
     driver.fail("work")
     driver.command("retry")  # it goes back to the first iteration
-    assert driver.order("work").first_attempt == 3
+    assert driver.get_dispatch("work").first_attempt == 3
 
 
 def test_retry_of_a_loop_does_not_resume_the_inner_run_of_a_later_iteration() -> None:
@@ -134,7 +137,7 @@ def test_retry_of_a_loop_does_not_resume_the_inner_run_of_a_later_iteration() ->
 def test_rerun_does_not_adopt_an_inner_run_that_an_operator_retried(is_finished: bool) -> None:
     driver = RunDriver({"work": {"workflow": "inner"}}, workflows={"inner": INNER})
     driver.succeed("load")
-    inner = driver.order("check").run
+    inner = driver.get_dispatch("check").run
     driver.fail("check")
     driver.command("retry", inner)
     if is_finished:
@@ -162,15 +165,17 @@ def test_later_jobs_are_told_which_output_files_a_rerun_has_made_stale() -> None
         "each": writes("out/item-{{ item }}", for_each="tasks.list.output"),
         "merge": job(needs=["large", "each"], join="none_failed"),
     }
-    driver = RunDriver(tasks, kind=Kind.JOB)
+    driver = RunDriver(tasks, kind=TaskKind.JOB)
     driver.succeed("list", output=["a", "b"])
-    large, first, last = (driver.order(name).n for name in ("large", "each[0]", "each[1]"))
+    large, first, last = (driver.get_dispatch(name).n for name in ("large", "each[0]", "each[1]"))
     driver.succeed("large", "each[0]", "each[1]")
-    assert driver.order("merge").stale_outputs == []
+    assert driver.get_dispatch("merge").stale_outputs == []
     driver.succeed("merge")
     driver.command("rerun", tasks=["list"])
     driver.succeed("list", output=["a"])
-    assert driver.order("each[0]").stale_outputs == [(large, large, 1)]  # it could still be a cache hit of an old item
-    driver.rig.crash()
+    assert driver.get_dispatch("each[0]").stale_outputs == [
+        (large, large, 1)
+    ]  # it could still be a cache hit of an old item
+    driver.harness.crash()
     driver.succeed("each[0]")
-    assert driver.order("merge").stale_outputs == [(first, last, 1), (large, large, 1)]
+    assert driver.get_dispatch("merge").stale_outputs == [(first, last, 1), (large, large, 1)]

@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, accept, begin, call, finish
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, insert_run, submit_run
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import What, Wish
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
 from warrener.workflow.planning import map_items
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.submission import definition_row
-from warrener_services.gateway.queries.runs import find_run, run_detail
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import build_definition_row
+from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.scheduler.lifecycle import pausing
 
 NOTHING_CHANGED = "no task of it failed or has changed; send edited scripts with `--folder`, or use `--from TASK`"
@@ -30,75 +30,86 @@ PARAMS = {"x": 1}
 
 
 def revise(
-    rig: Rig, run: RunId, what: What = "change", tasks: dict[str, Any] | None = None, top: Any = None, **more: Any
+    harness: SchedulerHarness,
+    run: RunId,
+    what: CommandAction = "change",
+    tasks: dict[str, Any] | None = None,
+    top: Any = None,
+    **more: Any,
 ) -> str:
     """Ask for a revision; return why it had no effect."""
     rows = []
     if tasks is not None:
-        definition = Definition.parse({"workflow": "w", "params": PARAMS, "tasks": tasks, **(top or {})})
-        rows, more = [definition_row(definition, rig.now)], {"digest": definition.digest, **more}
-    wish = Wish(run, what, rig.now, None, json.dumps(more), "me")
-    rig.do(lambda tx: tx.write(Changes(definitions=rows, wanted=[wish])))
-    rig.wait(seconds=1)
-    told = rig.do(lambda tx: tx.intents.interventions(run))[-1]
-    assert told.what == what
-    return told.problem or ""
+        definition = WorkflowDefinition.parse({"workflow": "w", "params": PARAMS, "tasks": tasks, **(top or {})})
+        rows, more = [build_definition_row(definition, harness.now)], {"digest": definition.digest, **more}
+    command = NewRunCommand(run, what, harness.now, None, json.dumps(more), "me")
+    harness.transact(lambda tx: tx.write(ChangeSet(definitions=rows, forwarded_commands=[command])))
+    harness.advance(seconds=1)
+    reported = harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1]
+    assert reported.what == what
+    return reported.problem or ""
 
 
-def test_what_has_not_begun_takes_the_new_parameters(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TASKS, params=PARAMS)
-    assert not revise(rig, run, params={"x": 2}, priority=9)
-    assert rig.take_order("first").body["args"] == {"x": 1}
-    finish(rig, caller, "first")
-    assert rig.take_order("second").body["args"] == {"x": 2}
-    assert (rig.task(run, 0).priority, rig.task(run, 1).priority, rig.run(run).priority) == (4, 9, 9)
-    finish(rig, caller, "second", output=3)
-    assert rig.take_order("third").body["args"] == {"x": 3}
-    finish(rig, caller, "third")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+def test_what_has_not_begun_takes_the_new_parameters(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, TASKS, params=PARAMS)
+    assert not revise(harness, run, params={"x": 2}, priority=9)
+    assert harness.last_dispatch("first").body["args"] == {"x": 1}
+    finish_call(harness, call_worker, "first")
+    assert harness.last_dispatch("second").body["args"] == {"x": 2}
+    assert (harness.get_task(run, 0).priority, harness.get_task(run, 1).priority, harness.get_run(run).priority) == (
+        4,
+        9,
+        9,
+    )
+    finish_call(harness, call_worker, "second", output=3)
+    assert harness.last_dispatch("third").body["args"] == {"x": 3}
+    finish_call(harness, call_worker, "third")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_task_that_began_before_a_change_takes_its_new_form_when_it_runs_again(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TASKS, params=PARAMS)
-    assert not revise(rig, run, params={"x": 2})
-    finish(rig, caller, "first")
-    finish(rig, caller, "second")
-    finish(rig, caller, "third")
-    assert not revise(rig, run, "rerun", TASKS)
-    assert rig.take_order("first").body["args"] == {"x": 2}
+def test_a_task_that_began_before_a_change_takes_its_new_form_when_it_runs_again(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit_run(harness, TASKS, params=PARAMS)
+    assert not revise(harness, run, params={"x": 2})
+    finish_call(harness, call_worker, "first")
+    finish_call(harness, call_worker, "second")
+    finish_call(harness, call_worker, "third")
+    assert not revise(harness, run, "rerun", TASKS)
+    assert harness.last_dispatch("first").body["args"] == {"x": 2}
     for name in ("first", "second", "third"):
-        finish(rig, caller, name)
-    assert revise(rig, run, "rerun", TASKS) == NOTHING_CHANGED
-    rig.check()
+        finish_call(harness, call_worker, name)
+    assert revise(harness, run, "rerun", TASKS) == NOTHING_CHANGED
+    harness.check_invariants()
 
 
 def test_a_list_in_other_parts_leaves_nothing_of_the_one_before(
-    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(map_items, "PART_CHARACTERS", 12)
+    monkeypatch.setattr(map_items, "CHUNK_MAX_CHARS", 12)
     before, after = ["aa", "bb", "cc", "dd"], ["a", "b", "c", "d"]
     tasks = {"each": call(args={"x": "{{ item }}"}, for_each={"over": before, "max_parallel": 1})}
-    run = begin(rig, tasks)
-    rig.wait(seconds=1)
+    run = submit_run(harness, tasks)
+    harness.advance(seconds=1)
     for n in range(4):
-        finish(rig, caller, f"each[{n}]")
-        rig.wait(seconds=1)
+        finish_call(harness, call_worker, f"each[{n}]")
+        harness.advance(seconds=1)
     tasks["each"] = call(args={"x": "{{ item }}"}, for_each={"over": after, "max_parallel": 1})
-    assert not revise(rig, run, "rerun", tasks)
+    assert not revise(harness, run, "rerun", tasks)
     seen = []
     for n in range(4):
-        rig.crash()
-        rig.hire(caller)
-        rig.wait(seconds=1)
-        seen.append(rig.take_order(f"each[{n}]").body["args"]["x"])
-        finish(rig, caller, f"each[{n}]")
+        harness.crash()
+        harness.add_workers(call_worker)
+        harness.advance(seconds=1)
+        seen.append(harness.last_dispatch(f"each[{n}]").body["args"]["x"])
+        finish_call(harness, call_worker, f"each[{n}]")
     assert seen == after
 
 
-def test_tasks_are_added_to_a_run(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {**TASKS, "each": call(for_each=[1, 2])}, params=PARAMS)
-    rig.wait(seconds=1)
+def test_tasks_are_added_to_a_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {**TASKS, "each": call(for_each=[1, 2])}, params=PARAMS)
+    harness.advance(seconds=1)
     more = {
         "zero": call(),
         "choose": {"needs": ["first"], "switch": {"cases": {"true": "yes"}}},
@@ -106,85 +117,92 @@ def test_tasks_are_added_to_a_run(rig: Rig, caller: Hand) -> None:
         "each": call(for_each=[1, 2]),
         "fourth": call(needs=["third", {"task": "choose", "case": "yes"}], args={"x": "{{ tasks.third.output }}"}),
     }
-    finish(rig, caller, "first")
-    assert not revise(rig, run, "add", more)
+    finish_call(harness, call_worker, "first")
+    assert not revise(harness, run, "add", more)
     for name in ("zero", "second", "third"):
-        finish(rig, caller, name, output=name)
+        finish_call(harness, call_worker, name, output=name)
     for item in ("each[0]", "each[1]"):
-        finish(rig, caller, item)
-    assert rig.take_order("fourth").body["args"] == {"x": "third"}
-    finish(rig, caller, "fourth")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+        finish_call(harness, call_worker, item)
+    assert harness.last_dispatch("fourth").body["args"] == {"x": "third"}
+    finish_call(harness, call_worker, "fourth")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_mended_workflow_runs_again_what_has_changed(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {**TASKS, "other": call()}, params=PARAMS)
+def test_a_mended_workflow_runs_again_what_has_changed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {**TASKS, "other": call()}, params=PARAMS)
     for name in ("first", "other"):
-        finish(rig, caller, name)
-    finish(rig, caller, "second", code=1)
-    assert rig.run(run).state == RunState.FAILED
+        finish_call(harness, call_worker, name)
+    finish_call(harness, call_worker, "second", code=1)
+    assert harness.get_run(run).state == RunState.FAILED
     mended = {**TASKS, "second": call(args={"x": 7}, needs=["first"]), "other": call()}
-    assert not revise(rig, run, "rerun", mended)
-    assert rig.states(run)["other"] is State.SUCCEEDED
-    assert rig.take_order("second").body["args"] == {"x": 7}
-    finish(rig, caller, "second", output=8)
-    assert rig.take_order("third").body["args"] == {"x": 8}
-    finish(rig, caller, "third")
-    assert not revise(rig, run, "rerun", {**mended, "first": call(args={"x": 0})})
-    assert rig.states(run) == {
-        "first": State.ORDERED, "second": State.WAITING, "third": State.WAITING, "other": State.SUCCEEDED,
-    }  # fmt: skip
-    rig.check()
+    assert not revise(harness, run, "rerun", mended)
+    assert harness.get_states(run)["other"] is TaskState.SUCCEEDED
+    assert harness.last_dispatch("second").body["args"] == {"x": 7}
+    finish_call(harness, call_worker, "second", output=8)
+    assert harness.last_dispatch("third").body["args"] == {"x": 8}
+    finish_call(harness, call_worker, "third")
+    assert not revise(harness, run, "rerun", {**mended, "first": call(args={"x": 0})})
+    assert harness.get_states(run) == {
+        "first": TaskState.DISPATCHED,
+        "second": TaskState.WAITING,
+        "third": TaskState.WAITING,
+        "other": TaskState.SUCCEEDED,
+    }
+    harness.check_invariants()
 
 
-def test_a_task_that_is_taken_out_is_skipped(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TASKS, params=PARAMS)
-    assert not revise(rig, run, tasks={"first": TASKS["first"], "second": TASKS["second"]})
-    assert rig.states(run)["third"] is State.SKIPPED
-    finish(rig, caller, "first")
-    finish(rig, caller, "second")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+def test_a_task_that_is_taken_out_is_skipped(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, TASKS, params=PARAMS)
+    assert not revise(harness, run, tasks={"first": TASKS["first"], "second": TASKS["second"]})
+    assert harness.get_states(run)["third"] is TaskState.SKIPPED
+    finish_call(harness, call_worker, "first")
+    finish_call(harness, call_worker, "second")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_need_that_is_taken_away_holds_nothing_up(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TASKS, params=PARAMS)
-    assert not revise(rig, run, tasks={**TASKS, "second": call()})
-    assert rig.states(run)["second"] is State.ORDERED
-    finish(rig, caller, "second")
-    assert rig.states(run)["third"] is State.ORDERED
-    rig.check()
+def test_a_need_that_is_taken_away_holds_nothing_up(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, TASKS, params=PARAMS)
+    assert not revise(harness, run, tasks={**TASKS, "second": call()})
+    assert harness.get_states(run)["second"] is TaskState.DISPATCHED
+    finish_call(harness, call_worker, "second")
+    assert harness.get_states(run)["third"] is TaskState.DISPATCHED
+    harness.check_invariants()
 
 
-def test_what_has_begun_is_not_changed_by_name(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TASKS, params=PARAMS)
-    assert "first has begun" in revise(rig, run, tasks={**TASKS, "first": call()}, must=["first"])
-    assert "required" in revise(rig, run, tasks=TASKS, top={"params": {"x": 1, "y": {"type": "integer"}}})
-    rig.check()
+def test_what_has_begun_is_not_changed_by_name(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, TASKS, params=PARAMS)
+    assert "first has begun" in revise(harness, run, tasks={**TASKS, "first": call()}, must=["first"])
+    assert "required" in revise(harness, run, tasks=TASKS, top={"params": {"x": 1, "y": {"type": "integer"}}})
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("what", ["change", "rerun"])
-def test_a_run_that_is_over_can_only_be_rerun(rig: Rig, caller: Hand, what: What) -> None:
-    run = begin(rig, {"a": call()}, params=PARAMS)
-    finish(rig, caller, "a")
-    problem = revise(rig, run, what, {"a": call(), "b": call()})
+def test_a_run_that_is_over_can_only_be_rerun(
+    harness: SchedulerHarness, call_worker: FakeWorker, what: CommandAction
+) -> None:
+    run = submit_run(harness, {"a": call()}, params=PARAMS)
+    finish_call(harness, call_worker, "a")
+    problem = revise(harness, run, what, {"a": call(), "b": call()})
     assert problem == ("the run is succeeded" if what == "change" else "")
-    assert (rig.run(run).state == RunState.SUCCEEDED) == bool(problem)
+    assert (harness.get_run(run).state == RunState.SUCCEEDED) == bool(problem)
 
 
-def test_what_an_earlier_run_has_done_is_not_done_again(rig: Rig, caller: Hand) -> None:
-    run = accept(rig, {**TASKS, "last": call()}, params=PARAMS, paused=True, **{"finally": ["last"]})
+def test_what_an_earlier_run_has_done_is_not_done_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = insert_run(harness, {**TASKS, "last": call()}, params=PARAMS, paused=True, **{"finally": ["last"]})
     detail = json.dumps({"done": {"first": 1, "second": 2, "gone": 3}})
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "rescue", rig.now, None, detail)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
+    )
     for _ in range(3):
-        rig.wait(seconds=1)
-    assert [order.task_name for order in rig.orders] == ["third"]
-    assert rig.take_order("third").body["args"] == {"x": 2}
-    finish(rig, caller, "third")
-    finish(rig, caller, "last")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+        harness.advance(seconds=1)
+    assert [dispatch.task_name for dispatch in harness.dispatches] == ["third"]
+    assert harness.last_dispatch("third").body["args"] == {"x": 2}
+    finish_call(harness, call_worker, "third")
+    finish_call(harness, call_worker, "last")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
 def mapped(*items: str, x: int = 1, **more: Any) -> dict[str, Any]:
@@ -192,128 +210,134 @@ def mapped(*items: str, x: int = 1, **more: Any) -> dict[str, Any]:
     return {"first": call(), "map": one, "behind": call(needs=[{"task": "map", "each": True}]), **more}
 
 
-def test_a_map_that_has_not_begun_takes_its_new_list(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, mapped("a", "b"), params=PARAMS)
-    assert not revise(rig, run, tasks=mapped("c", "d", "e"))
-    finish(rig, caller, "first")
+def test_a_map_that_has_not_begun_takes_its_new_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, mapped("a", "b"), params=PARAMS)
+    assert not revise(harness, run, tasks=mapped("c", "d", "e"))
+    finish_call(harness, call_worker, "first")
     for n, item in enumerate("cde"):
-        assert rig.take_order(f"map[{n}]").body["args"]["item"] == item
-        finish(rig, caller, f"map[{n}]")
-        finish(rig, caller, f"behind[{n}]")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+        assert harness.last_dispatch(f"map[{n}]").body["args"]["item"] == item
+        finish_call(harness, call_worker, f"map[{n}]")
+        finish_call(harness, call_worker, f"behind[{n}]")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_mended_map_runs_again_with_its_new_form_and_list(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, mapped("a", "b"), params=PARAMS)
-    finish(rig, caller, "first")
-    finish(rig, caller, "map[0]")
-    finish(rig, caller, "map[1]", code=1)
-    finish(rig, caller, "behind[0]")
-    assert rig.run(run).state == RunState.FAILED
-    assert not revise(rig, run, "rerun", mapped("c", "d", "e", x=2))
-    rig.wait(seconds=1)
+def test_a_mended_map_runs_again_with_its_new_form_and_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, mapped("a", "b"), params=PARAMS)
+    finish_call(harness, call_worker, "first")
+    finish_call(harness, call_worker, "map[0]")
+    finish_call(harness, call_worker, "map[1]", code=1)
+    finish_call(harness, call_worker, "behind[0]")
+    assert harness.get_run(run).state == RunState.FAILED
+    assert not revise(harness, run, "rerun", mapped("c", "d", "e", x=2))
+    harness.advance(seconds=1)
     for n, item in enumerate("cde"):
-        assert rig.take_order(f"map[{n}]").body["args"] == {"x": 2, "item": item}
-        finish(rig, caller, f"map[{n}]")
-        finish(rig, caller, f"behind[{n}]")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+        assert harness.last_dispatch(f"map[{n}]").body["args"] == {"x": 2, "item": item}
+        finish_call(harness, call_worker, f"map[{n}]")
+        finish_call(harness, call_worker, f"behind[{n}]")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("mended", [{"x": 2}, {"y": 5}])
-def test_a_mended_workflow_within_begins_anew(rig: Rig, caller: Hand, mended: dict[str, int]) -> None:
+def test_a_mended_workflow_within_begins_anew(
+    harness: SchedulerHarness, call_worker: FakeWorker, mended: dict[str, int]
+) -> None:
     def tasks(x: int = 1) -> dict[str, Any]:
         return {"inner": {"workflow": "part", "params": {"x": x}}}
 
     def part(y: int = 1) -> dict[str, Any]:
         return {"part": {"params": {"x": 0}, "tasks": {"work": call(args={"x": "{{ params.x }}", "y": y})}}}
 
-    run = begin(rig, tasks(), params=PARAMS, workflows=part())
-    rig.wait(seconds=1)
-    finish(rig, caller, "work", code=1)
-    rig.wait(seconds=1)
-    assert rig.run(run).state == RunState.FAILED
+    run = submit_run(harness, tasks(), params=PARAMS, workflows=part())
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "work", code=1)
+    harness.advance(seconds=1)
+    assert harness.get_run(run).state == RunState.FAILED
     top = {"workflows": part(mended.get("y", 1))}
-    assert not revise(rig, run, "rerun", tasks(mended.get("x", 1)), top)
-    rig.wait(seconds=1)
-    assert rig.take_order("work").body["args"] == {"x": 1, "y": 1, **mended}
-    finish(rig, caller, "work")
-    rig.wait(seconds=1)
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+    assert not revise(harness, run, "rerun", tasks(mended.get("x", 1)), top)
+    harness.advance(seconds=1)
+    assert harness.last_dispatch("work").body["args"] == {"x": 1, "y": 1, **mended}
+    finish_call(harness, call_worker, "work")
+    harness.advance(seconds=1)
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("what", ["retry", "rerun"])
-def test_what_runs_again_after_a_change_has_the_new_form(rig: Rig, caller: Hand, what: What) -> None:
-    run = begin(rig, TASKS, params=PARAMS)
-    assert not revise(rig, run, params={"x": 2})
-    finish(rig, caller, "first", code=1)
-    assert rig.run(run).state == RunState.FAILED
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, what, rig.now)])))
-    rig.wait(seconds=1)
-    assert rig.take_order("first").body["args"] == {"x": 2}
-    finish(rig, caller, "first")
-    assert rig.take_order("second").body["args"] == {"x": 2}
-    rig.check()
+def test_what_runs_again_after_a_change_has_the_new_form(
+    harness: SchedulerHarness, call_worker: FakeWorker, what: CommandAction
+) -> None:
+    run = submit_run(harness, TASKS, params=PARAMS)
+    assert not revise(harness, run, params={"x": 2})
+    finish_call(harness, call_worker, "first", code=1)
+    assert harness.get_run(run).state == RunState.FAILED
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)])))
+    harness.advance(seconds=1)
+    assert harness.last_dispatch("first").body["args"] == {"x": 2}
+    finish_call(harness, call_worker, "first")
+    assert harness.last_dispatch("second").body["args"] == {"x": 2}
+    harness.check_invariants()
 
 
-def end(rig: Rig, caller: Hand, *names: str) -> None:
+def end(harness: SchedulerHarness, call_worker: FakeWorker, *names: str) -> None:
     for name in names:
-        finish(rig, caller, name, output=name)
+        finish_call(harness, call_worker, name, output=name)
 
 
-def test_two_changes_of_one_moment_follow_each_other(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TASKS, params=PARAMS)
+def test_two_changes_of_one_moment_follow_each_other(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, TASKS, params=PARAMS)
     digests = []
     for tasks in ({**TASKS, "second": call()}, TASKS):
-        definition = Definition.parse({"workflow": "w", "params": PARAMS, "tasks": tasks})
+        definition = WorkflowDefinition.parse({"workflow": "w", "params": PARAMS, "tasks": tasks})
         digests.append(definition.digest)
-        rig.do(lambda tx, new=definition: tx.write(Changes(definitions=[definition_row(new, rig.now)])))  # type: ignore[misc]
-    wishes = [Wish(run, "change", rig.now, None, json.dumps({"digest": digest})) for digest in digests]
-    rig.do(lambda tx: tx.write(Changes(wanted=wishes)))
-    rig.wait(seconds=1)
-    rig.wait(seconds=1)
-    end(rig, caller, "first", "second", "third")
-    assert rig.run(run).state == RunState.SUCCEEDED
+        harness.transact(
+            lambda tx, new=definition: tx.write(ChangeSet(definitions=[build_definition_row(new, harness.now)]))
+        )  # type: ignore[misc]
+    commands = [NewRunCommand(run, "change", harness.now, None, json.dumps({"digest": digest})) for digest in digests]
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=commands)))
+    harness.advance(seconds=1)
+    harness.advance(seconds=1)
+    end(harness, call_worker, "first", "second", "third")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_task_can_be_added_behind_a_map_that_goes_on(rig: Rig, caller: Hand) -> None:
+def test_a_task_can_be_added_behind_a_map_that_goes_on(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {"get": call(for_each=[1, 2])}
-    run = begin(rig, tasks, params=PARAMS)
-    rig.wait(seconds=1)
-    finish(rig, caller, "get[0]")
+    run = submit_run(harness, tasks, params=PARAMS)
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "get[0]")
     more = {
         **tasks,
         "after": call(needs=["get"]),
         "cut": call(needs=[{"task": "get", "each": True}]),
         "other": call(for_each=[5]),
     }
-    assert not revise(rig, run, "add", more)
-    rig.wait(seconds=1)
-    rig.wait(seconds=1)
-    end(rig, caller, "get[1]", "after", "cut[0]", "cut[1]", "other[0]")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+    assert not revise(harness, run, "add", more)
+    harness.advance(seconds=1)
+    harness.advance(seconds=1)
+    end(harness, call_worker, "get[1]", "after", "cut[0]", "cut[1]", "other[0]")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_maps_that_follow_each_other_go_on_in_a_changed_run(rig: Rig, caller: Hand) -> None:
+def test_maps_that_follow_each_other_go_on_in_a_changed_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {"get": call(for_each=[1, 2]), "cut": call(needs=[{"task": "get", "each": True}])}
-    run = begin(rig, {**tasks, "last": call(needs=["cut"])}, params=PARAMS)
-    rig.wait(seconds=1)
-    assert not revise(rig, run, tasks={**tasks, "last": call(needs=["cut"], args={"y": 1})})
-    end(rig, caller, "get[0]", "get[1]", "cut[0]", "cut[1]")
-    assert rig.take_order("last").body["args"] == {"y": 1}
-    rig.check()
+    run = submit_run(harness, {**tasks, "last": call(needs=["cut"])}, params=PARAMS)
+    harness.advance(seconds=1)
+    assert not revise(harness, run, tasks={**tasks, "last": call(needs=["cut"], args={"y": 1})})
+    end(harness, call_worker, "get[0]", "get[1]", "cut[0]", "cut[1]")
+    assert harness.last_dispatch("last").body["args"] == {"y": 1}
+    harness.check_invariants()
 
 
-def test_a_map_gets_other_items_before_it_begins(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"first": call(), "get": call(needs=["first"], for_each=[1])}, params=PARAMS)
+def test_a_map_gets_other_items_before_it_begins(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"first": call(), "get": call(needs=["first"], for_each=[1])}, params=PARAMS)
     get = call(needs=["first"], for_each=[7, 8], args={"x": "{{ item }}"})
-    assert not revise(rig, run, tasks={"first": call(), "get": get})
-    finish(rig, caller, "first")
-    rig.wait(seconds=1)
-    assert [order.body["args"] for order in rig.orders[-2:]] == [{"x": 7}, {"x": 8}]
+    assert not revise(harness, run, tasks={"first": call(), "get": get})
+    finish_call(harness, call_worker, "first")
+    harness.advance(seconds=1)
+    assert [dispatch.body["args"] for dispatch in harness.dispatches[-2:]] == [{"x": 7}, {"x": 8}]
 
 
 @pytest.mark.parametrize(
@@ -325,179 +349,217 @@ def test_a_map_gets_other_items_before_it_begins(rig: Rig, caller: Hand) -> None
     ],
 )
 def test_replaced_items_are_neither_shown_nor_counted_nor_found(
-    rig: Rig, caller: Hand, *, mended: dict[str, Any], codes: dict[str, int], names: list[str], counts: dict[str, int]
+    harness: SchedulerHarness,
+    call_worker: FakeWorker,
+    *,
+    mended: dict[str, Any],
+    codes: dict[str, int],
+    names: list[str],
+    counts: dict[str, int],
 ) -> None:
-    run = begin(rig, {"m": call(for_each=[1, 2, 3])}, params=PARAMS)
-    rig.wait(seconds=1)
+    run = submit_run(harness, {"m": call(for_each=[1, 2, 3])}, params=PARAMS)
+    harness.advance(seconds=1)
     for n in range(3):
-        finish(rig, caller, f"m[{n}]", code=n % 2, output={"old": 1})
-    assert not revise(rig, run, "rerun", {"m": call(**mended)})
-    rig.wait(seconds=1)
+        finish_call(harness, call_worker, f"m[{n}]", code=n % 2, output={"old": 1})
+    assert not revise(harness, run, "rerun", {"m": call(**mended)})
+    harness.advance(seconds=1)
     for name, code in codes.items():
-        finish(rig, caller, name, code=code)
-    for shown in rig.do(lambda tx: [run_detail(tx, find_run(tx, run), most) for most in (None, 3)]):
-        assert ([task.name for task in shown.tasks], shown.counts, shown.left_out) == (names, counts, 0)
-    assert rig.do(lambda tx: tx.tasks.numbers_by_name(run, ["m[1]", "m[2]"])) == ({"m[1]": 5} if mended else {})
-    assert not rig.do(lambda tx: tx.runs.search(RunFilter(outputs=(("old", "1"),))))[0]
-    rig.check()
+        finish_call(harness, call_worker, name, code=code)
+    for displayed in harness.transact(
+        lambda tx: [build_run_detail(tx, find_run(tx, run), maximum) for maximum in (None, 3)]
+    ):
+        assert ([task.name for task in displayed.tasks], displayed.counts, displayed.left_out) == (names, counts, 0)
+    assert harness.transact(lambda tx: tx.tasks.get_numbers_by_name(run, ["m[1]", "m[2]"])) == (
+        {"m[1]": 5} if mended else {}
+    )
+    assert not harness.transact(lambda tx: tx.runs.search(RunFilter(outputs=(("old", "1"),))))[0]
+    harness.check_invariants()
 
 
-def test_what_was_a_map_can_be_a_task_and_the_other_way_round(rig: Rig, caller: Hand) -> None:
+def test_what_was_a_map_can_be_a_task_and_the_other_way_round(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     plain, many = {"a": call(args={"x": 1})}, {"a": call(for_each=[1, 2])}
-    run = begin(rig, many, params=PARAMS)
-    rig.wait(seconds=1)
-    finish(rig, caller, "a[0]", code=1)
-    finish(rig, caller, "a[1]")
-    assert not revise(rig, run, "rerun", plain)
-    finish(rig, caller, "a", code=1)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    rig.wait(seconds=1)
-    finish(rig, caller, "a", code=1)
-    assert not revise(rig, run, "rerun", many)
-    rig.wait(seconds=1)
-    end(rig, caller, "a[0]", "a[1]")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+    run = submit_run(harness, many, params=PARAMS)
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "a[0]", code=1)
+    finish_call(harness, call_worker, "a[1]")
+    assert not revise(harness, run, "rerun", plain)
+    finish_call(harness, call_worker, "a", code=1)
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "a", code=1)
+    assert not revise(harness, run, "rerun", many)
+    harness.advance(seconds=1)
+    end(harness, call_worker, "a[0]", "a[1]")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_run_ends_without_the_closing_task_that_was_taken_out(rig: Rig, caller: Hand) -> None:
+def test_a_run_ends_without_the_closing_task_that_was_taken_out(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     tasks = {"a": call(), "b": call(), "c": call()}
-    run = begin(rig, tasks, params=PARAMS, **{"finally": ["b", "c"]})
-    assert not revise(rig, run, tasks={"a": call(), "b": call()}, top={"finally": ["b"]})
-    assert rig.states(run)["b"] is State.WAITING
-    end(rig, caller, "a", "b")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+    run = submit_run(harness, tasks, params=PARAMS, **{"finally": ["b", "c"]})
+    assert not revise(harness, run, tasks={"a": call(), "b": call()}, top={"finally": ["b"]})
+    assert harness.get_states(run)["b"] is TaskState.WAITING
+    end(harness, call_worker, "a", "b")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_closing_task_that_was_added_waits_for_the_others(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"a": call()}, params=PARAMS)
-    assert not revise(rig, run, tasks={"a": call(), "last": call()}, top={"finally": ["last"]})
-    assert rig.states(run)["last"] is State.WAITING
-    end(rig, caller, "a", "last")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+def test_a_closing_task_that_was_added_waits_for_the_others(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"a": call()}, params=PARAMS)
+    assert not revise(harness, run, tasks={"a": call(), "last": call()}, top={"finally": ["last"]})
+    assert harness.get_states(run)["last"] is TaskState.WAITING
+    end(harness, call_worker, "a", "last")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_map_goes_on_without_the_workflow_that_was_taken_out(rig: Rig, caller: Hand) -> None:
+def test_a_map_goes_on_without_the_workflow_that_was_taken_out(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     many = {"workflow": "step", "for_each": {"over": [1, 2], "max_parallel": 1}}
     top = {"workflows": {"step": {"tasks": {"go": call()}}}}
-    run = begin(rig, {"a": call(), "many": many}, params=PARAMS, **top)
-    rig.wait(seconds=1)
-    assert not revise(rig, run, tasks={"a": call()})
-    end(rig, caller, "a", "go")
-    assert "has no workflow step any more" in (rig.task(run, 3).message or "")
-    assert rig.run(run).state == RunState.FAILED
-    rig.check()
+    run = submit_run(harness, {"a": call(), "many": many}, params=PARAMS, **top)
+    harness.advance(seconds=1)
+    assert not revise(harness, run, tasks={"a": call()})
+    end(harness, call_worker, "a", "go")
+    assert "has no workflow step any more" in (harness.get_task(run, 3).message or "")
+    assert harness.get_run(run).state == RunState.FAILED
+    harness.check_invariants()
 
 
-def test_a_clean_up_that_was_added_hears_of_a_cancelled_task(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"make": call()}, params=PARAMS)
-    assert not revise(rig, run, "add", {"make": call(), "drop": call(cleanup={"of": "make"})})
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now)])))
+def test_a_clean_up_that_was_added_hears_of_a_cancelled_task(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {"make": call()}, params=PARAMS)
+    assert not revise(harness, run, "add", {"make": call(), "drop": call(cleanup={"of": "make"})})
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
     for _ in range(2):
-        rig.wait(seconds=6)
-    finish(rig, caller, "drop")
-    assert rig.run(run).state == RunState.CANCELLED
+        harness.advance(seconds=6)
+    finish_call(harness, call_worker, "drop")
+    assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_what_waits_to_run_again_takes_its_new_form(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TASKS, params=PARAMS)
-    end(rig, caller, "first", "second")
-    finish(rig, caller, "third", code=1)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "rerun", rig.now, None, '{"tasks": ["first"]}')])))
-    rig.wait(seconds=1)
-    assert not revise(rig, run, tasks={**TASKS, "third": call(needs=["first"], args={"x": 8})})
-    finish(rig, caller, "first")
-    assert rig.take_order("third").body["args"] == {"x": 8}
-    rig.check()
+def test_what_waits_to_run_again_takes_its_new_form(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, TASKS, params=PARAMS)
+    end(harness, call_worker, "first", "second")
+    finish_call(harness, call_worker, "third", code=1)
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["first"]}')])
+        )
+    )
+    harness.advance(seconds=1)
+    assert not revise(harness, run, tasks={**TASKS, "third": call(needs=["first"], args={"x": 8})})
+    finish_call(harness, call_worker, "first")
+    assert harness.last_dispatch("third").body["args"] == {"x": 8}
+    harness.check_invariants()
 
 
-def test_a_run_that_is_over_needs_something_to_do(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"a": call(), "b": call()}, params=PARAMS)
-    end(rig, caller, "a", "b")
-    assert revise(rig, run, "rerun", {"a": call()}) == NOTHING_CHANGED
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+def test_a_run_that_is_over_needs_something_to_do(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"a": call(), "b": call()}, params=PARAMS)
+    end(harness, call_worker, "a", "b")
+    assert revise(harness, run, "rerun", {"a": call()}) == NOTHING_CHANGED
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_what_is_done_is_not_begun_while_its_run_waits_to_be_rescued(rig: Rig, caller: Hand) -> None:
+def test_what_is_done_is_not_begun_while_its_run_waits_to_be_rescued(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     tasks = {"get": call(for_each=[1, 2]), "ask": {"approve": {"fields": {"x": 1}}}, "last": call(needs=["get", "ask"])}
-    run = accept(rig, tasks, paused=True)
+    run = insert_run(harness, tasks, paused=True)
     for _ in range(3):
-        rig.wait(seconds=1)
-    assert rig.states(run)["get"] is State.DEFERRED
+        harness.advance(seconds=1)
+    assert harness.get_states(run)["get"] is TaskState.DEFERRED
     detail = json.dumps({"done": {"get": [3, 4], "ask": {"x": 5}}})
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "rescue", rig.now, None, detail)])))
-    rig.wait(seconds=1)
-    assert [order.task_name for order in rig.orders] == ["last"]
-    finish(rig, caller, "last")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
+    )
+    harness.advance(seconds=1)
+    assert [dispatch.task_name for dispatch in harness.dispatches] == ["last"]
+    finish_call(harness, call_worker, "last")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_task_stays_done_though_its_need_runs_again_for_its_files(rig: Rig, caller: Hand) -> None:
-    run = accept(rig, {"make": call(), "done": call(needs=["make"]), "rest": call(needs=["make", "done"])}, paused=True)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "rescue", rig.now, None, '{"done": {"done": 1}}')])))
+def test_a_task_stays_done_though_its_need_runs_again_for_its_files(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = insert_run(
+        harness, {"make": call(), "done": call(needs=["make"]), "rest": call(needs=["make", "done"])}, paused=True
+    )
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, "rescue", harness.now, None, '{"done": {"done": 1}}')])
+        )
+    )
     for _ in range(3):
-        rig.wait(seconds=1)
-    assert [order.task_name for order in rig.orders] == ["make"]
-    end(rig, caller, "make", "rest")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+        harness.advance(seconds=1)
+    assert [dispatch.task_name for dispatch in harness.dispatches] == ["make"]
+    end(harness, call_worker, "make", "rest")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def rescue(rig: Rig, tasks: dict[str, Any], done: dict[str, Any], **top: Any) -> RunId:
-    run = accept(rig, tasks, paused=True, **top)
-    wish = Wish(run, "rescue", rig.now, None, json.dumps({"done": done}))
-    rig.do(lambda tx: tx.write(Changes(wanted=[wish])))
+def rescue(harness: SchedulerHarness, tasks: dict[str, Any], done: dict[str, Any], **top: Any) -> RunId:
+    run = insert_run(harness, tasks, paused=True, **top)
+    command = NewRunCommand(run, "rescue", harness.now, None, json.dumps({"done": done}))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
     for _ in range(4):
-        rig.wait(seconds=1)
+        harness.advance(seconds=1)
     return run
 
 
 @pytest.mark.parametrize("top", [{}, {"max_parallel": 1}])
 def test_the_rest_begins_behind_more_done_tasks_than_a_tick_lets_go(
-    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch, top: dict[str, Any]
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, top: dict[str, Any]
 ) -> None:
-    monkeypatch.setattr(pausing, "_AT_ONCE", 2)
-    run = rescue(rig, {name: call() for name in "abcde"}, dict.fromkeys("abcd"), **top)
-    finish(rig, caller, "e")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+    monkeypatch.setattr(pausing, "_BATCH_SIZE", 2)
+    run = rescue(harness, {name: call() for name in "abcde"}, dict.fromkeys("abcd"), **top)
+    finish_call(harness, call_worker, "e")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_rescued_map_hands_on_no_more_than_one_that_ran(rig: Rig) -> None:
+def test_a_rescued_map_hands_on_no_more_than_one_that_ran(harness: SchedulerHarness) -> None:
     tasks = {"map": call(for_each=[1]), "use": call(args={"x": "{{ tasks.map.output[0] }}"})}
-    run = rescue(rig, tasks, {"map": [0] * 1_100_000})
-    assert "the outputs of the items of 'map' have 2,200,001 bytes" in (rig.task(run, 1).message or "")
+    run = rescue(harness, tasks, {"map": [0] * 1_100_000})
+    assert "the outputs of the items of 'map' have 2,200,001 bytes" in (harness.get_task(run, 1).message or "")
 
 
-def test_tasks_that_read_a_long_output_begin_over_several_ticks(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener_services.scheduler.tick.tick.MOST_PLANNING", 10_000_000)
+def test_tasks_that_read_a_long_output_begin_over_several_ticks(
+    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("warrener_services.scheduler.tick.tick.MAX_PLANNING_COST", 10_000_000)
     users = {f"use{n}": call(args={"x": "{{ tasks.map.output[0] }}"}) for n in range(8)}
-    run = rescue(rig, {"map": call(for_each=[1]), **users}, {"map": [0] * 250_000})
-    assert State.WAITING in rig.states(run).values()
+    run = rescue(harness, {"map": call(for_each=[1]), **users}, {"map": [0] * 250_000})
+    assert TaskState.WAITING in harness.get_states(run).values()
     for _ in range(8):
-        rig.wait(seconds=1)
-    assert State.WAITING not in rig.states(run).values()
+        harness.advance(seconds=1)
+    assert TaskState.WAITING not in harness.get_states(run).values()
 
 
-def test_a_run_succeeds_without_the_failed_tasks_that_were_taken_out(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {**TASKS, "each": call(for_each=[1]), "other": call()}, params=PARAMS)
-    rig.wait(seconds=1)
-    finish(rig, caller, "first")
+def test_a_run_succeeds_without_the_failed_tasks_that_were_taken_out(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {**TASKS, "each": call(for_each=[1]), "other": call()}, params=PARAMS)
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "first")
     for name in ("second", "each[0]", "other"):
-        finish(rig, caller, name, code=1)
-    assert not revise(rig, run, "rerun", {"first": TASKS["first"], "other": call()})
-    finish(rig, caller, "other")
-    assert rig.run(run).state == RunState.SUCCEEDED, rig.states(run)
-    rig.check()
+        finish_call(harness, call_worker, name, code=1)
+    assert not revise(harness, run, "rerun", {"first": TASKS["first"], "other": call()})
+    finish_call(harness, call_worker, "other")
+    assert harness.get_run(run).state == RunState.SUCCEEDED, harness.get_states(run)
+    harness.check_invariants()
 
 
-def test_a_task_that_only_gets_a_group_keeps_its_result(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"a": call(), "b": call(needs=["a"])}, params=PARAMS)
-    finish(rig, caller, "a")
-    finish(rig, caller, "b", code=1)
-    assert not revise(rig, run, "rerun", {"a": call(group="early"), "b": call(needs=["a"])})
-    assert rig.states(run)["a"] is State.SUCCEEDED
+def test_a_task_that_only_gets_a_group_keeps_its_result(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"a": call(), "b": call(needs=["a"])}, params=PARAMS)
+    finish_call(harness, call_worker, "a")
+    finish_call(harness, call_worker, "b", code=1)
+    assert not revise(harness, run, "rerun", {"a": call(group="early"), "b": call(needs=["a"])})
+    assert harness.get_states(run)["a"] is TaskState.SUCCEEDED

@@ -7,258 +7,314 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, accept, begin, call, finish, job, jobber
-from warrener.core.errors import Cause, InvalidWorkflow
+from tests.support.scheduler_harness import (
+    FakeWorker,
+    SchedulerHarness,
+    call,
+    finish_call,
+    insert_run,
+    job,
+    make_job_worker,
+    submit_run,
+)
+from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener.messages.reports import Outcome
-from warrener.messages.submissions import CancelRuns
-from warrener.workflow.planning.definition import Definition
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.submissions import CancelRunsMessage
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 LAST = {"first": call(), "other": call(), "tidy": call(), "tell": call(needs=["tidy"])}
 
 
 @pytest.mark.parametrize("code", [0, 3])
-def test_closing_tasks_begin_once_all_others_have_ended(rig: Rig, caller: Hand, code: int) -> None:
-    run = begin(rig, LAST, **{"finally": ["tidy", "tell"]})
-    finish(rig, caller, "first", code=code)
-    assert rig.states(run)["tidy"] is State.WAITING
-    finish(rig, caller, "other")
-    assert rig.states(run)["tidy"] is State.ORDERED
-    finish(rig, caller, "tidy")
-    finish(rig, caller, "tell")
-    assert rig.run(run).state == (RunState.FAILED if code else RunState.SUCCEEDED)
-    rig.check()
+def test_closing_tasks_begin_once_all_others_have_ended(
+    harness: SchedulerHarness, call_worker: FakeWorker, code: int
+) -> None:
+    run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
+    finish_call(harness, call_worker, "first", code=code)
+    assert harness.get_states(run)["tidy"] is TaskState.WAITING
+    finish_call(harness, call_worker, "other")
+    assert harness.get_states(run)["tidy"] is TaskState.DISPATCHED
+    finish_call(harness, call_worker, "tidy")
+    finish_call(harness, call_worker, "tell")
+    assert harness.get_run(run).state == (RunState.FAILED if code else RunState.SUCCEEDED)
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize(("column", "value"), [("section", "{"), ("policy", "broken")])
 def test_a_closing_task_whose_row_is_damaged_fails_and_the_run_ends(
-    rig: Rig, caller: Hand, column: str, value: str
+    harness: SchedulerHarness, call_worker: FakeWorker, column: str, value: str
 ) -> None:
-    run = begin(rig, LAST, **{"finally": ["tidy", "tell"]})
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = '{value}' WHERE n = 2"))
+    run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
+    harness.transact(
+        lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = '{value}' WHERE n = 2")
+    )
     for name in ("first", "other"):
-        finish(rig, caller, name)
-    assert rig.states(run)["tidy"] is State.FAILED
-    assert (rig.task(run, 2).message or "").startswith("its row in the database is damaged: ")
-    if rig.states(run)["tell"] is State.ORDERED:
-        finish(rig, caller, "tell")
-    assert rig.run(run).state == RunState.FAILED
+        finish_call(harness, call_worker, name)
+    assert harness.get_states(run)["tidy"] is TaskState.FAILED
+    assert (harness.get_task(run, 2).message or "").startswith("its row in the database is damaged: ")
+    if harness.get_states(run)["tell"] is TaskState.DISPATCHED:
+        finish_call(harness, call_worker, "tell")
+    assert harness.get_run(run).state == RunState.FAILED
 
 
 @pytest.mark.parametrize("column", ["section", "policy"])
 @pytest.mark.parametrize("damaged_before", ["first", "other"])
-def test_a_repaired_closing_task_is_retried(rig: Rig, caller: Hand, column: str, damaged_before: str) -> None:
-    run = begin(rig, {"first": call(), "other": call(), "last": call()}, **{"finally": ["last"]})
-    sound = getattr(rig.task(run, 2), column)
+def test_a_repaired_closing_task_is_retried(
+    harness: SchedulerHarness, call_worker: FakeWorker, column: str, damaged_before: str
+) -> None:
+    run = submit_run(harness, {"first": call(), "other": call(), "last": call()}, **{"finally": ["last"]})
+    sound = getattr(harness.get_task(run, 2), column)
 
     def write(value: str) -> None:
-        rig.do(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = ? WHERE n = 2", (value,)))
+        harness.transact(
+            lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = ? WHERE n = 2", (value,))
+        )
 
     for name in ("first", "other"):
         if name == damaged_before:
             write("{")
-        finish(rig, caller, name)
+        finish_call(harness, call_worker, name)
     write(sound)
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    rig.wait(seconds=2)
-    finish(rig, caller, "last")
-    assert rig.states(run)["last"] is State.SUCCEEDED
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.advance(seconds=2)
+    finish_call(harness, call_worker, "last")
+    assert harness.get_states(run)["last"] is TaskState.SUCCEEDED
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_closing_tasks_run_after_a_cancel_and_end_with_the_second_one(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, LAST, **{"finally": ["tidy", "tell"]})
+def test_closing_tasks_run_after_a_cancel_and_end_with_the_second_one(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
     for _ in range(2):
-        rig.deliver(CancelRuns(owner="me", runs=[run]))
-        rig.wait(seconds=1)
-        rig.wait(seconds=10)
-    assert rig.states(run) == dict.fromkeys(LAST, State.CANCELLED)
-    assert rig.run(run).state == RunState.CANCELLED
-    assert rig.task(run, 2).attempt == 1
-    assert rig.task(run, 3).attempt == 0
+        harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
+        harness.advance(seconds=1)
+        harness.advance(seconds=10)
+    assert harness.get_states(run) == dict.fromkeys(LAST, TaskState.CANCELLED)
+    assert harness.get_run(run).state == RunState.CANCELLED
+    assert harness.get_task(run, 2).attempt == 1
+    assert harness.get_task(run, 3).attempt == 0
 
 
 @pytest.mark.parametrize("what", ["retry", "skip"])
-def test_closing_tasks_end_a_run_anew_that_goes_on(rig: Rig, caller: Hand, what: Any) -> None:
-    run = begin(rig, LAST, **{"finally": ["tidy", "tell"]})
+def test_closing_tasks_end_a_run_anew_that_goes_on(
+    harness: SchedulerHarness, call_worker: FakeWorker, what: Any
+) -> None:
+    run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
     for name, code in {"first": 3, "other": 0, "tidy": 0, "tell": 3}.items():
-        finish(rig, caller, name, code=code)
-    assert rig.run(run).state == RunState.FAILED
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, what, rig.now, None, '{"tasks":["first"]}')])))
-    rig.wait(seconds=2)
+        finish_call(harness, call_worker, name, code=code)
+    assert harness.get_run(run).state == RunState.FAILED
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, '{"tasks":["first"]}')])
+        )
+    )
+    harness.advance(seconds=2)
     if what == "retry":
-        assert rig.states(run) == {
-            "first": State.ORDERED, "other": State.SUCCEEDED, "tidy": State.WAITING, "tell": State.WAITING,
-        }  # fmt: skip
-        finish(rig, caller, "first")
-    assert (rig.states(run)["tidy"], rig.states(run)["tell"]) == (State.ORDERED, State.WAITING)
-    finish(rig, caller, "tidy")
-    finish(rig, caller, "tell")
-    assert rig.run(run).state == RunState.SUCCEEDED
+        assert harness.get_states(run) == {
+            "first": TaskState.DISPATCHED,
+            "other": TaskState.SUCCEEDED,
+            "tidy": TaskState.WAITING,
+            "tell": TaskState.WAITING,
+        }
+        finish_call(harness, call_worker, "first")
+    assert (harness.get_states(run)["tidy"], harness.get_states(run)["tell"]) == (
+        TaskState.DISPATCHED,
+        TaskState.WAITING,
+    )
+    finish_call(harness, call_worker, "tidy")
+    finish_call(harness, call_worker, "tell")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_closing_tasks_run_after_the_cancel_of_a_paused_run(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"a": call(), "tidy": call()}, **{"finally": ["tidy"]})
+def test_closing_tasks_run_after_the_cancel_of_a_paused_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"a": call(), "tidy": call()}, **{"finally": ["tidy"]})
     for what in ("pause", "cancel"):
-        rig.do(lambda tx, what=what: tx.write(Changes(wanted=[Wish(run, what, rig.now)])))
-        rig.wait(seconds=1)
-    rig.wait(seconds=6)
-    finish(rig, caller, "tidy")
-    assert rig.run(run).state == RunState.CANCELLED
+        harness.transact(
+            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+        )
+        harness.advance(seconds=1)
+    harness.advance(seconds=6)
+    finish_call(harness, call_worker, "tidy")
+    assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_closing_tasks_wait_for_all_others_though_one_of_them_is_skipped(rig: Rig, caller: Hand) -> None:
+def test_closing_tasks_wait_for_all_others_though_one_of_them_is_skipped(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     tasks = {name: call() for name in ("first", "other", "tidy", "tell")}
-    run = begin(rig, tasks, **{"finally": ["tidy", "tell"]})
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "skip", rig.now, None, '{"tasks":["tidy"]}')])))
-    rig.wait(seconds=2)
-    finish(rig, caller, "first")
-    assert rig.states(run)["tell"] is State.WAITING
-    finish(rig, caller, "other")
-    finish(rig, caller, "tell")
-    assert rig.run(run).state == RunState.SUCCEEDED
+    run = submit_run(harness, tasks, **{"finally": ["tidy", "tell"]})
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["tidy"]}')])
+        )
+    )
+    harness.advance(seconds=2)
+    finish_call(harness, call_worker, "first")
+    assert harness.get_states(run)["tell"] is TaskState.WAITING
+    finish_call(harness, call_worker, "other")
+    finish_call(harness, call_worker, "tell")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_run_that_is_cancelled_as_it_begins_is_closed_all_the_same(rig: Rig, caller: Hand) -> None:
-    run = accept(rig, LAST, **{"finally": ["tidy", "tell"]})
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now)])))
-    rig.wait(seconds=1)
-    finish(rig, caller, "tidy")
-    finish(rig, caller, "tell")
-    assert rig.run(run).state == RunState.CANCELLED
+def test_a_run_that_is_cancelled_as_it_begins_is_closed_all_the_same(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = insert_run(harness, LAST, **{"finally": ["tidy", "tell"]})
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "tidy")
+    finish_call(harness, call_worker, "tell")
+    assert harness.get_run(run).state == RunState.CANCELLED
 
 
 @pytest.mark.parametrize(("code", "state"), [(0, RunState.SUCCEEDED), (3, RunState.FAILED)])
-def test_one_closing_task_may_decide_the_outcome(rig: Rig, caller: Hand, code: int, state: RunState) -> None:
-    run = begin(rig, {"a": call(), "judge": call(decides=True)}, **{"finally": ["judge"]})
-    finish(rig, caller, "a", code=3 - code)
-    finish(rig, caller, "judge", code=code)
-    assert rig.run(run).state == state
+def test_one_closing_task_may_decide_the_outcome(
+    harness: SchedulerHarness, call_worker: FakeWorker, code: int, state: RunState
+) -> None:
+    run = submit_run(harness, {"a": call(), "judge": call(decides=True)}, **{"finally": ["judge"]})
+    finish_call(harness, call_worker, "a", code=3 - code)
+    finish_call(harness, call_worker, "judge", code=code)
+    assert harness.get_run(run).state == state
 
 
-@pytest.mark.parametrize(("rule", "busy"), [("stop", State.SUCCEEDED), ("fail_fast", State.CANCELLED)])
-def test_a_failure_halts_a_run_as_it_says(rig: Rig, caller: Hand, rule: str, busy: State) -> None:
+@pytest.mark.parametrize(("rule", "busy"), [("stop", TaskState.SUCCEEDED), ("fail_fast", TaskState.CANCELLED)])
+def test_a_failure_halts_a_run_as_it_says(
+    harness: SchedulerHarness, call_worker: FakeWorker, rule: str, busy: TaskState
+) -> None:
     tasks = {"a": call(), "busy": call(), "then": call(needs=["busy"]), "last": call()}
-    run = begin(rig, tasks, on_failure=rule, **{"finally": ["last"]})
-    finish(rig, caller, "a", code=1)
-    rig.wait(seconds=1)
+    run = submit_run(harness, tasks, on_failure=rule, **{"finally": ["last"]})
+    finish_call(harness, call_worker, "a", code=1)
+    harness.advance(seconds=1)
     if rule == "stop":
-        finish(rig, caller, "busy")
-    rig.wait(seconds=10)
-    finish(rig, caller, "last")
-    assert rig.states(run) == {"a": State.FAILED, "busy": busy, "then": State.CANCELLED, "last": State.SUCCEEDED}
-    assert rig.run(run).state == RunState.FAILED
+        finish_call(harness, call_worker, "busy")
+    harness.advance(seconds=10)
+    finish_call(harness, call_worker, "last")
+    assert harness.get_states(run) == {
+        "a": TaskState.FAILED,
+        "busy": busy,
+        "then": TaskState.CANCELLED,
+        "last": TaskState.SUCCEEDED,
+    }
+    assert harness.get_run(run).state == RunState.FAILED
 
 
 @pytest.mark.parametrize("is_mended", [True, False])
 @pytest.mark.parametrize("slots", [1, 4])
 def test_a_failure_halts_nothing_until_it_is_known_whether_a_task_makes_up_for_it(
-    rig: Rig, slots: int, is_mended: bool
+    harness: SchedulerHarness, slots: int, is_mended: bool
 ) -> None:
-    caller = Hand("call-a", slots=slots)
-    rig.hire(caller)
+    caller = FakeWorker("call-a", slots=slots)
+    harness.add_workers(caller)
     tasks = {
         "a": call(priority=9),
         "mend": call(needs=[{"task": "a", "on": "failed"}], recovers=True, priority=8),
         "other": call(priority=1),
         "then": call(needs=["other"]),
     }
-    run = begin(rig, tasks, on_failure="stop")
-    finish(rig, caller, "a", code=1)
-    rig.wait(seconds=1)
-    finish(rig, caller, "mend", code=0 if is_mended else 1)
-    rig.wait(seconds=1)
+    run = submit_run(harness, tasks, on_failure="stop")
+    finish_call(harness, caller, "a", code=1)
+    harness.advance(seconds=1)
+    finish_call(harness, caller, "mend", code=0 if is_mended else 1)
+    harness.advance(seconds=1)
     if is_mended:
-        finish(rig, caller, "other")
-        finish(rig, caller, "then")
-        assert rig.run(run).state == RunState.SUCCEEDED
+        finish_call(harness, caller, "other")
+        finish_call(harness, caller, "then")
+        assert harness.get_run(run).state == RunState.SUCCEEDED
     else:
-        assert rig.states(run)["then"] is State.CANCELLED
-    rig.check()
+        assert harness.get_states(run)["then"] is TaskState.CANCELLED
+    harness.check_invariants()
 
 
-def test_a_failure_halts_a_run_again_after_a_retry(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"a": call(), "b": call(delay="1h")}, on_failure="stop")
+def test_a_failure_halts_a_run_again_after_a_retry(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"a": call(), "b": call(delay="1h")}, on_failure="stop")
     for _ in range(2):
-        finish(rig, caller, "a", code=1)
-        rig.wait(seconds=1)
-        assert rig.states(run) == {"a": State.FAILED, "b": State.CANCELLED}
-        rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-        rig.wait(seconds=2)
+        finish_call(harness, call_worker, "a", code=1)
+        harness.advance(seconds=1)
+        assert harness.get_states(run) == {"a": TaskState.FAILED, "b": TaskState.CANCELLED}
+        harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+        harness.advance(seconds=2)
 
 
-def test_a_run_with_thousands_of_busy_tasks_is_halted(rig: Rig) -> None:
-    caller = Hand("call-a", slots=3_000)
-    rig.hire(caller)
+def test_a_run_with_thousands_of_busy_tasks_is_halted(harness: SchedulerHarness) -> None:
+    caller = FakeWorker("call-a", slots=3_000)
+    harness.add_workers(caller)
     tasks = {f"t{n}": call() for n in range(2_100)}
-    run = begin(rig, {**tasks, "then": call(needs=["t1"])}, on_failure="stop")
-    finish(rig, caller, "t0", code=1)
-    rig.wait(seconds=1)
-    assert rig.states(run)["then"] is State.CANCELLED
-    assert not rig.do(lambda tx: tx.intents.pending(rig.epochs, 1))
+    run = submit_run(harness, {**tasks, "then": call(needs=["t1"])}, on_failure="stop")
+    finish_call(harness, caller, "t0", code=1)
+    harness.advance(seconds=1)
+    assert harness.get_states(run)["then"] is TaskState.CANCELLED
+    assert not harness.transact(lambda tx: tx.commands.list_pending(harness.epochs, 1))
 
 
 @pytest.mark.parametrize("outcome", ["succeeded", "failed"])
-def test_an_exit_code_ends_the_whole_run_at_once(rig: Rig, caller: Hand, outcome: str) -> None:
-    run = begin(rig, {"a": call(abort_on={"exit": 3, "as": outcome}, retry=5), "b": call(), "c": call(needs=["a"])})
-    finish(rig, caller, "a", code=3)
-    rig.wait(seconds=1)
-    rig.wait(seconds=10)
-    assert rig.run(run).state == outcome
-    assert rig.states(run)["b"] is State.CANCELLED
+def test_an_exit_code_ends_the_whole_run_at_once(
+    harness: SchedulerHarness, call_worker: FakeWorker, outcome: str
+) -> None:
+    run = submit_run(
+        harness, {"a": call(abort_on={"exit": 3, "as": outcome}, retry=5), "b": call(), "c": call(needs=["a"])}
+    )
+    finish_call(harness, call_worker, "a", code=3)
+    harness.advance(seconds=1)
+    harness.advance(seconds=10)
+    assert harness.get_run(run).state == outcome
+    assert harness.get_states(run)["b"] is TaskState.CANCELLED
 
 
 @pytest.mark.parametrize("code", [0, 3])
-def test_a_retry_forgets_how_an_exit_code_ended_the_run(rig: Rig, caller: Hand, code: int) -> None:
-    run = begin(rig, {"a": call(abort_on={"exit": code})})
-    finish(rig, caller, "a", code=code)
-    rig.wait(seconds=1)
-    assert rig.run(run).state == RunState.FAILED
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    rig.wait(seconds=2)
-    assert rig.states(run) == {"a": State.ORDERED}
-    finish(rig, caller, "a", code=code)
-    assert rig.run(run).state == RunState.FAILED
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    rig.wait(seconds=2)
-    finish(rig, caller, "a", code=3 - code)
-    assert rig.run(run).state == (RunState.FAILED if code == 0 else RunState.SUCCEEDED)
+def test_a_retry_forgets_how_an_exit_code_ended_the_run(
+    harness: SchedulerHarness, call_worker: FakeWorker, code: int
+) -> None:
+    run = submit_run(harness, {"a": call(abort_on={"exit": code})})
+    finish_call(harness, call_worker, "a", code=code)
+    harness.advance(seconds=1)
+    assert harness.get_run(run).state == RunState.FAILED
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.advance(seconds=2)
+    assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
+    finish_call(harness, call_worker, "a", code=code)
+    assert harness.get_run(run).state == RunState.FAILED
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.advance(seconds=2)
+    finish_call(harness, call_worker, "a", code=3 - code)
+    assert harness.get_run(run).state == (RunState.FAILED if code == 0 else RunState.SUCCEEDED)
 
 
-def test_a_task_waits_for_its_delay_once(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"a": call(), "late": call(needs=["a"], delay="5m", retry={"count": 1, "delay": "1s"})})
-    finish(rig, caller, "a")
-    rig.wait(minutes=4)
-    assert rig.states(run)["late"] is State.WAITING
-    rig.wait(minutes=2)
-    rig.deliver(caller.beat())
-    rig.wait(seconds=1)
-    finish(rig, caller, "late", code=1)
-    rig.wait(seconds=5)
-    assert rig.task(run, 1).attempt == 2
+def test_a_task_waits_for_its_delay_once(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"a": call(), "late": call(needs=["a"], delay="5m", retry={"count": 1, "delay": "1s"})})
+    finish_call(harness, call_worker, "a")
+    harness.advance(minutes=4)
+    assert harness.get_states(run)["late"] is TaskState.WAITING
+    harness.advance(minutes=2)
+    harness.deliver(call_worker.heartbeat())
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "late", code=1)
+    harness.advance(seconds=5)
+    assert harness.get_task(run, 1).attempt == 2
 
 
 @pytest.mark.parametrize("answer", ["approve", "reject"])
-def test_a_task_waits_for_a_person(rig: Rig, caller: Hand, answer: Any) -> None:
-    run = begin(rig, {"ship": call(approve=True)})
-    rig.wait(seconds=1)
-    rig.wait(hours=9)
-    assert rig.states(run) == {"ship": State.DEFERRED}
-    wish = Wish(run, answer, rig.now, "as agreed", json.dumps({"tasks": ["ship"]}), "token (ana)")
-    rig.do(lambda tx: tx.write(Changes(wanted=[wish])))
-    rig.wait(seconds=2)
+def test_a_task_waits_for_a_person(harness: SchedulerHarness, call_worker: FakeWorker, answer: Any) -> None:
+    run = submit_run(harness, {"ship": call(approve=True)})
+    harness.advance(seconds=1)
+    harness.advance(hours=9)
+    assert harness.get_states(run) == {"ship": TaskState.DEFERRED}
+    command = NewRunCommand(run, answer, harness.now, "as agreed", json.dumps({"tasks": ["ship"]}), "token (ana)")
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
+    harness.advance(seconds=2)
     if answer == "approve":
-        rig.deliver(caller.beat())
-        rig.wait(seconds=1)
-        finish(rig, caller, "ship")
-        assert rig.run(run).state == RunState.SUCCEEDED
+        harness.deliver(call_worker.heartbeat())
+        harness.advance(seconds=1)
+        finish_call(harness, call_worker, "ship")
+        assert harness.get_run(run).state == RunState.SUCCEEDED
     else:
-        assert rig.task(run).message == "token (ana) rejected it: as agreed"
-        assert rig.run(run).state == RunState.FAILED
+        assert harness.get_task(run).message == "token (ana) rejected it: as agreed"
+        assert harness.get_run(run).state == RunState.FAILED
 
 
 @pytest.mark.parametrize(
@@ -270,83 +326,96 @@ def test_a_task_waits_for_a_person(rig: Rig, caller: Hand, answer: Any) -> None:
     ],
 )
 def test_every_sort_of_task_waits_for_its_delay_and_then_for_a_person_once(
-    rig: Rig, caller: Hand, task: dict[str, Any], begun: str
+    harness: SchedulerHarness, call_worker: FakeWorker, task: dict[str, Any], begun: str
 ) -> None:
-    run = begin(rig, {"t": {**task, "delay": "5m", "approve": True}, "then": call(needs=["t"])})
-    rig.wait(seconds=1)
-    assert rig.states(run) == {"t": State.WAITING, "then": State.WAITING}
-    rig.wait(minutes=6)
-    assert rig.states(run) == {"t": State.DEFERRED, "then": State.WAITING}
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "approve", rig.now, None, '{"tasks":["t"]}')])))
-    rig.wait(seconds=2)
-    rig.deliver(caller.beat())
-    assert rig.states(run)[begun] is State.ORDERED
+    run = submit_run(harness, {"t": {**task, "delay": "5m", "approve": True}, "then": call(needs=["t"])})
+    harness.advance(seconds=1)
+    assert harness.get_states(run) == {"t": TaskState.WAITING, "then": TaskState.WAITING}
+    harness.advance(minutes=6)
+    assert harness.get_states(run) == {"t": TaskState.DEFERRED, "then": TaskState.WAITING}
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, "approve", harness.now, None, '{"tasks":["t"]}')])
+        )
+    )
+    harness.advance(seconds=2)
+    harness.deliver(call_worker.heartbeat())
+    assert harness.get_states(run)[begun] is TaskState.DISPATCHED
     if begun == "t":
-        finish(rig, caller, "t", code=1)
-        rig.wait(seconds=1)
-        assert (rig.states(run)["t"], rig.task(run).attempt) == (State.ORDERED, 2)
+        finish_call(harness, call_worker, "t", code=1)
+        harness.advance(seconds=1)
+        assert (harness.get_states(run)["t"], harness.get_task(run).attempt) == (TaskState.DISPATCHED, 2)
 
 
-ASKS = {"approve": {"fields": {"limit": {"type": "integer", "min": 1}, "note": ""}, "timeout": "1h"}}
+NEEDS_APPROVAL = {"approve": {"fields": {"limit": {"type": "integer", "min": 1}, "note": ""}, "timeout": "1h"}}
 
 
-def test_the_answer_of_a_person_is_the_output(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"ask": ASKS, "then": call(args={"x": "{{ tasks.ask.output.limit }}"})})
-    rig.wait(seconds=1)
-    assert rig.states(run)["ask"] is State.DEFERRED
+def test_the_answer_of_a_person_is_the_output(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"ask": NEEDS_APPROVAL, "then": call(args={"x": "{{ tasks.ask.output.limit }}"})})
+    harness.advance(seconds=1)
+    assert harness.get_states(run)["ask"] is TaskState.DEFERRED
     detail = json.dumps({"tasks": ["ask"], "answer": {"limit": 3, "note": ""}})
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "approve", rig.now, None, detail)])))
-    rig.wait(seconds=1)
-    assert rig.take_order("then").body["args"] == {"x": 3}
-    rig.check()
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "approve", harness.now, None, detail)]))
+    )
+    harness.advance(seconds=1)
+    assert harness.last_dispatch("then").body["args"] == {"x": 3}
+    harness.check_invariants()
 
 
-def test_without_an_answer_its_fields_have_their_defaults(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"ask": {"approve": {"fields": {"limit": 7}, "timeout": "1m", "default": "approve"}}})
-    rig.wait(seconds=1)
-    rig.wait(seconds=61)
-    assert (rig.run(run).state, rig.task(run).output) == (RunState.SUCCEEDED, '{"limit":7}')
+def test_without_an_answer_its_fields_have_their_defaults(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"ask": {"approve": {"fields": {"limit": 7}, "timeout": "1m", "default": "approve"}}})
+    harness.advance(seconds=1)
+    harness.advance(seconds=61)
+    assert (harness.get_run(run).state, harness.get_task(run).output) == (RunState.SUCCEEDED, '{"limit":7}')
 
 
-def test_a_question_whose_tries_may_differ_still_has_its_fields(rig: Rig, caller: Hand) -> None:
-    ask = {"approve": {"fields": {"limit": 7}, "timeout": "1m", "default": "approve"}, "when": "params.x == 1"}
-    run = begin(rig, {"ask": {**ask, "retry": {"count": 1, "change": {"exit:4": {"x": 2}}}}}, params={"x": 1})
-    rig.wait(seconds=1)
-    rig.wait(seconds=61)
-    assert (rig.run(run).state, rig.task(run).output) == (RunState.SUCCEEDED, '{"limit":7}')
+def test_a_question_whose_tries_may_differ_still_has_its_fields(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    make_request = {"approve": {"fields": {"limit": 7}, "timeout": "1m", "default": "approve"}, "when": "params.x == 1"}
+    run = submit_run(
+        harness, {"ask": {**make_request, "retry": {"count": 1, "change": {"exit:4": {"x": 2}}}}}, params={"x": 1}
+    )
+    harness.advance(seconds=1)
+    harness.advance(seconds=61)
+    assert (harness.get_run(run).state, harness.get_task(run).output) == (RunState.SUCCEEDED, '{"limit":7}')
 
 
 @pytest.mark.parametrize(
-    ("task", "says"),
+    ("task", "description"),
     [
-        ({**ASKS, **call()}, "tasks.t.approve.fields: the answer is the output of the task, so it has no call"),
+        (
+            {**NEEDS_APPROVAL, **call()},
+            "tasks.t.approve.fields: the answer is the output of the task, so it has no call",
+        ),
         ({"approve": {"fields": {"a": {"type": "tree"}}}}, "tasks.t.approve.fields.a.type"),
         ({"approve": {"fields": {"a": {"type": "integer"}}, "default": "approve"}}, "give it a default"),
         ({"approve": {"fields": 7}}, "expected a mapping"),
-        ({**ASKS, "for_each": [1]}, "a person is asked once"),
+        ({**NEEDS_APPROVAL, "for_each": [1]}, "a person is asked once"),
         ({"approve": True}, "a task has exactly one of"),
     ],
 )
-def test_what_cannot_be_asked_is_named(task: dict[str, Any], says: str) -> None:
-    with pytest.raises(InvalidWorkflow) as told:
-        Definition.parse({"workflow": "w", "tasks": {"t": task}})
-    assert says in str(told.value)
+def test_what_cannot_be_asked_is_named(task: dict[str, Any], description: str) -> None:
+    with pytest.raises(InvalidWorkflowError) as reported:
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": task}})
+    assert description in str(reported.value)
 
 
-@pytest.mark.parametrize(("default", "state"), [("approve", State.ORDERED), ("reject", State.FAILED)])
+@pytest.mark.parametrize(("default", "state"), [("approve", TaskState.DISPATCHED), ("reject", TaskState.FAILED)])
 def test_without_an_answer_in_time_the_task_says_what_happens(
-    rig: Rig, caller: Hand, default: str, state: State
+    harness: SchedulerHarness, call_worker: FakeWorker, default: str, state: TaskState
 ) -> None:
-    run = begin(rig, {"ship": call(approve={"timeout": "1h", "default": default})})
-    rig.wait(seconds=1)
-    rig.wait(minutes=61)
-    rig.deliver(caller.beat())
-    rig.wait(seconds=1)
-    assert rig.states(run) == {"ship": state}
+    run = submit_run(harness, {"ship": call(approve={"timeout": "1h", "default": default})})
+    harness.advance(seconds=1)
+    harness.advance(minutes=61)
+    harness.deliver(call_worker.heartbeat())
+    harness.advance(seconds=1)
+    assert harness.get_states(run) == {"ship": state}
 
 
 @pytest.mark.parametrize(
-    ("tasks", "says"),
+    ("tasks", "description"),
     [
         ({"a": call(), "b": call(needs=["last"]), "last": call()}, "tasks.b: it needs 'last', which begins after"),
         ({"a": call(), "last": call(needs=["a"])}, "tasks.last: it is in finally, and begins once all others"),
@@ -356,52 +425,64 @@ def test_without_an_answer_in_time_the_task_says_what_happens(
         ({"a": call()}, "finally[0]: there is no task 'last'"),
     ],
 )
-def test_what_cannot_close_a_run_is_refused(tasks: dict[str, Any], says: str) -> None:
-    with pytest.raises(InvalidWorkflow) as caught:
-        Definition.parse({"workflow": "w", "tasks": tasks, "finally": ["last"]})
-    assert says in "\n".join(caught.value.problems)
+def test_what_cannot_close_a_run_is_refused(tasks: dict[str, Any], description: str) -> None:
+    with pytest.raises(InvalidWorkflowError) as caught:
+        WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "finally": ["last"]})
+    assert description in "\n".join(caught.value.problems)
 
 
 @pytest.mark.parametrize(("last", "top"), [({}, {"finally": ["last"]}), ({"cleanup": {"of": "a"}}, {})])
-def test_a_map_may_close_a_cancelled_run(rig: Rig, caller: Hand, last: dict[str, Any], top: dict[str, Any]) -> None:
-    run = begin(rig, {"a": call(), "b": call(needs=["a"]), "last": call(for_each=[1, 2], **last)}, **top)
-    finish(rig, caller, "a")
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now)])))
+def test_a_map_may_close_a_cancelled_run(
+    harness: SchedulerHarness, call_worker: FakeWorker, last: dict[str, Any], top: dict[str, Any]
+) -> None:
+    run = submit_run(harness, {"a": call(), "b": call(needs=["a"]), "last": call(for_each=[1, 2], **last)}, **top)
+    finish_call(harness, call_worker, "a")
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
     for _ in range(3):
-        rig.wait(seconds=6)
+        harness.advance(seconds=6)
     for n in range(2):
-        finish(rig, caller, f"last[{n}]")
-    assert (rig.states(run)["last"], rig.run(run).state) == (State.SUCCEEDED, RunState.CANCELLED)
-    rig.check()
+        finish_call(harness, call_worker, f"last[{n}]")
+    assert (harness.get_states(run)["last"], harness.get_run(run).state) == (TaskState.SUCCEEDED, RunState.CANCELLED)
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_a_clean_up_waits_for_items_that_are_still_being_stopped(rig: Rig, *, crashes: bool) -> None:
-    hand = jobber("job-a", slots=2)
-    rig.hire(hand, Hand("call-a"))
-    run = begin(rig, {"a": call(), "each": job(needs=["a"], for_each=[1, 2]), "last": call(cleanup={"of": "a"})})
-    finish(rig, rig.hands["call-a"], "a")
-    rig.wait(seconds=1)
-    grants = [rig.grant(hand, rig.take_order(f"each[{n}]")) for n in range(2)]
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now, "no")])))
-    rig.wait(seconds=1)
+def test_a_clean_up_waits_for_items_that_are_still_being_stopped(harness: SchedulerHarness, *, crashes: bool) -> None:
+    worker = make_job_worker("job-a", slots=2)
+    harness.add_workers(worker, FakeWorker("call-a"))
+    run = submit_run(
+        harness, {"a": call(), "each": job(needs=["a"], for_each=[1, 2]), "last": call(cleanup={"of": "a"})}
+    )
+    finish_call(harness, harness.workers["call-a"], "a")
+    harness.advance(seconds=1)
+    grants = [harness.grant(worker, harness.last_dispatch(f"each[{n}]")) for n in range(2)]
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now, "no")]))
+    )
+    harness.advance(seconds=1)
     for grant in grants:
-        assert (rig.states(run)["each"], rig.states(run)["last"]) == (State.DEFERRED, State.WAITING)
+        assert (harness.get_states(run)["each"], harness.get_states(run)["last"]) == (
+            TaskState.DEFERRED,
+            TaskState.WAITING,
+        )
         if crashes:
-            rig.crash()
-            rig.deliver(hand.beat(*grants), rig.hands["call-a"].beat())
-        rig.deliver(hand.report(grant, Outcome.CANCELLED, cause=Cause.CANCELLED))
-    assert (rig.states(run)["each"], rig.states(run)["last"]) == (State.CANCELLED, State.ORDERED)
-    rig.check()
+            harness.crash()
+            harness.deliver(worker.heartbeat(*grants), harness.workers["call-a"].heartbeat())
+        harness.deliver(worker.report(grant, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED))
+    assert (harness.get_states(run)["each"], harness.get_states(run)["last"]) == (
+        TaskState.CANCELLED,
+        TaskState.DISPATCHED,
+    )
+    harness.check_invariants()
 
 
-def test_a_clean_up_that_is_damaged_during_a_cancel_fails_and_the_run_ends(rig: Rig) -> None:
-    rig.hire(hand := jobber("job-a"))
-    run = begin(rig, {"a": job(), "last": job(cleanup={"of": "a"})})
-    grant = rig.grant(hand, rig.take_order("a"))
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now)])))
-    rig.wait(seconds=1)
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken' WHERE n = 1"))
-    rig.deliver(hand.report(grant, Outcome.CANCELLED, cause=Cause.CANCELLED))
-    assert rig.states(run) == {"a": State.CANCELLED, "last": State.FAILED}
-    assert rig.run(run).finished_at is not None
+def test_a_clean_up_that_is_damaged_during_a_cancel_fails_and_the_run_ends(harness: SchedulerHarness) -> None:
+    harness.add_workers(worker := make_job_worker("job-a"))
+    run = submit_run(harness, {"a": job(), "last": job(cleanup={"of": "a"})})
+    grant = harness.grant(worker, harness.last_dispatch("a"))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.advance(seconds=1)
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken' WHERE n = 1"))
+    harness.deliver(worker.report(grant, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED))
+    assert harness.get_states(run) == {"a": TaskState.CANCELLED, "last": TaskState.FAILED}
+    assert harness.get_run(run).finished_at is not None

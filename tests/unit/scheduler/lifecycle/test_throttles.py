@@ -6,148 +6,169 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, call
-from warrener.core.errors import Cause, InvalidWorkflow
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
+from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener.messages.reports import Outcome
-from warrener.messages.submissions import RunRequest, Submit
-from warrener.workflow.planning.definition import Definition
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 
-def submit(rig: Rig, tasks: dict[str, Any], **top: Any) -> RunId:
-    accepted = rig.reply(
-        Submit(owner="me", workflow={"workflow": "w", "tasks": tasks, **top}, runs=[RunRequest(key="k")])
+def submit(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> RunId:
+    accepted = harness.submit_and_get_reply(
+        SubmitMessage(owner="me", workflow={"workflow": "w", "tasks": tasks, **top}, runs=[RunSubmission(key="k")])
     ).results[0]
     assert accepted.run is not None, accepted.problems
     return accepted.run
 
 
-def going(rig: Rig, run: RunId, letter: str = "") -> list[str]:
-    return [name for name, state in rig.states(run).items() if state is State.ORDERED and name.startswith(letter)]
+def list_dispatched(harness: SchedulerHarness, run: RunId, prefix: str = "") -> list[str]:
+    return [
+        name
+        for name, state in harness.get_states(run).items()
+        if state is TaskState.DISPATCHED and name.startswith(prefix)
+    ]
 
 
-def test_a_damaged_row_among_held_tasks_stops_no_other(rig: Rig, caller: Hand) -> None:
-    run = submit(rig, {f"t{n}": call() for n in range(3)}, max_parallel=1)
-    (first,) = going(rig, run)
-    held = next(name for name in rig.states(run) if name != first)
+def test_a_damaged_row_among_held_tasks_stops_no_other(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit(harness, {f"t{n}": call() for n in range(3)}, max_parallel=1)
+    (first,) = list_dispatched(harness, run)
+    held = next(name for name in harness.get_states(run) if name != first)
     spoil = "UPDATE tasks SET policy = '[' WHERE name = ?"
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql(spoil, (held,)))
-    rig.deliver(caller.report(rig.take_order(first)))
-    rig.wait(seconds=1)
-    rig.deliver(caller.report(rig.take_order(*going(rig, run))))
-    assert sorted(rig.states(run).values()) == [State.FAILED, State.SUCCEEDED, State.SUCCEEDED]
-    assert rig.run(run).state == RunState.FAILED
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(spoil, (held,)))
+    harness.deliver(call_worker.report(harness.last_dispatch(first)))
+    harness.advance(seconds=1)
+    harness.deliver(call_worker.report(harness.last_dispatch(*list_dispatched(harness, run))))
+    assert sorted(harness.get_states(run).values()) == [TaskState.FAILED, TaskState.SUCCEEDED, TaskState.SUCCEEDED]
+    assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_no_more_tasks_of_a_run_and_of_a_group_go_on_than_it_says(rig: Rig, caller: Hand) -> None:
+def test_no_more_tasks_of_a_run_and_of_a_group_go_on_than_it_says(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     tasks = {f"a{n}": call(group="few", retry=1) for n in range(5)} | {f"b{n}": call() for n in range(5)}
-    run = submit(rig, tasks, max_parallel=4, groups={"few": {"max": 2}})
+    run = submit(harness, tasks, max_parallel=4, groups={"few": {"max": 2}})
     ended = 0
-    while rig.run(run).state == RunState.RUNNING:
-        left = [name for name, state in rig.states(run).items() if state is not State.SUCCEEDED]
+    while harness.get_run(run).state == RunState.RUNNING:
+        left = [name for name, state in harness.get_states(run).items() if state is not TaskState.SUCCEEDED]
         few = min(2, sum(name.startswith("a") for name in left))
-        assert len(going(rig, run)) == min(4, few + sum(name.startswith("b") for name in left))
-        assert len(going(rig, run, "a")) <= 2
-        name = going(rig, run)[-1]
-        rig.deliver(caller.report(rig.take_order(name)))
+        assert len(list_dispatched(harness, run)) == min(4, few + sum(name.startswith("b") for name in left))
+        assert len(list_dispatched(harness, run, "a")) <= 2
+        name = list_dispatched(harness, run)[-1]
+        harness.deliver(call_worker.report(harness.last_dispatch(name)))
         ended += 1
         if ended in (2, 7):
-            rig.crash()
-            rig.deliver(caller.beat())
+            harness.crash()
+            harness.deliver(call_worker.heartbeat())
     assert ended == 10
-    rig.check()
+    harness.check_invariants()
 
 
-def test_a_retry_gives_its_place_to_another_one(rig: Rig, caller: Hand) -> None:
-    run = submit(rig, {"a": call(retry={"count": 1, "delay": "5s"}), "b": call()}, max_parallel=1)
-    rig.deliver(caller.report(rig.take_order("a"), Outcome.FAILED, cause=Cause.ERROR))
-    assert rig.states(run) == {"a": State.WAITING, "b": State.ORDERED}
-    rig.wait(seconds=7)
-    assert rig.states(run)["a"] is State.WAITING
-    rig.deliver(caller.report(rig.take_order("b")))
-    assert rig.states(run) == {"a": State.ORDERED, "b": State.SUCCEEDED}
+def test_a_retry_gives_its_place_to_another_one(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit(harness, {"a": call(retry={"count": 1, "delay": "5s"}), "b": call()}, max_parallel=1)
+    harness.deliver(call_worker.report(harness.last_dispatch("a"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
+    assert harness.get_states(run) == {"a": TaskState.WAITING, "b": TaskState.DISPATCHED}
+    harness.advance(seconds=7)
+    assert harness.get_states(run)["a"] is TaskState.WAITING
+    harness.deliver(call_worker.report(harness.last_dispatch("b")))
+    assert harness.get_states(run) == {"a": TaskState.DISPATCHED, "b": TaskState.SUCCEEDED}
 
 
 @pytest.mark.parametrize("top", [{"max_parallel": 2}, {"groups": {"few": {"max": 2}}}], ids=["run", "group"])
-def test_tasks_with_runs_of_their_own_are_bounded_like_others(rig: Rig, caller: Hand, top: dict[str, Any]) -> None:
+def test_tasks_with_runs_of_their_own_are_bounded_like_others(
+    harness: SchedulerHarness, call_worker: FakeWorker, top: dict[str, Any]
+) -> None:
     inner = {"workflow": "inner", "group": "few"} if "groups" in top else {"workflow": "inner"}
     tasks = {"each": {**inner, "for_each": [1, 2, 3]}, **{f"a{n}": inner for n in range(3)}}
-    run = submit(rig, tasks, workflows={"inner": {"tasks": {"t": call()}}}, **top)
-    rig.wait(seconds=1)
+    run = submit(harness, tasks, workflows={"inner": {"tasks": {"t": call()}}}, **top)
+    harness.advance(seconds=1)
     ended = set[TaskRef]()
-    while rig.run(run).state == RunState.RUNNING:
-        works = [name for name, state in rig.states(run).items() if state is State.DEFERRED and name != "each"]
+    while harness.get_run(run).state == RunState.RUNNING:
+        works = [
+            name for name, state in harness.get_states(run).items() if state is TaskState.DEFERRED and name != "each"
+        ]
         assert len(works) == min(2, 6 - len(ended))
-        order = next(order for order in rig.orders if order.ref not in ended)
-        rig.deliver(caller.report(order))
-        ended.add(order.ref)
+        dispatch = next(dispatch for dispatch in harness.dispatches if dispatch.ref not in ended)
+        harness.deliver(call_worker.report(dispatch))
+        ended.add(dispatch.ref)
         if len(ended) == 2:
-            rig.crash()
-            rig.deliver(caller.beat())
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
+            harness.crash()
+            harness.deliver(call_worker.heartbeat())
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
-def test_a_long_throttled_run_goes_on_after_a_pause_and_hears_the_next_wish(rig: Rig, caller: Hand) -> None:
-    run = submit(rig, {f"a{n}": call() for n in range(2_100)}, max_parallel=2)
+def test_a_long_throttled_run_goes_on_after_a_pause_and_hears_the_next_wish(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit(harness, {f"a{n}": call() for n in range(2_100)}, max_parallel=2)
     for what in ("pause", "resume", "pause"):
-        rig.do(lambda tx, what=what: tx.write(Changes(wanted=[Wish(run, what, rig.now)])))
-        rig.wait(seconds=1)
-        rig.wait(seconds=1)
-        assert (rig.run(run).paused_at is None) == (what == "resume")
+        harness.transact(
+            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+        )
+        harness.advance(seconds=1)
+        harness.advance(seconds=1)
+        assert (harness.get_run(run).paused_at is None) == (what == "resume")
 
 
-def test_a_long_group_hides_no_other(rig: Rig, caller: Hand) -> None:
+def test_a_long_group_hides_no_other(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {f"a{n}": call(group="long") for n in range(2_100)} | {f"b{n}": call(group="é%") for n in range(2)}
-    run = submit(rig, tasks, groups={"long": {"max": 1}, "é%": {"max": 1}})
-    rig.deliver(caller.report(rig.take_order("a0")))
-    rig.deliver(caller.report(rig.take_order("b0")))
-    states = rig.states(run)
-    assert [name for name, state in states.items() if state in (State.READY, State.ORDERED)] == ["a1", "b1"]
+    run = submit(harness, tasks, groups={"long": {"max": 1}, "é%": {"max": 1}})
+    harness.deliver(call_worker.report(harness.last_dispatch("a0")))
+    harness.deliver(call_worker.report(harness.last_dispatch("b0")))
+    states = harness.get_states(run)
+    assert [name for name, state in states.items() if state in (TaskState.READY, TaskState.DISPATCHED)] == ["a1", "b1"]
 
 
-def test_a_group_may_be_called_like_a_word_of_tasks(rig: Rig, caller: Hand) -> None:
-    run = submit(rig, {"a": call(group="allow_failure")}, groups={"allow_failure": {"max": 2}})
-    rig.deliver(caller.report(rig.take_order("a"), Outcome.FAILED, cause=Cause.ERROR))
-    assert rig.run(run).state == RunState.FAILED
+def test_a_group_may_be_called_like_a_word_of_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit(harness, {"a": call(group="allow_failure")}, groups={"allow_failure": {"max": 2}})
+    harness.deliver(call_worker.report(harness.last_dispatch("a"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
+    assert harness.get_run(run).state == RunState.FAILED
 
 
 def test_an_unknown_group_is_refused() -> None:
     tasks = {"a": call(group="fwe")}
     with pytest.raises(
-        InvalidWorkflow, match=r"tasks\.a\.group: there is no group 'fwe' in groups:; did you mean 'few'"
+        InvalidWorkflowError, match=r"tasks\.a\.group: there is no group 'fwe' in groups:; did you mean 'few'"
     ):
-        Definition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
+        WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
 
 
 def test_of_very_many_unknown_groups_only_some_are_taken_for_misspelt(monkeypatch: pytest.MonkeyPatch) -> None:
     compared: list[str] = []
-    monkeypatch.setattr("warrener.workflow.spec.task_parser.meant", lambda name, _: compared.append(name) or "")
+    monkeypatch.setattr("warrener.workflow.spec.task_parser.suggest_name", lambda name, _: compared.append(name) or "")
     tasks = {f"a{n}": call(group=f"other-{n}") for n in range(100)}
-    Definition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
+    WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
     assert compared == [f"other-{n}" for n in range(10)]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_max_parallel_of_each_map_also_bounds_items_that_run_again(rig: Rig, caller: Hand, restarts: bool) -> None:
+def test_max_parallel_of_each_map_also_bounds_items_that_run_again(
+    harness: SchedulerHarness, call_worker: FakeWorker, restarts: bool
+) -> None:
     bounded = call(for_each={"over": [1, 2, 3], "max_parallel": 1})
-    run = submit(rig, {"a": bounded, "b": bounded})
+    run = submit(harness, {"a": bounded, "b": bounded})
 
-    def finish_items(outcome: Outcome, **report: Any) -> None:
+    def finish_items(outcome: AttemptOutcome, **report: Any) -> None:
         for _ in range(3):
-            rig.wait(seconds=1)
-            assert (len(going(rig, run, "a")), len(going(rig, run, "b"))) == (1, 1)
+            harness.advance(seconds=1)
+            assert (len(list_dispatched(harness, run, "a")), len(list_dispatched(harness, run, "b"))) == (1, 1)
             if restarts:
-                rig.crash()
-                rig.hire(caller)
-            rig.deliver(*(caller.report(rig.take_order(name), outcome, **report) for name in going(rig, run)))
+                harness.crash()
+                harness.add_workers(call_worker)
+            harness.deliver(
+                *(
+                    call_worker.report(harness.last_dispatch(name), outcome, **report)
+                    for name in list_dispatched(harness, run)
+                )
+            )
 
-    finish_items(Outcome.FAILED, cause=Cause.ERROR)
-    assert rig.run(run).state == RunState.FAILED
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
-    finish_items(Outcome.SUCCEEDED)
-    assert rig.run(run).state == RunState.SUCCEEDED
+    finish_items(AttemptOutcome.FAILED, cause=FailureCause.ERROR)
+    assert harness.get_run(run).state == RunState.FAILED
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    finish_items(AttemptOutcome.SUCCEEDED)
+    assert harness.get_run(run).state == RunState.SUCCEEDED

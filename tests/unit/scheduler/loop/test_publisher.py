@@ -9,15 +9,15 @@ from structlog.testing import capture_logs
 
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
-from warrener.core.errors import BrokerBlocked
-from warrener.messages.topology import ORDERS, orders
+from warrener.core.errors import BrokerBlockedError
+from warrener.messages.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 from warrener_services.scheduler.loop import publisher as module
-from warrener_services.scheduler.loop.publisher import MAX_UNSENT, MAX_UNSENT_BYTES, Emitter
+from warrener_services.scheduler.loop.publisher import MAX_UNSENT, MAX_UNSENT_BYTES, OutboxPublisher
 
 _numbers = itertools.count()
 
 
-class Blocked(MemoryBroker):
+class BlockedBroker(MemoryBroker):
     """A broker with an alarm."""
 
     def __init__(self) -> None:
@@ -27,43 +27,43 @@ class Blocked(MemoryBroker):
     async def publish(self, message: Message) -> None:
         if not self.over.is_set():
             await asyncio.sleep(0)
-            raise BrokerBlocked("the broker is blocked: memory alarm")
+            raise BrokerBlockedError("the broker is blocked: memory alarm")
         await super().publish(message)
 
-    def trouble(self) -> str:
+    def get_error(self) -> str:
         return "" if self.over.is_set() else "the broker is blocked: memory alarm"
 
 
 def order(size_bytes: int = 1) -> Message:
-    return Message(ORDERS, "job", "orders/1", b"x" * size_bytes, f"m{next(_numbers)}")
+    return Message(DISPATCH_EXCHANGE, "job", "orders/1", b"x" * size_bytes, f"m{next(_numbers)}")
 
 
 async def test_who_ticks_waits_while_too_much_is_unsent_and_goes_on_when_the_broker_does() -> None:
-    broker = Blocked()
-    await broker.declare([orders("job")])
+    broker = BlockedBroker()
+    await broker.declare([get_dispatch_queue("job")])
     async with asyncio.TaskGroup() as tasks:
-        emitter = Emitter(broker, tasks)
-        emitter.emit([order() for _ in range(MAX_UNSENT - 1)], [])
-        await emitter.room(asyncio.Event())
-        emitter.emit([order()], [])
-        waiting = asyncio.create_task(emitter.room(asyncio.Event()))
+        emitter = OutboxPublisher(broker, tasks)
+        emitter.publish([order() for _ in range(MAX_UNSENT - 1)], [])
+        await emitter.wait_for_capacity(asyncio.Event())
+        emitter.publish([order()], [])
+        waiting = asyncio.create_task(emitter.wait_for_capacity(asyncio.Event()))
         await asyncio.wait([waiting], timeout=0.05)
         assert not waiting.done()
         broker.over.set()
         async with asyncio.timeout(20):
             await waiting
-            await emitter.idle(asyncio.Event())
-    assert len(emitter.take_confirmed(at_once=True)) == MAX_UNSENT
+            await emitter.wait_until_idle(asyncio.Event())
+    assert len(emitter.take_confirmed(force=True)) == MAX_UNSENT
 
 
 async def test_large_messages_are_counted_by_their_bytes() -> None:
-    broker = Blocked()
-    await broker.declare([orders("job")])
+    broker = BlockedBroker()
+    await broker.declare([get_dispatch_queue("job")])
     async with asyncio.TaskGroup() as tasks:
-        emitter = Emitter(broker, tasks)
+        emitter = OutboxPublisher(broker, tasks)
         large = [order(1024 * 1024) for _ in range(MAX_UNSENT_BYTES // 1024 // 1024)]
-        emitter.emit(large, [])
-        waiting = asyncio.create_task(emitter.room(asyncio.Event()))
+        emitter.publish(large, [])
+        waiting = asyncio.create_task(emitter.wait_for_capacity(asyncio.Event()))
         await asyncio.wait([waiting], timeout=0.05)
         assert not waiting.done()
         broker.over.set()
@@ -73,22 +73,22 @@ async def test_large_messages_are_counted_by_their_bytes() -> None:
 
 async def test_loose_messages_that_get_lost_make_room() -> None:
     async with asyncio.TaskGroup() as tasks:
-        emitter = Emitter(Blocked(), tasks)
-        emitter.emit([], [order() for _ in range(MAX_UNSENT)])
+        emitter = OutboxPublisher(BlockedBroker(), tasks)
+        emitter.publish([], [order() for _ in range(MAX_UNSENT)])
         async with asyncio.timeout(20):
-            await emitter.idle(asyncio.Event())
+            await emitter.wait_until_idle(asyncio.Event())
 
 
 async def test_a_long_wait_says_why(monkeypatch) -> None:
-    monkeypatch.setattr(module, "_LONG_S", 0.01)
-    monkeypatch.setattr(module, "_LOOK_S", 0.01)
-    broker = Blocked()
-    await broker.declare([orders("job")])
+    monkeypatch.setattr(module, "_WARN_AFTER_S", 0.01)
+    monkeypatch.setattr(module, "_POLL_INTERVAL_S", 0.01)
+    broker = BlockedBroker()
+    await broker.declare([get_dispatch_queue("job")])
     with capture_logs() as logs:
         async with asyncio.TaskGroup() as tasks:
-            emitter = Emitter(broker, tasks)
-            emitter.emit([order() for _ in range(MAX_UNSENT)], [])
-            waiting = asyncio.create_task(emitter.room(asyncio.Event()))
+            emitter = OutboxPublisher(broker, tasks)
+            emitter.publish([order() for _ in range(MAX_UNSENT)], [])
+            waiting = asyncio.create_task(emitter.wait_for_capacity(asyncio.Event()))
             while not logs:
                 await asyncio.sleep(0)
             broker.over.set()
@@ -101,13 +101,13 @@ async def test_a_long_wait_says_why(monkeypatch) -> None:
 
 
 async def test_who_is_told_to_end_does_not_wait_for_the_broker(monkeypatch) -> None:
-    monkeypatch.setattr(module, "_LOOK_S", 0.01)
-    broker, until = Blocked(), asyncio.Event()
-    await broker.declare([orders("job")])
+    monkeypatch.setattr(module, "_POLL_INTERVAL_S", 0.01)
+    broker, until = BlockedBroker(), asyncio.Event()
+    await broker.declare([get_dispatch_queue("job")])
     async with asyncio.TaskGroup() as tasks:
-        emitter = Emitter(broker, tasks)
-        emitter.emit([order() for _ in range(MAX_UNSENT)], [])
-        waiting = [asyncio.create_task(wait(until)) for wait in (emitter.room, emitter.idle)]
+        emitter = OutboxPublisher(broker, tasks)
+        emitter.publish([order() for _ in range(MAX_UNSENT)], [])
+        waiting = [asyncio.create_task(wait(until)) for wait in (emitter.wait_for_capacity, emitter.wait_until_idle)]
         until.set()
         async with asyncio.timeout(20):
             await asyncio.gather(*waiting)

@@ -11,23 +11,23 @@ import pytest
 from tests.support.scheduler_harness import memory_store
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
-from warrener.db.base import Changes
+from warrener.db.base import ChangeSet
 from warrener.db.rows.runs import DefinitionRow
-from warrener.maintenance.archive import Archive
-from warrener_services.scheduler.loop.retention import Keeping, OldRuns
+from warrener.maintenance.archive import ArchiveWriter
+from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy
 
 
-@pytest.mark.parametrize(("kept", "shard", "stays"), [("30d", 0, False), ("30d", 3, True), ("10s", 0, True)])
+@pytest.mark.parametrize(("stored", "shard", "stays"), [("30d", 0, False), ("30d", 3, True), ("10s", 0, True)])
 async def test_a_definition_without_runs_leaves_by_the_owner_of_the_first_shard(
-    kept: str, shard: int, stays: bool
+    stored: str, shard: int, stays: bool
 ) -> None:
-    keeping = Keeping(runs={"30d": timedelta(days=30), "10s": timedelta(seconds=10)}[kept])
+    keeping = RetentionPolicy(run_retention={"30d": timedelta(days=30), "10s": timedelta(seconds=10)}[stored])
     with memory_store() as store:
         await store.migrate(shards=4)
         unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
-        await store.transact(lambda tx: tx.write(Changes(definitions=[unused])))
-        await OldRuns(store, SystemClock(), lambda _: keeping).retire({shard: 0})
-        assert (await store.read(lambda tx: tx.runs.definition("d")) is not None) is stays
+        await store.transact(lambda tx: tx.write(ChangeSet(definitions=[unused])))
+        await RetentionCleaner(store, SystemClock(), lambda _: keeping).purge({shard: 0})
+        assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is stays
 
 
 @pytest.mark.parametrize(
@@ -37,14 +37,16 @@ async def test_a_definition_without_runs_leaves_by_the_owner_of_the_first_shard(
 async def test_the_configuration_in_the_store_holds_before_gossip_has_told_it(
     tmp_path: Path, name: str, value: str, stays: bool
 ) -> None:
-    keeping = partial(Keeping.of, Settings(keep_runs=timedelta(days=30)), Archive(tmp_path, "one"))
+    keeping = partial(
+        RetentionPolicy.from_settings, Settings(keep_runs=timedelta(days=30)), ArchiveWriter(tmp_path, "one")
+    )
     with memory_store() as store:
         await store.migrate(shards=4)
         unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
-        await store.transact(lambda tx: tx.write(Changes(definitions=[unused])))
+        await store.transact(lambda tx: tx.write(ChangeSet(definitions=[unused])))
         await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
-        await OldRuns(store, SystemClock(), keeping).retire({0: 0})
-        assert (await store.read(lambda tx: tx.runs.definition("d")) is not None) is stays
+        await RetentionCleaner(store, SystemClock(), keeping).purge({0: 0})
+        assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is stays
 
 
 async def test_a_purge_stops_when_its_policy_is_corrected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -54,8 +56,10 @@ async def test_a_purge_stops_when_its_policy_is_corrected(tmp_path: Path, monkey
         await store.transact(lambda tx: tx.configuration.set("keep_runs", "forever", datetime.now(UTC)))
         return steps.pop(0)
 
-    monkeypatch.setattr(OldRuns, "_step", step)
-    keeping = partial(Keeping.of, Settings(keep_runs=timedelta(hours=1)), Archive(tmp_path, "one"))
+    monkeypatch.setattr(RetentionCleaner, "_purge_batch", step)
+    keeping = partial(
+        RetentionPolicy.from_settings, Settings(keep_runs=timedelta(hours=1)), ArchiveWriter(tmp_path, "one")
+    )
     with memory_store() as store:
         await store.migrate(shards=4)
-        assert await OldRuns(store, SystemClock(), keeping).retire({0: 0}) == 500
+        assert await RetentionCleaner(store, SystemClock(), keeping).purge({0: 0}) == 500

@@ -10,9 +10,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.support.scheduler_harness import memory_store
-from warrener.core.errors import Fenced
+from warrener.core.errors import FencedError
 from warrener.db.base import Store
-from warrener_services.scheduler.loop.shard_leases import Ownership
+from warrener_services.scheduler.loop.shard_leases import ShardLeaseManager
 
 SHARDS = 16
 LEASE_S = 6.0
@@ -25,27 +25,29 @@ class Schedulers:
     def __init__(self, store: Store) -> None:
         self.now_s = 0.0
         self._store = store
-        self._lives = 0
-        self.up: dict[str, Ownership] = {}
+        self._instance_count = 0
+        self.up: dict[str, ShardLeaseManager] = {}
 
     def start(self, *names: str) -> None:
         for name in names:
-            self._lives += 1
-            self.up[name] = Ownership(self._store, name, f"life-{self._lives}", timedelta(seconds=LEASE_S), lambda: NOW)
+            self._instance_count += 1
+            self.up[name] = ShardLeaseManager(
+                self._store, name, f"life-{self._instance_count}", timedelta(seconds=LEASE_S), lambda: NOW
+            )
 
     async def rounds(self, number: int = 3) -> None:
         """Let everybody look a few times, as their sessions do."""
         for _ in range(number):
             self.now_s += LEASE_S / 4
             for one in self.up.values():
-                if not one.epochs or await one.keep():
-                    await one.take()
+                if not one.epochs or await one.renew():
+                    await one.acquire()
 
     def owned(self) -> dict[str, set[int]]:
         return {name: set(one.epochs) for name, one in self.up.items()}
 
     async def assert_even(self) -> None:
-        owners = Counter(row.owner for row in await self._store.read(lambda tx: tx.shards.all()))
+        owners = Counter(row.owner for row in await self._store.read(lambda tx: tx.shards.list_all()))
         assert {name: len(shards) for name, shards in self.owned().items()} == dict(owners)
         assert max(owners.values()) - min(owners.values()) <= 1
         assert sum(owners.values()) == SHARDS
@@ -67,7 +69,7 @@ async def schedulers(store: Store, monkeypatch: pytest.MonkeyPatch) -> Scheduler
 
 async def test_the_first_takes_everything(schedulers: Schedulers) -> None:
     schedulers.start("a")
-    assert set(await schedulers.up["a"].take()) == set(range(SHARDS))
+    assert set(await schedulers.up["a"].acquire()) == set(range(SHARDS))
 
 
 async def test_schedulers_that_come_get_their_share(schedulers: Schedulers) -> None:
@@ -95,8 +97,8 @@ async def test_the_shards_of_a_dead_scheduler_move_once_it_was_silent_for_a_leas
     assert schedulers.owned() == {"a": before["a"], "c": before["c"]}
     await schedulers.rounds(3)  # within 9 s: see the setting
     await schedulers.assert_even()
-    with pytest.raises(Fenced):
-        await lost.keep()
+    with pytest.raises(FencedError):
+        await lost.renew()
 
 
 async def test_a_frozen_scheduler_is_fenced_and_joins_again(schedulers: Schedulers) -> None:
@@ -105,9 +107,9 @@ async def test_a_frozen_scheduler_is_fenced_and_joins_again(schedulers: Schedule
     frozen = schedulers.up.pop("c")
     had = set(frozen.epochs)
     await schedulers.rounds(6)
-    with pytest.raises(Fenced, match="belong to another scheduler"):
-        await frozen.keep()
-    await frozen.take()  # its session ended, and the next one begins
+    with pytest.raises(FencedError, match="belong to another scheduler"):
+        await frozen.renew()
+    await frozen.acquire()  # its session ended, and the next one begins
     schedulers.up["c"] = frozen
     await schedulers.rounds()
     await schedulers.assert_even()
@@ -121,8 +123,8 @@ async def test_who_was_frozen_does_not_think_that_the_others_were_silent(schedul
     for _ in range(3):
         await schedulers.rounds(1)
     schedulers.now_s += LEASE_S - 4.6  # its own silence is a lease now, and so is its view of the others
-    await schedulers.up["b"].keep()
-    await frozen.keep()
+    await schedulers.up["b"].renew()
+    await frozen.renew()
     assert frozen.others == {"b"}
 
 
@@ -140,7 +142,7 @@ async def test_a_pause_while_reading_is_not_the_silence_of_others(
 
     with monkeypatch.context() as patch:
         patch.setattr(store, "transact", slow)
-        assert await schedulers.up["a"].keep() is False
+        assert await schedulers.up["a"].renew() is False
     assert schedulers.up["a"].others == {"b"}
 
 
@@ -159,8 +161,8 @@ async def test_two_of_one_name_are_told_so(schedulers: Schedulers) -> None:
     first = schedulers.up["a"]
     schedulers.start("a")
     await schedulers.rounds(1)
-    with pytest.raises(Fenced, match="another scheduler is called a too; give each its own WARRENER_WORKER"):
-        await first.keep()
+    with pytest.raises(FencedError, match="another scheduler is called a too; give each its own WARRENER_WORKER"):
+        await first.renew()
 
 
 async def test_more_schedulers_than_shards_stand_by(schedulers: Schedulers) -> None:
@@ -173,6 +175,6 @@ async def test_more_schedulers_than_shards_stand_by(schedulers: Schedulers) -> N
 async def test_nothing_moves_without_a_reason(schedulers: Schedulers, store: Store) -> None:
     schedulers.start("a", "b", "c")
     await schedulers.rounds()
-    before = [row.epoch for row in await store.read(lambda tx: tx.shards.all())]
+    before = [row.epoch for row in await store.read(lambda tx: tx.shards.list_all())]
     await schedulers.rounds(10)
-    assert [row.epoch for row in await store.read(lambda tx: tx.shards.all())] == before
+    assert [row.epoch for row in await store.read(lambda tx: tx.shards.list_all())] == before

@@ -11,13 +11,13 @@ from typing import Any, cast
 
 import pytest
 
-from tests.support.scheduler_harness import Rig
+from tests.support.scheduler_harness import SchedulerHarness
 from warrener.broker.base import Delivery
-from warrener.core.errors import Fenced, StoreRefused, StoreUnavailable
-from warrener_services.scheduler.engine import Effects
+from warrener.core.errors import FencedError, StoreRejectedError, StoreUnavailableError
+from warrener_services.scheduler.engine import TickEffects
 from warrener_services.scheduler.loop import tick_loop
-from warrener_services.scheduler.loop.input_buffer import Inlet
-from warrener_services.scheduler.loop.tick_loop import Rounds
+from warrener_services.scheduler.loop.input_buffer import InputBuffer
+from warrener_services.scheduler.loop.tick_loop import TickLoop
 
 FIRST, SECOND = (
     Delivery("q", "", "", "", name.encode(), name, False, 4, None, None, {}, None) for name in ("first", "second")
@@ -53,19 +53,19 @@ class _Store:
     def __init__(self, inlet: _Inlet) -> None:
         self._inlet = inlet
         self.applied: list[list[Delivery]] = []
-        self.book_is_ahead = self.built_on_sand = False
+        self.state_is_ahead = self.used_uncommitted_state = False
 
     async def transact(self, _work: Any) -> None: ...
 
     async def apply(self, work: Any) -> Any:
-        self.built_on_sand |= self.book_is_ahead
+        self.used_uncommitted_state |= self.state_is_ahead
         deliveries, _ = work(None)
         self.applied.append(deliveries.seen)
         if self.applied == [[FIRST]]:
             await self._inlet.second_round.wait()
-            self.book_is_ahead = True
+            self.state_is_ahead = True
             raise RuntimeError("the write failed")
-        return Effects()
+        return TickEffects()
 
 
 class _Hung(_Inlet):
@@ -76,80 +76,80 @@ class _Hung(_Inlet):
             await asyncio.Event().wait()
 
 
-def rounds_over(store: Any, inlet: _Inlet, news: asyncio.Event) -> Any:
+def rounds_over(store: Any, inlet: _Inlet, updates: asyncio.Event) -> Any:
     def tick(_tx: object, deliveries: list[Delivery], *_: object, **__: object) -> Any:
         return SimpleNamespace(seen=list(deliveries)), None
 
     async def load() -> None:
-        store.book_is_ahead = False
+        store.state_is_ahead = False
 
-    async def room(_until: object) -> None: ...
+    async def capacity(_until: object) -> None: ...
 
     engine: Any = SimpleNamespace(book=SimpleNamespace(look_at=None), tick=tick, blame=lambda _: None)
-    emitter: Any = SimpleNamespace(take_confirmed=list, give_back=lambda _: None, emit=lambda *_: None, room=room)
+    emitter: Any = SimpleNamespace(take_confirmed=list, give_back=lambda _: None, emit=lambda *_: None, room=capacity)
     clock: Any = SimpleNamespace(now=lambda: datetime.now(UTC))
     reported, submitted = cast("Any", inlet), cast("Any", _Inlet())
-    return Rounds(
+    return TickLoop(
         engine,
         store,
         clock,
         emitter,
         reported=reported,
         submitted=submitted,
-        news=news,
+        wakeup=updates,
         load=load,
-        grow=lambda _: None,
-        ask=lambda: None,
-        dispatch=lambda: None,
+        plan_large_run=lambda _: None,
+        request_rebalance=lambda: None,
+        signal_events=lambda: None,
     )
 
 
 async def test_no_round_is_built_on_one_that_has_just_failed() -> None:
-    inlet, until, news = _Inlet(FIRST, SECOND), asyncio.Event(), asyncio.Event()
+    inlet, until, updates = _Inlet(FIRST, SECOND), asyncio.Event(), asyncio.Event()
     store = _Store(inlet)
-    running = asyncio.create_task(rounds_over(store, inlet, news).run(until))
-    news.set()
+    running = asyncio.create_task(rounds_over(store, inlet, updates).run(until))
+    updates.set()
     async with asyncio.timeout(5):
         while len(inlet.settled) < 2:
             await asyncio.sleep(0)
     until.set()
-    news.set()
+    updates.set()
     await running
-    assert not store.built_on_sand
+    assert not store.used_uncommitted_state
     assert store.applied == [[FIRST], [FIRST], [SECOND]]
 
 
 async def test_a_round_that_hangs_ends_the_session(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tick_loop, "_PATIENCE_S", 0.2)
-    inlet, news = _Hung(SECOND), asyncio.Event()
-    news.set()
-    with pytest.raises(StoreUnavailable, match="given up"):
+    monkeypatch.setattr(tick_loop, "_ROUND_TIMEOUT_S", 0.2)
+    inlet, updates = _Hung(SECOND), asyncio.Event()
+    updates.set()
+    with pytest.raises(StoreUnavailableError, match="given up"):
         async with asyncio.timeout(5):
-            await rounds_over(_Store(inlet), inlet, news).run(asyncio.Event())
+            await rounds_over(_Store(inlet), inlet, updates).run(asyncio.Event())
 
 
 async def test_many_rows_that_ticks_fail_at_are_left_aside_one_after_another() -> None:
-    inlet, news, until = _Inlet(), asyncio.Event(), asyncio.Event()
+    inlet, updates, until = _Inlet(), asyncio.Event(), asyncio.Event()
     left = list(range(2_000))
-    going = rounds_over(_Store(inlet), inlet, news)
-    going._engine.blame = lambda _: left.pop()
+    active = rounds_over(_Store(inlet), inlet, updates)
+    active._engine.blame = lambda _: left.pop()
 
     async def tick(_: object) -> None:
         if left:
             raise ValueError("a bad row")
         until.set()
 
-    going._tick = tick
-    await going._handle([FIRST])
+    active._tick = tick
+    await active._handle([FIRST])
     assert until.is_set()
 
 
-async def test_no_row_is_blamed_by_a_scheduler_that_has_lost_its_shards(rig: Rig) -> None:
-    going, blamed = rounds_over(rig.store, _Inlet(), asyncio.Event()), list[Exception]()
-    going._engine.book.epochs = {shard: epoch - 1 for shard, epoch in rig.epochs.items()}
-    going._engine.blame = blamed.append
-    with pytest.raises(Fenced):
-        await going._handle_failed(AssertionError("the book is out of date"), [])
+async def test_no_row_is_blamed_by_a_scheduler_that_has_lost_its_shards(harness: SchedulerHarness) -> None:
+    active, blamed = rounds_over(harness.store, _Inlet(), asyncio.Event()), list[Exception]()
+    active._engine.book.epochs = {shard: epoch - 1 for shard, epoch in harness.epochs.items()}
+    active._engine.blame = blamed.append
+    with pytest.raises(FencedError):
+        await active._handle_failed(AssertionError("the book is out of date"), [])
     assert not blamed
 
 
@@ -157,16 +157,16 @@ async def test_no_row_is_blamed_by_a_scheduler_that_has_lost_its_shards(rig: Rig
 async def test_messages_whose_run_another_scheduler_accepted_are_handled_together_again(
     refusals: int, ticks: list[int]
 ) -> None:
-    going, tried = rounds_over(_Store(_Inlet()), _Inlet(), asyncio.Event()), []
+    active, tried = rounds_over(_Store(_Inlet()), _Inlet(), asyncio.Event()), []
 
     async def tick(deliveries: list[Delivery], **_: object) -> None:
         tried.append(len(deliveries))
         if len(tried) <= refusals:
-            raise StoreRefused("duplicate key")
+            raise StoreRejectedError("duplicate key")
 
-    going._tick = tick
-    going._engine.is_untouched = True
-    await going._handle([FIRST, SECOND])
+    active._tick = tick
+    active._engine.is_untouched = True
+    await active._handle([FIRST, SECOND])
     assert tried == ticks
 
 
@@ -176,50 +176,50 @@ async def test_a_submission_that_a_tick_put_off_is_settled_by_the_next_one() -> 
     async def settle(deliveries: Iterable[Delivery]) -> None:
         settled.append(list(deliveries))
 
-    async def apply(work: Any) -> Effects:
+    async def apply(work: Any) -> TickEffects:
         seen = work(None)[0].seen
-        return Effects(put_off=[one for one in seen if one is SECOND and FIRST in seen])
+        return TickEffects(postponed=[one for one in seen if one is SECOND and FIRST in seen])
 
-    news, until = asyncio.Event(), asyncio.Event()
-    submitted = Inlet(cast("Any", SimpleNamespace(settle=settle)), news)
+    updates, until = asyncio.Event(), asyncio.Event()
+    submitted = InputBuffer(cast("Any", SimpleNamespace(settle=settle)), updates)
     submitted.add([FIRST, SECOND])
-    news.set()
-    going = rounds_over(SimpleNamespace(apply=apply, book_is_ahead=False), _Inlet(), news)
-    going._submitted = submitted
-    running = asyncio.create_task(going.run(until))
+    updates.set()
+    active = rounds_over(SimpleNamespace(apply=apply, book_is_ahead=False), _Inlet(), updates)
+    active._submissions = submitted
+    running = asyncio.create_task(active.run(until))
     async with asyncio.timeout(5):
         while [SECOND] not in settled:
             await asyncio.sleep(0)
     until.set()
-    news.set()
+    updates.set()
     await running
     assert [some for some in settled if some] == [[FIRST], [SECOND]]
 
 
 async def test_beside_a_round_only_an_urgent_submission_begins_while_such_ones_come() -> None:
     begun: list[list[Delivery]] = []
-    written, news, until = asyncio.Event(), asyncio.Event(), asyncio.Event()
+    written, updates, until = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
-    async def apply(work: Any) -> Effects:
+    async def apply(work: Any) -> TickEffects:
         begun.append(work(None)[0].seen)
-        news.set()
+        updates.set()
         await written.wait()
-        return Effects()
+        return TickEffects()
 
     async def settle(_: object) -> None: ...
 
     urgent, another = replace(FIRST, priority=9), replace(SECOND, priority=9)
-    submitted = Inlet(cast("Any", SimpleNamespace(settle=settle)), news)
+    submitted = InputBuffer(cast("Any", SimpleNamespace(settle=settle)), updates)
     submitted.add([urgent])
-    news.set()
-    going = rounds_over(SimpleNamespace(apply=apply, book_is_ahead=False), _Inlet(FIRST, SECOND), news)
-    going._submitted = submitted
-    running = asyncio.create_task(going.run(until))
+    updates.set()
+    active = rounds_over(SimpleNamespace(apply=apply, book_is_ahead=False), _Inlet(FIRST, SECOND), updates)
+    active._submissions = submitted
+    running = asyncio.create_task(active.run(until))
     for _ in range(20):
         await asyncio.sleep(0)
     assert begun == [[FIRST, urgent]]
     submitted.add([another])
-    news.set()
+    updates.set()
     async with asyncio.timeout(5):
         while len(begun) < 2:
             await asyncio.sleep(0)

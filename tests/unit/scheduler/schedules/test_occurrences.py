@@ -14,42 +14,47 @@ from typing import Any
 import pytest
 from sqlalchemy import text
 
-from tests.support.sampling import case_count, some
-from tests.support.scheduler_harness import at_once, call
-from tests.support.schedules_harness import Office
-from warrener.core.errors import Conflict, Fenced, InvalidWorkflow
-from warrener.core.timezones import stamp
-from warrener_services.cli.formatting.schedules import outlook, show_schedules
-from warrener_services.scheduler.engine import Engine
+from tests.support.sampling import case_count, sample
+from tests.support.scheduler_harness import call, run_sync
+from tests.support.schedules_harness import SchedulesHarness
+from warrener.core.errors import ConflictError, FencedError, InvalidWorkflowError
+from warrener.core.timezones import format_timestamp
+from warrener_services.cli.formatting.schedules import describe_next_occurrence, print_schedules
+from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.schedules import evaluator, occurrences, polling
 
 MINUTELY, HOURLY = {"cron": "* * * * *"}, {"cron": "@hourly"}
 
 
 @pytest.fixture
-def office() -> Office:
-    return Office()
+def schedules_harness() -> SchedulesHarness:
+    return SchedulesHarness()
 
 
-def test_a_run_has_the_logical_time_and_the_parameters_of_its_fire(office: Office) -> None:
+def test_a_run_has_the_logical_time_and_the_parameters_of_its_fire(schedules_harness: SchedulesHarness) -> None:
     params = {"day": "{{ logical | date }}", "span": ["{{ previous }}", "{{ next | date }}"]}
-    office.deploy({"cron": "0 1 * * *", "zone": "Pacific/Auckland", "params": params}, params={"day": "", "span": []})
-    office.go_to("11:59:59.5")
-    assert (office.fires(), stamp(office.engine.book.look_at)) == ([], "2026-03-01T12:00:00Z")
-    office.go_to("12:00:07")
-    (fire,) = office.fires()
-    run = office.run(fire.run)
-    assert (stamp(run.logical_time), fire.offset_s, run.owner) == ("2026-03-01T12:00:00Z", 13 * 3600, "me")
+    schedules_harness.deploy(
+        {"cron": "0 1 * * *", "zone": "Pacific/Auckland", "params": params}, params={"day": "", "span": []}
+    )
+    schedules_harness.advance_to("11:59:59.5")
+    assert (schedules_harness.list_occurrences(), format_timestamp(schedules_harness.engine.state.next_poll_at)) == (
+        [],
+        "2026-03-01T12:00:00Z",
+    )
+    schedules_harness.advance_to("12:00:07")
+    (fire,) = schedules_harness.list_occurrences()
+    run = schedules_harness.get_run(fire.run)
+    assert (format_timestamp(run.logical_time), fire.offset_s, run.owner) == ("2026-03-01T12:00:00Z", 13 * 3600, "me")
     assert json.loads(run.params) == {"day": "2026-03-02", "span": ["2026-03-01T01:00:00+13:00", "2026-03-03"]}
-    office.crash()
-    office.go_to("12:00:14")
-    assert office.all_runs() == [run.id]
+    schedules_harness.crash()
+    schedules_harness.advance_to("12:00:14")
+    assert schedules_harness.list_runs() == [run.id]
 
 
-def test_the_day_of_utc_is_warned_of_with_the_spelling_for_the_zone(office: Office) -> None:
+def test_the_day_of_utc_is_warned_of_with_the_spelling_for_the_zone(schedules_harness: SchedulesHarness) -> None:
     def warnings(expression: str, zone: str = "Pacific/Auckland") -> list[str]:
         task = call(args={"day": f"{{{{ {expression} }}}}"})
-        return office.deploy({**HOURLY, "zone": zone}, tasks={"a": task}).warnings
+        return schedules_harness.deploy({**HOURLY, "zone": zone}, tasks={"a": task}).warnings
 
     assert warnings("run.logical_time | date", "UTC") == warnings("run.logical_time | date('%H:%MZ')") == []
     assert warnings("run.logical_time | shift(-1, 'days') | date")
@@ -57,16 +62,18 @@ def test_the_day_of_utc_is_warned_of_with_the_spelling_for_the_zone(office: Offi
     (warning,) = warnings("run.logical_time|date('%d')")
     assert "tasks.a.call.args.day" in warning
     assert warnings(warning.split("`")[3]) == []
-    office.go_to("12:00")
-    assert office.orders[0].body["args"] == {"day": "2026-03-02"}
+    schedules_harness.advance_to("12:00")
+    assert schedules_harness.dispatches[0].body["args"] == {"day": "2026-03-02"}
 
 
-def test_a_fire_asks_for_no_run_times_of_its_own(office: Office, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener.db.queries.tasks.SqlRunTimes.of", None)
-    office.deploy(MINUTELY)
-    office.go_to("11:59:59.5")
-    office.go_to("12:00:07")
-    assert office.run(office.fires()[0].run).state == "running"
+def test_a_fire_asks_for_no_run_times_of_its_own(
+    schedules_harness: SchedulesHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("warrener.db.queries.tasks.SqlRunTimeQueries.get_means", None)
+    schedules_harness.deploy(MINUTELY)
+    schedules_harness.advance_to("11:59:59.5")
+    schedules_harness.advance_to("12:00:07")
+    assert schedules_harness.get_run(schedules_harness.list_occurrences()[0].run).state == "running"
 
 
 @pytest.mark.parametrize(
@@ -79,52 +86,62 @@ def test_a_fire_asks_for_no_run_times_of_its_own(office: Office, monkeypatch: py
 )
 def test_runs_that_take_longer_than_their_step_keep_their_logical_times(overlap: str, started: list[str]) -> None:
     """argoproj/argo-workflows#6778."""
-    office = Office("2021-09-21T14:27:50Z")
-    office.deploy({**MINUTELY, "overlap": overlap, "until": "2021-09-21T14:34Z"})
+    schedules_harness = SchedulesHarness("2021-09-21T14:27:50Z")
+    schedules_harness.deploy({**MINUTELY, "overlap": overlap, "until": "2021-09-21T14:34Z"})
     for _ in range(70):
-        office.wait(seconds=9)
-        if any(office.now - office.run(run).accepted_at > timedelta(seconds=100) for run in office.going()):
-            office.finish()
+        schedules_harness.advance(seconds=9)
+        if any(
+            schedules_harness.now - schedules_harness.get_run(run).accepted_at > timedelta(seconds=100)
+            for run in schedules_harness.list_active_runs()
+        ):
+            schedules_harness.finish_calls()
         else:
-            office.wait(seconds=1)
-        office.settle()
-    assert [f"{one.logical_time:%M} {one.at:%M:%S}" for one in office.fires() if one.run] == started
-    first, second, *others = office.fires()
+            schedules_harness.advance(seconds=1)
+        schedules_harness.settle()
+    assert [
+        f"{one.logical_time:%M} {one.at:%M:%S}" for one in schedules_harness.list_occurrences() if one.run
+    ] == started
+    first, second, *others = schedules_harness.list_occurrences()
     assert len(others) == 4
     assert overlap != "skip" or first.run in second.detail
 
 
-def test_a_fire_cancels_the_run_before_it_and_waits_for_its_closing_tasks(office: Office) -> None:
-    office.deploy({**MINUTELY, "overlap": "cancel_running"}, tasks={"a": call(), "z": call()}, **{"finally": ["z"]})
+def test_a_fire_cancels_the_run_before_it_and_waits_for_its_closing_tasks(schedules_harness: SchedulesHarness) -> None:
+    schedules_harness.deploy(
+        {**MINUTELY, "overlap": "cancel_running"}, tasks={"a": call(), "z": call()}, **{"finally": ["z"]}
+    )
     for moment in ("12:00", "12:01", "12:01:30", "12:02"):
-        office.go_to(moment)
-    assert office.ledger() == ["12:00 started", "12:01 superseded", "12:02 waiting"]
-    office.finish()
-    assert office.states(office.fires()[0].run) == {"a": "cancelled", "z": "succeeded"}
-    assert office.ledger()[-1] == "12:02 started"
+        schedules_harness.advance_to(moment)
+    assert schedules_harness.format_history() == ["12:00 started", "12:01 superseded", "12:02 waiting"]
+    schedules_harness.finish_calls()
+    assert schedules_harness.get_states(schedules_harness.list_occurrences()[0].run) == {
+        "a": "cancelled",
+        "z": "succeeded",
+    }
+    assert schedules_harness.format_history()[-1] == "12:02 started"
 
 
 @pytest.mark.parametrize(("misfire", "fate"), [("skip", "missed"), ("latest", "started")])
 def test_a_fire_within_a_pause_is_missed(misfire: str, fate: str) -> None:
     """apache/airflow#57488, #38669."""
-    office = Office("2025-02-21T14:00Z")
-    office.deploy({"cron": "45 20 * * 5", "zone": "Europe/Moscow", "misfire": misfire})
-    office.pause()
-    office.go_to("2025-02-24T06:00Z")
-    assert office.fires() == []
-    office.resume()
-    office.go_to("06:00:01")
-    office.finish()
-    office.go_to("2025-02-28T17:45Z")
-    assert office.ledger("%d %H:%M") == [f"21 17:45 {fate}", "28 17:45 started"]
+    schedules_harness = SchedulesHarness("2025-02-21T14:00Z")
+    schedules_harness.deploy({"cron": "45 20 * * 5", "zone": "Europe/Moscow", "misfire": misfire})
+    schedules_harness.pause()
+    schedules_harness.advance_to("2025-02-24T06:00Z")
+    assert schedules_harness.list_occurrences() == []
+    schedules_harness.resume()
+    schedules_harness.advance_to("06:00:01")
+    schedules_harness.finish_calls()
+    schedules_harness.advance_to("2025-02-28T17:45Z")
+    assert schedules_harness.format_history("%d %H:%M") == [f"21 17:45 {fate}", "28 17:45 started"]
 
 
-def test_a_slow_moment_is_no_misfire(office: Office) -> None:
+def test_a_slow_moment_is_no_misfire(schedules_harness: SchedulesHarness) -> None:
     """apache/airflow#33404."""
-    office.deploy({**MINUTELY, "misfire": "skip"})
-    office.go_to("12:01:20")
-    office.finish()
-    assert office.ledger() == ["12:00 started", "12:01 started"]
+    schedules_harness.deploy({**MINUTELY, "misfire": "skip"})
+    schedules_harness.advance_to("12:01:20")
+    schedules_harness.finish_calls()
+    assert schedules_harness.format_history() == ["12:00 started", "12:01 started"]
 
 
 @pytest.mark.parametrize(
@@ -139,41 +156,51 @@ def test_a_slow_moment_is_no_misfire(office: Office) -> None:
         ({"except": "2026-03-01"}, "calendar calendar calendar"),
     ],
 )
-def test_each_logical_time_of_an_outage_has_its_row(office: Office, fields: dict[str, Any], fates: str) -> None:
-    office.deploy({**HOURLY, **fields})
-    office.go_to("14:30")
-    assert office.ledger("%H") == [f"{hour} {fate}" for hour, fate in enumerate(fates.split(), start=12)]
+def test_each_logical_time_of_an_outage_has_its_row(
+    schedules_harness: SchedulesHarness, fields: dict[str, Any], fates: str
+) -> None:
+    schedules_harness.deploy({**HOURLY, **fields})
+    schedules_harness.advance_to("14:30")
+    assert schedules_harness.format_history("%H") == [
+        f"{hour} {fate}" for hour, fate in enumerate(fates.split(), start=12)
+    ]
 
 
 @pytest.mark.parametrize(("now", "due"), [("12:04", "14:00"), ("12:30", "14:30")])
 def test_a_deadline_counts_from_the_logical_time_unless_the_fire_is_caught_up(
-    office: Office, now: str, due: str
+    schedules_harness: SchedulesHarness, now: str, due: str
 ) -> None:
-    office.deploy(HOURLY, tasks={"a": call(deadline="2h")})
-    office.go_to(now)
-    assert f"{office.task(office.going()[0]).deadline_at:%H:%M}" == due
+    schedules_harness.deploy(HOURLY, tasks={"a": call(deadline="2h")})
+    schedules_harness.advance_to(now)
+    assert f"{schedules_harness.get_task(schedules_harness.list_active_runs()[0]).deadline_at:%H:%M}" == due
 
 
-def test_other_tasks_keep_the_cursor_and_other_times_begin_now(office: Office) -> None:
-    office.deploy(HOURLY)
-    office.now += timedelta(minutes=30)
-    office.deploy({**HOURLY, "overlap": "allow"}, tasks={"b": call()})
-    office.settle()
-    office.now += timedelta(hours=2)
-    office.deploy({"cron": "*/30 * * * *", "misfire": "all", "overlap": "allow"})
-    office.go_to("14:30")
-    assert office.ledger() == ["12:00 started", "13:00 changed", "14:30 started"]
-    assert [(one.version, *office.states(one.run)) for one in office.fires() if one.run] == [(2, "b"), (3, "a")]
+def test_other_tasks_keep_the_cursor_and_other_times_begin_now(schedules_harness: SchedulesHarness) -> None:
+    schedules_harness.deploy(HOURLY)
+    schedules_harness.now += timedelta(minutes=30)
+    schedules_harness.deploy({**HOURLY, "overlap": "allow"}, tasks={"b": call()})
+    schedules_harness.settle()
+    schedules_harness.now += timedelta(hours=2)
+    schedules_harness.deploy({"cron": "*/30 * * * *", "misfire": "all", "overlap": "allow"})
+    schedules_harness.advance_to("14:30")
+    assert schedules_harness.format_history() == ["12:00 started", "13:00 changed", "14:30 started"]
+    assert [
+        (one.version, *schedules_harness.get_states(one.run)) for one in schedules_harness.list_occurrences() if one.run
+    ] == [(2, "b"), (3, "a")]
 
 
-def test_a_full_queue_is_alerted_once_and_ends_with_its_schedule(office: Office) -> None:
-    office.deploy({"every": "1s", "misfire": "all"})
-    office.go_to("12:19:30")
-    assert Counter(office.ledger("%d")) == {"01 started": 1, "01 waiting": 1_000, "01 queue_full": 199}
-    office.deploy(None)
-    office.go_to("12:20")
-    assert "01 waiting" not in office.ledger("%d")
-    assert [alert.over for alert in office.alerts if alert.kind == "schedule-trouble"] == [False, True]
+def test_a_full_queue_is_alerted_once_and_ends_with_its_schedule(schedules_harness: SchedulesHarness) -> None:
+    schedules_harness.deploy({"every": "1s", "misfire": "all"})
+    schedules_harness.advance_to("12:19:30")
+    assert Counter(schedules_harness.format_history("%d")) == {
+        "01 started": 1,
+        "01 waiting": 1_000,
+        "01 queue_full": 199,
+    }
+    schedules_harness.deploy(None)
+    schedules_harness.advance_to("12:20")
+    assert "01 waiting" not in schedules_harness.format_history("%d")
+    assert [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-trouble"] == [False, True]
 
 
 @pytest.mark.parametrize(
@@ -185,22 +212,24 @@ def test_a_full_queue_is_alerted_once_and_ends_with_its_schedule(office: Office)
     ],
 )
 def test_a_queue_has_its_order_and_its_bound_loses_no_fire(
-    office: Office, fields: dict[str, Any], minutes: list[int], monkeypatch: pytest.MonkeyPatch
+    schedules_harness: SchedulesHarness, fields: dict[str, Any], minutes: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(evaluator, "AT_ONCE", 2)
+    monkeypatch.setattr(evaluator, "MAX_PER_SCHEDULE", 2)
     schedule = {**MINUTELY, "until": "2026-03-01T12:05Z", "misfire": "all", **fields}
-    office.deploy(schedule)
-    office.go_to("13:00")
-    view = office.deploy(schedule)
+    schedules_harness.deploy(schedule)
+    schedules_harness.advance_to("13:00")
+    view = schedules_harness.deploy(schedule)
     assert (view.waiting, view.overdue_since) == (fields.get("max_waiting", 4), None)
     started = []
-    while going := office.going():
-        started += [office.run(run).logical_time.minute for run in going]
-        office.finish()
+    while active := schedules_harness.list_active_runs():
+        started += [schedules_harness.get_run(run).logical_time.minute for run in active]
+        schedules_harness.finish_calls()
     assert started == minutes
 
 
-def test_parameters_that_fail_are_refused_at_the_deploy_or_alerted_at_their_fire(office: Office) -> None:
+def test_parameters_that_fail_are_refused_at_the_deploy_or_alerted_at_their_fire(
+    schedules_harness: SchedulesHarness,
+) -> None:
     def dividing(minute: int) -> dict[str, Any]:
         return {
             **MINUTELY,
@@ -208,67 +237,75 @@ def test_parameters_that_fail_are_refused_at_the_deploy_or_alerted_at_their_fire
             "params": {"n": f"{{{{ 1 // (logical | date('%M') | int - {minute}) }}}}"},
         }
 
-    with pytest.raises(InvalidWorkflow, match=r"schedule\.params\.n"):
-        office.deploy(dividing(0), params={"n": 0})
-    office.deploy(dividing(1), params={"n": 0})
-    office.go_to("12:02")
-    assert office.ledger() == ["12:00 started", "12:01 refused", "12:02 started"]
-    assert [alert.over for alert in office.alerts if alert.kind == "schedule-trouble"] == [False, True]
+    with pytest.raises(InvalidWorkflowError, match=r"schedule\.params\.n"):
+        schedules_harness.deploy(dividing(0), params={"n": 0})
+    schedules_harness.deploy(dividing(1), params={"n": 0})
+    schedules_harness.advance_to("12:02")
+    assert schedules_harness.format_history() == ["12:00 started", "12:01 refused", "12:02 started"]
+    assert [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-trouble"] == [False, True]
 
 
-def test_a_scheduler_that_lost_the_shard_writes_no_fire(office: Office) -> None:
-    office.deploy({**HOURLY, "misfire": "skip"})
-    frozen = office.engine
-    office.crash()
-    office.engine = frozen
-    with pytest.raises(Fenced):
-        office.go_to("12:30")
-    assert office.fires() == []
+def test_a_scheduler_that_lost_the_shard_writes_no_fire(schedules_harness: SchedulesHarness) -> None:
+    schedules_harness.deploy({**HOURLY, "misfire": "skip"})
+    frozen = schedules_harness.engine
+    schedules_harness.crash()
+    schedules_harness.engine = frozen
+    with pytest.raises(FencedError):
+        schedules_harness.advance_to("12:30")
+    assert schedules_harness.list_occurrences() == []
 
 
-def test_a_damaged_schedule_stops_no_other_and_a_deploy_mends_it(office: Office) -> None:
+def test_a_damaged_schedule_stops_no_other_and_a_deploy_mends_it(schedules_harness: SchedulesHarness) -> None:
     for name in ("bad", "w"):
-        office.deploy(HOURLY, workflow=name)
-    at_once(office.store.look(lambda it: it.execute(text("UPDATE deployed SET rule = '[' WHERE schedule LIKE '%bad'"))))
-    with pytest.raises(InvalidWorkflow) as fault:
-        office.go_to("12:00")
-    office.engine.blame(fault.value)
-    office.own()
-    office.settle()
-    assert office.ledger() == ["12:00 started"]
-    assert office.deploy(HOURLY, workflow="bad").version == 2
-    office.go_to("13:00")
-    assert [one.state for one in office.fires("default/bad")] == ["started"]
+        schedules_harness.deploy(HOURLY, workflow=name)
+    run_sync(
+        schedules_harness.store.read_raw(
+            lambda it: it.execute(text("UPDATE deployed SET rule = '[' WHERE schedule LIKE '%bad'"))
+        )
+    )
+    with pytest.raises(InvalidWorkflowError) as fault:
+        schedules_harness.advance_to("12:00")
+    schedules_harness.engine.quarantine_failed_row(fault.value)
+    schedules_harness.acquire_shards()
+    schedules_harness.settle()
+    assert schedules_harness.format_history() == ["12:00 started"]
+    assert schedules_harness.deploy(HOURLY, workflow="bad").version == 2
+    schedules_harness.advance_to("13:00")
+    assert [one.state for one in schedules_harness.list_occurrences("default/bad")] == ["started"]
 
 
-def disturb(office: Office, rng: Random, engines: list[Engine]) -> None:
+def disturb(schedules_harness: SchedulesHarness, rng: Random, engines: list[SchedulerEngine]) -> None:
     """Let one thing happen: to the clock, to a scheduler, or to the schedule."""
     match rng.choice(("time", "time", "time", "back", "crash", "move", "frozen", "finish", "pause", "resume", "fill")):
         case "time":
-            office.now += timedelta(seconds=rng.choice((1, 20, 60, 400)))
+            schedules_harness.now += timedelta(seconds=rng.choice((1, 20, 60, 400)))
         case "back":
-            office.now -= timedelta(seconds=rng.choice((1, 90)))
+            schedules_harness.now -= timedelta(seconds=rng.choice((1, 90)))
         case "crash" | "move" as what:
-            engines.append(office.engine)
-            office.crash()
-            office.own(rng.sample(range(4), 4 if what == "crash" else 2))
+            engines.append(schedules_harness.engine)
+            schedules_harness.crash()
+            schedules_harness.acquire_shards(rng.sample(range(4), 4 if what == "crash" else 2))
         case "frozen" if engines:
-            own, office.engine = office.engine, engines.pop()
-            with suppress(Fenced):
-                office.deliver()
-            office.engine = own
+            own, schedules_harness.engine = schedules_harness.engine, engines.pop()
+            with suppress(FencedError):
+                schedules_harness.deliver()
+            schedules_harness.engine = own
         case "finish" | "pause" | "resume" as what:
-            getattr(office, what)()
+            getattr(schedules_harness, what)()
         case "fill":
-            with suppress(Conflict):
-                office.backfill(stamp(office.now - timedelta(minutes=3)), stamp(office.now), parallel=2)
+            with suppress(ConflictError):
+                schedules_harness.backfill(
+                    format_timestamp(schedules_harness.now - timedelta(minutes=3)),
+                    format_timestamp(schedules_harness.now),
+                    parallel=2,
+                )
     if rng.random() < 0.7:
-        office.deliver(office.hand.beat())
+        schedules_harness.deliver(schedules_harness.worker.heartbeat())
 
 
-@pytest.mark.parametrize("seed", some(range(int(os.environ.get("TEST_FIRES", "400"))), case_count(40)))
+@pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_FIRES", "400"))), case_count(40)))
 def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    rng, office, engines = Random(seed), Office(seed=seed), list[Engine]()
+    rng, schedules_harness, engines = Random(seed), SchedulesHarness(seed=seed), list[SchedulerEngine]()
     for module, name in ((evaluator, "AT_ONCE"), (occurrences, "_MOST_FIRES"), (polling, "_AT_ONCE")):
         monkeypatch.setattr(module, name, rng.choice((1, 3, 100)))
     overlap = rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow", 2))
@@ -276,28 +313,33 @@ def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch:
     if overlap in ("queue", "allow", 2):
         rules["order"] = rng.choice(("oldest_first", "newest_first"))
         rules |= rng.choice(({}, {"misfire": "all", "max_waiting": rng.choice((1, 3))}))
-    office.deploy(
+    schedules_harness.deploy(
         {**MINUTELY, "until": "2026-03-01T12:15Z", **rules}, **rng.choice(({}, {"concurrency": {"key": "k"}}))
     )
     for _ in range(25):
-        disturb(office, rng, engines)
-        assert sum(not office.run(run).origin for run in office.going()) <= {"allow": 15, 2: 2}.get(overlap, 1)
-        assert sum(one.state == "waiting" for one in office.fires()) <= rules.get("max_waiting", 15)
-    office.resume()
-    office.now += timedelta(hours=1)
-    office.crash()
-    office.settle()
+        disturb(schedules_harness, rng, engines)
+        assert sum(not schedules_harness.get_run(run).origin for run in schedules_harness.list_active_runs()) <= {
+            "allow": 15,
+            2: 2,
+        }.get(overlap, 1)
+        assert sum(one.state == "waiting" for one in schedules_harness.list_occurrences()) <= rules.get(
+            "max_waiting", 15
+        )
+    schedules_harness.resume()
+    schedules_harness.now += timedelta(hours=1)
+    schedules_harness.crash()
+    schedules_harness.settle()
     for _ in range(100):
-        if office.going():
-            office.finish()
-    found = office.fires()
+        if schedules_harness.list_active_runs():
+            schedules_harness.finish_calls()
+    found = schedules_harness.list_occurrences()
     assert [one.logical_time.minute for one in found if not one.origin] == [*range(15)]
-    assert not office.going()
+    assert not schedules_harness.list_active_runs()
     assert "max_waiting" not in rules or all(one.run or one.reason == "exists" for one in found)
     assert all(one.state != "waiting" for one in found)
-    assert sorted(one.run for one in found if one.run) == sorted(office.all_runs())
+    assert sorted(one.run for one in found if one.run) == sorted(schedules_harness.list_runs())
     assert {*Counter(one.logical_time for one in found if one.run).values()} <= {1}
-    office.check()
+    schedules_harness.check_invariants()
 
 
 @pytest.mark.parametrize(
@@ -309,51 +351,57 @@ def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch:
     ],
 )
 def test_fires_that_are_held_back_are_shown_and_a_deploy_leaves_a_row_of_them(
-    office: Office, then: Any, fates: list[str], capsys: pytest.CaptureFixture[str]
+    schedules_harness: SchedulesHarness, then: Any, fates: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     schedule = {**MINUTELY, "until": "2026-03-01T12:05Z", "misfire": "all", "max_waiting": 1}
-    office.deploy(schedule)
-    office.go_to("12:05:30")
-    assert re.search(r"from .*12:02.* on are held back", outlook(office.deploy(schedule)))
-    show_schedules([office.deploy(schedule)])
+    schedules_harness.deploy(schedule)
+    schedules_harness.advance_to("12:05:30")
+    assert re.search(r"from .*12:02.* on are held back", describe_next_occurrence(schedules_harness.deploy(schedule)))
+    print_schedules([schedules_harness.deploy(schedule)])
     assert "held back" in " ".join(capsys.readouterr().out.split())
-    office.deploy(then)
-    office.go_to("12:06")
-    assert office.ledger() == [f"12:0{n} {fate}" for n, fate in enumerate(fates)]
+    schedules_harness.deploy(then)
+    schedules_harness.advance_to("12:06")
+    assert schedules_harness.format_history() == [f"12:0{n} {fate}" for n, fate in enumerate(fates)]
 
 
 @pytest.mark.parametrize("then", [{"cron": "0 0 * * *", "misfire": "all"}, None])
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_dropped_fires_leave_a_row_however_many_deploys_no_scheduler_saw(
-    office: Office, then: Any, *, is_damaged: bool
+    schedules_harness: SchedulesHarness, then: Any, *, is_damaged: bool
 ) -> None:
-    office.deploy(MINUTELY)
-    office.go_to("12:00")
-    office.now += timedelta(minutes=5)
+    schedules_harness.deploy(MINUTELY)
+    schedules_harness.advance_to("12:00")
+    schedules_harness.now += timedelta(minutes=5)
     for schedule in (*({"cron": f"{n} 3 * * *"} for n in range(12)), then):
-        office.deploy(schedule)
+        schedules_harness.deploy(schedule)
     if is_damaged:
-        at_once(office.store.look(lambda it: it.execute(text("UPDATE deployed SET rule = '[' WHERE version = 1"))))
-    office.go_to("12:06")
+        run_sync(
+            schedules_harness.store.read_raw(
+                lambda it: it.execute(text("UPDATE deployed SET rule = '[' WHERE version = 1"))
+            )
+        )
+    schedules_harness.advance_to("12:06")
     is_kept = then and not is_damaged
-    assert office.ledger()[1:] == (["12:01 waiting", "12:02 changed"] if is_kept else ["12:01 changed"])
+    assert schedules_harness.format_history()[1:] == (
+        ["12:01 waiting", "12:02 changed"] if is_kept else ["12:01 changed"]
+    )
 
 
 def test_a_schedule_that_max_waiting_holds_back_for_too_long_raises_one_alert() -> None:
-    office = Office()
-    office.deploy({"every": "1m", "misfire": "all", "max_waiting": 1, "late": "3m"})
+    schedules_harness = SchedulesHarness()
+    schedules_harness.deploy({"every": "1m", "misfire": "all", "max_waiting": 1, "late": "3m"})
 
     def alerts() -> list[bool]:
-        return [alert.over for alert in office.alerts if alert.kind == "schedule-trouble"]
+        return [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-trouble"]
 
     for moment in ("12:00", "12:01", "12:05"):  # the fire of 12:02 is the first one that is held back
-        office.go_to(moment)
+        schedules_harness.advance_to(moment)
     assert alerts() == []
-    office.go_to("12:05:02")
+    schedules_harness.advance_to("12:05:02")
     assert alerts() == [False]
-    office.go_to("12:08")
-    office.finish()
+    schedules_harness.advance_to("12:08")
+    schedules_harness.finish_calls()
     assert alerts() == [False], "it is still behind"
     for _ in range(6):
-        office.finish()
+        schedules_harness.finish_calls()
     assert alerts() == [False, True]

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.scheduling.credit import SOON
-from warrener_services.scheduler.state.run_times import ExpectedEnds, expected_end
+from warrener.scheduling.credit import FREE_SOON_WINDOW
+from warrener_services.scheduler.state.run_times import ExpectedEndTracker, compute_expected_end
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 
@@ -26,24 +26,24 @@ def ref(n: int) -> TaskRef:
 def test_it_counts_what_is_in_flight_and_should_end_about_now(
     seconds: list[float], over: set[int], steps: list[float]
 ) -> None:
-    endings, now = ExpectedEnds(), NOW
+    endings, now = ExpectedEndTracker(), NOW
     in_flight = {ref(n) for n in range(len(seconds))}
     for n, lasts in enumerate(seconds):
-        endings.expect(ref(n), expected_end(NOW, lasts), in_flight, len(in_flight))
+        endings.add(ref(n), compute_expected_end(NOW, lasts), in_flight, len(in_flight))
     in_flight -= {ref(n) for n in over}
     for step in steps:
         now += timedelta(seconds=step)
-        ends = {ref(n): expected_end(NOW, lasts) for n, lasts in enumerate(seconds)}
-        about = [task for task in in_flight if now - SOON <= ends[task] <= now + SOON]
-        assert endings.soon(now, in_flight) == len(about)
+        ends = {ref(n): compute_expected_end(NOW, lasts) for n, lasts in enumerate(seconds)}
+        about = [task for task in in_flight if now - FREE_SOON_WINDOW <= ends[task] <= now + FREE_SOON_WINDOW]
+        assert endings.count_ending_soon(now, in_flight) == len(about)
 
 
 def test_what_ended_early_does_not_stay_in_memory() -> None:
-    endings = ExpectedEnds()
+    endings = ExpectedEndTracker()
     for n in range(20_000):
-        endings.expect(ref(n), expected_end(NOW, 3600), {ref(n)}, 1)
+        endings.add(ref(n), compute_expected_end(NOW, 3600), {ref(n)}, 1)
     assert len(endings) <= 1_002
 
 
 def test_ten_years_are_within_the_calendar() -> None:
-    assert expected_end(NOW, 3650 * 86_400 * 1e9) > NOW
+    assert compute_expected_end(NOW, 3650 * 86_400 * 1e9) > NOW

@@ -5,37 +5,37 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.databases import task_row
+from tests.support.databases import make_task_row
 from warrener.core.ids import RunId
 from warrener.db.rows.tasks import TaskRow
-from warrener_services.scheduler.state.large_runs import Bookmarks
+from warrener_services.scheduler.state.large_runs import RunCursors
 
 RUN = RunId("0" * 16)
 
 
-def deal_with(left: list[int], limit: int, bookmarks: Bookmarks) -> int:
+def deal_with(left: list[int], limit: int, bookmarks: RunCursors) -> int:
     """Take tasks, which a store has in this order, until none is said to be left; count the queries over all."""
-    asked: list[range | None] = []
+    request: list[range | None] = []
 
     def read(numbers: range | None) -> list[TaskRow]:
-        asked.append(numbers)
-        return [task_row(RUN, n) for n in left if numbers is None or n in numbers][:limit]
+        request.append(numbers)
+        return [make_task_row(RUN, n) for n in left if numbers is None or n in numbers][:limit]
 
     are_all = False
     while not are_all:
-        rows, are_all = bookmarks.next_of(RUN, limit, read)
+        rows, are_all = bookmarks.read_next(RUN, limit, read)
         for row in rows:
             left.remove(row.n)
-    return asked.count(None)
+    return request.count(None)
 
 
 @given(st.lists(st.integers(0, 60), unique=True), st.integers(1, 7), st.integers(0, 60))
 def test_no_task_is_left_whatever_their_order_and_an_old_bookmark(left: list[int], limit: int, old: int) -> None:
-    bookmarks = Bookmarks()
-    bookmarks.next_of(RUN, 1, lambda _: [task_row(RUN, old)])
+    bookmarks = RunCursors()
+    bookmarks.read_next(RUN, 1, lambda _: [make_task_row(RUN, old)])
     deal_with(left, limit, bookmarks)
     assert left == []
 
 
 def test_a_long_run_is_looked_through_twice() -> None:
-    assert deal_with([*range(200)], 5, Bookmarks()) == 2
+    assert deal_with([*range(200)], 5, RunCursors()) == 2

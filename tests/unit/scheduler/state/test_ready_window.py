@@ -10,10 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import State
+from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import NEVER
-from warrener_services.scheduler.state.priority_bands import Window, turn_of
+from warrener_services.scheduler.state.priority_bands import ReadyWindow, get_sort_key
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 CAPACITY = 4
@@ -22,16 +22,16 @@ CAPACITY = 4
 def ready(n: int, level: int = 5, age: int = 0) -> TaskRow:
     return TaskRow(
         run=RunId("0" * 16), n=n, shard=0, name="t", kind="job", lane="job", workflow="w", section="{}",
-        templated=False, policy="{}", priority=4, weight=1, deadline_at=NEVER, fanout=0, state=State.READY, unmet=0,
+        templated=False, policy="{}", priority=4, weight=1, deadline_at=NEVER, fanout=0, state=TaskState.READY, unmet=0,
         level=level, ready_at=NOW - timedelta(seconds=age), queued_at=NOW,
     )  # fmt: skip
 
 
-def drained(window: Window) -> list[int]:
+def drained(window: ReadyWindow) -> list[int]:
     return [row.n for row in iter(lambda: pop(window), None)]
 
 
-def pop(window: Window) -> TaskRow | None:
+def pop(window: ReadyWindow) -> TaskRow | None:
     first = window.first
     if first is not None:
         window.discard(first.ref)
@@ -39,7 +39,7 @@ def pop(window: Window) -> TaskRow | None:
 
 
 def test_the_best_goes_first() -> None:
-    window = Window()
+    window = ReadyWindow()
     for row in (ready(1, level=5), ready(2, level=0), ready(3, level=5, age=9)):
         assert window.push(row) == []
     assert drained(window) == [2, 3, 1]
@@ -47,7 +47,7 @@ def test_the_best_goes_first() -> None:
 
 
 def test_a_row_moves_to_its_new_turn() -> None:
-    window, row = Window(), ready(1, level=9)
+    window, row = ReadyWindow(), ready(1, level=9)
     window.push(row)
     window.push(ready(2, level=5))
     row.level = 0
@@ -57,7 +57,7 @@ def test_a_row_moves_to_its_new_turn() -> None:
 
 
 def test_two_rows_of_one_task_with_one_turn_are_one() -> None:
-    window = Window()
+    window = ReadyWindow()
     window.push(ready(1))
     window.discard(TaskRef(RunId("0" * 16), 1))
     window.push(ready(1))
@@ -66,7 +66,7 @@ def test_two_rows_of_one_task_with_one_turn_are_one() -> None:
 
 
 def test_what_was_put_back_comes_again() -> None:
-    window = Window()
+    window = ReadyWindow()
     for n in range(3):
         window.push(ready(n, level=n))
     first = pop(window)
@@ -76,7 +76,7 @@ def test_what_was_put_back_comes_again() -> None:
 
 
 def test_discarded_rows_do_not_stay_in_memory() -> None:
-    window = Window(CAPACITY)
+    window = ReadyWindow(CAPACITY)
     for n in range(1_000):
         row = ready(n)
         window.push(row)
@@ -100,11 +100,11 @@ STEPS = st.lists(
 def test_a_window_over_a_store_pops_like_one_sorted_list(steps: list[tuple[Any, int, int]]) -> None:
     store: dict[TaskRef, TaskRow] = {}
     numbers = itertools.count()
-    window = Window(CAPACITY)
+    window = ReadyWindow(CAPACITY)
 
     def refilled() -> None:
-        if window.low:
-            best = sorted(store.values(), key=turn_of)[:CAPACITY]
+        if window.needs_refill:
+            best = sorted(store.values(), key=get_sort_key)[:CAPACITY]
             before = set(window._rows)
             gone = window.refill(best, CAPACITY)
             assert {row.ref for row in gone} == before - {row.ref for row in best}
@@ -123,7 +123,7 @@ def test_a_window_over_a_store_pops_like_one_sorted_list(steps: list[tuple[Any, 
                 pushed(row)
             case "pop" | "put back":
                 popped = pop(window)
-                first = min(rows, key=turn_of, default=None)
+                first = min(rows, key=get_sort_key, default=None)
                 assert popped is first
                 if popped is not None and what == "pop":
                     del store[popped.ref]

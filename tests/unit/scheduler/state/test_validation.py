@@ -6,64 +6,76 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import Hand, Rig, begin, call, finish, job
-from warrener.core.errors import Cause
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, job, submit_run
+from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.kinds import Kind
+from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.core.task_states import State
-from warrener.db.base import Changes
-from warrener.db.rows.commands import Wish
-from warrener.messages.reports import Outcome
+from warrener.core.task_states import TaskState
+from warrener.db.base import ChangeSet
+from warrener.db.rows.commands import NewRunCommand
+from warrener.messages.reports import AttemptOutcome
 
 
-def test_a_row_that_nothing_can_be_done_with_is_left_aside(rig: Rig, worker: Hand) -> None:
-    bad = rig.submit({"a": job(retry={"count": 1, "delay": "1s"})})
-    rig.deliver(worker.report(rig.grant(worker, rig.take_order()), Outcome.FAILED, cause=Cause.EXIT))
-    good = rig.submit({"a": job(retry={"count": 1, "delay": "1s"})})
-    rig.deliver(worker.report(rig.grant(worker, rig.take_order()), Outcome.FAILED, cause=Cause.EXIT))
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET policy = 'broken' WHERE run = '{bad}'"))
-    rig.wait(seconds=3)
-    assert (rig.task(bad).state, rig.task(good).state) == (State.WAITING, State.ORDERED)
-    rig.wait(seconds=1)
-    assert [alert.subject for alert in rig.alerts if alert.kind == "row-aside"] == [f"{bad}/0"]
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET policy = '{{}}' WHERE run = '{bad}'"))
-    rig.wait(minutes=2)
-    assert rig.task(bad).state is not State.WAITING
+def test_a_row_that_nothing_can_be_done_with_is_left_aside(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    bad = harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
+    harness.deliver(
+        worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
+    )
+    good = harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
+    harness.deliver(
+        worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
+    )
+    harness.transact(
+        lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET policy = 'broken' WHERE run = '{bad}'")
+    )
+    harness.advance(seconds=3)
+    assert (harness.get_task(bad).state, harness.get_task(good).state) == (TaskState.WAITING, TaskState.DISPATCHED)
+    harness.advance(seconds=1)
+    assert [alert.subject for alert in harness.alerts if alert.kind == "row-aside"] == [f"{bad}/0"]
+    harness.transact(
+        lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET policy = '{{}}' WHERE run = '{bad}'")
+    )
+    harness.advance(minutes=2)
+    assert harness.get_task(bad).state is not TaskState.WAITING
 
 
-def test_a_ready_task_that_was_read_damaged_is_not_ordered_before_it_is_read_anew(rig: Rig) -> None:
-    run = rig.submit({"a": job(priority=4)})
-    [row] = rig.engine.book.ready.values()
+def test_a_ready_task_that_was_read_damaged_is_not_ordered_before_it_is_read_anew(harness: SchedulerHarness) -> None:
+    run = harness.submit({"a": job(priority=4)})
+    [row] = harness.engine.state.ready.values()
     row.priority = 99
-    rig.hire(worker := Hand("job-a", Kind.JOB))
-    rig.wait(seconds=2)
-    assert rig.task(run).state is State.READY
-    rig.wait(minutes=2)
-    rig.deliver(worker.beat())
-    rig.wait(seconds=1)
-    assert rig.take_order("a").priority == 4
+    harness.add_workers(worker := FakeWorker("job-a", TaskKind.JOB))
+    harness.advance(seconds=2)
+    assert harness.get_task(run).state is TaskState.READY
+    harness.advance(minutes=2)
+    harness.deliver(worker.heartbeat())
+    harness.advance(seconds=1)
+    assert harness.last_dispatch("a").priority == 4
 
 
-def test_a_ready_task_that_was_left_aside_is_found_once_it_is_mended(rig: Rig) -> None:
-    run = rig.submit({"a": job(priority=4)})
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET priority = 99"))
-    rig.crash()
-    rig.wait(seconds=2)
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET priority = 4"))
-    rig.wait(minutes=2)
-    rig.hire(Hand("job-a", Kind.JOB))
-    rig.wait(seconds=1)
-    assert rig.task(run).state is State.ORDERED
+def test_a_ready_task_that_was_left_aside_is_found_once_it_is_mended(harness: SchedulerHarness) -> None:
+    run = harness.submit({"a": job(priority=4)})
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET priority = 99"))
+    harness.crash()
+    harness.advance(seconds=2)
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET priority = 4"))
+    harness.advance(minutes=2)
+    harness.add_workers(FakeWorker("job-a", TaskKind.JOB))
+    harness.advance(seconds=1)
+    assert harness.get_task(run).state is TaskState.DISPATCHED
 
 
-def damage(rig: Rig, name: str) -> None:
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = '{' WHERE name = ?", (name,)))
+def damage(harness: SchedulerHarness, name: str) -> None:
+    harness.transact(
+        lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = '{' WHERE name = ?", (name,))
+    )
 
 
-def cancel(rig: Rig, run: RunId) -> None:
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now, None, None)])))
-    rig.wait(seconds=1)
+def cancel(harness: SchedulerHarness, run: RunId) -> None:
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now, None, None)]))
+    )
+    harness.advance(seconds=1)
 
 
 @pytest.mark.parametrize("is_read_anew", [False, True])
@@ -77,49 +89,63 @@ def cancel(rig: Rig, run: RunId) -> None:
     ids=["a running job", "a map", "a closing task"],
 )
 def test_one_cancel_ends_a_run_with_a_damaged_task(
-    rig: Rig, worker: Hand, caller: Hand, tasks: dict[str, Any], top: dict[str, Any], *, is_read_anew: bool
+    harness: SchedulerHarness,
+    worker: FakeWorker,
+    call_worker: FakeWorker,
+    tasks: dict[str, Any],
+    top: dict[str, Any],
+    *,
+    is_read_anew: bool,
 ) -> None:
-    run = begin(rig, tasks, **top)
-    rig.wait(seconds=1)
+    run = submit_run(harness, tasks, **top)
+    harness.advance(seconds=1)
     if "job" in tasks["bad"]:
-        rig.grant(worker, rig.take_order("bad[0]" if "for_each" in tasks["bad"] else "bad"))
-    damage(rig, "bad")
+        harness.grant(worker, harness.last_dispatch("bad[0]" if "for_each" in tasks["bad"] else "bad"))
+    damage(harness, "bad")
     if is_read_anew:
-        rig.own()
-    cancel(rig, run)
+        harness.acquire_shards()
+    cancel(harness, run)
     for _ in range(5):
-        rig.wait(seconds=10)
-    assert rig.run(run).state == RunState.CANCELLED
+        harness.advance(seconds=10)
+    assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_a_damaged_task_that_is_approved_fails_instead_of_spoiling_orders(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"a": call(approve=True)})
-    rig.wait(seconds=1)
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET section = '{'"))
-    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "approve", rig.now, None, '{"tasks": ["a"]}')])))
-    rig.wait(seconds=2)
-    assert (rig.run(run).state, rig.orders) == (RunState.FAILED, [])
-    assert "damaged" in str(rig.task(run).message)
+def test_a_damaged_task_that_is_approved_fails_instead_of_spoiling_orders(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {"a": call(approve=True)})
+    harness.advance(seconds=1)
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET section = '{'"))
+    harness.transact(
+        lambda tx: tx.write(
+            ChangeSet(forwarded_commands=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["a"]}')])
+        )
+    )
+    harness.advance(seconds=2)
+    assert (harness.get_run(run).state, harness.dispatches) == (RunState.FAILED, [])
+    assert "damaged" in str(harness.get_task(run).message)
 
 
-def test_a_cancel_brings_no_damaged_row_into_the_book(rig: Rig, worker: Hand) -> None:
-    run, grant = rig.start(worker)
-    damage(rig, "a")
-    rig.own()
-    cancel(rig, run)
-    rig.deliver(worker.report(grant))
-    assert not rig.engine.book.in_flight
-    rig.wait(minutes=1)
-    assert rig.run(run).state == RunState.CANCELLED
+def test_a_cancel_brings_no_damaged_row_into_the_book(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    run, grant = harness.start_job(worker)
+    damage(harness, "a")
+    harness.acquire_shards()
+    cancel(harness, run)
+    harness.deliver(worker.report(grant))
+    assert not harness.engine.state.in_flight
+    harness.advance(minutes=1)
+    assert harness.get_run(run).state == RunState.CANCELLED
 
 
 @pytest.mark.parametrize("code", [0, 1])
-def test_a_damaged_task_fails_with_its_inner_run_and_makes_room(rig: Rig, caller: Hand, code: int) -> None:
+def test_a_damaged_task_fails_with_its_inner_run_and_makes_room(
+    harness: SchedulerHarness, call_worker: FakeWorker, code: int
+) -> None:
     tasks = {"bad": {"workflow": "inner"}, "held": call(delay="3s")}
-    run = begin(rig, tasks, max_parallel=1, workflows={"inner": {"tasks": {"x": call()}}})
+    run = submit_run(harness, tasks, max_parallel=1, workflows={"inner": {"tasks": {"x": call()}}})
     for _ in range(5):
-        rig.wait(seconds=1)
-    damage(rig, "bad")
-    finish(rig, caller, "x", code=code)
-    rig.wait(seconds=1)
-    assert rig.states(run) == {"bad": State.FAILED, "held": State.ORDERED}
+        harness.advance(seconds=1)
+    damage(harness, "bad")
+    finish_call(harness, call_worker, "x", code=code)
+    harness.advance(seconds=1)
+    assert harness.get_states(run) == {"bad": TaskState.FAILED, "held": TaskState.DISPATCHED}

@@ -2,31 +2,31 @@
 
 from __future__ import annotations
 
-from tests.support.scheduler_harness import Rig
-from warrener.messages.base import AttemptPart, decode, encode
-from warrener.messages.control import Demand
-from warrener.messages.dispatches import Answers, Stop
-from warrener_services.scheduler.tick.outbox import Outgoing
+from tests.support.scheduler_harness import SchedulerHarness
+from warrener.messages.base import AttemptModel, decode, encode
+from warrener.messages.control import SchedulerDemand
+from warrener.messages.dispatches import SchedulerReply, StopCommand
+from warrener_services.scheduler.tick.outbox import TickOutbox
 
 RUN = "0" * 16
 
 
-def test_a_keeper_hears_all_when_its_many_jobs_are_cancelled(rig: Rig) -> None:
-    out = Outgoing(rig.terms, rig.now, lambda _: 7)
+def test_a_keeper_hears_all_when_its_many_jobs_are_cancelled(harness: SchedulerHarness) -> None:
+    out = TickOutbox(harness.config, harness.now, lambda _: 7)
     for seq in range(8):
-        out.extend("w", "b", seq, [AttemptPart(run=RUN, n=n, attempt=1) for n in range(3_000)])
-    out.tell("w", "b").stops += [Stop(run=RUN, n=n, attempt=1, reason="cancelled") for n in range(12_000)]
-    out.close({})
-    answers = [decode(message.kind, message.body, Answers) for message in out.loose]
+        out.extend("w", "b", seq, [AttemptModel(run=RUN, n=n, attempt=1) for n in range(3_000)])
+    out.get_replies("w", "b").stops += [StopCommand(run=RUN, n=n, attempt=1, reason="cancelled") for n in range(12_000)]
+    out.finalize({})
+    answers = [decode(message.kind, message.body, SchedulerReply) for message in out.best_effort]
     assert [stop.n for one in answers for stop in one.stops] == list(range(12_000))
     assert [extension.seq for one in answers for extension in one.extensions] == list(range(8))
     assert {one.heard for one in answers} == {7}
 
 
 def test_a_demand_can_be_read_whatever_the_number_of_workers() -> None:
-    rig = Rig()
-    rig.engine.book.peers.name, rig.engine.book.peers.others = "here", {"there"}
-    rig.engine.book.used.update({f"w{n:060}": 1 for n in range(10_001)})
-    rig.wait(seconds=10)
-    [demand] = [hint for hint in rig.hints if isinstance(hint, Demand)]
-    assert decode(Demand.KIND, encode(demand), Demand).used
+    harness = SchedulerHarness()
+    harness.engine.state.peers.name, harness.engine.state.peers.others = "here", {"there"}
+    harness.engine.state.used_slots.update({f"w{n:060}": 1 for n in range(10_001)})
+    harness.advance(seconds=10)
+    [demand] = [hint for hint in harness.hints if isinstance(hint, SchedulerDemand)]
+    assert decode(SchedulerDemand.KIND, encode(demand), SchedulerDemand).used

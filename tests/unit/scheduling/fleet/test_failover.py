@@ -8,7 +8,7 @@ from typing import NamedTuple
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.fleet.failover import Silence, pause_s, speaks_for_s
+from warrener.scheduling.fleet.failover import FailoverDetector, get_active_period_s, get_poll_interval_s
 
 LEASE = 30_000
 """In milliseconds, as all times here."""
@@ -18,52 +18,52 @@ ways = st.tuples(delays, delays)
 """How long a question takes to the place, and the answer back."""
 
 
-class Word(NamedTuple):
-    said: int
+class Renewal(NamedTuple):
+    sent: int
     arrived: int
 
 
-def words_of(pauses: list[tuple[int, int, int]]) -> list[Word]:
+def make_renewals(pauses: list[tuple[int, int, int]]) -> list[Renewal]:
     """Let a worker say words, each after a pause that begins with the answer to the last one."""
-    words, now = [], 0
+    renewals, now = [], 0
     for pause, there, back in pauses:
-        words.append(Word(now + pause, now + pause + there))
-        now = words[-1].arrived + back
-    return words
+        renewals.append(Renewal(now + pause, now + pause + there))
+        now = renewals[-1].arrived + back
+    return renewals
 
 
-def taken_over(words: list[Word], first: int, looks: list[tuple[int, int]]) -> tuple[int, int]:
+def taken_over(renewals: list[Renewal], first: int, polls: list[tuple[int, int]]) -> tuple[int, int]:
     """Return when the name is taken from the worker with these words, and when the other one begins."""
-    silence, now = Silence(), first
-    for there, back in chain(looks, repeat((0, 0))):
-        heard = sum(word.arrived <= now + there for word in words)
+    silence, now = FailoverDetector(), first
+    for there, back in chain(polls, repeat((0, 0))):
+        received = sum(renewal.arrived <= now + there for renewal in renewals)
         now += there + back
-        silence = silence.after(heard)
-        if silence.is_long:
+        silence = silence.observe(received)
+        if silence.is_expired:
             break
-        now += int(pause_s(LEASE))
+        now += int(get_poll_interval_s(LEASE))
     taken = now + there
-    is_late = sum(word.arrived <= taken for word in words) != heard
-    return taken, taken + back + (int(speaks_for_s(LEASE)) if is_late else 0)
+    is_late = sum(renewal.arrived <= taken for renewal in renewals) != received
+    return taken, taken + back + (int(get_active_period_s(LEASE)) if is_late else 0)
 
 
 @given(st.lists(st.tuples(st.integers(0, 40_000), delays, delays), max_size=30), delays, st.lists(ways, max_size=30))
 def test_whoever_takes_over_is_alone_with_the_name(
     pauses: list[tuple[int, int, int]], first: int, looks: list[tuple[int, int]]
 ) -> None:
-    words = words_of(pauses)
-    taken, begins = taken_over(words, first, looks)
-    accepted = [word.said for word in words if word.arrived <= taken]
-    assert all(begins - said >= speaks_for_s(LEASE) for said in accepted)
+    renewals = make_renewals(pauses)
+    taken, begins = taken_over(renewals, first, looks)
+    accepted = [renewal.sent for renewal in renewals if renewal.arrived <= taken]
+    assert all(begins - text >= get_active_period_s(LEASE) for text in accepted)
 
 
 @given(st.integers(0, 1000))
 def test_a_worker_that_is_heard_is_left_alone(looks: int) -> None:
-    silence = Silence()
+    silence = FailoverDetector()
     for count in range(looks):
-        silence = silence.after(count)
-        assert not silence.is_long
+        silence = silence.observe(count)
+        assert not silence.is_expired
 
 
 def test_a_silent_one_is_followed_after_its_lease() -> None:
-    assert taken_over([Word(0, 0)], 1, []) == (1 + LEASE, 1 + LEASE)
+    assert taken_over([Renewal(0, 0)], 1, []) == (1 + LEASE, 1 + LEASE)

@@ -8,19 +8,19 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.fleet.rendezvous import shards_of
+from warrener.scheduling.fleet.rendezvous import get_assigned_shards
 
 NAMES = st.sets(st.from_regex(r"[a-z][a-z0-9-]{0,8}", fullmatch=True), min_size=1, max_size=12)
 SHARDS = st.sampled_from([1, 2, 7, 64, 100])
 
 
 def spread(members: set[str], shards: int) -> dict[int, str]:
-    return {shard: member for member in members for shard in shards_of(member, members, shards)}
+    return {shard: member for member in members for shard in get_assigned_shards(member, members, shards)}
 
 
 @given(members=NAMES, shards=SHARDS)
 def test_every_shard_has_one_member_and_shares_differ_by_one_at_most(members: set[str], shards: int) -> None:
-    shares = [shards_of(member, members, shards) for member in members]
+    shares = [get_assigned_shards(member, members, shards) for member in members]
     assert sorted(shard for share in shares for shard in share) == list(range(shards))
     assert {len(share) for share in shares} <= {shards // len(members), math.ceil(shards / len(members))}
 
@@ -43,9 +43,9 @@ def test_a_fourth_scheduler_moves_a_quarter() -> None:
 
 
 def test_the_spread_is_the_same_on_every_host_and_in_every_version() -> None:
-    assert [sorted(shards_of(name, ["c", "a", "b"], 8)) for name in "abc"] == [[0, 4, 7], [3, 6], [1, 2, 5]]
+    assert [sorted(get_assigned_shards(name, ["c", "a", "b"], 8)) for name in "abc"] == [[0, 4, 7], [3, 6], [1, 2, 5]]
 
 
 @given(members=NAMES)
 def test_who_is_no_member_has_nothing(members: set[str]) -> None:
-    assert shards_of("nobody-at-all", members, 64) == frozenset()
+    assert get_assigned_shards("nobody-at-all", members, 64) == frozenset()

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.history.checker import check
-from tests.support.history.report import Verdict
+from tests.support.history.checker import check_history
+from tests.support.history.report import CampaignReport
 
 RUN = "d1aaaaaaaaaaaaaa"
 BEGUN = [
@@ -34,15 +34,15 @@ def start(kind: str = "job", task: str = "first", attempt: int = 1, what: str = 
     return {"what": what, "kind": kind, "run": RUN, "task": task, "attempt": attempt, "host": "meadow-1"}
 
 
-def verdict_of(tmp_path: Path, *lines: dict[str, Any], begun: list[Any] = BEGUN) -> Verdict:
+def verdict_of(tmp_path: Path, *lines: dict[str, Any], begun: list[Any] = BEGUN) -> CampaignReport:
     path = tmp_path / "history.jsonl"
     listed = [*begun, *lines, *ENDED]
     path.write_text("".join(json.dumps({"at": at, **line}) + "\n" for at, line in enumerate(listed)) + '{"at":9,"wha')
-    return check(path)
+    return check_history(path)
 
 
-def found(verdict: Verdict) -> dict[str, int]:
-    return {kind: len(some) for kind, some in verdict.found.items() if some}
+def found(verdict: CampaignReport) -> dict[str, int]:
+    return {kind: len(some) for kind, some in verdict.violations.items() if some}
 
 
 def test_a_run_that_ended_as_it_should_is_found_right(tmp_path: Path) -> None:
@@ -85,25 +85,25 @@ def test_an_attempt_that_started_twice_is_doubled(tmp_path: Path) -> None:
 def test_a_second_attempt_is_not_doubled(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 2]]
     verdict = verdict_of(tmp_path, start(), start(attempt=2), stored(tasks=tasks))
-    assert (found(verdict), verdict.anew, verdict.ran_on) == ({}, 1, 0)
+    assert (found(verdict), verdict.requeued, verdict.overlapped) == ({}, 1, 0)
 
 
 def test_an_attempt_that_worked_when_the_next_had_begun_is_counted(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 2]]
     verdict = verdict_of(tmp_path, start(), start(attempt=2), start(what="end"), stored(tasks=tasks))
-    assert verdict.ran_on == 1
+    assert verdict.overlapped == 1
 
 
 def test_a_job_that_runs_on_while_its_worker_is_killed_is_counted(tmp_path: Path) -> None:
     again = {"what": "again", "target": "job-meadow-1", "host": "meadow-1"}
     verdict = verdict_of(tmp_path, start(), again, start(what="end"), stored())
-    assert (found(verdict), verdict.taken_back) == ({}, 1)
-    elsewhere = {**again, "host": "meadow-2"}
-    assert verdict_of(tmp_path, start(), elsewhere, start(what="end"), stored()).taken_back == 0
+    assert (found(verdict), verdict.recovered) == ({}, 1)
+    other_location = {**again, "host": "meadow-2"}
+    assert verdict_of(tmp_path, start(), other_location, start(what="end"), stored()).recovered == 0
 
 
 @pytest.mark.parametrize(
-    ("heard", "wrong"),
+    ("received", "wrong"),
     [
         (["succeeded"], {}),
         ([], {"lost": 1}),
@@ -112,12 +112,12 @@ def test_a_job_that_runs_on_while_its_worker_is_killed_is_counted(tmp_path: Path
     ],
 )
 def test_events_may_tell_of_the_ends_instead_of_the_store(
-    heard: list[str], wrong: dict[str, int], tmp_path: Path
+    received: list[str], wrong: dict[str, int], tmp_path: Path
 ) -> None:
     begun = [{**BEGUN[0], "witness": "events"}, *BEGUN[1:]]
-    verdict = verdict_of(tmp_path, *({"what": "heard", "key": "k", "state": state} for state in heard), begun=begun)
+    verdict = verdict_of(tmp_path, *({"what": "heard", "key": "k", "state": state} for state in received), begun=begun)
     assert found(verdict) == wrong
-    assert sum(verdict.ends.values()) == (len(heard) == 1)
+    assert sum(verdict.ends.values()) == (len(received) == 1)
 
 
 @pytest.mark.parametrize(
@@ -125,8 +125,8 @@ def test_events_may_tell_of_the_ends_instead_of_the_store(
 )
 def test_what_a_client_heard_must_be_what_the_store_has(state: str, wrong: dict[str, int], tmp_path: Path) -> None:
     begun = [{**BEGUN[0], "witness": "events"}, *BEGUN[1:]]
-    heard = {"what": "heard", "key": "k", "state": "succeeded"}
-    verdict = verdict_of(tmp_path, heard, stored(state), begun=begun)
+    received = {"what": "heard", "key": "k", "state": "succeeded"}
+    verdict = verdict_of(tmp_path, received, stored(state), begun=begun)
     assert found(verdict) == wrong
     assert verdict.ends == {"succeeded": 1}
 
@@ -172,7 +172,7 @@ def test_a_figure_beyond_its_limit_or_never_seen_is_late(tmp_path: Path) -> None
     never = {**slow, "value": None}
     verdict = verdict_of(tmp_path, stored(), slow, never)
     assert found(verdict) == {"late": 2}
-    assert verdict.line()["figures"]["known, s"] == {"n": 1, "p50": 16.0, "max": 16.0, "limit": 15}
+    assert verdict.to_dict()["figures"]["known, s"] == {"n": 1, "p50": 16.0, "max": 16.0, "limit": 15}
 
 
 def test_an_attempt_that_was_taken_from_a_live_worker_is_doubled(tmp_path: Path) -> None:
@@ -196,9 +196,9 @@ def test_what_the_campaign_itself_found_wrong_counts(tmp_path: Path) -> None:
 def test_a_history_without_an_end_proves_nothing(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text("".join(json.dumps({"at": 1.0, **line}) + "\n" for line in [*BEGUN, stored()]))
-    assert found(check(path)) == {"unexpected": 1}
+    assert found(check_history(path)) == {"unexpected": 1}
 
 
 def test_the_counts_of_a_campaign_are_summed_in_its_line(tmp_path: Path) -> None:
     counted = [{"what": "counted", "names": names} for names in (["kills", "cuts"], ["kills"])]
-    assert verdict_of(tmp_path, *counted).line()["counts"] == {"cuts": 1, "kills": 2}
+    assert verdict_of(tmp_path, *counted).to_dict()["counts"] == {"cuts": 1, "kills": 2}

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.process import free_port
+from tests.support.servers.process import find_free_port
 
 ALIKE = """
 import random
@@ -21,7 +21,7 @@ print(free_port())
 
 def test_a_port_whose_server_does_not_listen_yet_is_given_to_no_other_program(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(random, "SystemRandom", lambda: random.Random(1))
-    ours = free_port()
+    ours = find_free_port()
     other = subprocess.run(
         [sys.executable, "-c", ALIKE], cwd=Path(__file__).parents[4], capture_output=True, check=True
     )

@@ -7,16 +7,16 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers import process
-from tests.support.servers.process import Process, descendants
+from tests.support.servers.process import ManagedProcess, list_descendants
 
 
 def test_a_child_that_the_first_count_has_missed_is_frozen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    server = Process.start("a server", ["sh", "-c", "sleep 600 & wait"], log=tmp_path / "log", cwd=tmp_path)
+    server = ManagedProcess.start("a server", ["sh", "-c", "sleep 600 & wait"], log=tmp_path / "log", cwd=tmp_path)
     try:
-        server.wait_until(lambda: bool(descendants(server.pid)))
+        server.wait_until(lambda: bool(list_descendants(server.pid)))
         counts: list[list[int]] = [[]]
-        monkeypatch.setattr(process, "descendants", lambda pid: counts.pop() if counts else descendants(pid))
+        monkeypatch.setattr(process, "list_descendants", lambda pid: counts.pop() if counts else list_descendants(pid))
         server.freeze()
-        assert all(map(process._stands_still, descendants(server.pid)))
+        assert all(map(process._is_stopped, list_descendants(server.pid)))
     finally:
         server.kill()

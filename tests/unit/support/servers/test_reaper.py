@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.attempts import alive
-from tests.support.waiting import until_now
+from tests.support.attempts import is_alive
+from tests.support.waiting import wait_until_sync
 
 ROOT = Path(__file__).parents[4]
 PROGRAM = """
@@ -33,12 +33,12 @@ def test_servers_end_with_their_program(tmp_path: Path, number: signal.Signals) 
     ) as program:
         assert program.stdout is not None
         program.stdout.readline()
-        until_now(lambda: len(pids(tmp_path)) == 2)
-        assert all(map(alive, pids(tmp_path)))
+        wait_until_sync(lambda: len(pids(tmp_path)) == 2)
+        assert all(map(is_alive, pids(tmp_path)))
         program.send_signal(number)
-    until_now(lambda: not any(map(alive, pids(tmp_path))))
+    wait_until_sync(lambda: not any(map(is_alive, pids(tmp_path))))
 
 
-def pids(folder: Path) -> list[int]:
-    written = folder / "pids"
+def pids(directory: Path) -> list[int]:
+    written = directory / "pids"
     return [int(pid) for pid in written.read_text().split()] if written.exists() else []

@@ -10,36 +10,38 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.waiting import until
-from warrener.core.errors import Unavailable
-from warrener.targets.remote.bootstrap import START, packed
-from warrener.targets.remote.channel import Channel
+from tests.support.waiting import wait_until
+from warrener.core.errors import UnavailableError
+from warrener.targets.remote.bootstrap import BOOTSTRAP_SCRIPT, build_helper_archive
+from warrener.targets.remote.channel import RpcChannel
 
 
 @pytest.mark.parametrize(
-    ("before", "says"), [("", "Not a directory"), ("import sys; sys.version_info = (3, 9)", "and it is 3.9")]
+    ("before", "description"), [("", "Not a directory"), ("import sys; sys.version_info = (3, 9)", "and it is 3.9")]
 )
-async def test_a_host_hears_us_out_before_it_says_why_it_cannot(before: str, says: str, tmp_path: Path) -> None:
+async def test_a_host_hears_us_out_before_it_says_why_it_cannot(before: str, description: str, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    there = await asyncio.create_subprocess_exec(sys.executable, "-c", before + START, stdin=PIPE, stdout=PIPE)
+    there = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", before + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
+    )
     assert there.stdout is not None
     assert there.stdin is not None
-    said = {"root": str(tmp_path / "file" / "x"), "more than a pipe holds": "x" * 200_000}
-    with pytest.raises(Unavailable, match=says):
-        await Channel(there.stdout, there.stdin, lambda: None).begin(said)
+    text = {"root": str(tmp_path / "file" / "x"), "more than a pipe holds": "x" * 200_000}
+    with pytest.raises(UnavailableError, match=description):
+        await RpcChannel(there.stdout, there.stdin, lambda: None).handshake(text)
     await there.stdin.drain()  # raises if a part was not read
     await there.communicate()
 
 
 @pytest.mark.parametrize("program", ["targets.remote.serve", "targets.remote.survey", "housekeeping.cleaner"])
 def test_a_program_needs_nothing_but_python_and_what_travels_with_it(program: str, tmp_path: Path) -> None:
-    subprocess.run(["tar", "x"], input=packed().tar, cwd=tmp_path, check=True, capture_output=True)
+    subprocess.run(["tar", "x"], input=build_helper_archive().tar, cwd=tmp_path, check=True, capture_output=True)
     subprocess.run([sys.executable, "-E", "-S", "-c", f"import warrener.{program}"], cwd=tmp_path, check=True)
 
 
 WAITS = """
 import asyncio, sys
-from warrener.targets.remote.rpc_server import answer_by
+from warrener.targets.remote.rpc_server import serve_rpc
 class Served:
     waiting = set()
     async def look(self, name):
@@ -57,13 +59,15 @@ def main(said):
 
 
 async def test_a_look_that_nobody_waits_for_ends_there_and_a_change_goes_on(tmp_path: Path) -> None:
-    there = await asyncio.create_subprocess_exec(sys.executable, "-c", WAITS + START, stdin=PIPE, stdout=PIPE)
-    channel = Channel(there.stdout, there.stdin, there.stdin.close)
-    await channel.begin({"root": str(tmp_path), "program": "__main__"})
-    asking = [asyncio.create_task(channel.ask(do, name=do)) for do in ("forget", "look")]
-    await until(lambda: channel.ask("names"), lambda names: names == ["forget", "look"])
-    for one in asking:
+    there = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", WAITS + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
+    )
+    channel = RpcChannel(there.stdout, there.stdin, there.stdin.close)
+    await channel.handshake({"root": str(tmp_path), "program": "__main__"})
+    requester = [asyncio.create_task(channel.call(do, name=do)) for do in ("forget", "look")]
+    await wait_until(lambda: channel.call("names"), lambda names: names == ["forget", "look"])
+    for one in requester:
         one.cancel()
-    await until(lambda: channel.ask("names"), lambda names: names == ["forget"])
+    await wait_until(lambda: channel.call("names"), lambda names: names == ["forget"])
     channel.close()
     await there.communicate()

@@ -5,14 +5,18 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from warrener.targets.base import Before, Job, Resources
-from warrener.targets.batch.slurm import Slurm
-from warrener.targets.remote.codec import read_job, written_job
+from warrener.targets.base import BeforeCommand, Job, JobResources
+from warrener.targets.batch.slurm import SlurmBatchSystem
+from warrener.targets.remote.codec import decode_job, encode_job
 
 
 def test_a_job_arrives_with_everything_that_it_asks_of_its_batch_system() -> None:
-    asked = {"partition": "gpu", "account": "chem1"}
-    job = Job(["a"], Path("/there"), before=Before(["b"]), resources=Resources(cpus=2), options=asked)
-    there = read_job(json.loads(json.dumps(written_job(job))))
-    assert (there.options, there.resources, there.before) == (asked, job.resources, job.before)
-    assert Slurm().asks_for(there) == ["--account=chem1", "--partition=gpu", "--cpus-per-task=2"]
+    request = {"partition": "gpu", "account": "chem1"}
+    job = Job(["a"], Path("/there"), before=BeforeCommand(["b"]), resources=JobResources(cpus=2), options=request)
+    there = decode_job(json.loads(json.dumps(encode_job(job))))
+    assert (there.options, there.resources, there.before) == (request, job.resources, job.before)
+    assert SlurmBatchSystem().build_resource_options(there) == [
+        "--account=chem1",
+        "--partition=gpu",
+        "--cpus-per-task=2",
+    ]

@@ -11,25 +11,25 @@ from pathlib import Path
 
 import pytest
 
-from warrener.fs.site import Site
-from warrener.maintenance.site_cleanup import Cleaning, Retention, what_goes
-from warrener.targets.base import JobFile, NoRoom
-from warrener.targets.remote.file_cache import CachedFiles
+from warrener.fs.site import SiteLayout
+from warrener.maintenance.site_cleanup import RetentionPolicy, SiteCleaner, select_removals
+from warrener.targets.base import DiskFullError, JobFile
+from warrener.targets.remote.file_cache import JobFileCache
 
 
-def bring(cache: CachedFiles, attempt: Path, data: bytes) -> bool:
+def bring(cache: JobFileCache, attempt: Path, data: bytes) -> bool:
     """Give an attempt a file; return whether it had to travel."""
-    file, folder = JobFile("data", "file", 0o600, len(data), sha256(data).hexdigest()), attempt / "files"
-    if missing := cache.fill(folder, [file]):
-        cache.write(folder, file.sha256, 0, data)
-        assert cache.finish(folder, file.sha256)
-        assert not cache.fill(folder, [file])
-    assert (folder / "data").read_bytes() == data
+    file, directory = JobFile("data", "file", 0o600, len(data), sha256(data).hexdigest()), attempt / "files"
+    if missing := cache.fill_from_cache(directory, [file]):
+        cache.write(directory, file.sha256, 0, data)
+        assert cache.finish(directory, file.sha256)
+        assert not cache.fill_from_cache(directory, [file])
+    assert (directory / "data").read_bytes() == data
     return bool(missing)
 
 
 def test_the_cache_stays_below_its_mark_and_keeps_what_an_attempt_holds(tmp_path: Path) -> None:
-    cache = CachedFiles(tmp_path / "inputs", "hpc", 500)
+    cache = JobFileCache(tmp_path / "inputs", "hpc", 500)
     bring(cache, tmp_path / "long", b"x" * 100)
     for n in range(20):
         bring(cache, tmp_path / "short", bytes([n]) * 100)
@@ -39,11 +39,11 @@ def test_the_cache_stays_below_its_mark_and_keeps_what_an_attempt_holds(tmp_path
 
 
 def test_a_file_that_is_larger_than_the_cache_serves_job_after_job(tmp_path: Path) -> None:
-    cache, travelled = CachedFiles(tmp_path / "inputs", "hpc", 10), []
+    cache, travelled = JobFileCache(tmp_path / "inputs", "hpc", 10), []
     for n in range(3):
         travelled.append(bring(cache, tmp_path / "job", b"x" * 100))
         (tmp_path / "job/files/out").write_text(str(n))
-        cache.keep(tmp_path / "job/files", ["out"])
+        cache.cache_outputs(tmp_path / "job/files", ["out"])
         cache.remove(tmp_path / "job")
     assert travelled == [True, False, False]
 
@@ -52,35 +52,35 @@ def test_a_file_that_is_larger_than_the_cache_serves_job_after_job(tmp_path: Pat
 def test_a_file_comes_anew_whatever_a_job_has_put_in_its_place(tmp_path: Path, spoil: Callable[[Path], None]) -> None:
     (tmp_path / "inputs").mkdir()
     spoil(tmp_path / "inputs" / sha256(b"right").hexdigest())
-    assert bring(CachedFiles(tmp_path / "inputs", "hpc", 500), tmp_path / "job", b"right")
+    assert bring(JobFileCache(tmp_path / "inputs", "hpc", 500), tmp_path / "job", b"right")
 
 
 def test_a_disk_that_fills_up_meanwhile_gets_all_its_room_back(small_disk: Path) -> None:
-    cache = CachedFiles(small_disk / "inputs", "hpc", 10**9)
+    cache = JobFileCache(small_disk / "inputs", "hpc", 10**9)
     bring(cache, small_disk / "earlier", b"x" * 1000)
     cache.remove(small_disk / "earlier")
-    with pytest.raises(NoRoom, match="the disk or our quota is full"):
+    with pytest.raises(DiskFullError, match="the disk or our quota is full"):
         cache.write(small_disk / "job/files", "0" * 64, 0, bytes(2 * 1024 * 1024))
     assert not [path for path in small_disk.rglob("*") if path.is_file()]
 
 
 def test_room_is_promised_to_one_attempt_only(small_disk: Path) -> None:
-    cache = CachedFiles(small_disk / "inputs", "hpc", 10**9)
+    cache = JobFileCache(small_disk / "inputs", "hpc", 10**9)
     one, other = ([JobFile("data", "file", 0o600, 400_000, digit * 64)] for digit in "12")
-    assert cache.fill(small_disk / "one/files", one)
-    with pytest.raises(NoRoom):
-        cache.fill(small_disk / "other/files", other)
+    assert cache.fill_from_cache(small_disk / "one/files", one)
+    with pytest.raises(DiskFullError):
+        cache.fill_from_cache(small_disk / "other/files", other)
     cache.remove(small_disk / "one")
-    assert cache.fill(small_disk / "other/files", other)
+    assert cache.fill_from_cache(small_disk / "other/files", other)
 
 
 def test_the_half_file_of_a_cancelled_job_gives_way_after_some_minutes(small_disk: Path) -> None:
-    cache = CachedFiles(small_disk / "inputs", "hpc", 10**9)
+    cache = JobFileCache(small_disk / "inputs", "hpc", 10**9)
     cache.write(small_disk / "cancelled/files", "0" * 64, 0, bytes(800_000))
     (part,) = small_disk.glob("inputs/.*")
     bring(cache, small_disk / "earlier", b"too small to help")
     cache.remove(small_disk / "earlier")
-    with pytest.raises(NoRoom):
+    with pytest.raises(DiskFullError):
         bring(cache, small_disk / "job", bytes(200_000))
     assert len(list(small_disk.glob("inputs/*"))) == 2
     os.utime(part, (0, part.stat().st_mtime - 600))
@@ -88,12 +88,12 @@ def test_the_half_file_of_a_cancelled_job_gives_way_after_some_minutes(small_dis
 
 
 def test_a_copy_from_before_a_cut_waits_for_its_turn_and_spares_a_job_that_has_begun(tmp_path: Path) -> None:
-    cache, attempt = CachedFiles(tmp_path / "inputs", "hpc", 500), tmp_path / "work/job"
+    cache, attempt = JobFileCache(tmp_path / "inputs", "hpc", 500), tmp_path / "work/job"
     bring(cache, attempt, b"input")
     file = JobFile("data", "file", 0o600, 5, sha256(b"input").hexdigest())
     with ThreadPoolExecutor(1) as old_program, (attempt / "lock").open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        late = old_program.submit(cache.fill, attempt / "files", [file])
+        late = old_program.submit(cache.fill_from_cache, attempt / "files", [file])
         assert not wait([late], 0.1).done
         (tmp_path / "attempts/job").mkdir(parents=True)
         (attempt / "files/data").write_text("result")
@@ -101,11 +101,11 @@ def test_a_copy_from_before_a_cut_waits_for_its_turn_and_spares_a_job_that_has_b
 
 
 def test_a_cleaning_spares_held_and_arriving_files(tmp_path: Path) -> None:
-    cache, keeping = CachedFiles(tmp_path / "inputs", "hpc", 10**9), Retention(older_than_s=0)
+    cache, keeping = JobFileCache(tmp_path / "inputs", "hpc", 10**9), RetentionPolicy(older_than_s=0)
     for name in ("held", "unused"):
         bring(cache, tmp_path / name, name.encode())
     cache.remove(tmp_path / "unused")
     cache.write(tmp_path / "held/files", "0" * 64, 0, b"arriving")
-    cleaning = Cleaning(Site("there", tmp_path), lambda _: {})
-    cleaning.remove(what_goes(cleaning.look(keeping), keeping, 0))
+    cleaning = SiteCleaner(SiteLayout("there", tmp_path), lambda _: {})
+    cleaning.remove(select_removals(cleaning.scan(keeping), keeping, 0))
     assert sorted(path.read_text() for path in tmp_path.glob("inputs/*")) == ["arriving", "held"]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from warrener.core.ids import AttemptRef, RunId
-from warrener.targets.base import Started
+from warrener.targets.base import JobHandle
 from warrener.targets.remote import target_server
 
 NOBODY: Any = None
@@ -16,17 +16,17 @@ NOBODY: Any = None
 
 async def test_no_job_is_passed_over_while_others_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(target_server, "_PAGE_CHARACTERS", 1)
-    jobs = {n: Started(AttemptRef(RunId("0" * 16), n, 1), "note") for n in range(12)}
+    jobs = {n: JobHandle(AttemptRef(RunId("0" * 16), n, 1), "note") for n in range(12)}
 
-    async def found() -> list[Started]:
+    async def found() -> list[JobHandle]:
         return list(jobs.values())
 
     target: Any = SimpleNamespace(found=found)
-    served, after, told = target_server._Served(target, NOBODY, NOBODY), "", []
-    while page := await served.found(after):
+    served, after, reported = target_server._TargetHandler(target, NOBODY, NOBODY), "", []
+    while page := await served.list_jobs(after):
         [(ref, _)] = page
         after = ref.file_name
-        told.append(ref.n)
+        reported.append(ref.n)
         if ref.n % 2:
             del jobs[ref.n]
-    assert sorted(told) == list(range(12))
+    assert sorted(reported) == list(range(12))

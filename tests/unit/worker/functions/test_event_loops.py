@@ -12,22 +12,22 @@ from typing import Any
 
 import pytest
 
-from tests.support.waiting import until
-from tests.support.worker_harness import Life, Owner
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.ids import BootId
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
+from tests.support.waiting import wait_until
+from tests.support.worker_harness import FakeScheduler, WorkerHarness
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import InstanceId
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
 from warrener.worker.executor import Assignment
 from warrener.worker.functions import event_loops
-from warrener.worker.functions.event_loops import CallLoops
-from warrener.worker.functions.thread_pool import CallThreads
-from warrener.worker.functions.worker import CallPerformer, Worker
+from warrener.worker.functions.event_loops import EventLoopPool
+from warrener.worker.functions.thread_pool import CallThreadPool
+from warrener.worker.functions.worker import CallExecutor, Worker
 
 
 def an_assignment(name: str) -> Assignment:
-    order = Owner().make(kind=Kind.CALL, body={"function": name})
-    return Assignment(order, Site("s", Path()), "0" * 32, BootId("b"), None, lambda *_: None)
+    dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body={"function": name})
+    return Assignment(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, lambda *_: None)
 
 
 class Blocking:
@@ -35,7 +35,7 @@ class Blocking:
 
     def __init__(self) -> None:
         self.blamed: list[str] = []
-        self.loops = CallLoops(lambda blocker: self.blamed.append(blocker.order.body["function"]))
+        self.loops = EventLoopPool(lambda blocker: self.blamed.append(blocker.dispatch.body["function"]))
         self.gate, self.blocked = threading.Event(), threading.Event()
 
     async def block(self) -> str:
@@ -49,7 +49,7 @@ class Blocking:
 
 @pytest.fixture
 def blocking(monkeypatch: pytest.MonkeyPatch) -> Iterator[Blocking]:
-    monkeypatch.setattr(event_loops, "LOOK_S", 0.02)
+    monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.02)
     blocking = Blocking()
     yield blocking
     blocking.gate.set()
@@ -78,22 +78,22 @@ async def test_what_waits_on_a_loop_that_stays_blocked_is_lost_and_the_blocker_i
         await asyncio.Event().wait()
 
     waiting = asyncio.create_task(blocking.run("waits", wait))
-    await until(waits.is_set)
+    await wait_until(waits.is_set)
     blocker = asyncio.create_task(blocking.run("blocks", blocking.block))
-    with pytest.raises(TaskFailed, match="blocked by blocks") as caught:
+    with pytest.raises(TaskFailedError, match="blocked by blocks") as caught:
         await waiting
-    assert caught.value.cause is Cause.LOST
+    assert caught.value.cause is FailureCause.LOST
     blocking.gate.set()
     assert await blocker == "late"
 
 
 async def test_a_loop_that_answers_before_the_look_is_over_is_not_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
-    loop = event_loops._Loop()
-    await until(loop._loop.is_running)
+    loop = event_loops._LoopThread()
+    await wait_until(loop._loop.is_running)
     with monkeypatch.context() as patch:  # as if its thread got its turn at that very moment
         patch.setattr(loop._loop, "call_soon_threadsafe", lambda answer: answer())
-        for _ in range(event_loops.GIVEN_UP):
-            loop.look()
+        for _ in range(event_loops.ABANDON_AFTER_PROBES):
+            loop.probe()
     is_blocked = loop.is_blocked
     loop.close()
     assert not is_blocked
@@ -121,7 +121,7 @@ async def test_a_call_that_is_cancelled_can_clean_up(blocking: Blocking) -> None
 async def test_a_call_that_swallows_its_cancellation_is_ended_for_the_worker_and_told_when_it_returns(
     blocking: Blocking, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(event_loops, "BLOCKED", 1_000_000)  # however slow this machine is, the loop turns
+    monkeypatch.setattr(event_loops, "BLOCKED_AFTER_PROBES", 1_000_000)  # however slow this machine is, the loop turns
     begun, over = threading.Event(), threading.Event()
 
     async def stubborn() -> None:
@@ -136,9 +136,9 @@ async def test_a_call_that_swallows_its_cancellation_is_ended_for_the_worker_and
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await asyncio.wait_for(call, 10)
-    assert assignment.runs_on is not None
+    assert assignment.lingering_thread is not None
     over.set()
-    await asyncio.wait_for(asyncio.wrap_future(assignment.runs_on), 10)
+    await asyncio.wait_for(asyncio.wrap_future(assignment.lingering_thread), 10)
 
 
 async def test_the_time_that_a_call_waited_for_others_on_its_loop_is_not_its_own(
@@ -155,35 +155,35 @@ async def test_the_time_that_a_call_waited_for_others_on_its_loop_is_not_its_own
     async with asyncio.TaskGroup() as group:
         for seconds, assignment in enumerate(assignments, 1):
             group.create_task(blocking.loops.run(assignment, partial(work, seconds)))
-    assert [assignment.took_s for assignment in assignments] == [1, 2, 3]
+    assert [assignment.duration_s for assignment in assignments] == [1, 2, 3]
 
 
 async def test_a_function_that_blocked_its_loop_is_told_so_when_it_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(event_loops, "LOOK_S", 0.02)
-    worker, threads, gate = Worker("app"), CallThreads(1), threading.Event()
+    monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.02)
+    worker, threads, gate = Worker("app"), CallThreadPool(1), threading.Event()
 
     @worker.function
     async def blocks() -> None:
         assert gate.wait(60)
         raise ValueError("no")
 
-    owner, performer = Owner(), CallPerformer(worker, threads)
+    owner, executor = FakeScheduler(), CallExecutor(worker, threads)
     await owner.listen()
-    async with Life(owner, performer, Site("s", tmp_path)):
-        said = []
+    async with WorkerHarness(owner, executor, SiteLayout("s", tmp_path)):
+        text = []
         for n in range(2):
-            order = owner.make(n, kind=Kind.CALL, app="app", body={"function": "app.blocks"})
-            await owner.order(order, lane="call.app", claim=False)
-            await until(lambda: performer._blocking)
+            dispatch = owner.make_dispatch(n, kind=TaskKind.CALL, app="app", body={"function": "app.blocks"})
+            await owner.send_dispatches(dispatch, task_queue="call.app", claim=False)
+            await wait_until(lambda: executor._blocking)
             gate.set()
-            said.append((await owner.report()).message.partition("\n")[0])
-    performer.close()
+            text.append((await owner.next_report()).message.partition("\n")[0])
+    executor.close()
     threads.shutdown()
     await owner.close()
     advice = "it should await its long steps, or be a plain `def`"
-    assert said == [
+    assert text == [
         f"ValueError: no; app.blocks blocks its event loop; {advice}",
         f"ValueError: no; app.blocks has blocked its event loop before, so each call has one of its own; {advice}",
     ]

@@ -15,16 +15,16 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.support.waiting import until, until_now
-from tests.support.worker_harness import Owner
-from warrener.core.errors import Cause, TaskFailed
-from warrener.core.ids import BootId
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
+from tests.support.waiting import wait_until, wait_until_sync
+from tests.support.worker_harness import FakeScheduler
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import InstanceId
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
 from warrener.worker.executor import Assignment
 from warrener.worker.functions import process_state
-from warrener.worker.functions.thread_pool import CallThreads
-from warrener.worker.functions.worker import CallPerformer, Worker
+from warrener.worker.functions.thread_pool import CallThreadPool
+from warrener.worker.functions.worker import CallExecutor, Worker
 
 APP = """
 import asyncio, os, signal, subprocess, sys, time
@@ -136,31 +136,31 @@ worker.run()
 
 class Caller:
     def __init__(self, worker: Worker) -> None:
-        self.performer = CallPerformer(worker, CallThreads(2))
+        self.executor = CallExecutor(worker, CallThreadPool(2))
         self.printed: list[tuple[str, str]] = []
 
     async def __call__(self, function: str, *, isolated: bool = False, progress: str = "", **args: Any) -> Any:
         body = {"function": f"apart.{function}", "args": args}
-        order = Owner().make(kind=Kind.CALL, body=body, isolated=isolated, progress=progress)
+        dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body=body, isolated=isolated, progress=progress)
         log = lambda stream, text: self.printed.append((stream, text))  # noqa: E731
-        self.last = Assignment(order, Site("s", Path()), "0" * 32, BootId("b"), None, log)
-        return await self.performer.perform(self.last)
+        self.last = Assignment(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, log)
+        return await self.executor.execute(self.last)
 
 
 @pytest_asyncio.fixture
 async def call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Caller]:
     (tmp_path / "apart_app.py").write_text(APP)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(process_state, "is_apart", True)  # `run` at the end of the module returns at once
+    monkeypatch.setattr(process_state, "is_subprocess", True)  # `run` at the end of the module returns at once
     with pytest.raises(SystemExit):
         import_module("apart_app")
-    monkeypatch.setattr(process_state, "is_apart", False)
+    monkeypatch.setattr(process_state, "is_subprocess", False)
     caller = Caller(process_state.workers["apart"])
     yield caller
-    caller.performer.close()
+    caller.executor.close()
 
 
-def _lives(pid: int) -> bool:
+def _is_alive(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except OSError:
@@ -211,43 +211,43 @@ async def test_what_a_call_leaves_behind_does_not_harm_the_next(call: Caller) ->
 async def test_it_says_how_far_it_is_and_hears_how_far_the_last_attempt_came(call: Caller, function: str) -> None:
     assert await call(function) is None
     assert call.last.progress is not None
-    assert (call.last.progress.share, call.last.progress.words) == (0.75, "more")
+    assert (call.last.progress.fraction, call.last.progress.message) == (0.75, "more")
     assert list(await call(function, progress="0.2500 epoch 1")) == [0.25, "epoch 1"]
 
 
 async def test_its_death_is_the_failure_of_its_call_alone(call: Caller) -> None:
-    for function, code, said in (
+    for function, code, text in (
         ("exits", 3, "exit code 3"), ("crashes", 139, "SIGSEGV"), ("is_killed", 137, "memory is full"),
     ):  # fmt: skip
-        with pytest.raises(TaskFailed, match=said) as caught:
+        with pytest.raises(TaskFailedError, match=text) as caught:
             await call(function)
-        assert (caught.value.cause, caught.value.exit_code) == (Cause.EXIT, code)
-    with pytest.raises(TaskFailed, match="memory is full") as caught:
+        assert (caught.value.cause, caught.value.exit_code) == (FailureCause.EXIT, code)
+    with pytest.raises(TaskFailedError, match="memory is full") as caught:
         await call("is_killed", isolated=True)
-    assert caught.value.cause is Cause.POISON
-    for function, said in (("raises", "ValueError: no"), ("leaves", "tried to end the process")):
-        with pytest.raises(TaskFailed, match=said) as caught:
+    assert caught.value.cause is FailureCause.POISON
+    for function, text in (("raises", "ValueError: no"), ("leaves", "tried to end the process")):
+        with pytest.raises(TaskFailedError, match=text) as caught:
             await call(function)
-        assert caught.value.cause is Cause.ERROR
+        assert caught.value.cause is FailureCause.ERROR
 
 
 async def test_a_call_that_was_set_apart_says_why(call: Caller) -> None:
     assert await call("here", isolated=True) != os.getpid()
-    assert "workers fell silent during earlier attempts" in call.last.remark
+    assert "workers fell silent during earlier attempts" in call.last.failure_note
     await call("pid", isolated=True)
-    assert call.last.remark == ""
+    assert call.last.failure_note == ""
 
 
 async def test_its_death_is_noticed_though_what_it_forked_lives_on(call: Caller) -> None:
     async with asyncio.timeout(30):
-        with pytest.raises(TaskFailed, match="exit code 3"):
+        with pytest.raises(TaskFailedError, match="exit code 3"):
             await call("forks_and_exits")
 
 
 async def test_a_process_that_died_while_it_had_nothing_to_do_fails_no_call(call: Caller) -> None:
     first = await call("pid")
     os.kill(first, signal.SIGKILL)
-    await until(lambda: not _lives(first))
+    await wait_until(lambda: not _is_alive(first))
     assert await call("pid") != first
 
 
@@ -255,12 +255,12 @@ async def test_a_process_that_died_while_it_had_nothing_to_do_fails_no_call(call
 async def test_a_stop_ends_it_with_everything_that_it_started(call: Caller, function: str, tmp_path: Path) -> None:
     file = tmp_path / "pids"
     task = asyncio.create_task(call(function, file=str(file)))
-    await until(lambda: file.exists() and file.read_text())
+    await wait_until(lambda: file.exists() and file.read_text())
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
     for pid in map(int, file.read_text().split()):
-        await until(lambda pid=pid: not _lives(pid))
+        await wait_until(lambda pid=pid: not _is_alive(pid))
 
 
 async def test_a_process_that_has_grown_is_not_used_again(call: Caller) -> None:
@@ -282,8 +282,8 @@ except SystemExit: pass
 asyncio.run(Caller(made.workers["apart"])("spins", file={str(file)!r}))
 """
     worker = subprocess.Popen([sys.executable, "-c", program])
-    until_now(lambda: file.exists() and file.read_text())
+    wait_until_sync(lambda: file.exists() and file.read_text())
     pids = [int(pid) for pid in file.read_text().split()]
     worker.send_signal(signal.SIGKILL)
     worker.wait()
-    until_now(lambda: not any(map(_lives, pids)))
+    wait_until_sync(lambda: not any(map(_is_alive, pids)))

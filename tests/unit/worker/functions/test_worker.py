@@ -15,15 +15,15 @@ from typing import Any
 
 import pytest
 
-from tests.support.worker_harness import Owner
-from warrener.core.errors import Cause, InvalidSettings, TaskFailed
-from warrener.core.ids import BootId
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
+from tests.support.worker_harness import FakeScheduler
+from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.core.ids import InstanceId
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
 from warrener.worker.executor import Assignment
-from warrener.worker.functions.thread_pool import CallThreads, in_thread
-from warrener.worker.functions.worker import CallPerformer, Worker
-from warrener.worker.results import failed_by
+from warrener.worker.functions.thread_pool import CallThreadPool, run_in_thread
+from warrener.worker.functions.worker import CallExecutor, Worker
+from warrener.worker.results import build_failure_from_error
 
 worker = Worker("images")
 
@@ -71,19 +71,19 @@ def decorated() -> Any:
 
 @worker.function
 def fails() -> None:
-    raise TaskFailed(Cause.EXIT, "told so")
+    raise TaskFailedError(FailureCause.EXIT, "told so")
 
 
 async def call(function: str, args: Any = None) -> Any:
     body = {"function": function} | ({} if args is None else {"args": args})
-    order = Owner().make(kind=Kind.CALL, body=body)
-    threads = CallThreads(1)
-    performer = CallPerformer(worker, threads)
+    dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body=body)
+    threads = CallThreadPool(1)
+    executor = CallExecutor(worker, threads)
     try:
-        assignment = Assignment(order, Site("s", Path()), "0" * 32, BootId("b"), None, lambda *_: None)
-        return await performer.perform(assignment)
+        assignment = Assignment(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, lambda *_: None)
+        return await executor.execute(assignment)
     finally:
-        performer.close()
+        executor.close()
         threads.shutdown()
 
 
@@ -96,7 +96,7 @@ async def test_plain_and_async_functions_are_called_with_arguments_by_name_or_in
 
 
 @pytest.mark.parametrize(
-    ("function", "args", "said"),
+    ("function", "args", "text"),
     [
         ("images.thumbnail", {"size": 1}, "'path' is missing"),
         ("images.thumbnail", {"path": "a", "colour": 1}, "no argument 'colour'"),
@@ -106,23 +106,23 @@ async def test_plain_and_async_functions_are_called_with_arguments_by_name_or_in
         ("os.system", {}, "has no function 'os.system'"),
     ],
 )
-async def test_what_cannot_be_called_is_refused_and_says_why(function: str, args: Any, said: str) -> None:
-    with pytest.raises(TaskFailed, match=said) as caught:
+async def test_what_cannot_be_called_is_refused_and_says_why(function: str, args: Any, text: str) -> None:
+    with pytest.raises(TaskFailedError, match=text) as caught:
         await call(function, args)
-    assert caught.value.cause is Cause.REFUSED
+    assert caught.value.cause is FailureCause.REFUSED
 
 
 @pytest.mark.parametrize(
-    ("function", "error", "said"),
+    ("function", "error", "text"),
     [
-        ("leave", TaskFailed, "tried to end the process"),
+        ("leave", TaskFailedError, "tried to end the process"),
         ("exhausted", RuntimeError, "StopIteration"),
         ("closed", RuntimeError, "GeneratorExit"),
-        ("fails", TaskFailed, "told so"),
+        ("fails", TaskFailedError, "told so"),
     ],
 )
-async def test_whatever_a_function_raises_comes_out(function: str, error: type[Exception], said: str) -> None:
-    with pytest.raises(error, match=said):
+async def test_whatever_a_function_raises_comes_out(function: str, error: type[Exception], text: str) -> None:
+    with pytest.raises(error, match=text):
         await call(f"images.{function}")
 
 
@@ -131,7 +131,7 @@ async def test_the_failure_says_where_it_was_raised_although_futures_wrap_or_cop
     with pytest.raises((RuntimeError, TimeoutError)) as caught:
         await call(f"images.{function}")
     raised = caught.value.with_traceback(without_the_test(caught.value.__traceback__))
-    assert f"in {function}\n" in failed_by(raised, 0.0).message
+    assert f"in {function}\n" in build_failure_from_error(raised, 0.0).message
 
 
 def without_the_test(frames: TracebackType | None) -> TracebackType | None:
@@ -154,20 +154,20 @@ def test_a_worker_without_a_broker_is_refused_with_the_command_for_one_machine(t
 
 def test_only_what_can_be_called_by_name_is_registered() -> None:
     mine = Worker("mine")
-    with pytest.raises(InvalidSettings, match="cannot name a function"):
+    with pytest.raises(InvalidSettingsError, match="cannot name a function"):
         mine.function(lambda: None)
-    with pytest.raises(InvalidSettings, match="cannot name a function"):
+    with pytest.raises(InvalidSettingsError, match="cannot name a function"):
         mine.function(functools.partial(print))
     mine.function(print)
-    with pytest.raises(InvalidSettings, match="registered twice"):
+    with pytest.raises(InvalidSettingsError, match="registered twice"):
         mine.function(print)
-    with pytest.raises(InvalidSettings, match="generator"):
+    with pytest.raises(InvalidSettingsError, match="generator"):
 
         @mine.function
         def stream():  # type: ignore[no-untyped-def]
             yield 1
 
-    with pytest.raises(InvalidSettings, match="app name"):
+    with pytest.raises(InvalidSettingsError, match="app name"):
         Worker("My App")
 
 
@@ -199,27 +199,27 @@ async def test_what_a_call_leaves_in_its_context_does_not_reach_the_next() -> No
 
 
 async def test_a_thread_that_cannot_be_stopped_is_told_of_and_one_that_has_not_begun_never_begins() -> None:
-    threads, begun, gate = CallThreads(1), threading.Event(), threading.Event()
+    threads, begun, gate = CallThreadPool(1), threading.Event(), threading.Event()
     runs_on: list[Any] = []
 
     def block() -> None:
         begun.set()
         gate.wait(30)
 
-    stuck = asyncio.create_task(in_thread(threads, block, runs_on.append))
-    behind = asyncio.create_task(in_thread(threads, lambda: pytest.fail("it began"), runs_on.append))
+    stuck = asyncio.create_task(run_in_thread(threads, block, runs_on.append))
+    behind = asyncio.create_task(run_in_thread(threads, lambda: pytest.fail("it began"), runs_on.append))
     await asyncio.to_thread(begun.wait, 30)
     for task in (stuck, behind):
         task.cancel()
         await asyncio.wait([task])
     assert [future.running() for future in runs_on] == [True]
     gate.set()
-    assert await in_thread(threads, lambda: 7, runs_on.append) == 7
+    assert await run_in_thread(threads, lambda: 7, runs_on.append) == 7
     threads.shutdown()
 
 
 def test_a_thread_that_cannot_begin_leaves_neither_its_call_nor_less_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    threads = CallThreads(1)
+    threads = CallThreadPool(1)
 
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
@@ -233,13 +233,13 @@ def test_a_thread_that_cannot_begin_leaves_neither_its_call_nor_less_room(monkey
 
 
 async def test_no_more_threads_than_allowed_work_at_a_time() -> None:
-    threads, lock = CallThreads(2), threading.Lock()
+    threads, lock = CallThreadPool(2), threading.Lock()
     seen: set[int] = set()
 
     def note() -> None:
         with lock:
             seen.add(threading.get_ident())
 
-    await asyncio.gather(*(in_thread(threads, note, print) for _ in range(50)))
+    await asyncio.gather(*(run_in_thread(threads, note, print) for _ in range(50)))
     assert len(seen) <= 2
     threads.shutdown()

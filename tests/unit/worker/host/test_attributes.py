@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from warrener.worker.host.attributes import attributes_of_host
+from warrener.worker.host.attributes import detect_host_attributes
 
 
 def test_the_host_is_looked_at() -> None:
-    found = attributes_of_host()
+    found = detect_host_attributes()
     assert found.cores >= 1
     assert found.memory_mib > 100
     assert found.platform.startswith("Linux ")
@@ -22,8 +22,8 @@ def test_software_is_what_is_on_the_path(tmp_path: Path, monkeypatch: pytest.Mon
     (tmp_path / "burrow").chmod(0o755)
     (tmp_path / "no-program").write_text("")
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert attributes_of_host(software=["burrow", "no-program", "warren", "burrow"]).software == ["burrow"]
+    assert detect_host_attributes(software=["burrow", "no-program", "warren", "burrow"]).software == ["burrow"]
 
 
 def test_labels_have_values_or_none() -> None:
-    assert attributes_of_host(labels=["ssd", "rack=a3", "a=b=c"]).labels == {"ssd": "", "rack": "a3", "a": "b=c"}
+    assert detect_host_attributes(labels=["ssd", "rack=a3", "a=b=c"]).labels == {"ssd": "", "rack": "a3", "a": "b=c"}

@@ -5,14 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 from warrener.core.clock import SystemClock
-from warrener.messages.dispatches import Limit
-from warrener.worker.host.load import LoadThresholds, Sample
-from warrener.worker.host.slot_limiter import Restraint
-from warrener.worker.persistence.spool import FolderSpool, MemorySpool, Spool
-from warrener.worker.slots import Slots
+from warrener.messages.dispatches import SlotLimit
+from warrener.worker.host.load import HostSample, LoadThresholds
+from warrener.worker.host.slot_limiter import SlotLimiter
+from warrener.worker.persistence.spool import DirectorySpool, MemorySpool, ReportSpool
+from warrener.worker.slots import SlotPool
 
 
-class Told:
+class ChangeCounter:
     """Counts how often schedulers should hear of a change."""
 
     def __init__(self) -> None:
@@ -22,32 +22,34 @@ class Told:
         self.times += 1
 
 
-def restraint(slots: Slots, spool: Spool, told: Told, memory_free: float = 0.5) -> Restraint:
-    return Restraint(
+def restraint(slots: SlotPool, spool: ReportSpool, reported: ChangeCounter, memory_free: float = 0.5) -> SlotLimiter:
+    return SlotLimiter(
         slots, spool, SystemClock(), thresholds=lambda: LoadThresholds(3, 8, 0.08, 0.03),
-        host=lambda: Sample(0, 2, memory_free), changed=told,
+        sample_host=lambda: HostSample(0, 2, memory_free), on_change=reported,
     )  # fmt: skip
 
 
 async def test_a_limit_closes_slots_and_none_opens_them() -> None:
-    slots, told = Slots(4), Told()
-    one = restraint(slots, MemorySpool(), told)
-    await one.heed(Limit(slots=1, reason="a probe"))
-    assert (slots.open, one.limit, told.times) == (1, 1, 1)
-    await one.heed(Limit(slots=1, reason="said again"))
-    assert told.times == 1
-    await one.heed(Limit())
-    assert (slots.open, one.limit, told.times) == (4, None, 2)
+    slots, reported = SlotPool(4), ChangeCounter()
+    one = restraint(slots, MemorySpool(), reported)
+    await one.apply_limit(SlotLimit(slots=1, reason="a probe"))
+    assert (slots.available, one.limit, reported.times) == (1, 1, 1)
+    await one.apply_limit(SlotLimit(slots=1, reason="said again"))
+    assert reported.times == 1
+    await one.apply_limit(SlotLimit())
+    assert (slots.available, one.limit, reported.times) == (4, None, 2)
 
 
 async def test_a_limit_outlives_the_worker(tmp_path: Path) -> None:
-    await restraint(Slots(4), FolderSpool(tmp_path), Told()).heed(Limit(slots=0, reason="drained"))
-    slots = Slots(4)
-    again = restraint(slots, FolderSpool(tmp_path), Told())
+    await restraint(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter()).apply_limit(
+        SlotLimit(slots=0, reason="drained")
+    )
+    slots = SlotPool(4)
+    again = restraint(slots, DirectorySpool(tmp_path), ChangeCounter())
     await again.load()
-    assert (slots.open, again.limit) == (0, 0)
-    await again.heed(Limit())
-    third = restraint(Slots(4), FolderSpool(tmp_path), Told())
+    assert (slots.available, again.limit) == (0, 0)
+    await again.apply_limit(SlotLimit())
+    third = restraint(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter())
     await third.load()
     assert third.limit is None
 
@@ -55,15 +57,15 @@ async def test_a_limit_outlives_the_worker(tmp_path: Path) -> None:
 async def test_a_limit_that_cannot_be_read_is_none(tmp_path: Path) -> None:
     (tmp_path / "limit").mkdir()
     (tmp_path / "limit" / "limit.json").write_text("{")
-    one = restraint(Slots(4), FolderSpool(tmp_path), Told())
+    one = restraint(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter())
     await one.load()
     assert one.limit is None
 
 
 async def test_load_and_limit_close_the_larger_part(tmp_path: Path) -> None:
-    slots, told = Slots(4), Told()
-    one = restraint(slots, FolderSpool(tmp_path), told, memory_free=0.01)
-    one.look()
-    assert (slots.open, one.by_load, told.times) == (0, 4, 1)
-    await one.heed(Limit(slots=3))
-    assert slots.open == 0
+    slots, reported = SlotPool(4), ChangeCounter()
+    one = restraint(slots, DirectorySpool(tmp_path), reported, memory_free=0.01)
+    one.sample_load()
+    assert (slots.available, one.withheld_by_load, reported.times) == (0, 4, 1)
+    await one.apply_limit(SlotLimit(slots=3))
+    assert slots.available == 0

@@ -11,34 +11,34 @@ from pathlib import Path
 
 from structlog.testing import capture_logs
 
-from tests.support.waiting import until
-from warrener.worker.persistence.instances import one_life
+from tests.support.waiting import wait_until
+from warrener.worker.persistence.instances import hold_instance_lock
 
 
 async def test_the_second_life_begins_when_the_first_has_ended(tmp_path: Path) -> None:
     begun = asyncio.Event()
 
     async def second() -> None:
-        async with one_life(tmp_path / "w", "w"):
+        async with hold_instance_lock(tmp_path / "w", "w"):
             begun.set()
 
     with capture_logs() as logs:
         async with asyncio.TaskGroup() as tasks:
-            async with one_life(tmp_path / "w", "w"):
+            async with hold_instance_lock(tmp_path / "w", "w"):
                 tasks.create_task(second())
-                await until(lambda: logs)
+                await wait_until(lambda: logs)
                 assert not begun.is_set()
             await asyncio.wait_for(begun.wait(), 5)
-    (said,) = logs
-    assert "give one of them another name with WARRENER_WORKER" in said["event"]
+    (text,) = logs
+    assert "give one of them another name with WARRENER_WORKER" in text["event"]
 
 
 async def test_what_a_function_forked_does_not_keep_the_name(tmp_path: Path) -> None:
     left = get_context("fork").Process(target=time.sleep, args=(60,))
     try:
-        async with one_life(tmp_path / "w", "w"):
+        async with hold_instance_lock(tmp_path / "w", "w"):
             left.start()
-        async with asyncio.timeout(5), one_life(tmp_path / "w", "w"):
+        async with asyncio.timeout(5), hold_instance_lock(tmp_path / "w", "w"):
             assert left.is_alive()
     finally:
         left.kill()
@@ -48,7 +48,7 @@ async def test_what_a_function_forked_does_not_keep_the_name(tmp_path: Path) -> 
 async def test_a_process_that_is_no_worker_and_has_the_lock_is_named(tmp_path: Path) -> None:
     program = tmp_path / "auswertung-groß"  # the kernel cuts names after 15 bytes, here within a letter
     program.symlink_to(str(shutil.which("flock")))
-    async with one_life(tmp_path / "w", "w"):
+    async with hold_instance_lock(tmp_path / "w", "w"):
         pass
     holder = subprocess.Popen([program, tmp_path / "w" / "lock", "sh", "-c", "echo; read _"],
                               stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # fmt: skip
@@ -58,18 +58,18 @@ async def test_a_process_that_is_no_worker_and_has_the_lock_is_named(tmp_path: P
         holder.stdout.readline()
         async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
             waiting = tasks.create_task(_live(tmp_path / "w"))
-            await until(lambda: logs)
+            await wait_until(lambda: logs)
             assert not waiting.done()
             holder.stdin.close()
-    (said,) = logs
-    assert said["process"] == f"{holder.pid} (auswertung-gro\N{REPLACEMENT CHARACTER})"
+    (text,) = logs
+    assert text["process"] == f"{holder.pid} (auswertung-gro\N{REPLACEMENT CHARACTER})"
 
 
-async def _live(folder: Path) -> None:
-    async with one_life(folder, "w"):
+async def _live(directory: Path) -> None:
+    async with hold_instance_lock(directory, "w"):
         pass
 
 
 async def test_another_name_waits_for_nobody(tmp_path: Path) -> None:
-    async with one_life(tmp_path / "v", "v"), asyncio.timeout(5), one_life(tmp_path / "w", "w"):
+    async with hold_instance_lock(tmp_path / "v", "v"), asyncio.timeout(5), hold_instance_lock(tmp_path / "w", "w"):
         pass

@@ -7,64 +7,68 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.ids import AttemptRef, BootId, RunId, WorkerName
-from warrener.core.kinds import Kind
-from warrener.fs.site import Site
-from warrener.worker.models import Identity
-from warrener.worker.persistence.instances import Lives
-from warrener.worker.persistence.spool import FolderSpool, MemorySpool, Spool
+from warrener.core.ids import AttemptRef, InstanceId, RunId, WorkerName
+from warrener.core.kinds import TaskKind
+from warrener.fs.site import SiteLayout
+from warrener.worker.models import WorkerIdentity
+from warrener.worker.persistence.instances import InstanceHistory
+from warrener.worker.persistence.spool import DirectorySpool, MemorySpool, ReportSpool
 
 REF = AttemptRef(RunId("0" * 16), 0, 1)
 
 
 @pytest.fixture(params=["folder", "memory"])
-def spool(request: pytest.FixtureRequest, tmp_path: Path) -> Spool:
-    return FolderSpool(tmp_path / "spool") if request.param == "folder" else MemorySpool()
+def spool(request: pytest.FixtureRequest, tmp_path: Path) -> ReportSpool:
+    return DirectorySpool(tmp_path / "spool") if request.param == "folder" else MemorySpool()
 
 
-async def a_life(spool: Spool, boot: str) -> Lives:
-    who = Identity(WorkerName("job-a"), BootId(boot), Kind.JOB, (), Site("s", Path("/nowhere")), 1, "h")
-    lives = Lives(who, spool)
-    await lives.load()
-    return lives
+async def start_instance(spool: ReportSpool, instance_id: str) -> InstanceHistory:
+    who = WorkerIdentity(
+        WorkerName("job-a"), InstanceId(instance_id), TaskKind.JOB, (), SiteLayout("s", Path("/nowhere")), 1, "h"
+    )
+    instances = InstanceHistory(who, spool)
+    await instances.load()
+    return instances
 
 
 async def test_the_first_life_has_nothing_to_end(spool):
-    assert (await a_life(spool, "b1")).ended(leaving=False) == []
+    assert (await start_instance(spool, "b1")).list_ended(leaving=False) == []
 
 
 async def test_a_life_ends_those_before_it(spool):
-    first = await a_life(spool, "b1")
-    await first.prove(REF, "a" * 32)
-    second = await a_life(spool, "b2")
-    assert [(life.boot, life.token, life.ref) for life in second.ended(leaving=False)] == [("b1", "a" * 32, REF)]
+    first = await start_instance(spool, "b1")
+    await first.save_token(REF, "a" * 32)
+    second = await start_instance(spool, "b2")
+    assert [(instance.boot, instance.token, instance.ref) for instance in second.list_ended(leaving=False)] == [
+        ("b1", "a" * 32, REF)
+    ]
 
 
 async def test_a_leaving_life_ends_itself(spool):
-    life = await a_life(spool, "b1")
-    await life.prove(REF, "a" * 32)
-    assert life.ended(leaving=False) == []
-    assert [ended.boot for ended in life.ended(leaving=True)] == ["b1"]
+    instance = await start_instance(spool, "b1")
+    await instance.save_token(REF, "a" * 32)
+    assert instance.list_ended(leaving=False) == []
+    assert [ended.boot for ended in instance.list_ended(leaving=True)] == ["b1"]
 
 
 async def test_what_was_told_is_forgotten(spool):
-    first = await a_life(spool, "b1")
-    await first.prove(REF, "a" * 32)
-    await (await a_life(spool, "b2")).forget_earlier()
-    assert (await a_life(spool, "b3")).ended(leaving=False) == []
+    first = await start_instance(spool, "b1")
+    await first.save_token(REF, "a" * 32)
+    await (await start_instance(spool, "b2")).delete_previous()
+    assert (await start_instance(spool, "b3")).list_ended(leaving=False) == []
 
 
 async def test_a_spoilt_proof_proves_nothing(tmp_path):
-    first = await a_life(FolderSpool(tmp_path), "b1")
-    await first.prove(REF, "a" * 32)
+    first = await start_instance(DirectorySpool(tmp_path), "b1")
+    await first.save_token(REF, "a" * 32)
     (tmp_path / "lives" / "b1.json").write_text("{")
-    assert (await a_life(FolderSpool(tmp_path), "b2")).ended(leaving=False) == []
+    assert (await start_instance(DirectorySpool(tmp_path), "b2")).list_ended(leaving=False) == []
 
 
 async def test_what_is_granted_at_once_is_proved_once(tmp_path):
-    life = await a_life(FolderSpool(tmp_path), "b1")
+    instance = await start_instance(DirectorySpool(tmp_path), "b1")
     async with asyncio.TaskGroup() as grants:
         for number in range(20):
-            grants.create_task(life.prove(REF._replace(n=number), "a" * 32))
-    (proof,) = (await a_life(FolderSpool(tmp_path), "b2")).ended(leaving=False)
+            grants.create_task(instance.save_token(REF._replace(n=number), "a" * 32))
+    (proof,) = (await start_instance(DirectorySpool(tmp_path), "b2")).list_ended(leaving=False)
     assert proof.ref == REF

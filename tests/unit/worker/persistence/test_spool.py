@@ -8,30 +8,30 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.worker_harness import spooled
-from warrener.messages.heartbeats import EndedLife
-from warrener.worker.persistence.spool import FolderSpool
+from tests.support.worker_harness import make_spooled_report
+from warrener.messages.heartbeats import EndedInstance
+from warrener.worker.persistence.spool import DirectorySpool
 
 
 async def test_nobody_else_can_look_into_the_folder(tmp_path: Path) -> None:
-    await FolderSpool(tmp_path / "spool" / "w1").put([spooled(0)])
+    await DirectorySpool(tmp_path / "spool" / "w1").put([make_spooled_report(0)])
     assert (tmp_path / "spool" / "w1").stat().st_mode & 0o077 == 0
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b'{"worker":"w1"}', b"\x00" * 4096, b"\xff\xfe"])
 async def test_a_spoiled_file_is_moved_aside_and_the_others_are_loaded(tmp_path: Path, content: bytes) -> None:
-    spool = FolderSpool(tmp_path)
-    await spool.put([spooled(0), spooled(1)])
+    spool = DirectorySpool(tmp_path)
+    await spool.put([make_spooled_report(0), make_spooled_report(1)])
     broken = min(tmp_path.glob("*.json"))
     broken.write_bytes(content)
-    assert list(await spool.load()) == [spooled(1)]
+    assert list(await spool.load()) == [make_spooled_report(1)]
     assert (tmp_path / "bad" / broken.name).read_bytes() == content
-    assert list(await spool.load()) == [spooled(1)]
+    assert list(await spool.load()) == [make_spooled_report(1)]
 
 
 async def test_a_file_under_a_strange_name_is_moved_aside(tmp_path: Path) -> None:
-    spool = FolderSpool(tmp_path)
-    await spool.put([spooled(0)])
+    spool = DirectorySpool(tmp_path)
+    await spool.put([make_spooled_report(0)])
     next(tmp_path.glob("*.json")).rename(tmp_path / "other.json")
     assert list(await spool.load()) == []
     assert (tmp_path / "bad" / "other.json").exists()
@@ -39,25 +39,25 @@ async def test_a_file_under_a_strange_name_is_moved_aside(tmp_path: Path) -> Non
 
 async def test_a_draft_of_a_crash_is_cleared_away(tmp_path: Path) -> None:
     (tmp_path / ".x.json.draft").write_bytes(b"half")
-    assert list(await FolderSpool(tmp_path).load()) == []
+    assert list(await DirectorySpool(tmp_path).load()) == []
     assert not list(tmp_path.iterdir())
 
 
 async def test_what_a_job_leaves_in_the_folder_holds_nobody_up(tmp_path: Path) -> None:
     """A FIFO that nobody writes to, or reads, and a folder in the place of a file."""
-    life = EndedLife(run=spooled(0).report.run, n=0, attempt=1, boot="b", token="0" * 32)  # type: ignore[arg-type]
-    spool = FolderSpool(tmp_path)
-    await spool.put([spooled(0), spooled(1)])
-    for folder in ("limit", "lives"):
-        (tmp_path / folder).mkdir()
+    instance = EndedInstance(run=make_spooled_report(0).report.run, n=0, attempt=1, boot="b", token="0" * 32)  # type: ignore[arg-type]
+    spool = DirectorySpool(tmp_path)
+    await spool.put([make_spooled_report(0), make_spooled_report(1)])
+    for directory in ("limit", "lives"):
+        (tmp_path / directory).mkdir()
     for name in ("x.json", f".{min(tmp_path.glob('*.json')).name}.draft", "limit/limit.draft", "lives/.b.draft"):
         os.mkfifo(tmp_path / name)
     for name in (".y.json.draft", "limit/limit.json", "lives/c.json"):
         (tmp_path / name).mkdir()
     async with asyncio.timeout(10):
-        assert await spool.limit() is None
-        assert list(await spool.lives()) == []
-        await spool.put([spooled(0)])
-        await spool.keep_life(life)
-        assert list(await spool.lives()) == [life]
-        assert list(await spool.load()) == [spooled(0), spooled(1)]
+        assert await spool.load_limit() is None
+        assert list(await spool.list_instances()) == []
+        await spool.put([make_spooled_report(0)])
+        await spool.save_instance(instance)
+        assert list(await spool.list_instances()) == [instance]
+        assert list(await spool.load()) == [make_spooled_report(0), make_spooled_report(1)]

@@ -7,29 +7,29 @@ from pathlib import Path
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.fs.confined import Folder
-from warrener.workflow.importers.base import task_names
-from warrener.workflow.importers.dagman.graph import write_rescue
-from warrener.workflow.importers.dagman.translator import import_dag, levels
+from warrener.fs.confined import ConfinedDirectory
+from warrener.workflow.importers.base import build_task_names
+from warrener.workflow.importers.dagman.graph import format_rescue_file
+from warrener.workflow.importers.dagman.translator import import_dag, map_priorities
 
 
 @given(st.sets(st.integers(-(2**31), 2**31)))
 def test_priorities_keep_their_order(priorities: set[int]) -> None:
-    found = [levels(priorities)[one] for one in sorted(priorities)]
+    found = [map_priorities(priorities)[one] for one in sorted(priorities)]
     assert found == sorted(found)
     assert all(0 <= level <= 9 for level in found)
     assert len(set(found)) == min(10, len(priorities))
 
 
 def test_the_usual_priority_stays_the_usual_one() -> None:
-    assert levels([0]) == {0: 4}
-    assert levels([-5, 0, 7]) == {-5: 3, 0: 4, 7: 5}
-    assert levels([10, 20]) == {10: 5, 20: 6}
+    assert map_priorities([0]) == {0: 4}
+    assert map_priorities([-5, 0, 7]) == {-5: 3, 0: 4, 7: 5}
+    assert map_priorities([10, 20]) == {10: 5, 20: 6}
 
 
 @given(st.sets(st.text(max_size=140)))
 def test_every_name_becomes_one_of_its_own(ids: set[str]) -> None:
-    names = task_names(sorted(ids))
+    names = build_task_names(sorted(ids))
     assert len(set(names.values())) == len(ids)
     assert all(0 < len(name) <= 128 for name in names.values())
 
@@ -37,8 +37,8 @@ def test_every_name_becomes_one_of_its_own(ids: set[str]) -> None:
 def test_a_written_rescue_file_can_be_read(tmp_path: Path) -> None:
     (tmp_path / "x.dag").write_text("JOB A a.sub\nSPLICE S s.dag\nRETRY A 5\n")
     (tmp_path / "s.dag").write_text("JOB B a.sub\n")
-    (tmp_path / "x.dag.rescue001").write_text(write_rescue("x.dag", {"A": 3, "S+B": 0}, {"S+B"}, ["A"]))
-    dag = import_dag("x.dag", Folder(tmp_path), rescue="x.dag.rescue001")
+    (tmp_path / "x.dag.rescue001").write_text(format_rescue_file("x.dag", {"A": 3, "S+B": 0}, {"S+B"}, ["A"]))
+    dag = import_dag("x.dag", ConfinedDirectory(tmp_path), rescue="x.dag.rescue001")
     assert dag.counts == {"nodes": 2, "done": 1, "edges": 0, "retries": 3}
     assert dag.definition["tasks"]["A"]["retry"] == 3
     assert dag.definition["tasks"]["S-B"]["job"] == {"argv": ["true"]}

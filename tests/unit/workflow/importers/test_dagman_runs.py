@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.scheduler_harness import Rig, begin, jobber
-from warrener.core.errors import Cause
-from warrener.core.run_states import FINAL
-from warrener.fs.confined import Folder
-from warrener.messages.dispatches import Order
-from warrener.messages.reports import Outcome
+from tests.support.scheduler_harness import SchedulerHarness, make_job_worker, submit_run
+from warrener.core.errors import FailureCause
+from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.fs.confined import ConfinedDirectory
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.reports import AttemptOutcome
 from warrener.workflow.importers.dagman.translator import import_dag
 
 STEP = '#!/bin/sh\necho "$@" >>log\nif test -e "$1.fails"; then rm "$1.fails"; exit 5; fi\n'
@@ -23,33 +23,33 @@ FILES = {
 PRE, POST, RETRY = "SCRIPT PRE S step pre $RETRY\n", "SCRIPT POST S step post $RETURN\n", "RETRY S 1\n"
 
 
-def steps(rig: Rig, folder: Path, dag: str, failing: str) -> str:
+def steps(harness: SchedulerHarness, directory: Path, dag: str, failing: str) -> str:
     """Run a DAG in which some steps fail once; return all steps with their arguments, and the end of the run."""
     for name, text in {**FILES, "x.dag": dag, "step": STEP, **{f"{one}.fails": "" for one in failing.split()}}.items():
-        (folder / name).write_text(text)
-    (folder / "step").chmod(0o700)
-    hand = jobber("job-a", slots=10)
-    rig.hire(hand)
-    run, done = begin(rig, **import_dag("x.dag", Folder(folder)).definition), 0
+        (directory / name).write_text(text)
+    (directory / "step").chmod(0o700)
+    worker = make_job_worker("job-a", slots=10)
+    harness.add_workers(worker)
+    run, done = submit_run(harness, **import_dag("x.dag", ConfinedDirectory(directory)).definition), 0
     for _ in range(60):
-        for order in rig.orders[done:]:
+        for dispatch in harness.dispatches[done:]:
             done += 1
-            rig.deliver(hand.claim(order))
-            code = exit_code(order)
-            outcome, cause = (Outcome.FAILED, Cause.EXIT) if code else (Outcome.SUCCEEDED, None)
-            rig.deliver(hand.report(hand.grants[-1], outcome, cause=cause, exit_code=code))
-        if rig.run(run).state in FINAL:
+            harness.deliver(worker.claim(dispatch))
+            code = exit_code(dispatch)
+            outcome, cause = (AttemptOutcome.FAILED, FailureCause.EXIT) if code else (AttemptOutcome.SUCCEEDED, None)
+            harness.deliver(worker.report(worker.grants[-1], outcome, cause=cause, exit_code=code))
+        if harness.get_run(run).state in FINAL_RUN_STATES:
             break
-        rig.deliver(hand.beat())
-        rig.wait(seconds=2)
-    return ", ".join([*(folder / "log").read_text().splitlines(), rig.run(run).state])
+        harness.deliver(worker.heartbeat())
+        harness.advance(seconds=2)
+    return ", ".join([*(directory / "log").read_text().splitlines(), harness.get_run(run).state])
 
 
-def exit_code(order: Order) -> int:
-    env = {"PATH": "/usr/bin:/bin", "WARRENER_ATTEMPT": str(order.attempt), **order.body.get("env", {})}
-    if "before" in order.body:
-        subprocess.run(order.body["before"]["argv"], env=env, check=True)
-    return subprocess.run(order.body["argv"], env=env, check=False).returncode
+def exit_code(dispatch: Dispatch) -> int:
+    env = {"PATH": "/usr/bin:/bin", "WARRENER_ATTEMPT": str(dispatch.attempt), **dispatch.body.get("env", {})}
+    if "before" in dispatch.body:
+        subprocess.run(dispatch.body["before"]["argv"], env=env, check=True)
+    return subprocess.run(dispatch.body["argv"], env=env, check=False).returncode
 
 
 @pytest.mark.parametrize(
@@ -68,16 +68,16 @@ def exit_code(order: Order) -> int:
     ],
 )
 def test_scripts_run_around_each_try_of_a_sub_dag(
-    rig: Rig, tmp_path: Path, lines: str, failing: str, expected: str
+    harness: SchedulerHarness, tmp_path: Path, lines: str, failing: str, expected: str
 ) -> None:
-    assert steps(rig, tmp_path, f"SUBDAG EXTERNAL S s.dag\n{lines}", failing) == expected
+    assert steps(harness, tmp_path, f"SUBDAG EXTERNAL S s.dag\n{lines}", failing) == expected
 
 
 @pytest.mark.parametrize(
-    ("line", "failing", "told"), [("", "", "0 0"), ("", "a", "2 1"), ("ABORT-DAG-ON a 5", "a", "3 1")]
+    ("line", "failing", "reported"), [("", "", "0 0"), ("", "a", "2 1"), ("ABORT-DAG-ON a 5", "a", "3 1")]
 )
 def test_the_final_node_and_its_script_learn_how_the_dag_went(
-    rig: Rig, tmp_path: Path, line: str, failing: str, told: str
+    harness: SchedulerHarness, tmp_path: Path, line: str, failing: str, reported: str
 ) -> None:
     dag = f"""JOB a a.sub
         FINAL f a.sub
@@ -85,4 +85,4 @@ def test_the_final_node_and_its_script_learn_how_the_dag_went(
         VARS f more="$(DAG_STATUS) $(FAILED_COUNT)"
         SCRIPT PRE f step pre $DAG_STATUS $FAILED_COUNT
         {line}"""
-    assert steps(rig, tmp_path, dag, failing) == f"a 0, pre {told}, f {told}, succeeded"
+    assert steps(harness, tmp_path, dag, failing) == f"a 0, pre {reported}, f {reported}, succeeded"

@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from warrener.fs.confined import Folder
-from warrener.workflow.importers.base import Answer
-from warrener.workflow.importers.dagman.translator import ImportedDag, import_dag
-from warrener.workflow.planning.definition import Definition
+from warrener.fs.confined import ConfinedDirectory
+from warrener.workflow.importers.base import ImportStatus
+from warrener.workflow.importers.dagman.translator import DagImportResult, import_dag
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 DAGS = Path(__file__).parent / "dags"
 
 
-def imported(name: str, rescue: str | None = None) -> ImportedDag:
+def imported(name: str, rescue: str | None = None) -> DagImportResult:
     file = DAGS / name
-    return import_dag(file.name, Folder(file.parent), rescue=rescue)
+    return import_dag(file.name, ConfinedDirectory(file.parent), rescue=rescue)
 
 
 def tasks(name: str) -> dict[str, Any]:
@@ -48,7 +48,7 @@ def test_nodes_edges_and_retries_are_all_there(name: str, nodes: int, edges: int
     assert dag.counts == {"nodes": nodes, "done": 0, "edges": edges, "retries": retries}
     found = dag.definition["tasks"].values()
     assert (len(found), sum(len(task.get("needs", [])) for task in found)) == (nodes, edges)
-    assert len(Definition.parse(dag.definition).task_names) == nodes
+    assert len(WorkflowDefinition.parse(dag.definition).task_names) == nodes
 
 
 def test_commands_may_come_before_the_node_that_they_speak_of() -> None:
@@ -115,7 +115,7 @@ def test_unless_exit_becomes_a_cause_that_is_not_tried_again() -> None:
 
 def test_a_missing_description_is_named_at_its_node_and_the_task_fails() -> None:
     dag = imported("htcondor/job_dagman_abort-B.dag")
-    lost = [verdict for verdict in dag.verdicts if verdict.answer is Answer.NO]
+    lost = [verdict for verdict in dag.report if verdict.status is ImportStatus.UNSUPPORTED]
     assert [verdict.line.number for verdict in lost] == [7, 10, 13, 19]
     assert "there is no file 'job_dagman_abort-B-node-succeed.cmd'" in str(lost[0])
     assert dag.definition["tasks"]["A"]["job"]["shell"].endswith("exit 1\n")
@@ -133,7 +133,7 @@ def test_priorities_keep_their_order() -> None:
 def test_a_limit_without_a_node_is_left_out_with_a_note() -> None:
     dag = imported("pegasus/hierarchical-workflow-0.dag")
     assert "cleanup" not in dag.definition["groups"]
-    assert [str(v) for v in dag.verdicts if v.line.number == 8] == [
+    assert [str(v) for v in dag.report if v.line.number == 8] == [
         "hierarchical-workflow-0.dag:8: left out: MAXJOBS cleanup 4: no node has this category"
     ]
 

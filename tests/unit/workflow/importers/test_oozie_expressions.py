@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.workflow.importers.oozie.expressions import Names, Untranslatable, as_condition
-from warrener.workflow.templates.compiler import truth
-from warrener.workflow.templates.filters import Budget, Effort
+from warrener.workflow.importers.oozie.expressions import NameResolver, UntranslatableError, translate_condition
+from warrener.workflow.templates.compiler import evaluate_condition
+from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget
 
-NAMES = Names(lambda name: f"params.{name}", lambda node, key: f"tasks.{node}.output.{key}")
+NAMES = NameResolver(lambda name: f"params.{name}", lambda node, key: f"tasks.{node}.output.{key}")
 KNOWN = {"params": {"n": "10", "yes": "TRUE", "nil": "", "half": "ue"}, "tasks": {"a": {"output": {"k": " v "}}}}
 
 
@@ -23,11 +23,11 @@ KNOWN = {"params": {"n": "10", "yes": "TRUE", "nil": "", "half": "ue"}, "tasks":
     ],
 )  # fmt: skip
 def test_a_condition_holds_as_it_does_in_oozie(written: str, holds: bool) -> None:
-    assert truth(as_condition(written, NAMES), KNOWN, Budget(Effort())) is holds
+    assert evaluate_condition(translate_condition(written, NAMES), KNOWN, RenderBudget(EvaluationBudget())) is holds
 
 
 @pytest.mark.parametrize(
-    ("written", "says"),
+    ("written", "description"),
     [
         ("${n", "has no end"), ("${n n}", "does not belong"), ("${(n}", "lacks a '\\)'"), ("${n + )}", "lacks a value"),
         ("${n # 1}", "cannot be read"), ("${fs:exists(n)}", "only Oozie knows"), ("${" + "9" * 99 + "}", "too long"),
@@ -35,6 +35,6 @@ def test_a_condition_holds_as_it_does_in_oozie(written: str, holds: bool) -> Non
     ],
     ids=lambda text: text[:12],
 )  # fmt: skip
-def test_an_expression_that_cannot_be_carried_over_says_why(written: str, says: str) -> None:
-    with pytest.raises(Untranslatable, match=says):
-        as_condition(written, NAMES)
+def test_an_expression_that_cannot_be_carried_over_says_why(written: str, description: str) -> None:
+    with pytest.raises(UntranslatableError, match=description):
+        translate_condition(written, NAMES)

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.fs.confined import Folder
-from warrener.workflow.importers.base import Imported
+from warrener.core.errors import InvalidWorkflowError
+from warrener.fs.confined import ConfinedDirectory
+from warrener.workflow.importers.base import ImportResult
 from warrener.workflow.importers.oozie.coordinator import import_application
-from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import Budget, Effort
+from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget
 
 PROPAGATE = "<propagate-configuration/>"
 ECHO = "<shell><exec>echo</exec><argument>${word}</argument></shell>"
@@ -38,17 +38,17 @@ def workflow(name: str, *bodies: str, **defaults: str) -> str:
     )
 
 
-def imported(folder: Path, files: dict[str, str], file: str = "main/workflow.xml", **given: str) -> Imported:
+def imported(directory: Path, files: dict[str, str], file: str = "main/workflow.xml", **given: str) -> ImportResult:
     leaves = {f"{name}/workflow.xml": workflow(name, ECHO, word=name) for name in ("mail", "post")}
     for name, text in (leaves | files).items():
-        (folder / name).parent.mkdir(exist_ok=True)
-        (folder / name).write_text(text)
-    found = import_application(file, Folder(folder), given=given)
-    Definition.parse(found.definition)
+        (directory / name).parent.mkdir(exist_ok=True)
+        (directory / name).write_text(text)
+    found = import_application(file, ConfinedDirectory(directory), given=given)
+    WorkflowDefinition.parse(found.definition)
     return found
 
 
-def leaves_of(found: Imported) -> list[str]:
+def leaves_of(found: ImportResult) -> list[str]:
     """Return the innermost workflows that are called, in order."""
 
     def below(definition: dict) -> list[str]:
@@ -58,8 +58,8 @@ def leaves_of(found: Imported) -> list[str]:
     return below(found.definition)
 
 
-def reasons(found: Imported) -> list[str]:
-    return [reason for one in found.verdicts if one.answer in ("no", "left out") for reason in one.reasons]
+def reasons(found: ImportResult) -> list[str]:
+    return [reason for one in found.report if one.status in ("no", "left out") for reason in one.reasons]
 
 
 @pytest.mark.parametrize("path", ["${app}", "${wf:conf('app')}", "${ app }/workflow.xml"])
@@ -146,8 +146,8 @@ def test_a_property_can_refer_to_the_configuration_of_the_coordinator(tmp_path: 
     found = imported(tmp_path, files, "c.xml", **given)
     template = found.definition["tasks"]["action"]["params"]["word"]
     known = {"run": {"logical_time": "2027-05-01T00:00Z"}}
-    assert compile_expression(template[2:-2]).render(known, Budget(Effort())) == "2027.txt"
-    assert [one.answer for one in found.verdicts if one.text.startswith("year=")] == ["yes"]
+    assert compile_expression(template[2:-2]).render(known, RenderBudget(EvaluationBudget())) == "2027.txt"
+    assert [one.status for one in found.report if one.text.startswith("year=")] == ["yes"]
 
 
 @pytest.mark.parametrize("given", [{"p0": "${p0}"}, {f"p{n}": f"${{p{n + 1}}}" * 50 for n in range(8)}])
@@ -161,11 +161,11 @@ def test_paths_that_multiply_the_translations_are_rejected(tmp_path: Path) -> No
     for n in range(12):
         calls = (calling(f"/apps/w{n + 1}", properties("configuration", p=f"${{p}}/{step}")) for step in "ab")
         files[f"w{n}/workflow.xml"] = workflow("w", *calls)
-    with pytest.raises(InvalidWorkflow, match="at most 100 sub-workflows"):
+    with pytest.raises(InvalidWorkflowError, match="at most 100 sub-workflows"):
         imported(tmp_path, files, "w0/workflow.xml", p="")
 
 
 def test_a_file_without_the_namespace_of_oozie_gets_a_warning(tmp_path: Path) -> None:
     text = workflow("main", ECHO, word="x").replace(' xmlns="uri:oozie:workflow:1.0"', "")
-    first, *_ = imported(tmp_path, {"main/workflow.xml": text}).verdicts
-    assert (first.answer, "xmlns" in first.reasons[0]) == ("partly", True)
+    first, *_ = imported(tmp_path, {"main/workflow.xml": text}).report
+    assert (first.status, "xmlns" in first.reasons[0]) == ("partly", True)

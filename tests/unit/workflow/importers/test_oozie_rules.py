@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.oozie_reference import Walk, ran, run_imported, succeeded
+from tests.support.oozie_reference import OozieTokenWalk, has_succeeded, list_attempted_tasks, run_imported
 from tests.support.sampling import case_count
-from tests.support.scheduler_harness import Rig
-from warrener.fs.confined import Folder
+from tests.support.scheduler_harness import SchedulerHarness
+from warrener.fs.confined import ConfinedDirectory
 from warrener.workflow.importers.oozie.importer import import_oozie
 
 if TYPE_CHECKING:
@@ -27,16 +27,16 @@ class Writer:
         self.actions: list[str] = []
 
     def workflow(self) -> str:
-        start = self._steps("end", depth=0, most=4)
+        start = self._steps("end", depth=0, maximum=4)
         nodes = "\n".join(reversed(self._nodes))
         return (
             f'<workflow-app name="any"><start to="{start}"/>\n{nodes}\n<kill name="kill"><message>no</message></kill>\n'
             '<end name="end"/></workflow-app>'
         )
 
-    def _steps(self, then: str, *, depth: int, most: int = 2) -> str:
+    def _steps(self, then: str, *, depth: int, maximum: int = 2) -> str:
         """Write some nodes that lead to another one; return the first."""
-        for _ in range(self._draw(st.integers(1, most))):
+        for _ in range(self._draw(st.integers(1, maximum))):
             sorts = [self._action, self._handled, self._fork, self._decision] if depth < 3 else [self._action]
             then = self._draw(st.sampled_from(sorts))(then, depth)
         return then
@@ -90,10 +90,10 @@ def test_any_run_ends_as_in_oozie(tmp_path_factory: pytest.TempPathFactory, case
     xml, failing = case
     file = Path(tmp_path_factory.mktemp("app")) / "workflow.xml"
     file.write_text(xml)
-    definition = import_oozie(file.name, Folder(file.parent)).definition
-    walk, rig = Walk(xml, failing), Rig()
-    run = run_imported(rig, definition, failing)
-    assert succeeded(rig, run) is not walk.killed
+    definition = import_oozie(file.name, ConfinedDirectory(file.parent)).definition
+    walk, harness = OozieTokenWalk(xml, failing), SchedulerHarness()
+    run = run_imported(harness, definition, failing)
+    assert has_succeeded(harness, run) is not walk.killed
     if not walk.killed:
-        assert {name for name in ran(rig, run) if name.startswith("a")} == walk.ran
-    rig.check()
+        assert {name for name in list_attempted_tasks(harness, run) if name.startswith("a")} == walk.ran
+    harness.check_invariants()

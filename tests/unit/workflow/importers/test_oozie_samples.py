@@ -9,24 +9,24 @@ from typing import Any
 
 import pytest
 
-from tests.support.oozie_reference import Walk, ran, run_imported, succeeded
-from tests.support.scheduler_harness import Rig
-from warrener.core.errors import InvalidWorkflow
-from warrener.fs.confined import Folder
-from warrener.workflow.importers.base import Answer, Imported
+from tests.support.oozie_reference import OozieTokenWalk, has_succeeded, list_attempted_tasks, run_imported
+from tests.support.scheduler_harness import SchedulerHarness
+from warrener.core.errors import InvalidWorkflowError
+from warrener.fs.confined import ConfinedDirectory
+from warrener.workflow.importers.base import ImportResult, ImportStatus
 from warrener.workflow.importers.oozie.importer import import_oozie
-from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 FILES = Path(__file__).parent / "oozie"
 ADVANCED = "oozie-to-airflow/advancedflow-workflow.xml"
 DECISIONS = "hue/test-decision-complex.xml"
 HANDLER = "apache/tests/wf-multiple-error-parent.xml"
-MOST_RUNS = 12
+MAX_RUNS = 12
 
 
-def imported(name: str) -> Imported:
+def imported(name: str) -> ImportResult:
     file = FILES / name
-    return import_oozie(file.name, Folder(file.parent))
+    return import_oozie(file.name, ConfinedDirectory(file.parent))
 
 
 def tasks(name: str) -> dict[str, Any]:
@@ -49,7 +49,7 @@ def tasks(name: str) -> dict[str, Any]:
 def test_actions_transitions_and_edges_are_all_there(name: str, actions: int, transitions: int, edges: int) -> None:
     found = imported(name)
     assert found.counts == {"actions": actions, "transitions": transitions, "edges": edges}
-    Definition.parse(found.definition)
+    WorkflowDefinition.parse(found.definition)
 
 
 @pytest.mark.parametrize(
@@ -64,18 +64,18 @@ def test_runs_end_as_in_oozie_whatever_fails(name: str) -> None:
     actions = [task for task in found.definition["tasks"] if f'<action name="{task}"' in (FILES / name).read_text()]
     tables = [frozenset(some) for n in range(len(actions) + 1) for some in combinations(actions, n)]
     params = dict.fromkeys(found.definition["params"], "x")
-    for failing in Random(name).sample(tables, min(MOST_RUNS, len(tables))):
-        walk = Walk((FILES / name).read_text(), failing)
-        rig = Rig()
-        run = run_imported(rig, found.definition, failing, params)
-        assert succeeded(rig, run) is not walk.killed, failing
+    for failing in Random(name).sample(tables, min(MAX_RUNS, len(tables))):
+        walk = OozieTokenWalk((FILES / name).read_text(), failing)
+        harness = SchedulerHarness()
+        run = run_imported(harness, found.definition, failing, params)
+        assert has_succeeded(harness, run) is not walk.killed, failing
         if not walk.killed:
-            assert ran(rig, run) & {*actions} == walk.ran, failing
-        rig.check()
+            assert list_attempted_tasks(harness, run) & {*actions} == walk.ran, failing
+        harness.check_invariants()
 
 
 def test_all_errors_of_a_file_are_told_with_their_lines() -> None:
-    with pytest.raises(InvalidWorkflow) as caught:
+    with pytest.raises(InvalidWorkflowError) as caught:
         imported("apache/tests/wf-loop1-invalid.xml")
     assert caught.value.problems == (
         "wf-loop1-invalid.xml:24: there is no node 'd'",
@@ -85,7 +85,11 @@ def test_all_errors_of_a_file_are_told_with_their_lines() -> None:
 
 def test_a_decision_that_looks_into_hadoop_is_named_and_fails_instead_of_choosing() -> None:
     found = imported("apache/demo/workflow.xml")
-    lost = {verdict.line.number: verdict.reasons[0] for verdict in found.verdicts if verdict.answer is Answer.NO}
+    lost = {
+        verdict.line.number: verdict.reasons[0]
+        for verdict in found.report
+        if verdict.status is ImportStatus.UNSUPPORTED
+    }
     assert lost == {
         95: "no command starts a map-reduce job that is made of properties; write the one of its program",
         143: "only Oozie knows fs:exists(); the switch fails if it comes to this case",
@@ -96,7 +100,7 @@ def test_a_decision_that_looks_into_hadoop_is_named_and_fails_instead_of_choosin
 
 def test_nodes_that_nothing_reaches_are_left_out_with_a_note() -> None:
     found = imported(ADVANCED)
-    left = [verdict.line.number for verdict in found.verdicts if "no way leads here" in str(verdict)]
+    left = [verdict.line.number for verdict in found.report if "no way leads here" in str(verdict)]
     assert left == [136, 145, 154]
     assert not [name for name in found.definition["tasks"] if name.startswith("task5")]
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from warrener import replay as app
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.importers.wfformat import Execution, Ran, read_execution, replay
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.importers.wfformat import RecordedExecution, RecordedTask, build_replay_workflow, parse_execution
 
 
 def document(
@@ -32,13 +32,13 @@ def document(
 DIAMOND = document(("a", []), ("b", ["a"]), ("c", ["a"]), ("d", ["b", "c"]), seconds={"a": 1, "b": 2.5, "c": 0, "d": 4})
 
 
-def read(value: Any) -> Execution:
-    return read_execution(json.dumps(value), "wf.json")
+def read(value: Any) -> RecordedExecution:
+    return parse_execution(json.dumps(value), "wf.json")
 
 
 def refusal(value: Any) -> str:
-    with pytest.raises(InvalidWorkflow) as caught:
-        read_execution(value if isinstance(value, str) else json.dumps(value), "wf.json")
+    with pytest.raises(InvalidWorkflowError) as caught:
+        parse_execution(value if isinstance(value, str) else json.dumps(value), "wf.json")
     return str(caught.value)
 
 
@@ -46,8 +46,14 @@ def refusal(value: Any) -> str:
 
 
 def test_tasks_come_with_their_needs_and_run_times() -> None:
-    assert read(DIAMOND) == Execution(
-        "Montage-0.5", (Ran("a", 1, ()), Ran("b", 2.5, ("a",)), Ran("c", 0, ("a",)), Ran("d", 4, ("b", "c")))
+    assert read(DIAMOND) == RecordedExecution(
+        "Montage-0.5",
+        (
+            RecordedTask("a", 1, ()),
+            RecordedTask("b", 2.5, ("a",)),
+            RecordedTask("c", 0, ("a",)),
+            RecordedTask("d", 4, ("b", "c")),
+        ),
     )
 
 
@@ -63,7 +69,7 @@ def test_one_side_of_a_need_is_enough(side: str) -> None:
 
 
 def test_a_replay_waits_in_a_worker_as_long_as_it_took() -> None:
-    workflow = replay(read(DIAMOND), time_scale=0.1)
+    workflow = build_replay_workflow(read(DIAMOND), time_scale=0.1)
     definition = workflow.parse()
     assert definition.name == "montage-0-5"
     assert definition.definition["tasks"]["b"] == {
@@ -74,29 +80,31 @@ def test_a_replay_waits_in_a_worker_as_long_as_it_took() -> None:
 
 
 def test_a_real_replay_sleeps_in_processes() -> None:
-    tasks = replay(read(DIAMOND), real=True, name="again").parse().definition["tasks"]
+    tasks = build_replay_workflow(read(DIAMOND), real=True, name="again").parse().definition["tasks"]
     assert tasks["b"]["job"] == {"argv": ["sleep", "2.500000"]}
     assert tasks["b"]["expect"] == 2.5
 
 
 def test_a_tiny_scale_makes_no_word_that_sleep_does_not_know() -> None:
-    tasks = replay(read(DIAMOND), real=True, time_scale=1e-9).definition()["tasks"]
+    tasks = build_replay_workflow(read(DIAMOND), real=True, time_scale=1e-9).definition()["tasks"]
     assert tasks["d"]["job"] == {"argv": ["sleep", "0.000000"]}
 
 
 def test_every_id_gets_a_name_of_its_own() -> None:
     ids = ["a b", "a-b", "a/b", "ümlaut", "!!!", "-x-", "x" * 300, "x" * 299, "plain"]
-    workflow = replay(read(document(*((one, []) for one in ids)))).definition()
+    workflow = build_replay_workflow(read(document(*((one, []) for one in ids)))).definition()
     assert list(workflow["tasks"])[:6] == ["a-b-2", "a-b", "a-b-3", "mlaut", "task", "x"]
     assert len(workflow["tasks"]) == len(ids)
     assert workflow["tasks"]["a-b-2"]["description"] == "a b"
     assert "description" not in workflow["tasks"]["plain"]
-    assert replay(read(document(*((one, []) for one in ids)))).parse().task_names == tuple(workflow["tasks"])
+    assert build_replay_workflow(read(document(*((one, []) for one in ids)))).parse().task_names == tuple(
+        workflow["tasks"]
+    )
 
 
-@pytest.mark.parametrize(("said", "name"), [("", "replay"), ("!!", "replay"), ("A" * 99, "a" * 64), ("ä-b", "b")])
-def test_a_workflow_gets_a_name_that_it_may_have(said: str, name: str) -> None:
-    assert replay(read(document(("a", [])) | {"name": said})).parse().name == name
+@pytest.mark.parametrize(("text", "name"), [("", "replay"), ("!!", "replay"), ("A" * 99, "a" * 64), ("ä-b", "b")])
+def test_a_workflow_gets_a_name_that_it_may_have(text: str, name: str) -> None:
+    assert build_replay_workflow(read(document(("a", [])) | {"name": text})).parse().name == name
 
 
 # ── what is wrong ────────────────────────────────────────────────────────────────────────────────────────────
@@ -156,14 +164,14 @@ def test_an_id_names_one_task() -> None:
 
 
 @pytest.mark.parametrize(
-    ("tasks", "circle"),
+    ("tasks", "cycle"),
     [
         ([("a", ["a"])], "a → a"),
         ([("a", []), ("b", ["a", "d"]), ("c", ["b"]), ("d", ["c"]), ("e", ["d"])], "b → d → c → b"),
     ],
 )
-def test_a_circle_is_shown(tasks: list[tuple[str, list[str]]], circle: str) -> None:
-    assert refusal(document(*tasks)) == f"wf.json: tasks need one another in a circle: {circle}"
+def test_a_circle_is_shown(tasks: list[tuple[str, list[str]]], cycle: str) -> None:
+    assert refusal(document(*tasks)) == f"wf.json: tasks need one another in a circle: {cycle}"
 
 
 def test_a_long_circle_is_cut() -> None:

@@ -6,30 +6,30 @@ from typing import Any
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow, TaskFailed
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import Plan, RunFacts
-from warrener.workflow.planning.unresolved_spec import chosen_case, is_wanted
-from warrener.workflow.templates.filters import Effort
+from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext, RunPlan
+from warrener.workflow.planning.unresolved_spec import evaluate_switch, evaluate_when
+from warrener.workflow.templates.filters import EvaluationBudget
 
 CALL = {"call": {"function": "x.y"}}
 SWITCH = {"switch": {"on": "params.n", "cases": {"1": "one", "2": "two"}, "default": "many"}}
 
 
-def plan(tasks: dict[str, Any], **params: Any) -> Plan:
-    return Definition.parse({"workflow": "w", "params": {"n": 1, "items": []}, "tasks": tasks}).plan(
-        params, run=RunFacts("0123456789abcdef", "ana")
+def plan(tasks: dict[str, Any], **params: Any) -> RunPlan:
+    return WorkflowDefinition.parse({"workflow": "w", "params": {"n": 1, "items": []}, "tasks": tasks}).plan(
+        params, run=RunContext("0123456789abcdef", "ana")
     )
 
 
 def problems(**tasks: Any) -> str:
-    with pytest.raises(InvalidWorkflow) as caught:
+    with pytest.raises(InvalidWorkflowError) as caught:
         plan(tasks)
     return "\n".join(caught.value.problems)
 
 
 @pytest.mark.parametrize(
-    ("tasks", "says"),
+    ("tasks", "description"),
     [
         (
             {"a": CALL, "b": {**CALL, "needs": [{"task": "a", "on": "fail"}]}},
@@ -55,15 +55,18 @@ def problems(**tasks: Any) -> str:
         ({"s": {"switch": {"on": "params.n", "cases": {"1": "a,b"}}}}, "tasks.s.switch.cases.1: "),
     ],
 )
-def test_what_cannot_be_meant_is_refused_with_its_place(tasks: dict[str, Any], says: str) -> None:
-    assert says in problems(**tasks)
+def test_what_cannot_be_meant_is_refused_with_its_place(tasks: dict[str, Any], description: str) -> None:
+    assert description in problems(**tasks)
 
 
 def test_a_join_of_branches_that_exclude_one_another_is_refused() -> None:
     one, two = ({**CALL, "needs": [{"task": "s", "case": case}]} for case in ("one", "two"))
     tasks: dict[str, Any] = {"s": SWITCH, "one": one, "two": two, "then": {**CALL, "needs": ["two"]}}
-    says = problems(**tasks, after={**CALL, "needs": ["one", "then"]})
-    assert "tasks.after: it would always be skipped: of 'one' and 'then' one at most goes on, as 's' decides" in says
+    description = problems(**tasks, after={**CALL, "needs": ["one", "then"]})
+    assert (
+        "tasks.after: it would always be skipped: of 'one' and 'then' one at most goes on, as 's' decides"
+        in description
+    )
     plan({**tasks, "after": {**CALL, "needs": ["one", "then"], "join": "none_failed"}})
     plan({**tasks, "after": {**CALL, "needs": ["s", "then"]}})
 
@@ -79,39 +82,48 @@ def test_a_condition_that_holds_at_submission_costs_nothing_later() -> None:
         "call": {"function": "x.y", "args": {"first": "{{ params.items[0] }}"}},
         "when": "params.items | length > 0",
     }
-    assert not plan({"a": first}, items=[7]).tasks[0].templated
+    assert not plan({"a": first}, items=[7]).tasks[0].is_unresolved
     packed = plan({"a": first}, items=[]).tasks[0]  # what the condition guards is not computed
-    assert packed.templated
-    assert not is_wanted(packed.section, {}, work=Effort())
+    assert packed.is_unresolved
+    assert not evaluate_when(packed.section, {}, eval_budget=EvaluationBudget())
 
 
 def test_a_condition_that_cannot_be_computed_fails_and_skips_nothing() -> None:
     task = {**CALL, "needs": ["a"], "when": "tasks.a.output.n > 0"}
     packed = plan({"a": CALL, "b": task}).tasks[1].section
-    assert is_wanted(packed, {"a": {"state": "succeeded", "output": {"n": 1}}}, work=Effort())
+    assert evaluate_when(packed, {"a": {"state": "succeeded", "output": {"n": 1}}}, eval_budget=EvaluationBudget())
     for end in ({"state": "succeeded", "output": {}}, {"state": "skipped"}):
-        with pytest.raises(TaskFailed, match="task 'b', when: "):
-            is_wanted(packed, {"a": end}, work=Effort())
+        with pytest.raises(TaskFailedError, match="task 'b', when: "):
+            evaluate_when(packed, {"a": end}, eval_budget=EvaluationBudget())
 
 
 @pytest.mark.parametrize(("n", "case"), [(1, "one"), (2, "two"), (3, "many"), ("2", "two"), (2.0, "many")])
 def test_a_switch_looks_its_value_up(n: Any, case: str) -> None:
     switch = {"switch": {**SWITCH["switch"], "on": "params.items[0]"}}
-    assert chosen_case(plan({"s": switch}, items=[n]).tasks[0].section, {}, work=Effort()) == case
+    assert evaluate_switch(plan({"s": switch}, items=[n]).tasks[0].section, {}, eval_budget=EvaluationBudget()) == case
 
 
 def test_a_switch_without_a_value_takes_the_first_case_that_holds() -> None:
     cases = {"params.n > 10": "large", "params.n > 5": "middle"}
     for n, case in [(11, "large"), (6, "middle")]:
-        assert chosen_case(plan({"s": {"switch": {"cases": cases}}}, n=n).tasks[0].section, {}, work=Effort()) == case
-    with pytest.raises(TaskFailed, match="task 's': no case holds, and it has no default"):
-        chosen_case(plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].section, {}, work=Effort())
+        assert (
+            evaluate_switch(
+                plan({"s": {"switch": {"cases": cases}}}, n=n).tasks[0].section, {}, eval_budget=EvaluationBudget()
+            )
+            == case
+        )
+    with pytest.raises(TaskFailedError, match="task 's': no case holds, and it has no default"):
+        evaluate_switch(
+            plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].section, {}, eval_budget=EvaluationBudget()
+        )
 
 
 def test_the_order_of_conditions_belongs_to_a_definition() -> None:
     cases = {"params.n > 10": "large", "params.n > 5": "middle"}
     one, other = (
-        Definition.parse({"workflow": "w", "params": {"n": 1}, "tasks": {"s": {"switch": {"cases": dict(order)}}}})
-        for order in (cases.items(), reversed(cases.items()))
+        WorkflowDefinition.parse(
+            {"workflow": "w", "params": {"n": 1}, "tasks": {"s": {"switch": {"cases": dict(dispatch)}}}}
+        )
+        for dispatch in (cases.items(), reversed(cases.items()))
     )
     assert one.digest != other.digest

@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext
 
 CALL = {"call": {"function": "demo.f"}}
 
 
 def edges(tasks: dict[str, Any], **top: Any) -> dict[str, dict[str, str]]:
-    plan = Definition.parse({"workflow": "w", "tasks": tasks, **top}).plan({}, run=RunFacts("r", "me"))
+    plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **top}).plan({}, run=RunContext("r", "me"))
     names = [task.name for task in plan.tasks]
     return {task.name: {names[n]: task.conditions.get(n, "succeeded") for n in task.needs} for task in plan.tasks}
 
@@ -31,7 +31,7 @@ def test_a_clean_up_waits_for_all_that_need_its_task() -> None:
 
 
 @pytest.mark.parametrize(
-    ("tasks", "says"),
+    ("tasks", "description"),
     [
         ({"b": {"cleanup": {"of": "c"}}}, "tasks.b.cleanup.of: there is no task 'c'"),
         ({"b": {"cleanup": {"of": "a"}, "needs": ["a"]}}, "can need no other task"),
@@ -40,21 +40,21 @@ def test_a_clean_up_waits_for_all_that_need_its_task() -> None:
         ({"b": {"cleanup": {"of": "b"}}}, "'b' belongs to the end"),
     ],
 )
-def test_what_cannot_be_is_named(tasks: dict[str, Any], says: str) -> None:
-    with pytest.raises(InvalidWorkflow) as told:
-        Definition.parse(
+def test_what_cannot_be_is_named(tasks: dict[str, Any], description: str) -> None:
+    with pytest.raises(InvalidWorkflowError) as reported:
+        WorkflowDefinition.parse(
             {"workflow": "w", "tasks": {"a": CALL, **{name: {**CALL, **one} for name, one in tasks.items()}}}
         )
-    assert says in str(told.value)
+    assert description in str(reported.value)
 
 
 def test_few_tasks_that_would_wait_for_very_many_ends_are_refused() -> None:
     used = {"make": CALL} | {f"use{n}": {**CALL, "needs": ["make"]} for n in range(500)}
     dropped = {f"drop{n}": {**CALL, "cleanup": {"of": "make"}} for n in range(500)}
-    with pytest.raises(InvalidWorkflow, match="tasks: the cleanup tasks have 250,000 dependencies"):
-        Definition.parse({"workflow": "w", "tasks": used | dropped})
+    with pytest.raises(InvalidWorkflowError, match="tasks: the cleanup tasks have 250,000 dependencies"):
+        WorkflowDefinition.parse({"workflow": "w", "tasks": used | dropped})
 
 
 def test_a_cleanup_task_cannot_be_in_finally() -> None:
-    with pytest.raises(InvalidWorkflow, match="both a cleanup task and a task of finally"):
+    with pytest.raises(InvalidWorkflowError, match="both a cleanup task and a task of finally"):
         edges({"a": CALL, "b": {**CALL, "cleanup": {"of": "a"}}}, **{"finally": ["b"]})

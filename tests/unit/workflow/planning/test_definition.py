@@ -13,21 +13,21 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from tests.support.complexity import grows_too_fast
+from tests.support.complexity import is_superlinear
 from warrener.client import requests
-from warrener.core.errors import Cause, InvalidWorkflow, TaskFailed
-from warrener.scheduling.retries import Retry
-from warrener.workflow.loader import read_yaml
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts
-from warrener.workflow.planning.unresolved_spec import rendered
+from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
+from warrener.scheduling.retries import RetryPolicy
+from warrener.workflow.loader import parse_yaml
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.unresolved_spec import resolve_spec
 from warrener.workflow.spec import task_parser as fields
-from warrener.workflow.spec.kinds import CallSection, EnvSection, JobSection, StageSection
-from warrener.workflow.spec.policy import Policy
+from warrener.workflow.spec.kinds import CallSpec, EnvSpec, JobSpec, StageSpec
+from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.spec.workflow import MAX_TASKS
-from warrener.workflow.templates.filters import Effort
+from warrener.workflow.templates.filters import EvaluationBudget
 
-RUN = RunFacts("0123456789abcdef", "ana", datetime(2026, 11, 21, tzinfo=UTC))
+RUN = RunContext("0123456789abcdef", "ana", datetime(2026, 11, 21, tzinfo=UTC))
 BUILT = {"path": "/e", "python": "/e/bin/python", "site_packages": "/e/lib", "digest": "d", "reused": True}
 JOB = {"job": {"argv": ["true"]}}
 
@@ -37,12 +37,12 @@ def workflow(tasks, **top):
 
 
 def plan(tasks, given=None, run=RUN, **top):
-    return Definition.parse(workflow(tasks, **top)).plan(given or {}, run=run)
+    return WorkflowDefinition.parse(workflow(tasks, **top)).plan(given or {}, run=run)
 
 
 def problems(definition):
-    with pytest.raises(InvalidWorkflow) as caught:
-        Definition.parse(definition)
+    with pytest.raises(InvalidWorkflowError) as caught:
+        WorkflowDefinition.parse(definition)
     return caught.value.problems
 
 
@@ -89,32 +89,34 @@ WEATHER = {
 }
 
 
-def with_outputs(section, outputs):
+def with_outputs(spec, outputs):
     """Render a packed section, once the tasks that it asks for have succeeded."""
-    return rendered(
-        section, {name: {"state": "succeeded", "output": value} for name, value in outputs.items()}, work=Effort()
+    return resolve_spec(
+        spec,
+        {name: {"state": "succeeded", "output": value} for name, value in outputs.items()},
+        eval_budget=EvaluationBudget(),
     )
 
 
 def test_a_run_of_the_example_is_planned():
-    planned = Definition.parse(WEATHER).plan({"title": "Rain"}, run=RUN)
+    planned = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN)
     assert planned.name == "seattle-weather"
     assert planned.version == "1"
     assert planned.params == {"year": 2012, "title": "Rain"}
     python, table, plot, shell, thumb = planned.tasks
     assert [task.n for task in planned.tasks] == [0, 1, 2, 3, 4]
-    assert [task.lane for task in planned.tasks] == ["env", "stage", "job", "job", "call.images"]
+    assert [task.task_queue for task in planned.tasks] == ["env", "stage", "job", "job", "call.images"]
     assert [task.needs for task in planned.tasks] == [(), (0,), (0, 1), (), (2,)]
-    assert [task.templated for task in planned.tasks] == [False, False, True, False, True]
+    assert [task.is_unresolved for task in planned.tasks] == [False, False, True, False, True]
     assert [task.priority for task in planned.tasks] == [5, 5, 6, 5, 5]
-    assert (plot.weight, python.weight) == (2, 1)
+    assert (plot.slots, python.slots) == (2, 1)
     assert python.section == {"manager": "venv", "requirements": ["matplotlib==3.9.4"], "python": "3.11"}
     assert table.section["items"][1] == {"from": "out/plot.png", "to": "file:results/2012.png"}
     assert shell.section == {
         "argv": ["bash", "-e", "-o", "pipefail", "-c", 'echo "$RUN" ${#RUN}'],
         "env": {"RUN": "0123456789abcdef 2026-11-21T00:00:00+00:00"},
     }
-    assert plot.policy == Policy(timeout_s=300, retry=Retry(count=2, delay=timedelta(minutes=1)))
+    assert plot.policy == TaskPolicy(timeout_s=300, retry=RetryPolicy(count=2, delay=timedelta(minutes=1)))
     assert thumb.policy.once
     assert json.loads(plot.policy.model_dump_json(exclude_defaults=True)) == {
         "timeout_s": 300,
@@ -123,24 +125,24 @@ def test_a_run_of_the_example_is_planned():
 
 
 def test_workers_read_the_bodies_with_the_same_models():
-    python, table, plot, shell, thumb = Definition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks
-    assert EnvSection.model_validate(python.section).python == "3.11"
-    first, second = StageSection.model_validate(table.section).items
-    assert (first.source, first.incoming, second.incoming) == ("https://host/x.csv", True, False)
-    assert JobSection.model_validate(shell.section).argv[0] == "bash"
-    job = JobSection.model_validate(with_outputs(plot.section, {"python": BUILT}))
+    python, table, plot, shell, thumb = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks
+    assert EnvSpec.model_validate(python.section).python == "3.11"
+    first, second = StageSpec.model_validate(table.section).items
+    assert (first.source, first.is_incoming, second.is_incoming) == ("https://host/x.csv", True, False)
+    assert JobSpec.model_validate(shell.section).argv[0] == "bash"
+    job = JobSpec.model_validate(with_outputs(plot.section, {"python": BUILT}))
     assert job.argv == ("python", "plot.py", "--year", "2012")
     assert job.env == {"KEY": "Rain", "N": "3", "DEBUG": "true"}
     assert job.secrets == {"TOKEN": "secret://name"}
     assert job.files == {"plot.py": "print(f'{{1}}')"}
     assert job.environment is not None
     assert job.environment.python == "/e/bin/python"
-    call = CallSection.model_validate(with_outputs(thumb.section, {"plot": {"path": "p.png"}}))
+    call = CallSpec.model_validate(with_outputs(thumb.section, {"plot": {"path": "p.png"}}))
     assert (call.app, call.args, call.once) == ("images", {"path": "p.png"}, True)
 
 
 def test_sections_survive_json_between_planning_and_rendering():
-    plot = Definition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks[2]
+    plot = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks[2]
     assert plot.section["ends"] == {"python": 0}
     stored = json.loads(json.dumps(plot.section))
     assert with_outputs(stored, {"python": BUILT}) == with_outputs(plot.section, {"python": BUILT})
@@ -165,28 +167,28 @@ def test_a_parameter_never_becomes_a_template():
 
 def test_a_run_may_override_the_priority_of_its_tasks():
     assert [task.priority for task in plan({"a": JOB, "b": {**JOB, "priority": 9}}).tasks] == [4, 9]
-    urgent = plan({"a": JOB, "b": {**JOB, "priority": 9}}, run=RunFacts("0123456789abcdef", "ana", priority=7))
+    urgent = plan({"a": JOB, "b": {**JOB, "priority": 9}}, run=RunContext("0123456789abcdef", "ana", priority=7))
     assert [task.priority for task in urgent.tasks] == [7, 7]
 
 
 def test_defaults_hold_where_a_task_says_nothing():
     tasks = {"a": JOB, "b": {**JOB, "retry": {"delay": 1}}, "c": {**JOB, "retry": 0, "on_lost": "hold"}}
     a, b, c = plan(tasks, defaults={"retry": 3, "on_lost": "fail", "lease": "5m"}).tasks
-    assert a.policy == Policy(retry=Retry(count=3), on_lost="fail", lease_s=300)
-    assert b.policy.retry == Retry(count=3, delay=timedelta(seconds=1))
+    assert a.policy == TaskPolicy(retry=RetryPolicy(count=3), on_lost="fail", lease_s=300)
+    assert b.policy.retry == RetryPolicy(count=3, delay=timedelta(seconds=1))
     assert (c.policy.retry.count, c.policy.on_lost) == (0, "hold")
 
 
 def test_what_is_the_same_for_every_run_is_made_once():
-    definition = Definition.parse(workflow({"a": JOB, "b": {"call": {"function": "x.y"}}}))
+    definition = WorkflowDefinition.parse(workflow({"a": JOB, "b": {"call": {"function": "x.y"}}}))
     assert definition.plan({}, run=RUN).tasks[0] is definition.plan({}, run=RUN).tasks[0]
-    assert Definition.parse(workflow({"a": JOB, "b": {"call": {"function": "x.y"}}})) is definition
+    assert WorkflowDefinition.parse(workflow({"a": JOB, "b": {"call": {"function": "x.y"}}})) is definition
 
 
 def test_the_digest_names_what_is_said_and_the_order_of_tasks():
-    one = Definition.parse({"workflow": "w", "tasks": {"a": JOB, "b": JOB}})
-    same = Definition.parse({"tasks": {"a": JOB, "b": JOB}, "workflow": "w"})
-    turned = Definition.parse({"workflow": "w", "tasks": {"b": JOB, "a": JOB}})
+    one = WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": JOB, "b": JOB}})
+    same = WorkflowDefinition.parse({"tasks": {"a": JOB, "b": JOB}, "workflow": "w"})
+    turned = WorkflowDefinition.parse({"workflow": "w", "tasks": {"b": JOB, "a": JOB}})
     assert one.digest == same.digest
     assert len({one.digest, turned.digest}) == 2
     assert len(one.digest) == 64
@@ -220,7 +222,7 @@ def test_all_problems_are_told_at_once():
 
 
 @pytest.mark.parametrize(
-    ("task", "says"),
+    ("task", "description"),
     [
         ({"job": {"argv": "ls"}}, "tasks.t.job.argv: expected a list, got the text 'ls'; write [ls]"),
         ({"job": {"argv": "a \x1b[J"}}, "tasks.t.job.argv: expected a list, got the text 'a \\x1b[J'; write [a, �[J]"),
@@ -306,12 +308,12 @@ def test_all_problems_are_told_at_once():
         ({"call": {"function": "a.b", "args": {"x": "\ud800"}}}, "lone surrogate"),
     ],
 )  # fmt: skip
-def test_a_wrong_task_is_told_in_plain_words(task, says):
-    assert says in only_problem({"t": task})
+def test_a_wrong_task_is_told_in_plain_words(task, description):
+    assert description in only_problem({"t": task})
 
 
 @pytest.mark.parametrize(
-    ("top", "says"),
+    ("top", "description"),
     [
         ({"shedule": "daily"}, "shedule: unknown field 'shedule'"),
         ({"schedule": "daily"}, "schedule"),
@@ -326,8 +328,8 @@ def test_a_wrong_task_is_told_in_plain_words(task, says):
         ({"tasks": dict.fromkeys(map(str, range(MAX_TASKS + 1)), JOB)}, "a workflow has at most 100000"),
     ],
 )  # fmt: skip
-def test_a_wrong_top_is_told_in_plain_words(top, says):
-    assert says in only_problem(**{"tasks": {"t": JOB}, **top})
+def test_a_wrong_top_is_told_in_plain_words(top, description):
+    assert description in only_problem(**{"tasks": {"t": JOB}, **top})
 
 
 @pytest.mark.parametrize(
@@ -371,44 +373,44 @@ def test_four_times_the_workflow_takes_at_most_six_times_as_long(make):
     versions = map(str, count())  # one that was read before costs nothing
 
     def read(size):
-        with suppress(InvalidWorkflow):
-            Definition.parse({**definitions[size], "version": next(versions)}).plan({}, run=RUN)
+        with suppress(InvalidWorkflowError):
+            WorkflowDefinition.parse({**definitions[size], "version": next(versions)}).plan({}, run=RUN)
 
-    assert not grows_too_fast(read, *definitions, unmeasured_s=0.01)
+    assert not is_superlinear(read, *definitions, min_measurable_s=0.01)
 
 
 @pytest.mark.parametrize(
-    ("look", "p", "q"),
+    ("poll", "p", "q"),
     [("params.p in params.q", "a" * 200_000, "b" * 400_000), ("params.p == params.q", [1] * 90_000, [1] * 90_000)],
     ids=["texts", "lists"],
 )
-def test_templates_may_look_through_so_much_and_no_more(look, p, q):
-    looks = f"{{{{ [{', '.join([look] * 60)}] | length }}}}"
-    definition = workflow({"t": {"call": {"function": "a.b", "args": {"x": looks}}}}, params={"p": p, "q": q})
+def test_templates_may_look_through_so_much_and_no_more(poll, p, q):
+    polls = f"{{{{ [{', '.join([poll] * 60)}] | length }}}}"
+    definition = workflow({"t": {"call": {"function": "a.b", "args": {"x": polls}}}}, params={"p": p, "q": q})
 
-    with pytest.raises(InvalidWorkflow, match="may look through"):
-        Definition.parse(definition).plan({}, run=RUN)
+    with pytest.raises(InvalidWorkflowError, match="may look through"):
+        WorkflowDefinition.parse(definition).plan({}, run=RUN)
 
 
 def test_a_large_parameter_in_many_tasks_is_refused():
     tasks = {f"t{i}": {"call": {"function": "a.b", "args": {"x": "{{ params.p }}"}}} for i in range(400)}
 
-    with pytest.raises(InvalidWorkflow, match="pass large data in files"):
+    with pytest.raises(InvalidWorkflowError, match="pass large data in files"):
         plan(tasks, params={"p": "a" * 400_000})
 
 
 def test_a_workflow_is_measured_as_it_travels(monkeypatch):
     definition = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["echo", "щ" * 500]}}}}
     size_bytes = len(json.dumps(definition, ensure_ascii=False, separators=(",", ":")).encode())
-    assert len(requests.definition_text(definition).encode()) == size_bytes
-    monkeypatch.setattr("warrener.workflow.spec.workflow.MAX_BYTES", size_bytes)
-    Definition.parse(definition)
-    monkeypatch.setattr("warrener.workflow.spec.workflow.MAX_BYTES", size_bytes - 1)
+    assert len(requests.serialize_definition(definition).encode()) == size_bytes
+    monkeypatch.setattr("warrener.workflow.spec.workflow.MAX_WORKFLOW_BYTES", size_bytes)
+    WorkflowDefinition.parse(definition)
+    monkeypatch.setattr("warrener.workflow.spec.workflow.MAX_WORKFLOW_BYTES", size_bytes - 1)
     assert [*problems(definition)] == [
         f"the workflow: it has {size_bytes:,} bytes, and {size_bytes - 1:,} are taken at most"
     ]
-    with pytest.raises(InvalidWorkflow, match=r"f\.yaml: it has 1,200 bytes"):
-        read_yaml("щ" * 600, "f.yaml")
+    with pytest.raises(InvalidWorkflowError, match=r"f\.yaml: it has 1,200 bytes"):
+        parse_yaml("щ" * 600, "f.yaml")
 
 
 @pytest.mark.parametrize("no_workflow", [None, [], "x", 1])
@@ -457,7 +459,7 @@ PARAMS = {"year": 2012, "name": {"type": "string"}, "rate": {"type": "number", "
 
 
 def param_problems(given):
-    with pytest.raises(InvalidWorkflow) as caught:
+    with pytest.raises(InvalidWorkflowError) as caught:
         plan({"t": JOB}, given, params=PARAMS)
     return caught.value.problems
 
@@ -478,10 +480,10 @@ def test_wrong_parameters_are_told_all_at_once():
 
 
 def test_a_parameter_that_makes_a_wrong_section_is_refused_at_submission():
-    with pytest.raises(InvalidWorkflow, match=r"tasks\.t\.stage\[0\]: '/etc/x' must be a path below"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks\.t\.stage\[0\]: '/etc/x' must be a path below"):
         plan({"t": {"stage": [{"from": "file:x", "to": "{{ params.to }}"}]}}, {"to": "/etc/x"}, params={"to": ""})
     tasks = {"t": {"job": {"argv": ["x", "{{ params.o.b }}", "{{ tasks.u.output }}"]}}, "u": JOB}
-    with pytest.raises(InvalidWorkflow, match=r"tasks\.t\.job\.argv\[1\]: params.o has no 'b'; it has a"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks\.t\.job\.argv\[1\]: params.o has no 'b'; it has a"):
         plan(tasks, params={"o": {"type": "object", "default": {"a": 1}}})
 
 
@@ -489,42 +491,42 @@ def test_a_parameter_that_makes_a_wrong_section_is_refused_at_submission():
 
 
 @pytest.mark.parametrize(
-    ("outputs", "says"),
+    ("outputs", "description"),
     [
         ({}, "task 'thumb', call.args.path: there is no output of task 'plot'"),
         ({"plot": None}, "task 'thumb', call.args.path: tasks.plot.output is null, so it has no 'path'"),
         ({"plot": {"pth": 1}}, "task 'thumb', call.args.path: tasks.plot.output has no 'path'; did you mean 'pth'?"),
     ],
 )
-def test_outputs_that_do_not_fit_fail_the_task_and_say_why(outputs, says):
-    section = Definition.parse(WEATHER).plan({"title": ""}, run=RUN).tasks[4].section
-    with pytest.raises(TaskFailed) as caught:
-        with_outputs(section, outputs)
-    assert caught.value.cause is Cause.TEMPLATE
-    assert str(caught.value) == says
+def test_outputs_that_do_not_fit_fail_the_task_and_say_why(outputs, description):
+    spec = WorkflowDefinition.parse(WEATHER).plan({"title": ""}, run=RUN).tasks[4].section
+    with pytest.raises(TaskFailedError) as caught:
+        with_outputs(spec, outputs)
+    assert caught.value.cause is FailureCause.TEMPLATE
+    assert str(caught.value) == description
 
 
 def test_an_output_of_the_wrong_type_is_told_with_its_field():
-    section = plan({"a": JOB, "b": {"job": {"argv": ["{{ tasks.a.output }}"]}}}).tasks[1].section
-    with pytest.raises(TaskFailed, match=r"task 'b', job\.argv\[0\]: expected text, got a list"):
-        with_outputs(section, {"a": [1]})
+    spec = plan({"a": JOB, "b": {"job": {"argv": ["{{ tasks.a.output }}"]}}}).tasks[1].section
+    with pytest.raises(TaskFailedError, match=r"task 'b', job\.argv\[0\]: expected text, got a list"):
+        with_outputs(spec, {"a": [1]})
 
 
 def test_an_output_cannot_lead_out_of_the_run_folder():
-    section = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output }}", "to": "file:x"}]}}).tasks[1].section
-    with pytest.raises(TaskFailed, match=r"stage\[0\]: .* must be a path|stage\[0\]: exactly one"):
-        with_outputs(section, {"a": "../../etc/passwd"})
+    spec = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output }}", "to": "file:x"}]}}).tasks[1].section
+    with pytest.raises(TaskFailedError, match=r"stage\[0\]: .* must be a path|stage\[0\]: exactly one"):
+        with_outputs(spec, {"a": "../../etc/passwd"})
 
 
 def test_the_place_of_a_staged_item_is_the_one_that_was_written():
-    section = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output.x }}", "to": "file:x"}]}}).tasks[1].section
-    with pytest.raises(TaskFailed, match=r"task 'b', stage\[0\]\.from: tasks\.a\.output has no 'x'; it is empty"):
-        with_outputs(section, {"a": {}})
+    spec = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output.x }}", "to": "file:x"}]}}).tasks[1].section
+    with pytest.raises(TaskFailedError, match=r"task 'b', stage\[0\]\.from: tasks\.a\.output has no 'x'; it is empty"):
+        with_outputs(spec, {"a": {}})
 
 
 def test_an_argument_list_may_be_one_template():
-    section = plan({"a": JOB, "b": {"job": {"argv": "{{ tasks.a.output.argv }}"}}}).tasks[1].section
-    assert with_outputs(section, {"a": {"argv": ["x", 1, 2.5, False]}})["argv"] == ["x", "1", "2.5", "false"]
+    spec = plan({"a": JOB, "b": {"job": {"argv": "{{ tasks.a.output.argv }}"}}}).tasks[1].section
+    assert with_outputs(spec, {"a": {"argv": ["x", 1, 2.5, False]}})["argv"] == ["x", "1", "2.5", "false"]
 
 
 # ── properties ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -540,8 +542,8 @@ JSON = st.recursive(
 def graphs(draw, *, cyclic):
     count = draw(st.integers(1, 12))
     edges = draw(st.sets(st.tuples(st.integers(0, count - 1), st.integers(0, count - 1)), max_size=30))
-    order = draw(st.permutations(range(count)))
-    place = {n: i for i, n in enumerate(order)}
+    permutation = draw(st.permutations(range(count)))
+    place = {n: i for i, n in enumerate(permutation)}
     return count, {(a, b) for a, b in edges if cyclic or place[a] > place[b]}
 
 
@@ -565,10 +567,10 @@ def test_any_acyclic_graph_is_planned_and_its_needs_exist(graph):
 def test_a_reported_circle_is_real_and_none_is_overlooked(graph):
     count, edges = graph
     try:
-        Definition.parse(workflow(as_tasks(count, edges)))
-    except InvalidWorkflow as refused:
-        shown = refused.problems[0].split("circle: ")[1].split(";")[0].split(" → ")
-        steps = [int(name[1:]) for name in shown]
+        WorkflowDefinition.parse(workflow(as_tasks(count, edges)))
+    except InvalidWorkflowError as refused:
+        displayed = refused.problems[0].split("circle: ")[1].split(";")[0].split(" → ")
+        steps = [int(name[1:]) for name in displayed]
         assert steps[0] == steps[-1]
         assert set(pairwise(steps)) <= edges
     else:
@@ -636,8 +638,8 @@ NEARLY = st.fixed_dictionaries(
 @example({"workflow": "w", "tasks": {"a": {"job": {"argv": [[[[[[[]]]]]]]}}}})
 @example({"workflow": "w", "tasks": {"a": {"retry": {"backoff": 10**400}, "job": {}}}})
 def test_any_json_is_a_workflow_or_an_invalid_one(definition):
-    with suppress(InvalidWorkflow):
-        Definition.parse(definition).plan({}, run=RUN)
+    with suppress(InvalidWorkflowError):
+        WorkflowDefinition.parse(definition).plan({}, run=RUN)
 
 
 @given(st.dictionaries(st.sampled_from(["a", "x"]), JSON))
@@ -656,9 +658,9 @@ def test_any_output_renders_or_fails_as_a_template(outputs):
             }
         },
     }
-    section = plan(tasks).tasks[1].section
-    with suppress(TaskFailed):
-        assert with_outputs(section, outputs)["args"]["whole"] == outputs["a"]
+    spec = plan(tasks).tasks[1].section
+    with suppress(TaskFailedError):
+        assert with_outputs(spec, outputs)["args"]["whole"] == outputs["a"]
 
 
 def test_tasks_that_say_the_same_are_read_once_and_stay_their_own():
@@ -672,19 +674,19 @@ def test_tasks_that_say_the_same_are_read_once_and_stay_their_own():
         "e": {"call": {**call, "args": {"x": 1}}},
         "f": {"call": {**call, "args": {"x": True}}},
     }
-    planned = Definition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RUN).tasks
+    planned = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RUN).tasks
     assert [(task.n, task.name) for task in planned] == list(enumerate(tasks))
     assert [task.needs for task in planned] == [(), (0,), (0, 1), (0,), (0,), (), ()]
     assert [task.priority for task in planned] == [4, 4, 4, 1, 4, 4, 4]
     assert [task.policy.once for task in planned] == [False, False, False, False, True, False, False]
-    assert [json.loads(task.text)["args"]["x"] for task in planned[-2:]] == [1, True]
+    assert [json.loads(task.spec_json)["args"]["x"] for task in planned[-2:]] == [1, True]
     assert [planned[n].section["task"] for n in (1, 2)] == ["a", "b"]
 
 
 def test_equal_mistakes_are_told_for_each_task():
     wrong = {"call": {"function": "fns.none", "args": {"x": "{{ params.none }}"}}}
-    with pytest.raises(InvalidWorkflow) as caught:
-        Definition.parse({"workflow": "w", "tasks": {"a": wrong, "b": wrong, "c": {**wrong, "needs": "a"}}})
+    with pytest.raises(InvalidWorkflowError) as caught:
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": wrong, "b": wrong, "c": {**wrong, "needs": "a"}}})
     assert [problem.split(":")[0] for problem in caught.value.problems] == [
         "tasks.a.call.args.x", "tasks.b.call.args.x", "tasks.c.call.args.x", "tasks.c.needs",
     ]  # fmt: skip
@@ -692,38 +694,38 @@ def test_equal_mistakes_are_told_for_each_task():
 
 def test_equal_fields_that_are_not_built_are_told_for_each_task():
     wrong = {"gang": "friday", "call": {"function": "fns.none"}}
-    with pytest.raises(InvalidWorkflow) as caught:
-        Definition.parse({"workflow": "w", "tasks": {"a": wrong, "b": wrong}})
+    with pytest.raises(InvalidWorkflowError) as caught:
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": wrong, "b": wrong}})
     assert [problem.split(":")[0] for problem in caught.value.problems] == ["tasks.a.gang", "tasks.b.gang"]
 
 
 def test_what_many_tasks_say_alike_is_checked_once(monkeypatch: pytest.MonkeyPatch) -> None:
     checked: list[type] = []
-    check = fields.check_fields
+    check = fields.validate_model
 
     def counted(model: Any, *given: Any) -> Any:
         checked.append(model)
         return check(model, *given)
 
-    monkeypatch.setattr(fields, "check_fields", counted)
+    monkeypatch.setattr(fields, "validate_model", counted)
     tasks = {
         f"t{n}": {"job": {"argv": ["echo", str(n)]}, "retry": 2, "needs": [f"t{n - 1}"] if n else []} for n in range(50)
     }
-    plan = Definition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RUN)
+    plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RUN)
     assert [task.needs for task in plan.tasks] == [(), *((n,) for n in range(49))]
-    assert checked.count(fields.TaskFields) == 1
+    assert checked.count(fields.TaskFieldsSpec) == 1
 
 
 def test_a_section_with_the_attempt_is_kept_and_filled_in_for_each_of_them():
     job = {"argv": ["a", "{{ params.x }}", "{{ attempt + 1 }}"]}
     (task,) = plan({"t": {"job": job}}, {"x": "{{ attempt }}"}, params={"x": ""}).tasks
-    assert (task.templated, task.needs) == (True, ())
-    bodies = [rendered(task.section, {}, attempt=attempt, work=Effort()) for attempt in (1, 2)]
+    assert (task.is_unresolved, task.needs) == (True, ())
+    bodies = [resolve_spec(task.section, {}, attempt=attempt, eval_budget=EvaluationBudget()) for attempt in (1, 2)]
     assert [body["argv"] for body in bodies] == [["a", "{{ attempt }}", "2"], ["a", "{{ attempt }}", "3"]]
 
 
 def test_a_section_that_no_attempt_could_have_is_refused_at_submission():
-    with pytest.raises(InvalidWorkflow, match="files"):
+    with pytest.raises(InvalidWorkflowError, match="files"):
         plan({"t": {"job": {"argv": ["a"], "env": {"N": "{{ attempt }}"}, "files": {"../x": ""}}}})
 
 
@@ -734,19 +736,19 @@ def test_a_template_that_no_run_could_use_is_found_without_a_run(template):
 
 
 @pytest.mark.parametrize(
-    ("fields", "says"),
+    ("fields", "description"),
     [
         ({"retry": {"grow": {"timeout": "2x"}}}, "retry.grow.timeout: the task has no timeout that could grow"),
         ({"retry": {"grow": {"memory": "2x"}}}, "retry.grow.memory: the task has no memory that could grow"),
         ({"timeout": "2h", "retry": {"grow": {"timeout": ["1h"]}}}, "the first step must be longer than the timeout"),
     ],
 )
-def test_a_task_must_have_what_it_says_to_grow(fields, says):
-    assert says in only_problem({"t": {**JOB, **fields}})
+def test_a_task_must_have_what_it_says_to_grow(fields, description):
+    assert description in only_problem({"t": {**JOB, **fields}})
 
 
 @pytest.mark.parametrize(
-    ("change", "says"),
+    ("change", "description"),
     [
         ({"timeout": {"y": 1}}, "tasks.t.retry.change.timeout.y: the workflow has no such parameter"),
         ({"timeout": {"unused": 1}}, "no template of the task uses params.unused"),
@@ -755,9 +757,9 @@ def test_a_task_must_have_what_it_says_to_grow(fields, says):
         ({"timeout": {"x": "x" * 20_000}}, "has more than 16 KiB"),
     ],
 )
-def test_a_parameter_that_cannot_change_is_refused(change, says):
+def test_a_parameter_that_cannot_change_is_refused(change, description):
     task = {"job": {"argv": ["a", "{{ params.x }}"]}, "retry": {"count": 1, "change": change}}
-    assert says in only_problem({"t": task}, params={"x": 1, "unused": 1})
+    assert description in only_problem({"t": task}, params={"x": 1, "unused": 1})
 
 
 def test_the_growth_of_the_defaults_is_for_tasks_that_have_what_grows():
@@ -765,20 +767,20 @@ def test_the_growth_of_the_defaults_is_for_tasks_that_have_what_grows():
 
 
 @pytest.mark.parametrize(
-    ("fields", "says"),
+    ("fields", "description"),
     [
         *(({word: True}, f"'{word}' is not built yet") for word in ("gang", "preemptible")),
         ({"job": {"argv": ["x"], "resources": {"memory": "auto"}}}, "memory: 'auto' is not built yet"),
         ({"hold": True}, "waits for a person has approve: true"),
     ],
 )
-def test_a_planned_word_is_refused_by_its_name(fields: dict[str, object], says: str) -> None:
-    with pytest.raises(InvalidWorkflow, match=says):
-        Definition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["x"]}, **fields}}})
+def test_a_planned_word_is_refused_by_its_name(fields: dict[str, object], description: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=description):
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["x"]}, **fields}}})
 
 
 @pytest.mark.parametrize(
-    ("task", "says"),
+    ("task", "description"),
     [
         ({"for_each": "5"}, "expected a list"),
         ({"for_each": {"over": ["a", "a"], "key": "item"}}, "the same key"),
@@ -787,39 +789,39 @@ def test_a_planned_word_is_refused_by_its_name(fields: dict[str, object], says: 
     ],
 )
 def test_conditions_and_lists_that_are_wrong_in_every_run_are_found_without_one(
-    task: dict[str, Any], says: str
+    task: dict[str, Any], description: str
 ) -> None:
     inner = {"tasks": {"t": {**task, "job": {"argv": ["true"]}}}}
     outer = {"workflows": {"in": inner}, "tasks": {"t": {"workflow": "in"}}}
     for top, place in ((inner, ()), (outer, ("workflows", "in"))):
-        (problem,) = Definition.parse({"workflow": "w", **top}).problems_of_every_run()
-        assert says in problem.says
+        (problem,) = WorkflowDefinition.parse({"workflow": "w", **top}).find_static_problems()
+        assert description in problem.message
         assert problem.path[: len(place) + 2] == (*place, "tasks", "t")
 
 
 def test_what_depends_on_parameters_is_no_problem_of_every_run() -> None:
     tasks = {"t": {"for_each": "params.files", "when": "params.wanted", "job": {"argv": ["true"]}}}
     params = {"files": {"type": "list"}, "wanted": {"type": "boolean"}}
-    assert Definition.parse({"workflow": "w", "params": params, "tasks": tasks}).problems_of_every_run() == []
+    assert WorkflowDefinition.parse({"workflow": "w", "params": params, "tasks": tasks}).find_static_problems() == []
 
 
 def test_an_inner_workflow_with_a_problem_is_not_called_missing() -> None:
     inner = {"sub": {"tasks": {"q": {"approve": True}}}}
-    with pytest.raises(InvalidWorkflow) as refusal:
-        Definition.parse({"workflow": "w", "workflows": inner, "tasks": {"one": {"workflow": "sub"}}})
+    with pytest.raises(InvalidWorkflowError) as refusal:
+        WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"one": {"workflow": "sub"}}})
     above, within = refusal.value.problems
     assert above == "tasks.one.workflow: its workflow sub has a problem, named beside this one"
     assert "say approve on the task that has to wait" in within
 
 
 @pytest.mark.parametrize(
-    ("fields", "says"),
+    ("fields", "description"),
     [
         ({"undo": {"of": "a"}}, "unknown field"),
         ({"limits": {"name": "tape", "keep": "run"}}, "expected attempt or task"),
         ({"on_site_lost": "remake"}, "tasks.b.on_site_lost: expected"),
     ],
 )
-def test_removed_features_are_rejected(fields, says):
-    with pytest.raises(InvalidWorkflow, match=says):
-        Definition.parse(workflow({"a": CALL, "b": {**CALL, **fields}}))
+def test_removed_features_are_rejected(fields, description):
+    with pytest.raises(InvalidWorkflowError, match=description):
+        WorkflowDefinition.parse(workflow({"a": CALL, "b": {**CALL, **fields}}))

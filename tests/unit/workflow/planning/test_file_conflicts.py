@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.complexity import grows_too_fast
-from warrener.core.errors import InvalidWorkflow
+from tests.support.complexity import is_superlinear
+from warrener.core.errors import InvalidWorkflowError
 from warrener.workflow.planning import file_conflicts
-from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 
 def job(inputs: list[str] | None = None, outputs: list[str] | None = None, **fields: Any) -> dict[str, Any]:
@@ -19,8 +19,8 @@ def job(inputs: list[str] | None = None, outputs: list[str] | None = None, **fie
 
 def problems(tasks: dict[str, Any], **top: Any) -> list[str]:
     try:
-        Definition.parse({"workflow": "w", "params": {"p": "x"}, "tasks": tasks, **top})
-    except InvalidWorkflow as error:
+        WorkflowDefinition.parse({"workflow": "w", "params": {"p": "x"}, "tasks": tasks, **top})
+    except InvalidWorkflowError as error:
         return list(error.problems)
     return []
 
@@ -34,9 +34,9 @@ def writes(*outputs: str, **fields: Any) -> dict[str, Any]:
     ("{{ params.p }}", "{{ params.p }}"), ("d/{{ params.p }}", "./d//{{ params.p }}"), ("d", "d/{{ params.p }}"),
 ])  # fmt: skip
 def test_two_tasks_that_may_write_the_same_at_the_same_time_are_refused(one: str, other: str) -> None:
-    (says,) = problems({"a": writes(one), "b": writes(other)})
-    assert "may write" in says
-    assert "at the same time: let one of the two need the other" in says
+    (description,) = problems({"a": writes(one), "b": writes(other)})
+    assert "may write" in description
+    assert "at the same time: let one of the two need the other" in description
 
 
 @pytest.mark.parametrize("given", ["data", "data/x", "."])
@@ -71,8 +71,8 @@ def test_tasks_that_take_turns_may_write_the_same() -> None:
 
 
 def test_items_of_a_map_have_outputs_of_their_own() -> None:
-    (says,) = problems({"a": writes("x", for_each=[1, 2])})
-    assert "each item would write x: let the name tell them apart, as {{ item }} does" in says
+    (description,) = problems({"a": writes("x", for_each=[1, 2])})
+    assert "each item would write x: let the name tell them apart, as {{ item }} does" in description
     assert not problems({"a": writes("x-{{ item }}", for_each=[1, 2])})
     assert not problems({"a": writes("x", for_each=[1])})
     assert not problems({"a": writes("x", for_each={"over": [1, 2], "max_parallel": 1})})
@@ -89,11 +89,13 @@ def test_a_large_workflow_is_examined_in_time() -> None:
 def test_a_file_that_thousands_of_tasks_read_is_not_compared_with_itself() -> None:
     def compare(number: int) -> None:
         deque(
-            file_conflicts._pairs([file_conflicts._File(n, "config/all", is_output=False) for n in range(number)]),
+            file_conflicts._iter_overlapping_pairs(
+                [file_conflicts._FileUse(n, "config/all", is_output=False) for n in range(number)]
+            ),
             maxlen=0,
         )
 
-    assert not grows_too_fast(compare, 1_000, 4_000)
+    assert not is_superlinear(compare, 1_000, 4_000)
 
 
 def brings(content: str, name: str = "run.sh", **fields: Any) -> dict[str, Any]:
@@ -105,8 +107,8 @@ def brings(content: str, name: str = "run.sh", **fields: Any) -> dict[str, Any]:
     brings("b", needs=["a", "c"], join="any"),
 ])  # fmt: skip
 def test_file_that_another_task_may_replace_is_rejected(other: dict[str, Any]) -> None:
-    (says,) = problems({"a": brings("a"), "b": other, "c": job()})
-    assert "'b' writes a different run.sh" in says
+    (description,) = problems({"a": brings("a"), "b": other, "c": job()})
+    assert "'b' writes a different run.sh" in description
 
 
 @pytest.mark.parametrize("other", [
@@ -118,13 +120,13 @@ def test_files_that_cannot_conflict_are_accepted(other: dict[str, Any]) -> None:
 
 
 def test_conflicting_files_are_rejected_when_the_analysis_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_conflicts, "_MOST_WORK", 0)
+    monkeypatch.setattr(file_conflicts, "_MAX_SEARCH_STEPS", 0)
     assert problems({"a": brings("a"), "b": brings("b")})
 
 
 def test_two_spellings_of_one_file_in_a_job_are_rejected() -> None:
-    (says,) = problems({"a": {"job": {"argv": ["true"], "files": {"d/x": "1", "./d//x": "2"}}}})
-    assert "are the same file" in says
+    (description,) = problems({"a": {"job": {"argv": ["true"], "files": {"d/x": "1", "./d//x": "2"}}}})
+    assert "are the same file" in description
 
 
 def stages(source: str, to: str, **fields: Any) -> dict[str, Any]:
@@ -138,8 +140,8 @@ def stages(source: str, to: str, **fields: Any) -> dict[str, Any]:
     {"a": stages("{{ item }}.csv", "file:///{{ params.p }}/x", for_each=[1, 2])},
 ])  # fmt: skip
 def test_staging_different_files_to_one_path_at_the_same_time_is_rejected(tasks: dict[str, Any]) -> None:
-    (says,) = problems(tasks)
-    assert "give each a name of its own" in says or "each item would write" in says
+    (description,) = problems(tasks)
+    assert "give each a name of its own" in description or "each item would write" in description
 
 
 @pytest.mark.parametrize("tasks", [

@@ -6,15 +6,17 @@ from typing import Any
 
 import pytest
 
-from warrener.workflow.planning.map_items import items_of
-from warrener.workflow.templates.filters import Budget, Effort, TemplateProblem
+from warrener.workflow.planning.map_items import resolve_items
+from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
 
 DIGITS = list(range(10))
 
 
 def items(**fields: Any) -> list[Any]:
-    return items_of(
-        {"as": "item", "max_items": 1_000_000, **fields}, {"params": {"long": [1] * 1_000}}, Budget(Effort())
+    return resolve_items(
+        {"as": "item", "max_items": 1_000_000, **fields},
+        {"params": {"long": [1] * 1_000}},
+        RenderBudget(EvaluationBudget()),
     )
 
 
@@ -27,12 +29,12 @@ def items(**fields: Any) -> list[Any]:
     ],
 )
 def test_a_few_words_make_no_endless_matrix(fields: dict[str, Any]) -> None:
-    with pytest.raises(TemplateProblem, match="too long to combine"):
+    with pytest.raises(TemplateError, match="too long to combine"):
         items(**fields)
 
 
 def test_a_long_text_is_not_repeated_without_end() -> None:
-    with pytest.raises(TemplateProblem, match="may produce at most"):
+    with pytest.raises(TemplateError, match="may produce at most"):
         items(matrix={"text": ["x" * 1_000], **dict.fromkeys("abcd", DIGITS)})
 
 
@@ -43,5 +45,5 @@ def test_a_matrix_may_be_large() -> None:
 def test_all_keys_of_a_map_share_one_bound() -> None:
     costly = "(params.long == params.long) ~ '-' ~ item"
     assert len(items(over=DIGITS, key=costly)) == 10
-    with pytest.raises(TemplateProblem, match="may look through"):
+    with pytest.raises(TemplateError, match="may look through"):
         items(over=list(range(1_000)), key=costly)

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.planning.definition import Definition
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.planning.definition import WorkflowDefinition
 
 JOB = {"job": {"argv": ["true"]}}
 
 
-def parse(**workflows: Any) -> Definition:
-    return Definition.parse({"workflow": "w", "tasks": {"a": {"workflow": "one"}}, "workflows": workflows})
+def parse(**workflows: Any) -> WorkflowDefinition:
+    return WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"workflow": "one"}}, "workflows": workflows})
 
 
 def test_inner_workflows_share_what_they_run() -> None:
@@ -26,7 +26,7 @@ def test_inner_workflows_share_what_they_run() -> None:
 
 def test_an_inner_workflow_has_the_same_name_by_itself() -> None:
     child = parse(one={"tasks": {"a": {"workflow": "two"}}}, two={"tasks": {"b": JOB}}).children["one"]
-    assert Definition.parse(child.definition).digest == child.digest
+    assert WorkflowDefinition.parse(child.definition).digest == child.digest
 
 
 def test_the_order_of_cases_within_is_part_of_the_name() -> None:
@@ -43,10 +43,14 @@ def test_a_few_words_make_no_endless_number_of_runs(each: dict[str, Any], tasks:
     levels: dict[str, Any] = {
         f"w{n}": {"tasks": {f"t{t}": {"workflow": f"w{n + 1}", **each} for t in range(tasks)}} for n in range(8)
     }
-    with pytest.raises(InvalidWorkflow, match=r"workflows: with the workflows that it runs, it has [0-9,]{9,} tasks"):
+    with pytest.raises(
+        InvalidWorkflowError, match=r"workflows: with the workflows that it runs, it has [0-9,]{9,} tasks"
+    ):
         parse(one={"tasks": {"a": {"workflow": "w0"}}}, **levels, w8={"tasks": {"b": JOB}})
 
 
 def test_a_workflow_with_others_is_short_as_it_is_read_again_for_each_of_them() -> None:
-    with pytest.raises(InvalidWorkflow, match=r"workflows: a workflow with others within it has 524,288 characters"):
+    with pytest.raises(
+        InvalidWorkflowError, match=r"workflows: a workflow with others within it has 524,288 characters"
+    ):
         parse(one={"tasks": {"b": {"job": {"argv": ["x" * 600_000]}}}})

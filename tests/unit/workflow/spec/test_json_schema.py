@@ -8,26 +8,26 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.scheduling.retries import Grow, Retry
-from warrener.workflow.loader import read_yaml
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.spec.control_flow import ForEachFields, NeedFields
-from warrener.workflow.spec.json_schema import json_schema
+from warrener.core.errors import InvalidWorkflowError
+from warrener.scheduling.retries import ResourceGrowth, RetryPolicy
+from warrener.workflow.loader import parse_yaml
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.spec.control_flow import DependencySpec, ForEachSpec
+from warrener.workflow.spec.json_schema import build_json_schema
 from warrener.workflow.spec.kinds import (
-    AfterSection,
-    BeforeSection,
-    CallSection,
-    EnvSection,
-    JobSection,
-    StageItem,
-    SwitchSection,
+    AfterHookSpec,
+    BeforeHookSpec,
+    CallSpec,
+    EnvSpec,
+    JobSpec,
+    StageItemSpec,
+    SwitchSpec,
 )
-from warrener.workflow.spec.params import Param
-from warrener.workflow.spec.task import Defaults, TaskFields
-from warrener.workflow.spec.workflow import WorkflowTop
+from warrener.workflow.spec.params import ParamSpec
+from warrener.workflow.spec.task import TaskDefaultsSpec, TaskFieldsSpec
+from warrener.workflow.spec.workflow import WorkflowFieldsSpec
 
-SCHEMA = json_schema()
+SCHEMA = build_json_schema()
 TYPES = {
     "string": str, "integer": int, "number": (int, float), "boolean": bool, "array": list, "object": dict,
     "null": type(None),
@@ -36,7 +36,7 @@ TYPES = {
 
 def fits(value, schema):
     """Judge a value by the part of JSON Schema that the schema uses; another keyword is an error of this test."""
-    return all(RULES[word](value, rule, schema) for word, rule in schema.items())
+    return all(RULES[token](value, rule, schema) for token, rule in schema.items())
 
 
 def is_type(value, rule, _):
@@ -145,24 +145,24 @@ WRONG = [
 
 @pytest.mark.parametrize("text", RIGHT)
 def test_what_the_parser_takes_the_schema_takes(text):
-    value, _ = read_yaml(text, "x")
-    Definition.parse(value)
+    value, _ = parse_yaml(text, "x")
+    WorkflowDefinition.parse(value)
     assert fits(value, SCHEMA)
 
 
 @pytest.mark.parametrize("text", WRONG)
 def test_what_the_schema_refuses_the_parser_refuses(text):
-    value, _ = read_yaml(text, "x")
+    value, _ = parse_yaml(text, "x")
     assert not fits(value, SCHEMA)
-    with pytest.raises(InvalidWorkflow):
-        Definition.parse(value)
+    with pytest.raises(InvalidWorkflowError):
+        WorkflowDefinition.parse(value)
 
 
 def test_every_example_fits():
     for path in sorted(Path(__file__).parents[4].glob("examples/**/*.y*ml")):
-        value, _ = read_yaml(path.read_text(), path.name)
+        value, _ = parse_yaml(path.read_text(), path.name)
         if isinstance(value, dict) and "workflow" in value:
-            Definition.parse(value)
+            WorkflowDefinition.parse(value)
             assert fits(value, SCHEMA), path
 
 
@@ -176,21 +176,21 @@ DEFS = SCHEMA["$defs"]
 @pytest.mark.parametrize(
     ("schema", "names"),
     [
-        (SCHEMA, fields(WorkflowTop)),
-        (DEFS["task"], fields(TaskFields)),
-        (SCHEMA["properties"]["defaults"], fields(Defaults)),
-        (DEFS["retry"]["anyOf"][1], fields(Retry)),
-        (DEFS["param"]["anyOf"][1], fields(Param)),
-        (DEFS["env"], fields(EnvSection)),
-        (DEFS["stage"]["items"], fields(StageItem)),
-        (DEFS["job"], fields(JobSection) - {"setup", "code", "secrets"} | {"shell"}),
-        (DEFS["job"]["properties"]["before"], fields(BeforeSection) | {"shell"}),
-        (DEFS["job"]["properties"]["after"], fields(AfterSection) | {"shell"}),
-        (DEFS["retry"]["anyOf"][1]["properties"]["grow"], fields(Grow)),
-        (DEFS["call"], fields(CallSection)),
-        (DEFS["switch"], fields(SwitchSection)),
-        (DEFS["for_each"], fields(ForEachFields)),
-        (DEFS["task"]["properties"]["needs"]["items"]["anyOf"][1], fields(NeedFields)),
+        (SCHEMA, fields(WorkflowFieldsSpec)),
+        (DEFS["task"], fields(TaskFieldsSpec)),
+        (SCHEMA["properties"]["defaults"], fields(TaskDefaultsSpec)),
+        (DEFS["retry"]["anyOf"][1], fields(RetryPolicy)),
+        (DEFS["param"]["anyOf"][1], fields(ParamSpec)),
+        (DEFS["env"], fields(EnvSpec)),
+        (DEFS["stage"]["items"], fields(StageItemSpec)),
+        (DEFS["job"], fields(JobSpec) - {"setup", "code", "secrets"} | {"shell"}),
+        (DEFS["job"]["properties"]["before"], fields(BeforeHookSpec) | {"shell"}),
+        (DEFS["job"]["properties"]["after"], fields(AfterHookSpec) | {"shell"}),
+        (DEFS["retry"]["anyOf"][1]["properties"]["grow"], fields(ResourceGrowth)),
+        (DEFS["call"], fields(CallSpec)),
+        (DEFS["switch"], fields(SwitchSpec)),
+        (DEFS["for_each"], fields(ForEachSpec)),
+        (DEFS["task"]["properties"]["needs"]["items"]["anyOf"][1], fields(DependencySpec)),
     ],
 )
 def test_the_schema_has_the_fields_of_the_models(schema, names):

@@ -6,36 +6,43 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.loader import read_workflow
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts
-from warrener.workflow.spec.params import MAX_MATCHED, BadPattern, Param, check_pattern, matches, param_problems
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.loader import load_workflow
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.spec.params import (
+    MAX_MATCH_LENGTH,
+    InvalidPatternError,
+    ParamSpec,
+    matches_pattern,
+    validate_param_value,
+    validate_pattern,
+)
 
-RUN = RunFacts("0123456789abcdef", "ana")
-SHOWN = {"t": {"job": {"argv": ["echo"]}}}
+RUN = RunContext("0123456789abcdef", "ana")
+ECHO_TASKS = {"t": {"job": {"argv": ["echo"]}}}
 
 
 def parse(spec, tasks=None):
-    return Definition.parse({"workflow": "w", "params": {"x": spec}, "tasks": tasks or SHOWN})
+    return WorkflowDefinition.parse({"workflow": "w", "params": {"x": spec}, "tasks": tasks or ECHO_TASKS})
 
 
 def refusal_of(spec, value):
-    with pytest.raises(InvalidWorkflow) as caught:
+    with pytest.raises(InvalidWorkflowError) as caught:
         parse(spec).plan({"x": value}, run=RUN)
     (problem,) = caught.value.problems
     return problem
 
 
 def definition_refusal(spec, tasks=None):
-    with pytest.raises(InvalidWorkflow) as caught:
+    with pytest.raises(InvalidWorkflowError) as caught:
         parse(spec, tasks)
     (problem,) = caught.value.problems
     return problem
 
 
 @pytest.mark.parametrize(
-    ("spec", "right", "wrong", "says"),
+    ("spec", "right", "wrong", "description"),
     [
         ({"choices": ["fast", "exact"]}, "fast", "fats", "fast, exact, got the text 'fats'; did you mean 'fast'?"),
         ({"choices": [1, 2]}, 1, True, "expected one of 1, 2, got true"),
@@ -48,7 +55,7 @@ def definition_refusal(spec, tasks=None):
         ({"pattern": "[A-Z]{4}"}, "KSEA", "KSEA; rm", "the text 'KSEA; rm' does not match the pattern [A-Z]{4}"),
         ({"pattern": "a|b"}, "b", "ab", "does not match"),
         ({"pattern": r"\w+"}, "a_1", "ä", "does not match"),
-        ({"pattern": "a*"}, "a" * MAX_MATCHED, "a" * (MAX_MATCHED + 1), "a text with a pattern has 10,000 at most"),
+        ({"pattern": "a*"}, "a" * MAX_MATCH_LENGTH, "a" * (MAX_MATCH_LENGTH + 1), "a text with a pattern has 10,000 at most"),
         ({"type": "file"}, "/data/rain.csv", "rain.csv", "expected the whole path of a file on the workers"),
         ({"type": "file"}, "/data/ä %.csv", "/data/../etc/passwd", "expected the whole path of a file on the workers"),
         ({"type": "file"}, "/a", "/data/", "expected the whole path of a file on the workers"),
@@ -63,10 +70,10 @@ def definition_refusal(spec, tasks=None):
         ({"type": "secret"}, "secret://a.b-c", "secret://../x", "expected the name of a secret"),
     ],
 )  # fmt: skip
-def test_a_value_keeps_the_rules_of_its_parameter(spec, right, wrong, says):
+def test_a_value_keeps_the_rules_of_its_parameter(spec, right, wrong, description):
     assert parse(spec).plan({"x": right}, run=RUN).params == {"x": right}
     assert refusal_of(spec, wrong).startswith("params.x: ")
-    assert says in refusal_of(spec, wrong)
+    assert description in refusal_of(spec, wrong)
     assert "params.x.default: " in definition_refusal({**spec, "default": wrong})
     assert parse({**spec, "default": right}).plan({}, run=RUN).params == {"x": right}
 
@@ -85,7 +92,7 @@ def test_a_parameter_that_is_not_required_may_be_null():
 
 
 @pytest.mark.parametrize(
-    ("spec", "says"),
+    ("spec", "description"),
     [
         ({"min": 3, "max": 1}, "params.x: min (3) is larger than max (1), so no value would do"),
         ({"type": "string", "min": 3}, "params.x.min: min is for numbers, and this parameter is text"),
@@ -102,13 +109,13 @@ def test_a_parameter_that_is_not_required_may_be_null():
         ({"min": True}, "params.x.min: expected a"),
     ],
 )  # fmt: skip
-def test_rules_that_no_value_could_keep_are_refused(spec, says):
-    assert says in definition_refusal(spec)
+def test_rules_that_no_value_could_keep_are_refused(spec, description):
+    assert description in definition_refusal(spec)
 
 
 def test_choices_are_read_as_defaults_are():
-    with pytest.raises(InvalidWorkflow, match=r"1\.10 would become 1\.1; put it in quotes"):
-        read_workflow("workflow: w\nparams: {v: {choices: [1.10, 1.11]}}\ntasks: {t: {job: {argv: [a]}}}\n")
+    with pytest.raises(InvalidWorkflowError, match=r"1\.10 would become 1\.1; put it in quotes"):
+        load_workflow("workflow: w\nparams: {v: {choices: [1.10, 1.11]}}\ntasks: {t: {job: {argv: [a]}}}\n")
 
 
 def test_a_secret_goes_into_the_environment_of_a_job_alone():
@@ -129,19 +136,19 @@ def test_a_secret_goes_into_the_environment_of_a_job_alone():
 
 @given(st.text(), st.sampled_from(["file", "url", "secret"]))
 def test_every_text_is_taken_or_refused_with_a_sentence(text, kind):
-    problems = param_problems(Param(type=kind), text, ("params", "x"))
-    assert all(problem.says for problem in problems)
+    problems = validate_param_value(ParamSpec(type=kind), text, ("params", "x"))
+    assert all(problem.message for problem in problems)
 
 
 @given(st.text(alphabet=r"ab(){}[]|*+?.\^$,-19:wdbpPx ", max_size=30))
 def test_every_pattern_is_taken_or_refused_with_a_sentence(pattern):
     try:
-        check_pattern(pattern)
-    except BadPattern as error:
+        validate_pattern(pattern)
+    except InvalidPatternError as error:
         assert str(error)  # noqa: PT017 - most patterns are right
     else:
-        assert matches(pattern, "a") in (True, False)
+        assert matches_pattern(pattern, "a") in (True, False)
 
 
 def test_a_pattern_that_keeps_python_busy_for_ever_is_matched_at_once():
-    assert not matches("(a+)+b", "a" * MAX_MATCHED)
+    assert not matches_pattern("(a+)+b", "a" * MAX_MATCH_LENGTH)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.targets.base import Resources
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts, TaskPlan
-from warrener.workflow.spec.kinds import AskedResources
+from warrener.core.errors import InvalidWorkflowError
+from warrener.targets.base import JobResources
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext, TaskPlan
+from warrener.workflow.spec.kinds import ResourcesSpec
 
 
 def task(resources, **fields):
@@ -16,23 +16,23 @@ def task(resources, **fields):
 
 
 def planned(definition) -> TaskPlan:
-    (one,) = Definition.parse(definition).plan({}, run=RunFacts("0123456789abcdef", "me")).tasks
+    (one,) = WorkflowDefinition.parse(definition).plan({}, run=RunContext("0123456789abcdef", "me")).tasks
     return one
 
 
 def problems(resources, **fields):
-    with pytest.raises(InvalidWorkflow) as wrong:
-        Definition.parse(task(resources, **fields))
+    with pytest.raises(InvalidWorkflowError) as wrong:
+        WorkflowDefinition.parse(task(resources, **fields))
     return wrong.value.problems
 
 
 def test_sizes_are_read_with_their_units():
-    asked = AskedResources.model_validate({"cpus": 1.5, "memory": "4GiB", "gpus": 2, "disk": "10 GB"})
-    assert asked.resources() == Resources(1.5, 4 * 1024**3, 2, 10 * 10**9)
+    request = ResourcesSpec.model_validate({"cpus": 1.5, "memory": "4GiB", "gpus": 2, "disk": "10 GB"})
+    assert request.to_resources() == JobResources(1.5, 4 * 1024**3, 2, 10 * 10**9)
 
 
 @pytest.mark.parametrize(
-    ("resources", "says"),
+    ("resources", "description"),
     [
         ({"memory": 4}, "memory: 4 bytes are too few; write the unit, as in 500MB or 4GiB"),
         ({"memory": "4"}, "memory: 4 bytes are too few; write the unit, as in 500MB or 4GiB"),
@@ -45,14 +45,14 @@ def test_sizes_are_read_with_their_units():
         ("{{ run.id }}", "resources: expected a mapping such as {cpus: 4, memory: 8GiB}"),
     ],
 )
-def test_a_mistake_is_told_with_what_to_write(resources, says):
+def test_a_mistake_is_told_with_what_to_write(resources, description):
     (problem,) = problems(resources)
-    assert says in problem
+    assert description in problem
 
 
 def test_values_may_be_templates():
-    asked = planned({"params": {"n": 2}, **task({"cpus": "{{ params.n * 2 }}", "memory": "{{ params.n }}GiB"})})
-    assert asked.section["resources"] == {"cpus": 4.0, "memory": 2 * 1024**3}
+    request = planned({"params": {"n": 2}, **task({"cpus": "{{ params.n * 2 }}", "memory": "{{ params.n }}GiB"})})
+    assert request.section["resources"] == {"cpus": 4.0, "memory": 2 * 1024**3}
 
 
 def test_the_time_is_the_timeout_of_the_task():

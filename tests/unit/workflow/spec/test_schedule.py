@@ -7,16 +7,16 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import job
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.json_utils import compact
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.spec.schedule import schedule_of
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.json_utils import dump_json
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.spec.schedule import load_schedule
 
 DAILY = {"cron": "@daily"}
 
 
 @pytest.mark.parametrize(
-    ("schedule", "says"),
+    ("schedule", "description"),
     [
         ({}, "schedule: say when it fires"),
         (7, "schedule: expected a mapping"),
@@ -54,21 +54,21 @@ DAILY = {"cron": "@daily"}
         ({**DAILY, "params": {"day": "x" * 40_000}}, "are taken at most"),
     ],
 )
-def test_a_mistake_is_refused(schedule: Any, says: str) -> None:
+def test_a_mistake_is_refused(schedule: Any, description: str) -> None:
     top = {"params": {"day": {"type": "string"}}, "calendars": {"holidays": ["2026-12-25"]}, "schedule": schedule}
-    with pytest.raises(InvalidWorkflow) as refusal:
-        Definition.parse({"workflow": "w", "tasks": {"a": job()}, **top})
-    assert says in str(refusal.value)
+    with pytest.raises(InvalidWorkflowError) as refusal:
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": job()}, **top})
+    assert description in str(refusal.value)
 
 
 def test_an_inner_workflow_has_no_schedule() -> None:
     inner = {"i": {"schedule": DAILY, "tasks": {"a": job()}}}
-    with pytest.raises(InvalidWorkflow, match="only the outermost"):
-        Definition.parse({"workflow": "w", "tasks": {"a": {"workflow": "i"}}, "workflows": inner})
+    with pytest.raises(InvalidWorkflowError, match="only the outermost"):
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"workflow": "i"}}, "workflows": inner})
 
 
 @pytest.mark.parametrize(
-    ("schedule", "says"),
+    ("schedule", "description"),
     [
         ({"cron": "*/45 * * * *"}, "gaps of 45 and 15 minutes"),
         ({"cron": "0 0 */2 * *"}, "begins anew in each month"),
@@ -77,22 +77,22 @@ def test_an_inner_workflow_has_no_schedule() -> None:
         ({**DAILY, "order": "newest_first", "misfire": "all", "max_waiting": 2}, "only among the `max_waiting` oldest"),
     ],
 )
-def test_a_likely_mistake_is_warned_of(schedule: Any, says: str) -> None:
-    (warning,) = schedule_of(compact({"schedule": schedule})).warnings
-    assert says in warning
+def test_a_likely_mistake_is_warned_of(schedule: Any, description: str) -> None:
+    (warning,) = load_schedule(dump_json({"schedule": schedule})).warnings
+    assert description in warning
 
 
 def test_a_constant_format_of_date_is_refused() -> None:
     def saying(text: str) -> str:
-        return compact({"workflow": "w", "tasks": {"a": {"job": {"argv": ["echo", text]}}}})
+        return dump_json({"workflow": "w", "tasks": {"a": {"job": {"argv": ["echo", text]}}}})
 
     constant = saying("in {{ '2026-01-01' | date('YYYY') | lower }}")
-    with pytest.raises(InvalidWorkflow, match=r"tasks.a.job.argv\[1\]: date\('YYYY'\) would give"):
-        Definition.read(constant)
-    assert Definition.read(saying("x | date('Y')")).name
+    with pytest.raises(InvalidWorkflowError, match=r"tasks.a.job.argv\[1\]: date\('YYYY'\) would give"):
+        WorkflowDefinition.parse_json(constant)
+    assert WorkflowDefinition.parse_json(saying("x | date('Y')")).name
 
 
 def test_a_constant_format_of_date_is_refused_in_a_bare_expression() -> None:
     task = {"job": {"argv": ["true"]}, "when": "'2026-01-01' | date('YYYY') == '2026'"}
-    with pytest.raises(InvalidWorkflow, match=r"tasks.a.when: date\('YYYY'\) would give"):
-        Definition.read(compact({"workflow": "w", "tasks": {"a": task}}))
+    with pytest.raises(InvalidWorkflowError, match=r"tasks.a.when: date\('YYYY'\) would give"):
+        WorkflowDefinition.parse_json(dump_json({"workflow": "w", "tasks": {"a": task}}))

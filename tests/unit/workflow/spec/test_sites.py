@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from warrener.core.validation import Problem
-from warrener.workflow.spec.workflow import read
+from warrener.workflow.spec.workflow import parse_workflow_spec
 
 STAGE = {"stage": [{"from": "x", "to": "file:/y"}]}
 JOB = {"job": {"argv": ["x"]}}
@@ -20,12 +20,18 @@ def test_the_site_of_the_run_holds_for_all_that_share_its_folder() -> None:
         "a": JOB | {"limits": "l"}, "b": JOB | {"site": "west"}, "c": STAGE | {"site": "east"},
         "d": {"job": {"argv": ["x"], "target": "hpc"}}, "e": {"call": {"function": "app.f"}},
     }  # fmt: skip
-    written = read({"workflow": "w", "tasks": tasks}, [])
+    written = parse_workflow_spec({"workflow": "w", "tasks": tasks}, [])
     assert written is not None
-    assert [task.lane for task in written.tasks] == ["l@job/east", "job/west", "stage/east", "job.hpc", "call.app"]
+    assert [task.task_queue for task in written.tasks] == [
+        "l@job/east",
+        "job/west",
+        "stage/east",
+        "job.hpc",
+        "call.app",
+    ]
 
 
-@pytest.mark.parametrize(("top", "tasks", "says"), [
+@pytest.mark.parametrize(("top", "tasks", "description"), [
     ({"site": "east"}, {"a": STAGE | {"site": "west"}}, "staging works where its run has its folder, at site east"),
     ({}, {"a": ENV, "b": IN_ENV | {"site": "west"}}, "give this job and 'a' the same site"),
     ({}, {"a": ENV | {"site": "west"}, "b": IN_ENV}, "give this job and 'a' the same site"),
@@ -36,7 +42,7 @@ def test_the_site_of_the_run_holds_for_all_that_share_its_folder() -> None:
     ({}, {"a": JOB | {"target": "hpc"}}, "belongs into the job"),
     ({}, {"a": {"job": {"argv": ["x"], "site": "west"}}}, "belongs into the task"),
 ])  # fmt: skip
-def test_what_cannot_work_there_is_refused(top: dict[str, Any], tasks: dict[str, Any], says: str) -> None:
+def test_what_cannot_work_there_is_refused(top: dict[str, Any], tasks: dict[str, Any], description: str) -> None:
     problems: list[Problem] = []
-    read({"workflow": "w", **top, "tasks": tasks}, problems)
-    assert [says in problem.says for problem in problems] == [True]
+    parse_workflow_spec({"workflow": "w", **top, "tasks": tasks}, problems)
+    assert [description in problem.message for problem in problems] == [True]

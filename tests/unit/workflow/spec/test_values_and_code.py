@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts
+from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext
 
 CODE = {"digest": "0" * 64}
 TASKS = {"a": {"job": {"argv": ["true"]}}}
@@ -16,21 +16,21 @@ BASE = {"workflow": "w", "params": {"n": {"type": "integer"}}, "values": {"prod"
 
 
 def test_chosen_values_are_defaults_that_a_run_may_replace() -> None:
-    chosen, run = Definition.parse(BASE | {"values_for": "prod"}), RunFacts("0" * 16, "ada")
+    chosen, run = WorkflowDefinition.parse(BASE | {"values_for": "prod"}), RunContext("0" * 16, "ada")
     assert [chosen.plan(given, run=run).params for given in ({}, {"n": 3})] == [{"n": 2}, {"n": 3}]
-    assert Definition.parse(BASE).params["n"].required
+    assert WorkflowDefinition.parse(BASE).params["n"].required
 
 
 def test_workflows_within_share_the_code_also_when_they_are_read_alone() -> None:
     inner = {"b": {"tasks": {"c": {"workflow": "c"}}}, "c": {"tasks": TASKS}}
-    child = Definition.parse(BASE | {"code": CODE, "workflows": inner}).children["b"]
-    alone = Definition.parse(child.definition)
+    child = WorkflowDefinition.parse(BASE | {"code": CODE, "workflows": inner}).children["b"]
+    alone = WorkflowDefinition.parse(child.definition)
     assert alone.digest == child.digest
-    assert alone.children["c"].written[0].section["code"] == CODE["digest"]
+    assert alone.children["c"].task_templates[0].section["code"] == CODE["digest"]
 
 
 @pytest.mark.parametrize(
-    ("top", "says"),
+    ("top", "description"),
     [
         ({"values_for": "prdo"}, "no values for 'prdo'.*prod"),
         ({"values": {"prod": {"n": "x"}}}, "values.prod.n"),
@@ -42,6 +42,6 @@ def test_workflows_within_share_the_code_also_when_they_are_read_alone() -> None
         ({"notify": {"on": ["ended"], "to": "eve@example.org"}}, "notify.to"),
     ],
 )
-def test_mistakes_are_placed(top: dict[str, Any], says: str) -> None:
-    with pytest.raises(InvalidWorkflow, match=says):
-        Definition.parse(BASE | top)
+def test_mistakes_are_placed(top: dict[str, Any], description: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=description):
+        WorkflowDefinition.parse(BASE | top)

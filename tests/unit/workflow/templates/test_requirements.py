@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.workflow.templates.requirements import requirement
+from warrener.workflow.templates.requirements import parse_requirement
 
 HAS = {
     "memory": 64 * 1024**3,
@@ -63,12 +63,12 @@ HAS = {
     ],
 )
 def test_a_requirement_is_true_false_or_unknown(text: str, truth: bool | None) -> None:
-    assert requirement(text).truth(HAS) is truth
-    assert requirement(text).holds(HAS) == bool(truth)
+    assert parse_requirement(text).evaluate(HAS) is truth
+    assert parse_requirement(text).matches(HAS) == bool(truth)
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "description"),
     [
         ("gpu.cout > 1", "did you mean 'gpu.count'"),
         ("memory >= 64", "write the unit"),
@@ -88,18 +88,18 @@ def test_a_requirement_is_true_false_or_unknown(text: str, truth: bool | None) -
         ("x" * 301, "at most 300"),
     ],
 )
-def test_a_mistake_is_named(text: str, says: str) -> None:
-    with pytest.raises(ValueError, match=re.escape(says)):
-        requirement(text)
+def test_a_mistake_is_named(text: str, description: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(description)):
+        parse_requirement(text)
 
 
-_WORDS = "ssd memory software rack spot 1 2GiB 'a' [ ] ( ) , . == < in not and or like is defined version( |default("
+_TOKENS = "ssd memory software rack spot 1 2GiB 'a' [ ] ( ) , . == < in not and or like is defined version( |default("
 
 
-@given(st.lists(st.sampled_from(_WORDS.split()), max_size=7))
+@given(st.lists(st.sampled_from(_TOKENS.split()), max_size=7))
 def test_any_text_is_refused_or_can_be_computed(words: list[str]) -> None:
     try:
-        found = requirement(" ".join(words))
+        found = parse_requirement(" ".join(words))
     except ValueError:
         return
-    assert found.truth(HAS) in (True, False, None)
+    assert found.evaluate(HAS) in (True, False, None)

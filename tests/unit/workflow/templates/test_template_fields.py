@@ -9,19 +9,19 @@ from typing import Any
 
 import pytest
 
-from tests.support.events_harness import Mill
+from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
-from warrener.core.errors import InvalidWorkflow
-from warrener.fs.confined import Folder
-from warrener.workflow.loader import attached
-from warrener.workflow.planning.definition import Definition
-from warrener.workflow.planning.plan import RunFacts
-from warrener.workflow.spec.kinds import JobSection
-from warrener.workflow.spec.task import TaskFields
-from warrener.workflow.spec.workflow import WorkflowTop
-from warrener.workflow.templates.filters import Effort
+from warrener.core.errors import InvalidWorkflowError
+from warrener.fs.confined import ConfinedDirectory
+from warrener.workflow.loader import inline_files
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.spec.kinds import JobSpec
+from warrener.workflow.spec.task import TaskFieldsSpec
+from warrener.workflow.spec.workflow import WorkflowFieldsSpec
+from warrener.workflow.templates.filters import EvaluationBudget
 
-RUN = RunFacts(id="run", owner="me")
+RUN = RunContext(id="run", owner="me")
 TEMPLATE = "{{ params.undeclared }}"
 JOB = {
     "argv": ["a"], "env": {"A": "a"}, "environment": "build", "files": {"f": "a"}, "inputs": ["i"], "outputs": ["o"],
@@ -92,7 +92,9 @@ def with_a_template(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
 def test_the_sample_has_every_field_that_takes_text() -> None:
     used = {*EVERYTHING, *(field for task in TASKS.values() for field in (*task, *task.get("job", ())))}
     fields = {
-        one.alias or name for model in (WorkflowTop, TaskFields, JobSection) for name, one in model.model_fields.items()
+        one.alias or name
+        for model in (WorkflowFieldsSpec, TaskFieldsSpec, JobSpec)
+        for name, one in model.model_fields.items()
     }
     without_text = {"priority", "weight", "max_parallel", "recovers", "allow_failure", "decides", "adds"}
     assert fields - used - without_text == {"description", "setup", "secrets", "framework"}
@@ -100,34 +102,44 @@ def test_the_sample_has_every_field_that_takes_text() -> None:
 
 def test_a_template_is_compiled_or_rejected_in_every_field() -> None:
     """The template names an unknown parameter, so a definition passes only if nothing has looked at the template."""
-    Definition.parse(EVERYTHING).plan({}, run=RUN)
+    WorkflowDefinition.parse(EVERYTHING).plan({}, run=RUN)
     unnoticed = []
     for place, definition in with_a_template(EVERYTHING):
         try:
-            parsed = Definition.parse(definition)
+            parsed = WorkflowDefinition.parse(definition)
             parsed.plan({}, run=RUN)
-            parsed.key_of({}, RUN, Effort())
+            parsed.get_concurrency_key({}, RUN, EvaluationBudget())
             unnoticed.append(place)
-        except InvalidWorkflow:
+        except InvalidWorkflowError:
             continue
     assert not unnoticed, "; ".join(unnoticed)
 
 
 def test_the_problem_names_its_place_and_braces_of_other_programs_pass() -> None:
     def parse(text: str, **more: Any) -> None:
-        Definition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["a"], "files": {"f": text}}, **more}}})
+        WorkflowDefinition.parse(
+            {"workflow": "w", "tasks": {"a": {"job": {"argv": ["a"], "files": {"f": text}}, **more}}}
+        )
 
     parse("docker ps --format '{{.Names}}'; {{ item }} {{ .params.x }} f'{{{x}}}' {{ run }}")
     parse("{{ params.x }}", adds=True)
-    with pytest.raises(InvalidWorkflow, match=r"tasks.a.job.files.f: templates are not rendered here, so \{\{ item"):
+    with pytest.raises(
+        InvalidWorkflowError, match=r"tasks.a.job.files.f: templates are not rendered here, so \{\{ item"
+    ):
         parse("{{ item }}", for_each=[1])
 
 
-def items_of(mill: Mill, for_each: Any, output: Any = None) -> list[Any]:
+def items_of(events_harness: EventsHarness, for_each: Any, output: Any = None) -> list[Any]:
     tasks = {"first": call(), "each": call(for_each=for_each, args={"item": "{{ item }}"})}
-    mill.begin(tasks, top={"params": {"day": "", "days": []}}, params={"day": "mon", "days": ["{{ params.day }}"]})
-    mill.end(output=output)
-    return [one.body["args"]["item"] for one in sorted(mill.orders, key=lambda one: one.n) if one.task_name != "first"]
+    events_harness.start_run(
+        tasks, top={"params": {"day": "", "days": []}}, params={"day": "mon", "days": ["{{ params.day }}"]}
+    )
+    events_harness.finish_attempts(output=output)
+    return [
+        one.body["args"]["item"]
+        for one in sorted(events_harness.dispatches, key=lambda one: one.n)
+        if one.task_name != "first"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -149,11 +161,13 @@ def items_of(mill: Mill, for_each: Any, output: Any = None) -> list[Any]:
     ],
 )
 def test_written_items_are_rendered_and_data_is_not(for_each: Any, items: list[Any]) -> None:
-    assert items_of(Mill(), for_each, output=["{{ run.id }}"]) == items
+    assert items_of(EventsHarness(), for_each, output=["{{ run.id }}"]) == items
 
 
 def test_the_lines_of_a_file_are_data(tmp_path: Path) -> None:
     items = ["{{ params.day }}", {"{{ params.day }}": "{{"}]
     (tmp_path / "items").write_text("\n".join(map(json.dumps, items)))
-    definition = attached({"tasks": {"a": {"for_each": {"json_lines": "items"}}}}, Folder(tmp_path), json.loads, [])
-    assert items_of(Mill(), definition["tasks"]["a"]["for_each"]) == items
+    definition = inline_files(
+        {"tasks": {"a": {"for_each": {"json_lines": "items"}}}}, ConfinedDirectory(tmp_path), json.loads, []
+    )
+    assert items_of(EventsHarness(), definition["tasks"]["a"]["for_each"]) == items

@@ -10,8 +10,13 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from warrener.workflow.templates.compiler import MAX_TEMPLATE, References, compile_template, refused_block
-from warrener.workflow.templates.filters import MAX_RENDERED, Budget, Effort, TemplateProblem
+from warrener.workflow.templates.compiler import (
+    MAX_TEMPLATE_LENGTH,
+    TemplateReferences,
+    compile_template,
+    get_statement_error,
+)
+from warrener.workflow.templates.filters import MAX_RENDERED_CHARS, EvaluationBudget, RenderBudget, TemplateError
 
 CONTEXT = {
     "params": {"year": 2012, "name": "Ana", "list": [1, 2], "none": None, "flag": True, "big": "x" * 60_000, "f": 0.5},
@@ -21,11 +26,11 @@ CONTEXT = {
 
 
 def value(text):
-    return compile_template(text).render(CONTEXT, Budget(Effort()))
+    return compile_template(text).render(CONTEXT, RenderBudget(EvaluationBudget()))
 
 
 def problem(text):
-    with pytest.raises(TemplateProblem) as caught:
+    with pytest.raises(TemplateError) as caught:
         value(text)
     return str(caught.value)
 
@@ -80,12 +85,14 @@ def test_a_template_computes_and_keeps_the_type_of_a_whole_value(text, expected)
 
 
 def test_a_template_knows_what_it_asks_for():
-    asks = compile_template("{{ params.a ~ run.id ~ tasks.x.output.y }} {{ tasks['z-1'].output[params.i] }}").asks
-    assert asks == References(frozenset({"a", "i"}), frozenset({"id"}), frozenset({"x", "z-1"}))
+    requests = compile_template(
+        "{{ params.a ~ run.id ~ tasks.x.output.y }} {{ tasks['z-1'].output[params.i] }}"
+    ).references
+    assert requests == TemplateReferences(frozenset({"a", "i"}), frozenset({"id"}), frozenset({"x", "z-1"}))
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "args"),
     [
         ("{{ params.yaer }}", ["params has no 'yaer'", "did you mean 'year'?"]),
         ("{{ tasks.plot.output.pth }}", ["tasks.plot.output has no 'pth'", "did you mean 'path'?"]),
@@ -132,9 +139,9 @@ def test_a_template_knows_what_it_asks_for():
         ("{{ params.list[1:] }}", ["a slice is not part of templates"]),
     ],
 )
-def test_a_problem_names_what_is_missing_and_the_nearest_known(text, words):
-    says = problem(text)
-    assert all(word in says for word in words), says
+def test_a_problem_names_what_is_missing_and_the_nearest_known(text, args):
+    description = problem(text)
+    assert all(token in description for token in args), description
 
 
 @pytest.mark.parametrize(
@@ -188,7 +195,7 @@ def test_tricks_come_to_nothing(text):
         "{{ params.big | replace('', params.big) | length }}",
         "{{ params.big | int }}",
         "{{ run.logical_time | date('%9999999Y') }}",
-        "x" * MAX_TEMPLATE + "{{ 1 }}",
+        "x" * MAX_TEMPLATE_LENGTH + "{{ 1 }}",
         "{{ params.big }}" * 100,
     ],
 )
@@ -199,21 +206,21 @@ def test_nothing_costs_much(text):
 
 
 def test_what_a_section_renders_to_is_bounded():
-    budget, template = Budget(Effort()), compile_template("{{ params.big }}")
-    for _ in range(MAX_RENDERED // 60_001):
+    budget, template = RenderBudget(EvaluationBudget()), compile_template("{{ params.big }}")
+    for _ in range(MAX_RENDERED_CHARS // 60_001):
         template.render(CONTEXT, budget)
-    with pytest.raises(TemplateProblem, match=str(MAX_RENDERED)):
+    with pytest.raises(TemplateError, match=str(MAX_RENDERED_CHARS)):
         template.render(CONTEXT, budget)
 
 
 @pytest.mark.parametrize("text", ["{% for a in b %}", "{%- if x %}y{% endif %}", "{% set x = 1 %}", "{%include 'x'%}"])
 def test_statements_are_refused_with_what_to_write_instead(text):
-    assert "are not part of templates" in (refused_block(text) or "")
+    assert "are not part of templates" in (get_statement_error(text) or "")
 
 
 @pytest.mark.parametrize("text", ["date +%Y", "{%d}", "awk '{print}'", "${x%.txt}"])
 def test_other_percent_signs_are_text(text):
-    assert refused_block(text) is None
+    assert get_statement_error(text) is None
 
 
 JSON = st.recursive(
@@ -221,7 +228,7 @@ JSON = st.recursive(
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=4), inner, max_size=4),
     max_leaves=12,
 )
-WORDS = st.sampled_from(
+TOKENS = st.sampled_from(
     [
         "params",
         "run",
@@ -280,7 +287,7 @@ WORDS = st.sampled_from(
         "}}",
     ]
 )
-EXPRESSIONS = st.lists(WORDS, max_size=14).map(" ".join)
+EXPRESSIONS = st.lists(TOKENS, max_size=14).map(" ".join)
 
 
 @given(EXPRESSIONS | st.text(max_size=30), JSON)
@@ -288,6 +295,9 @@ EXPRESSIONS = st.lists(WORDS, max_size=14).map(" ".join)
 @example("params.x | round", {"x": float("inf")})
 @example("params.x in params.x", {"x": {}})
 def test_any_expression_gives_json_or_a_template_problem(expression, params):
-    with suppress(TemplateProblem):
+    with suppress(TemplateError):
         template = compile_template("{{ " + expression + " }}")
-        json.dumps(template.render({"params": params, "run": {}, "tasks": {}}, Budget(Effort())), allow_nan=False)
+        json.dumps(
+            template.render({"params": params, "run": {}, "tasks": {}}, RenderBudget(EvaluationBudget())),
+            allow_nan=False,
+        )

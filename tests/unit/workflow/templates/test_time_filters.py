@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from warrener.core.timezones import beginning, zone_of
-from warrener.workflow.spec.schedule import params_at, read_schedule
+from warrener.core.timezones import get_start_of_day, get_timezone
+from warrener.workflow.spec.schedule import parse_schedule, render_schedule_params
 from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import Budget, Effort
+from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget
 
 DAYS = "{'every': 1, 'unit': 'days', 'anchor': '2020-01-01'}"
 
@@ -23,12 +23,15 @@ def test_yesterday_is_the_day_before_all_year(zone: str) -> None:
         "back_to": f"{{{{ logical | back_to(previous, {DAYS}) | date | last }}}}",
         "instant": f"{{{{ logical | step(-1, {DAYS}) | shift(0, 'hours') }}}}",
     }
-    schedule = read_schedule({"schedule": {"cron": "0 0 * * *", "zone": zone, "params": params}}, [])
+    schedule = parse_schedule({"schedule": {"cron": "0 0 * * *", "zone": zone, "params": params}}, [])
     assert schedule is not None
     for day in (date(2026, 1, 1) + timedelta(n) for n in range(365)):
         yesterday = day - timedelta(1)
-        found = params_at(schedule, beginning(day, zone_of(zone)), Effort())
-        assert found.pop("instant") == beginning(yesterday, zone_of(zone)).astimezone(zone_of(zone)).isoformat()
+        found = render_schedule_params(schedule, get_start_of_day(day, get_timezone(zone)), EvaluationBudget())
+        assert (
+            found.pop("instant")
+            == get_start_of_day(yesterday, get_timezone(zone)).astimezone(get_timezone(zone)).isoformat()
+        )
         assert set(found.values()) == {yesterday.isoformat()}
 
 
@@ -45,4 +48,4 @@ def test_yesterday_is_the_day_before_all_year(zone: str) -> None:
     ],
 )
 def test_a_filter_changes_the_zone_only_if_it_is_told_to(expression: str, expected: Any) -> None:
-    assert compile_expression(expression).render({}, Budget(Effort())) == expected
+    assert compile_expression(expression).render({}, RenderBudget(EvaluationBudget())) == expected

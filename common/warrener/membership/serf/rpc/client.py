@@ -25,42 +25,42 @@ from typing import Any, Generic, Self, TypeVar
 
 from warrener.membership.serf.rpc.models import (
     Coordinate,
-    Event,
     KeyReport,
     QueryAck,
-    QueryAnswer,
     QueryDone,
     QueryEvent,
+    QueryReply,
     QueryResponse,
+    SerfEvent,
     SerfMember,
-    read_coordinate,
-    read_event,
-    read_key_report,
-    read_line,
-    read_members,
-    read_query_record,
-    read_stats,
+    parse_coordinate,
+    parse_event,
+    parse_key_report,
+    parse_log_line,
+    parse_members,
+    parse_query_record,
+    parse_stats,
 )
 from warrener.membership.serf.rpc.protocol import (
     RPC_VERSION,
-    AnswerBody,
-    ConnectionLost,
-    Decoder,
-    MalformedAnswer,
-    NoAnswer,
-    Part,
+    ResponseBody,
+    ResponseDecoder,
+    ResponsePart,
+    SerfConnectionError,
     SerfError,
-    TooSlow,
-    encode,
-    rejection,
+    SerfProtocolError,
+    SerfTimeoutError,
+    StreamOverflowError,
+    build_rejection_error,
+    encode_request,
 )
 
 T = TypeVar("T")
 
-_MAX_WAITING = 65_536
+_MAX_BUFFERED_RECORDS = 65_536
 
 
-class Stream(ABC, Generic[T]):
+class RecordStream(ABC, Generic[T]):
     """The records of one stream; iterate over it, in one task at a time.
 
     Waiting for the next record may be cancelled without losing one. Iteration raises SerfError when the
@@ -71,7 +71,7 @@ class Stream(ABC, Generic[T]):
         self.seq = seq
         self._records: deque[T] = deque()
         self._end: SerfError | StopAsyncIteration | None = None
-        self._stirred = asyncio.Event()
+        self._changed = asyncio.Event()
 
     def __aiter__(self) -> Self:
         return self
@@ -80,8 +80,8 @@ class Stream(ABC, Generic[T]):
         while not self._records:
             if self._end is not None:
                 raise self._end.with_traceback(None)
-            self._stirred.clear()
-            await self._stirred.wait()
+            self._changed.clear()
+            await self._changed.wait()
         return self._records.popleft()
 
     @property
@@ -90,49 +90,51 @@ class Stream(ABC, Generic[T]):
         return self._end is not None
 
     @abstractmethod
-    def take(self, body: AnswerBody) -> None:
+    def handle_body(self, body: ResponseBody) -> None:
         """Read a record; only the reader of the connection calls this. Raises MalformedAnswer."""
 
     def put(self, record: T) -> None:
         """Add a record; only the reader of the connection calls this."""
-        if len(self._records) >= _MAX_WAITING:
-            self.end(TooSlow(f"{_MAX_WAITING} Serf events wait unread; take a full picture, start anew"))
+        if len(self._records) >= _MAX_BUFFERED_RECORDS:
+            self.end(
+                StreamOverflowError(f"{_MAX_BUFFERED_RECORDS} Serf events wait unread; take a full picture, start anew")
+            )
         if self._end is None:
             self._records.append(record)
-            self._stirred.set()
+            self._changed.set()
 
     def end(self, reason: SerfError | None = None) -> None:
         """End the iteration after the waiting records; only the client calls this."""
         if self._end is None:
             self._end = reason or StopAsyncIteration()
-            self._stirred.set()
+            self._changed.set()
 
 
-class EventStream(Stream[Event]):
+class EventStream(RecordStream[SerfEvent]):
     """Events, as `stream` asked for them."""
 
-    def take(self, body: AnswerBody) -> None:
-        self.put(read_event(body))
+    def handle_body(self, body: ResponseBody) -> None:
+        self.put(parse_event(body))
 
 
-class LogStream(Stream[str]):
+class LogStream(RecordStream[str]):
     """Lines of the agent's log, as `monitor` asked for them."""
 
-    def take(self, body: AnswerBody) -> None:
-        self.put(read_line(body))
+    def handle_body(self, body: ResponseBody) -> None:
+        self.put(parse_log_line(body))
 
 
-class QueryAnswers(Stream[QueryAnswer]):
+class QueryReplyStream(RecordStream[QueryReply]):
     """The members' answers to a query. Ends quietly when the query's time is over."""
 
-    def take(self, body: AnswerBody) -> None:
-        record = read_query_record(body)
+    def handle_body(self, body: ResponseBody) -> None:
+        record = parse_query_record(body)
         if isinstance(record, QueryDone):
             self.end()
         elif record.member:  # at the end an agent may send many empty answers before it says that the time is over
             self.put(record)
 
-    async def all(self) -> tuple[tuple[QueryAck, ...], tuple[QueryResponse, ...]]:
+    async def collect(self) -> tuple[tuple[QueryAck, ...], tuple[QueryResponse, ...]]:
         """Wait until the query's time is over; return the members that have heard it, and the answers."""
         records = [record async for record in self]
         return (
@@ -144,34 +146,34 @@ class QueryAnswers(Stream[QueryAnswer]):
 _CHUNK_BYTES = 64 * 1024
 _POOL_TIMEOUT_S = 30.0
 """The least time for commands that the agent answers only after it has asked others."""
-_NOTHING = AnswerBody({})
+_EMPTY_BODY = ResponseBody({})
 _NS_PER_S = 1_000_000_000
 
-S = TypeVar("S", bound=Stream[Any])
+S = TypeVar("S", bound=RecordStream[Any])
 
 
 @dataclass(frozen=True, slots=True)
-class _Call:
+class _PendingCall:
     command: str
     has_body: bool
-    answer: asyncio.Future[AnswerBody]
+    response: asyncio.Future[ResponseBody]
 
 
 class SerfClient:
     """A connection, made by `connect`. Awaited calls raise SerfError, and none waits for ever."""
 
     def __init__(
-        self, where: str, streams: tuple[asyncio.StreamReader, asyncio.StreamWriter], timeout_s: float
+        self, address: str, streams: tuple[asyncio.StreamReader, asyncio.StreamWriter], timeout_s: float
     ) -> None:
-        self._where = where
+        self._address = address
         self._reader, self._writer = streams
         self._timeout_s = timeout_s
         self._seqs = itertools.count(1)
-        self._calls: dict[int, _Call] = {}
-        self._streams: dict[int, Stream[Any]] = {}
-        self._heard: int | None = None
-        self._end: SerfError | None = None
-        self._reading = asyncio.create_task(self._read(), name=f"read from the Serf agent at {where}")
+        self._calls: dict[int, _PendingCall] = {}
+        self._streams: dict[int, RecordStream[Any]] = {}
+        self._header_seq: int | None = None
+        self._close_reason: SerfError | None = None
+        self._read_task = asyncio.create_task(self._read_responses(), name=f"read from the Serf agent at {address}")
 
     @classmethod
     async def connect(
@@ -180,24 +182,24 @@ class SerfClient:
         port: int,
         *,
         auth_key: str | None = None,
-        answer_within: timedelta = timedelta(seconds=5),
+        response_timeout: timedelta = timedelta(seconds=5),
     ) -> Self:
         """Connect and show the key, if there is one; `answer_within` holds for each step and call."""
-        where = f"{host}:{port}"
-        timeout_s = answer_within.total_seconds()
+        address = f"{host}:{port}"
+        timeout_s = response_timeout.total_seconds()
         try:
             async with asyncio.timeout(timeout_s):
                 streams = await asyncio.open_connection(host, port)
         except TimeoutError as error:
-            raise NoAnswer(f"the Serf agent at {where} does not answer within {timeout_s:g} s") from error
+            raise SerfTimeoutError(f"the Serf agent at {address} does not answer within {timeout_s:g} s") from error
         except OSError as error:
             reason = error.strerror or str(error)
-            raise ConnectionLost(f"the Serf agent at {where} cannot be reached: {reason}") from error
-        client = cls(where, streams, timeout_s)
+            raise SerfConnectionError(f"the Serf agent at {address} cannot be reached: {reason}") from error
+        client = cls(address, streams, timeout_s)
         try:
-            await client._ask("handshake", {"Version": RPC_VERSION})
+            await client._request("handshake", {"Version": RPC_VERSION})
             if auth_key is not None:
-                await client._ask("auth", {"AuthKey": auth_key})
+                await client._request("auth", {"AuthKey": auth_key})
         except BaseException:
             await client.close()
             raise
@@ -212,54 +214,54 @@ class SerfClient:
         await self.close()
 
     @property
-    def lost(self) -> bool:
+    def is_closed(self) -> bool:
         """Tell whether the connection is gone, so that every call would raise."""
-        return self._end is not None
+        return self._close_reason is not None
 
-    async def members(self) -> tuple[SerfMember, ...]:
-        return read_members(await self._ask("members", has_body=True))
+    async def list_members(self) -> tuple[SerfMember, ...]:
+        return parse_members(await self._request("members", has_body=True))
 
-    async def members_filtered(
+    async def list_members_filtered(
         self, *, tags: Mapping[str, str] | None = None, status: str = "", name: str = ""
     ) -> tuple[SerfMember, ...]:
         """Return the members that match all of these regular expressions, each against a whole value."""
         body = {"Tags": dict(tags or {}), "Status": status, "Name": name}
-        return read_members(await self._ask("members-filtered", body, has_body=True))
+        return parse_members(await self._request("members-filtered", body, has_body=True))
 
-    async def tags(self, values: Mapping[str, str], *, delete: Iterable[str] = ()) -> None:
+    async def set_tags(self, values: Mapping[str, str], *, delete: Iterable[str] = ()) -> None:
         """Set and remove tags of the agent's own member; all its tags together have at most 512 bytes."""
-        await self._ask("tags", {"Tags": dict(values), "DeleteTags": list(delete)})
+        await self._request("tags", {"Tags": dict(values), "DeleteTags": list(delete)})
 
     async def join(self, addresses: Iterable[str], *, replay: bool = False) -> int:
         """Join pools through these members; return how many could be reached, CommandRejected if none."""
         body = {"Existing": list(addresses), "Replay": replay}
-        answer = await self._ask("join", body, has_body=True, least_s=_POOL_TIMEOUT_S)
-        count = answer.fields.get(b"Num")
+        response = await self._request("join", body, has_body=True, min_timeout_s=_POOL_TIMEOUT_S)
+        count = response.fields.get(b"Num")
         return count if isinstance(count, int) else 0
 
     async def leave(self) -> None:
         """Let the agent leave its pool and end; the connection goes with it."""
-        await self._ask("leave", least_s=_POOL_TIMEOUT_S)
+        await self._request("leave", min_timeout_s=_POOL_TIMEOUT_S)
 
     async def force_leave(self, name: str) -> None:
         """Declare a failed member to have left."""
-        await self._ask("force-leave", {"Node": name})
+        await self._request("force-leave", {"Node": name})
 
-    async def event(self, name: str, payload: bytes = b"", *, coalesce: bool = False) -> None:
+    async def send_event(self, name: str, payload: bytes = b"", *, coalesce: bool = False) -> None:
         """Send a user event: best effort, at most once. With `coalesce` only the latest of a name arrives."""
-        await self._ask("event", {"Name": name, "Payload": payload, "Coalesce": coalesce})
+        await self._request("event", {"Name": name, "Payload": payload, "Coalesce": coalesce})
 
-    async def stats(self) -> dict[str, dict[str, str]]:
+    async def get_stats(self) -> dict[str, dict[str, str]]:
         """Return the agent's figures by section; its own name is at `["agent"]["name"]`."""
-        return read_stats(await self._ask("stats", has_body=True))
+        return parse_stats(await self._request("stats", has_body=True))
 
     async def stream(self, *types: str) -> EventStream:
         """Begin a stream of these event types: `member-failed`, `user`, `user:deploy`, …; none: all."""
-        return await self._begin(EventStream(next(self._seqs)), "stream", {"Type": ",".join(types) or "*"})
+        return await self._open_stream(EventStream(next(self._seqs)), "stream", {"Type": ",".join(types) or "*"})
 
     async def monitor(self, level: str = "INFO") -> LogStream:
         """Follow the agent's log from this level on; the last lines come first. One at a time on a connection."""
-        return await self._begin(LogStream(next(self._seqs)), "monitor", {"LogLevel": level})
+        return await self._open_stream(LogStream(next(self._seqs)), "monitor", {"LogLevel": level})
 
     async def query(
         self,
@@ -270,7 +272,7 @@ class SerfClient:
         tags: Mapping[str, str] | None = None,
         ack: bool = False,
         within: timedelta | None = None,
-    ) -> QueryAnswers:
+    ) -> QueryReplyStream:
         """Ask the members, or those of these names and tags (regular expressions); best effort, like events.
 
         Name and payload have 1024 bytes together. Without `within` the agent chooses by the size of the pool.
@@ -284,40 +286,40 @@ class SerfClient:
             "Name": name,
             "Payload": payload,
         }
-        return await self._begin(QueryAnswers(next(self._seqs)), "query", body)
+        return await self._open_stream(QueryReplyStream(next(self._seqs)), "query", body)
 
     async def respond(self, query: QueryEvent, payload: bytes) -> None:
         """Answer a query of the stream, once, in its time; an answer has 1024 bytes."""
-        await self._ask("respond", {"ID": query.id, "Payload": payload})
+        await self._request("respond", {"ID": query.id, "Payload": payload})
 
-    async def coordinate(self, name: str) -> Coordinate | None:
+    async def get_coordinate(self, name: str) -> Coordinate | None:
         """Return a member's place in the space of round-trip times; None if that is unknown."""
-        return read_coordinate(await self._ask("get-coordinate", {"Node": name}, has_body=True))
+        return parse_coordinate(await self._request("get-coordinate", {"Node": name}, has_body=True))
 
     async def install_key(self, key: str) -> KeyReport:
         """Let every member also read messages under this key, base 64. Raises CommandRejected if one fails."""
-        return await self._keys("install-key", key)
+        return await self._run_key_command("install-key", key)
 
     async def use_key(self, key: str) -> KeyReport:
         """Let every member write with this key, which must be installed everywhere."""
-        return await self._keys("use-key", key)
+        return await self._run_key_command("use-key", key)
 
     async def remove_key(self, key: str) -> KeyReport:
         """Let every member forget this key, which must not be in use."""
-        return await self._keys("remove-key", key)
+        return await self._run_key_command("remove-key", key)
 
     async def list_keys(self) -> KeyReport:
         """Return the keys of all members: a program that may ask this agent may read them."""
-        return await self._keys("list-keys")
+        return await self._run_key_command("list-keys")
 
-    async def _keys(self, command: str, key: str | None = None) -> KeyReport:
+    async def _run_key_command(self, command: str, key: str | None = None) -> KeyReport:
         body = None if key is None else {"Key": key}
-        return read_key_report(await self._ask(command, body, has_body=True, least_s=_POOL_TIMEOUT_S))
+        return parse_key_report(await self._request(command, body, has_body=True, min_timeout_s=_POOL_TIMEOUT_S))
 
-    async def _begin(self, stream: S, command: str, body: Mapping[str, object]) -> S:
+    async def _open_stream(self, stream: S, command: str, body: Mapping[str, object]) -> S:
         self._streams[stream.seq] = stream
         try:
-            await self._ask(command, body, seq=stream.seq)
+            await self._request(command, body, seq=stream.seq)
         except BaseException:
             self._streams.pop(stream.seq, None)
             raise
@@ -328,108 +330,110 @@ class SerfClient:
         stream = self._streams.pop(seq, None)
         if stream is not None:
             stream.end()
-        await self._ask("stop", {"Stop": seq})
+        await self._request("stop", {"Stop": seq})
 
     async def close(self) -> None:
         """Drop the connection; calls and streams end with ConnectionLost. Closing twice does nothing."""
-        self._fail(ConnectionLost(f"the connection to the Serf agent at {self._where} was closed here"))
-        self._reading.cancel()
+        self._fail(SerfConnectionError(f"the connection to the Serf agent at {self._address} was closed here"))
+        self._read_task.cancel()
         self._writer.close()
-        await asyncio.wait([self._reading])
+        await asyncio.wait([self._read_task])
         with suppress(OSError):
             await self._writer.wait_closed()
 
-    async def _ask(
+    async def _request(
         self,
         command: str,
         body: Mapping[str, object] | None = None,
         *,
         has_body: bool = False,
         seq: int | None = None,
-        least_s: float = 0.0,
-    ) -> AnswerBody:
-        if self._end is not None:
-            raise self._end.with_traceback(None)
+        min_timeout_s: float = 0.0,
+    ) -> ResponseBody:
+        if self._close_reason is not None:
+            raise self._close_reason.with_traceback(None)
         seq = next(self._seqs) if seq is None else seq
-        limit_s = max(self._timeout_s, least_s)
-        call = _Call(command, has_body, asyncio.get_running_loop().create_future())
+        limit_s = max(self._timeout_s, min_timeout_s)
+        call = _PendingCall(command, has_body, asyncio.get_running_loop().create_future())
         self._calls[seq] = call
         try:
             async with asyncio.timeout(limit_s):
-                self._writer.write(encode(command, seq, body))
+                self._writer.write(encode_request(command, seq, body))
                 await self._writer.drain()
-                return await call.answer
+                return await call.response
         except TimeoutError as error:
-            raise NoAnswer(f"the Serf agent at {self._where} did not answer {command} within {limit_s:g} s") from error
+            raise SerfTimeoutError(
+                f"the Serf agent at {self._address} did not answer {command} within {limit_s:g} s"
+            ) from error
         except OSError as error:
-            raise ConnectionLost(f"the Serf agent at {self._where} went away: {error}") from error
+            raise SerfConnectionError(f"the Serf agent at {self._address} went away: {error}") from error
         finally:
             self._calls.pop(seq, None)
-            _forget(call.answer)
+            _discard_future(call.response)
 
-    async def _read(self) -> None:
-        decoder = Decoder()
+    async def _read_responses(self) -> None:
+        decoder = ResponseDecoder()
         try:
             while data := await self._reader.read(_CHUNK_BYTES):
                 for part in decoder.feed(data):
-                    self._sort(part)
-            self._fail(ConnectionLost(f"the Serf agent at {self._where} closed the connection"))
+                    self._route_part(part)
+            self._fail(SerfConnectionError(f"the Serf agent at {self._address} closed the connection"))
         except OSError as error:
-            self._fail(ConnectionLost(f"the Serf agent at {self._where} went away: {error}"))
-        except MalformedAnswer as error:
+            self._fail(SerfConnectionError(f"the Serf agent at {self._address} went away: {error}"))
+        except SerfProtocolError as error:
             self._fail(error)
         finally:
             # However the reading ended: no call may wait for it any more.
-            self._fail(ConnectionLost(f"the answers of the Serf agent at {self._where} are no longer read"))
+            self._fail(SerfConnectionError(f"the answers of the Serf agent at {self._address} are no longer read"))
             self._writer.close()
 
-    def _sort(self, part: Part) -> None:
-        if isinstance(part, AnswerBody):
-            self._give(part)
+    def _route_part(self, part: ResponsePart) -> None:
+        if isinstance(part, ResponseBody):
+            self._route_body(part)
             return
-        self._heard = part.seq
+        self._header_seq = part.seq
         call = self._calls.get(part.seq)
         if call is None:
             return  # of a stream, whose body follows, or of a call that gave up
         if part.error:
-            self._settle(part.seq, rejection(call.command, part.error))
+            self._resolve_call(part.seq, build_rejection_error(call.command, part.error))
         elif not call.has_body:
-            self._settle(part.seq, _NOTHING)
+            self._resolve_call(part.seq, _EMPTY_BODY)
 
-    def _give(self, body: AnswerBody) -> None:
+    def _route_body(self, body: ResponseBody) -> None:
         """Give a body to the call or stream of the header before it; drop it if that one gave up."""
-        seq, self._heard = self._heard, None
+        seq, self._header_seq = self._header_seq, None
         if seq is None:
             return
         if seq in self._calls:
-            self._settle(seq, body)
+            self._resolve_call(seq, body)
         elif (stream := self._streams.get(seq)) is not None:
-            stream.take(body)
+            stream.handle_body(body)
             if stream.ended:
                 del self._streams[seq]
 
-    def _settle(self, seq: int, outcome: AnswerBody | SerfError) -> None:
+    def _resolve_call(self, seq: int, outcome: ResponseBody | SerfError) -> None:
         # Remove the call at once, and not when its caller wakes: the next header with this Seq belongs to its stream.
-        answer = self._calls.pop(seq).answer
-        if answer.done():
+        response = self._calls.pop(seq).response
+        if response.done():
             return
-        if isinstance(outcome, AnswerBody):
-            answer.set_result(outcome)
+        if isinstance(outcome, ResponseBody):
+            response.set_result(outcome)
         else:
-            answer.set_exception(outcome)
+            response.set_exception(outcome)
 
     def _fail(self, reason: SerfError) -> None:
-        if self._end is not None:
+        if self._close_reason is not None:
             return
-        self._end = reason
+        self._close_reason = reason
         for seq in list(self._calls):
-            self._settle(seq, reason)
+            self._resolve_call(seq, reason)
         for stream in self._streams.values():
             stream.end(reason)
         self._streams.clear()
 
 
-def _forget(answer: asyncio.Future[AnswerBody]) -> None:
+def _discard_future(response: asyncio.Future[ResponseBody]) -> None:
     """Give up an answer. A failure in it counts as seen, because the caller has got another one."""
-    if not answer.cancel() and not answer.cancelled():
-        answer.exception()
+    if not response.cancel() and not response.cancelled():
+        response.exception()

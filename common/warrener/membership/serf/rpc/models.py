@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from warrener.membership.serf.rpc.protocol import AnswerBody, MalformedAnswer, text
+from warrener.membership.serf.rpc.protocol import ResponseBody, SerfProtocolError, decode_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class OtherEvent:
     event: str
 
 
-Event: TypeAlias = MemberEvent | UserEvent | QueryEvent | OtherEvent
+SerfEvent: TypeAlias = MemberEvent | UserEvent | QueryEvent | OtherEvent
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class QueryDone:
     """The time of the query is over."""
 
 
-QueryAnswer: TypeAlias = QueryAck | QueryResponse
+QueryReply: TypeAlias = QueryAck | QueryResponse
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,101 +110,101 @@ class KeyReport:
     messages: Mapping[str, str] = field(default_factory=dict)
 
 
-def read_members(body: AnswerBody) -> tuple[SerfMember, ...]:
+def parse_members(body: ResponseBody) -> tuple[SerfMember, ...]:
     """Read the members of an answer or record; raises MalformedAnswer."""
     listed = body.fields.get(b"Members") or []  # an agent writes an empty list as nil
     if not isinstance(listed, list):
-        raise MalformedAnswer("the Serf agent sent Members that are no list")
-    return tuple(_member(fields) for fields in listed)
+        raise SerfProtocolError("the Serf agent sent Members that are no list")
+    return tuple(_parse_member(fields) for fields in listed)
 
 
-def read_event(body: AnswerBody) -> Event:
+def parse_event(body: ResponseBody) -> SerfEvent:
     """Read a record of a stream; raises MalformedAnswer."""
-    event = text(body.fields.get(b"Event"))
+    event = decode_text(body.fields.get(b"Event"))
     if event.startswith("member-"):
-        return MemberEvent(event, read_members(body))
+        return MemberEvent(event, parse_members(body))
     if event == "query":
         return QueryEvent(
-            id=_number(body.fields.get(b"ID")),
-            name=text(body.fields.get(b"Name")),
-            payload=_payload(body),
-            ltime=_number(body.fields.get(b"LTime")),
+            id=_parse_int(body.fields.get(b"ID")),
+            name=decode_text(body.fields.get(b"Name")),
+            payload=_parse_payload(body),
+            ltime=_parse_int(body.fields.get(b"LTime")),
         )
     if event == "user":
         return UserEvent(
-            name=text(body.fields.get(b"Name")),
-            payload=_payload(body),
-            ltime=_number(body.fields.get(b"LTime")),
+            name=decode_text(body.fields.get(b"Name")),
+            payload=_parse_payload(body),
+            ltime=_parse_int(body.fields.get(b"LTime")),
             coalesce=bool(body.fields.get(b"Coalesce")),
         )
     return OtherEvent(event)
 
 
-def read_line(body: AnswerBody) -> str:
+def parse_log_line(body: ResponseBody) -> str:
     """Read a line of the agent's log; raises MalformedAnswer."""
-    return text(body.fields.get(b"Log"))
+    return decode_text(body.fields.get(b"Log"))
 
 
-def read_query_record(body: AnswerBody) -> QueryAnswer | QueryDone:
+def parse_query_record(body: ResponseBody) -> QueryReply | QueryDone:
     """Read a record of a query; raises MalformedAnswer."""
-    match text(body.fields.get(b"Type")):
+    match decode_text(body.fields.get(b"Type")):
         case "ack":
-            return QueryAck(text(body.fields.get(b"From")))
+            return QueryAck(decode_text(body.fields.get(b"From")))
         case "response":
-            return QueryResponse(text(body.fields.get(b"From")), _payload(body))
+            return QueryResponse(decode_text(body.fields.get(b"From")), _parse_payload(body))
         case "done":
             return QueryDone()
         case other:
-            raise MalformedAnswer(f"the Serf agent sent a record {other!r} to a query")
+            raise SerfProtocolError(f"the Serf agent sent a record {other!r} to a query")
 
 
-def read_coordinate(body: AnswerBody) -> Coordinate | None:
+def parse_coordinate(body: ResponseBody) -> Coordinate | None:
     """Read the answer of `get-coordinate`; raises MalformedAnswer."""
     if not body.fields.get(b"Ok"):
         return None
     fields = body.fields.get(b"Coord")
     if not isinstance(fields, dict) or not isinstance(fields.get(b"Vec"), list):
-        raise MalformedAnswer("the Serf agent sent a coordinate that is none")
+        raise SerfProtocolError("the Serf agent sent a coordinate that is none")
     return Coordinate(
-        vector=tuple(_float(value) for value in fields[b"Vec"]),
-        height=_float(fields.get(b"Height")),
-        adjustment=_float(fields.get(b"Adjustment")),
-        error=_float(fields.get(b"Error")),
+        vector=tuple(_parse_float(value) for value in fields[b"Vec"]),
+        height=_parse_float(fields.get(b"Height")),
+        adjustment=_parse_float(fields.get(b"Adjustment")),
+        error=_parse_float(fields.get(b"Error")),
     )
 
 
-def read_key_report(body: AnswerBody) -> KeyReport:
+def parse_key_report(body: ResponseBody) -> KeyReport:
     """Read the answer to a command about keys; raises MalformedAnswer."""
     keys = body.fields.get(b"Keys") or {}
     if not isinstance(keys, dict):
-        raise MalformedAnswer("the Serf agent sent Keys that are no map")
+        raise SerfProtocolError("the Serf agent sent Keys that are no map")
     return KeyReport(
-        members=_number(body.fields.get(b"NumNodes")),
-        responses=_number(body.fields.get(b"NumResp")),
-        errors=_number(body.fields.get(b"NumErr")),
-        keys={text(key): _number(count) for key, count in keys.items()},
-        messages=_texts(body.fields.get(b"Messages")),
+        members=_parse_int(body.fields.get(b"NumNodes")),
+        responses=_parse_int(body.fields.get(b"NumResp")),
+        errors=_parse_int(body.fields.get(b"NumErr")),
+        keys={decode_text(key): _parse_int(count) for key, count in keys.items()},
+        messages=_parse_string_map(body.fields.get(b"Messages")),
     )
 
 
-def read_stats(body: AnswerBody) -> dict[str, dict[str, str]]:
+def parse_stats(body: ResponseBody) -> dict[str, dict[str, str]]:
     """Read the sections of `stats`; raises MalformedAnswer."""
-    return {text(name): _texts(section) for name, section in body.fields.items()}
+    return {decode_text(name): _parse_string_map(section) for name, section in body.fields.items()}
 
 
-def _member(fields: object) -> SerfMember:
+def _parse_member(fields: object) -> SerfMember:
     if not isinstance(fields, dict):
-        raise MalformedAnswer("the Serf agent sent a member that is no map")
+        raise SerfProtocolError("the Serf agent sent a member that is no map")
     return SerfMember(
-        name=text(fields.get(b"Name")),
-        host=_ip(fields.get(b"Addr")),
-        port=_number(fields.get(b"Port")),
-        status=text(fields.get(b"Status")),
-        tags=_texts(fields.get(b"Tags")),
+        name=decode_text(fields.get(b"Name")),
+        host=_parse_ip(fields.get(b"Addr")),
+        port=_parse_int(fields.get(b"Port")),
+        status=decode_text(fields.get(b"Status")),
+        tags=_parse_string_map(fields.get(b"Tags")),
     )
 
 
-def _ip(raw: Any) -> str:
+def _parse_ip(raw: Any) -> str:
     if not isinstance(raw, bytes) or len(raw) not in (4, 16):
         return ""
     address = ipaddress.ip_address(raw)
@@ -213,26 +213,26 @@ def _ip(raw: Any) -> str:
     return str(mapped or address)
 
 
-def _texts(raw: object) -> dict[str, str]:
+def _parse_string_map(raw: object) -> dict[str, str]:
     if raw is None:
         return {}
     if not isinstance(raw, dict):
-        raise MalformedAnswer(f"the Serf agent sent {type(raw).__name__} where a map of texts belongs")
-    return {text(name): text(value) for name, value in raw.items()}
+        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} where a map of texts belongs")
+    return {decode_text(name): decode_text(value) for name, value in raw.items()}
 
 
-def _payload(body: AnswerBody) -> bytes:
+def _parse_payload(body: ResponseBody) -> bytes:
     payload = body.fields.get(b"Payload") or b""
     return payload if isinstance(payload, bytes) else b""
 
 
-def _float(raw: object) -> float:
+def _parse_float(raw: object) -> float:
     if not isinstance(raw, int | float):
-        raise MalformedAnswer(f"the Serf agent sent {type(raw).__name__} where a number belongs")
+        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} where a number belongs")
     return float(raw)
 
 
-def _number(raw: object) -> int:
+def _parse_int(raw: object) -> int:
     if not isinstance(raw, int):
-        raise MalformedAnswer(f"the Serf agent sent {type(raw).__name__} where a number belongs")
+        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} where a number belongs")
     return raw

@@ -32,23 +32,23 @@ class SerfError(Exception):
     """The root of this package's errors; none of them ever carries the RPC key."""
 
 
-class ConnectionLost(SerfError):
+class SerfConnectionError(SerfError):
     """There is no connection to the agent (any more)."""
 
 
-class NoAnswer(SerfError):
+class SerfTimeoutError(SerfError):
     """The agent did not answer in time."""
 
 
-class MalformedAnswer(SerfError):
+class SerfProtocolError(SerfError):
     """The agent's bytes are not of Serf's RPC protocol."""
 
 
-class TooSlow(SerfError):
+class StreamOverflowError(SerfError):
     """More events came than may wait in a stream."""
 
 
-class CommandRejected(SerfError):
+class CommandRejectedError(SerfError):
     """The agent refused a command; `reason` is its own sentence."""
 
     def __init__(self, command: str, reason: str) -> None:
@@ -57,27 +57,27 @@ class CommandRejected(SerfError):
         super().__init__(f"the Serf agent refused {command}: {reason}")
 
 
-class KeyRejected(CommandRejected):
+class KeyRejectedError(CommandRejectedError):
     """The agent refused the RPC key, or the lack of one."""
 
 
 _KEY_REASONS = frozenset({"Invalid authentication token", "Authentication required"})
 
 
-def rejection(command: str, reason: str) -> CommandRejected:
+def build_rejection_error(command: str, reason: str) -> CommandRejectedError:
     """Make the error for an agent's refusal, in one line."""
     reason = " ".join(reason.split())
-    return (KeyRejected if reason in _KEY_REASONS else CommandRejected)(command, reason)
+    return (KeyRejectedError if reason in _KEY_REASONS else CommandRejectedError)(command, reason)
 
 
 RPC_VERSION = 1
-MAX_ANSWER_BYTES = 64 * 1024 * 1024
+MAX_RESPONSE_BYTES = 64 * 1024 * 1024
 """The largest object read; the members of the largest known pools take a tenth of it."""
 _MAX_ITEMS = 200_000
 
 
 @dataclass(frozen=True, slots=True)
-class Header:
+class ResponseHeader:
     """The beginning of an answer, or of a record of a stream; `error` is empty when all is well."""
 
     seq: int
@@ -85,16 +85,16 @@ class Header:
 
 
 @dataclass(frozen=True, slots=True)
-class AnswerBody:
+class ResponseBody:
     """The body of the header before it."""
 
     fields: Mapping[bytes, Any]
 
 
-Part: TypeAlias = Header | AnswerBody
+ResponsePart: TypeAlias = ResponseHeader | ResponseBody
 
 
-def encode(command: str, seq: int, body: Mapping[str, object] | None = None) -> bytes:
+def encode_request(command: str, seq: int, body: Mapping[str, object] | None = None) -> bytes:
     """Write one request."""
     parts: list[Mapping[str, object]] = [{"Command": command, "Seq": seq}]
     if body is not None:
@@ -102,14 +102,14 @@ def encode(command: str, seq: int, body: Mapping[str, object] | None = None) -> 
     return b"".join(msgpack.packb(part, use_bin_type=False) for part in parts)
 
 
-def text(raw: object) -> str:
+def decode_text(raw: object) -> str:
     r"""Read text that strangers may have written: bytes that are not UTF-8 show as \xNN and stay distinct."""
     if not isinstance(raw, bytes):
-        raise MalformedAnswer(f"the Serf agent sent {type(raw).__name__} where text belongs")
+        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} where text belongs")
     return raw.decode("utf-8", errors="backslashreplace")
 
 
-class Decoder:
+class ResponseDecoder:
     """Turns the bytes of a connection into parts, however they are cut.
 
     After MalformedAnswer nothing more can be read: where the next object begins is not known.
@@ -118,33 +118,33 @@ class Decoder:
     def __init__(self) -> None:
         self._unpacker = msgpack.Unpacker(
             raw=True,
-            max_buffer_size=MAX_ANSWER_BYTES,
+            max_buffer_size=MAX_RESPONSE_BYTES,
             max_array_len=_MAX_ITEMS,
             max_map_len=_MAX_ITEMS,
         )
         self._broken = False
 
-    def feed(self, data: bytes) -> list[Part]:
+    def feed(self, data: bytes) -> list[ResponsePart]:
         """Return the parts that these bytes complete; raises MalformedAnswer."""
         if self._broken:
-            raise MalformedAnswer("the Serf agent's answers cannot be read since an earlier fault")
+            raise SerfProtocolError("the Serf agent's answers cannot be read since an earlier fault")
         try:
             self._unpacker.feed(data)
-            return [_part(item) for item in self._unpacker]
-        except MalformedAnswer:
+            return [_parse_part(item) for item in self._unpacker]
+        except SerfProtocolError:
             self._broken = True
             raise
         except (msgpack.UnpackException, ValueError, TypeError, OverflowError) as error:
             self._broken = True
-            raise MalformedAnswer(f"the Serf agent sent bytes that are not MessagePack: {error}") from error
+            raise SerfProtocolError(f"the Serf agent sent bytes that are not MessagePack: {error}") from error
 
 
-def _part(item: object) -> Part:
+def _parse_part(item: object) -> ResponsePart:
     if not isinstance(item, dict):
-        raise MalformedAnswer(f"the Serf agent sent {type(item).__name__} where an answer belongs")
+        raise SerfProtocolError(f"the Serf agent sent {type(item).__name__} where an answer belongs")
     if b"Seq" not in item or b"Error" not in item:
-        return AnswerBody(item)
+        return ResponseBody(item)
     seq = item[b"Seq"]
     if not isinstance(seq, int):
-        raise MalformedAnswer("the Serf agent sent an answer whose Seq is no number")
-    return Header(seq, text(item[b"Error"]))
+        raise SerfProtocolError("the Serf agent sent an answer whose Seq is no number")
+    return ResponseHeader(seq, decode_text(item[b"Error"]))

@@ -16,255 +16,287 @@ from typing import TypeVar
 
 from warrener.core.json_utils import Json
 from warrener.core.posix import POSIX_SHEBANG
-from warrener.core.validation import printable
-from warrener.fs.confined import Line
-from warrener.workflow.importers.base import NOTHING, Answer, Verdicts, stand_in
+from warrener.core.validation import format_name
+from warrener.fs.confined import SourceLocation
+from warrener.workflow.importers.base import NOOP_JOB, ImportReport, ImportStatus, build_failing_job
 from warrener.workflow.importers.dagman import submit_description
-from warrener.workflow.importers.dagman.graph import Placed
-from warrener.workflow.importers.dagman.models import Abort, Script, Sort, Var, below
+from warrener.workflow.importers.dagman.graph import GraphNode
+from warrener.workflow.importers.dagman.models import AbortRule, NodeScript, NodeType, NodeVariable, join_path
 from warrener.workflow.importers.dagman.submit_description import (
-    Description,
-    arguments,
-    environment,
-    expand,
-    is_known,
-    quoted,
-    strange,
-    with_previous_value,
+    SubmitDescription,
+    expand_macros,
+    expand_self_references,
+    find_unsupported_macro,
+    is_constant,
+    parse_arguments,
+    parse_environment,
+    quote_with_placeholders,
 )
 
 T = TypeVar("T")
 
-FOLDER = "DAG_FOLDER"
+DAG_DIR_ENV_VAR = "DAG_FOLDER"
 """The variable with the folder of the DAG, and `params.folder` its value."""
 
-FOLDER_ENV: dict[str, Json] = {FOLDER: "{{ params.folder }}"}
+DAG_DIR_ENV: dict[str, Json] = {DAG_DIR_ENV_VAR: "{{ params.folder }}"}
 FINAL_ENV: dict[str, Json] = {
     "DAG_STATUS": "{{ 3 if run.aborted else 4 if run.cancelled else 2 if run.failed else 0 }}",
     "DAG_FAILED_COUNT": "{{ run.failed }}",
 }
 """How the run went, in DAGMan's numbers, for the FINAL node."""
-_ONLY_DAGMAN = frozenset({
+_UNSUPPORTED_SCRIPT_MACROS = frozenset({
     "$NODE_COUNT", "$QUEUED_COUNT", "$DONE_COUNT", "$FUTILE_COUNT", "$JOB_COUNT", "$JOB_ABORT_COUNT", "$SUCCESS",
     "$EXIT_CODES", "$EXIT_CODE_COUNTS",
 })  # fmt: skip
-_UNIVERSES = {"", "vanilla", "local", "scheduler", "5", "7", "12"}
-_SIZE = re.compile(r"([0-9]{1,15})\s*(?:([kmgt])i?)?b?", re.IGNORECASE)
-_SIZES = {"request_memory": ("memory", "M"), "request_disk": ("disk", "K")}
+_SUPPORTED_UNIVERSES = {"", "vanilla", "local", "scheduler", "5", "7", "12"}
+_SIZE_PATTERN = re.compile(r"([0-9]{1,15})\s*(?:([kmgt])i?)?b?", re.IGNORECASE)
+_SIZE_RESOURCES = {"request_memory": ("memory", "M"), "request_disk": ("disk", "K")}
 """Our names of sizes, and the unit of each if none is written."""
-_COUNTS = {"request_cpus": "cpus", "request_gpus": "gpus"}
+_COUNT_RESOURCES = {"request_cpus": "cpus", "request_gpus": "gpus"}
 
 
 @dataclass(frozen=True, slots=True)
-class JobWriter:
+class JobBuilder:
     """Writes the job of one node."""
 
-    placed: Placed
-    description: Description
-    verdicts: Verdicts
+    graph_node: GraphNode
+    description: SubmitDescription
+    report: ImportReport
 
-    def foreign_universe(self) -> tuple[Line, str] | None:
+    def find_unsupported_universe(self) -> tuple[SourceLocation, str] | None:
         """Return why the job cannot run here, and the line that says so; None if it can."""
-        universe, line = self._value("universe"), self._line("universe")
+        universe, line = self._get_value("universe"), self._get_location("universe")
         if universe.lower() == "standard":
-            self.verdicts.judge(line, Answer.PARTLY, "this universe is no more; the job runs as a plain command")
-        elif universe.lower() not in _UNIVERSES:
-            return line, f"there is no universe '{printable(universe)}' here"
+            self.report.set_status(
+                line, ImportStatus.PARTIAL, "this universe is no more; the job runs as a plain command"
+            )
+        elif universe.lower() not in _SUPPORTED_UNIVERSES:
+            return line, f"there is no universe '{format_name(universe)}' here"
         return None
 
-    def write(self) -> dict[str, Json]:
+    def build(self) -> dict[str, Json]:
         """Return the section `job`. One without a program fails, as it does in HTCondor."""
-        node = self.placed.node
-        program = self._value("executable")
-        if not program:
+        node = self.graph_node.node
+        executable = self._get_value("executable")
+        if not executable:
             reason = "its description names no executable"
-            self.verdicts.judge(node.line, Answer.NO, reason)
-            return stand_in(f"{node.name}: {reason}")
-        folder = below(node.folder, self._value("initialdir") or self._value("initial_dir"))
-        words = [_program(program, node.folder, folder), *map(quoted, self._read("arguments", arguments))]
-        env, exports = self._environment()
-        command = f"exec {' '.join(words)}{self._redirections()}"
-        script = "\n".join([_preamble(folder), *exports, command, ""])
-        job: dict[str, Json] = {"shell": script, "env": FOLDER_ENV | env}
-        if resources := self._resources():
+            self.report.set_status(node.line, ImportStatus.UNSUPPORTED, reason)
+            return build_failing_job(f"{node.name}: {reason}")
+        directory = join_path(node.directory, self._get_value("initialdir") or self._get_value("initial_dir"))
+        args = [
+            _quote_executable(executable, node.directory, directory),
+            *map(quote_with_placeholders, self._parse_value("arguments", parse_arguments)),
+        ]
+        env, exports = self._build_environment()
+        command = f"exec {' '.join(args)}{self._build_redirections()}"
+        script = "\n".join([_build_preamble(directory), *exports, command, ""])
+        job: dict[str, Json] = {"shell": script, "env": DAG_DIR_ENV | env}
+        if resources := self._build_resources():
             job["resources"] = resources
         return job
 
-    def _line(self, name: str) -> Line:
+    def _get_location(self, name: str) -> SourceLocation:
         """Return the line that sets a command: in the description, or else in VARS, where APPEND wins."""
-        variable = self.placed.dag.of(self.placed.node, f"VARS {name}", Var)
+        variable = self.graph_node.dag.get_option(self.graph_node.node, f"VARS {name}", NodeVariable)
         own = self.description.values.get(name)
         if variable and (variable[1].appended or own is None):
             return variable[0]
-        return own[0] if own else self.placed.node.line
+        return own[0] if own else self.graph_node.node.line
 
-    def _value(self, name: str) -> str:
+    def _get_value(self, name: str) -> str:
         """Return a value with its macros put in; empty if there is none."""
         try:
-            text = self._look_up(name)
+            text = self._lookup_macro(name)
             if text is None:
                 return ""
-            value = expand(text, self._look_up)
-        except ValueError as fault:
-            self.verdicts.wrong(self._line(name), f"{name}: {fault}")
+            value = expand_macros(text, self._lookup_macro)
+        except ValueError as error:
+            self.report.add_problem(self._get_location(name), f"{name}: {error}")
             return ""
-        line = self._line(name)
-        if foreign := strange(value):
-            self.verdicts.judge(line, Answer.NO, f"only HTCondor can fill in {foreign}; it stays as it is written")
-        return _as_known(value.strip(), self.placed, line, self.verdicts)
+        line = self._get_location(name)
+        if unsupported := find_unsupported_macro(value):
+            self.report.set_status(
+                line, ImportStatus.UNSUPPORTED, f"only HTCondor can fill in {unsupported}; it stays as it is written"
+            )
+        return _resolve_status_macros(value.strip(), self.graph_node, line, self.report)
 
-    def _look_up(self, name: str) -> str | None:
+    def _lookup_macro(self, name: str) -> str | None:
         """Return the last definition of a macro. The order is: built-in, VARS, the description, VARS with APPEND."""
-        value = self.description.macro(name, self.placed.variable_before)
-        variable = self.placed.dag.variable(self.placed.node, name)
-        return with_previous_value(name, variable.value, value) if variable and variable.appended else value
+        value = self.description.get_macro(name, self.graph_node.get_initial_macro)
+        variable = self.graph_node.dag.get_variable(self.graph_node.node, name)
+        return expand_self_references(name, variable.value, value) if variable and variable.appended else value
 
-    def _read(self, name: str, read: Callable[[str], T]) -> T:
+    def _parse_value(self, name: str, parse: Callable[[str], T]) -> T:
         try:
-            return read(self._value(name))
-        except ValueError as fault:
-            self.verdicts.wrong(self._line(name), f"{name}: {fault}")
-            return read("")
+            return parse(self._get_value(name))
+        except ValueError as error:
+            self.report.add_problem(self._get_location(name), f"{name}: {error}")
+            return parse("")
 
-    def _environment(self) -> tuple[dict[str, Json], list[str]]:
+    def _build_environment(self) -> tuple[dict[str, Json], list[str]]:
         """Return the variables for `env`, and the commands for those that only a shell can set."""
         env: dict[str, Json] = {}
         exports = []
-        for name, value in self._read("environment" if self._value("environment") else "env", environment).items():
-            if is_known(value) and "{" not in value and not value.startswith("secret:"):
+        for name, value in self._parse_value(
+            "environment" if self._get_value("environment") else "env", parse_environment
+        ).items():
+            if is_constant(value) and "{" not in value and not value.startswith("secret:"):
                 env[name] = value
             else:  # a template or a secret of ours, if it stood in `env`
-                exports.append(f"export {name}={quoted(value)}")
+                exports.append(f"export {name}={quote_with_placeholders(value)}")
         return env, exports
 
-    def _redirections(self) -> str:
-        source, output, error = (self._value(name) for name in ("input", "output", "error"))
-        text = f" <{quoted(source)}" if source else ""
-        text += f" >{quoted(output)}" if output else ""
+    def _build_redirections(self) -> str:
+        source, output, error = (self._get_value(name) for name in ("input", "output", "error"))
+        text = f" <{quote_with_placeholders(source)}" if source else ""
+        text += f" >{quote_with_placeholders(output)}" if output else ""
         if error:
-            text += " 2>&1" if error == output else f" 2>{quoted(error)}"
+            text += " 2>&1" if error == output else f" 2>{quote_with_placeholders(error)}"
         return text
 
-    def _resources(self) -> dict[str, Json]:
+    def _build_resources(self) -> dict[str, Json]:
         found: dict[str, Json] = {}
-        for name in (*_COUNTS, *_SIZES):
-            value = self._value(name)
-            size = _SIZE.fullmatch(value)
+        for name in (*_COUNT_RESOURCES, *_SIZE_RESOURCES):
+            value = self._get_value(name)
+            size = _SIZE_PATTERN.fullmatch(value)
             if not value:
                 continue
-            if name in _COUNTS and value.isdecimal():
-                found[_COUNTS[name]] = int(value[:9])
-            elif name in _SIZES and size:
-                word, unit = _SIZES[name]
-                found[word] = f"{size[1]}{(size[2] or unit).upper()}iB"
+            if name in _COUNT_RESOURCES and value.isdecimal():
+                found[_COUNT_RESOURCES[name]] = int(value[:9])
+            elif name in _SIZE_RESOURCES and size:
+                resource, unit = _SIZE_RESOURCES[name]
+                found[resource] = f"{size[1]}{(size[2] or unit).upper()}iB"
             else:
-                self.verdicts.judge(self._line(name), Answer.NO, "only a number can be asked for")
+                self.report.set_status(
+                    self._get_location(name), ImportStatus.UNSUPPORTED, "only a number can be asked for"
+                )
         return found
 
 
-def write_script(script: Script, placed: Placed, line: Line, verdicts: Verdicts) -> str:
+def build_script(script: NodeScript, graph_node: GraphNode, line: SourceLocation, report: ImportReport) -> str:
     """Return the shell's script for a PRE or POST script."""
-    retries = placed.retries()
-    has_pre = placed.dag.of(placed.node, "PRE", Script) is not None
+    retries = graph_node.get_retries()
+    has_pre = graph_node.dag.get_option(graph_node.node, "PRE", NodeScript) is not None
     known = {
-        "$JOB": placed.name, "$RETRY": submit_description.RETRY, "$JOBID": submit_description.JOB, "$CLUSTERID": submit_description.JOB,
-        "$NODE": placed.name, "$DAGID": submit_description.RUN, "$DAG_STATUS": submit_description.STATUS, "$FAILED_COUNT": submit_description.FAILED,
-        "$RETURN": submit_description.DAG_RETURN if placed.sub_dag else submit_description.RETURN,
-        "$MAX_RETRIES": str(retries[1].times if retries else 0), "$PRE_SCRIPT_RETURN": "0" if has_pre else "-1",
-    }  # fmt: skip
-    program, *words = script.command.split()
-    if foreign := strange(script.command) or min(_ONLY_DAGMAN.intersection(words), default=""):
-        verdicts.judge(line, Answer.PARTLY, f"only DAGMan can fill in {foreign}; it stays as it is written")
-    folder = placed.node.folder
-    words = [_as_known(known.get(word, word), placed, line, verdicts) for word in words]
-    command = " ".join([_program(program, folder, folder), *map(quoted, words)])
-    if script.again is None:
-        return f"{_preamble(folder)}\nexec {command}\n"
-    code, pause_s = script.again
-    verdicts.judge(line, Answer.PARTLY, "the task keeps its slot while the script is deferred")
-    again = f'while {command}; code=$?; test "$code" = {as_in_shells(code)}; do sleep {pause_s}; done'
-    return f'{_preamble(folder)}\n{again}\nexit "$code"\n'
+        "$JOB": graph_node.name,
+        "$RETRY": submit_description.RETRY_PLACEHOLDER,
+        "$JOBID": submit_description.JOB_PLACEHOLDER,
+        "$CLUSTERID": submit_description.JOB_PLACEHOLDER,
+        "$NODE": graph_node.name,
+        "$DAGID": submit_description.RUN_PLACEHOLDER,
+        "$DAG_STATUS": submit_description.STATUS_PLACEHOLDER,
+        "$FAILED_COUNT": submit_description.FAILED_PLACEHOLDER,
+        "$RETURN": submit_description.DAG_RETURN_PLACEHOLDER
+        if graph_node.sub_dag
+        else submit_description.RETURN_PLACEHOLDER,
+        "$MAX_RETRIES": str(retries[1].times if retries else 0),
+        "$PRE_SCRIPT_RETURN": "0" if has_pre else "-1",
+    }
+    executable, *args = script.command.split()
+    if unsupported := find_unsupported_macro(script.command) or min(
+        _UNSUPPORTED_SCRIPT_MACROS.intersection(args), default=""
+    ):
+        report.set_status(
+            line, ImportStatus.PARTIAL, f"only DAGMan can fill in {unsupported}; it stays as it is written"
+        )
+    directory = graph_node.node.directory
+    args = [_resolve_status_macros(known.get(arg, arg), graph_node, line, report) for arg in args]
+    command = " ".join([_quote_executable(executable, directory, directory), *map(quote_with_placeholders, args)])
+    if script.defer is None:
+        return f"{_build_preamble(directory)}\nexec {command}\n"
+    code, pause_s = script.defer
+    report.set_status(line, ImportStatus.PARTIAL, "the task keeps its slot while the script is deferred")
+    retry_loop = f'while {command}; code=$?; test "$code" = {to_shell_exit_code(code)}; do sleep {pause_s}; done'
+    return f'{_build_preamble(directory)}\n{retry_loop}\nexit "$code"\n'
 
 
-def _as_known(text: str, placed: Placed, line: Line, verdicts: Verdicts) -> str:
+def _resolve_status_macros(text: str, graph_node: GraphNode, line: SourceLocation, report: ImportReport) -> str:
     """Return a text with what its node knows of the run: before the FINAL node, all seems well."""
-    if placed.node.sort is Sort.FINAL or (
-        submit_description.STATUS not in text and submit_description.FAILED not in text
+    if graph_node.node.node_type is NodeType.FINAL or (
+        submit_description.STATUS_PLACEHOLDER not in text and submit_description.FAILED_PLACEHOLDER not in text
     ):
         return text
-    verdicts.judge(line, Answer.PARTLY, "only the FINAL node learns DAG_STATUS and FAILED_COUNT; for others they are 0")
-    return text.replace(submit_description.STATUS, "0").replace(submit_description.FAILED, "0")
+    report.set_status(
+        line, ImportStatus.PARTIAL, "only the FINAL node learns DAG_STATUS and FAILED_COUNT; for others they are 0"
+    )
+    return text.replace(submit_description.STATUS_PLACEHOLDER, "0").replace(submit_description.FAILED_PLACEHOLDER, "0")
 
 
-def as_in_shells(code: int) -> int:
+def to_shell_exit_code(code: int) -> int:
     """Return an exit code as shells have it; DAGMan calls the end by signal 9 -9."""
     return 128 - code if code < 0 else code
 
 
-def _preamble(folder: str) -> str:
+def _build_preamble(directory: str) -> str:
     """Return the first lines of a script. They choose /bin/sh, because the scripts handle exit codes themselves."""
-    return f"{POSIX_SHEBANG}cd {_in_dag(folder)} || exit"
+    return f"{POSIX_SHEBANG}cd {_quote_dag_path(directory)} || exit"
 
 
-def _in_dag(path: str) -> str:
+def _quote_dag_path(path: str) -> str:
     """Write a path relative to the folder of the DAG for a shell."""
     if path.startswith("/"):
-        return quoted(path)
-    return f'"${FOLDER}"' if path in ("", ".") else f'"${FOLDER}"/{quoted(path)}'
+        return quote_with_placeholders(path)
+    return f'"${DAG_DIR_ENV_VAR}"' if path in ("", ".") else f'"${DAG_DIR_ENV_VAR}"/{quote_with_placeholders(path)}'
 
 
-def _program(program: str, submitted: str, folder: str) -> str:
+def _quote_executable(executable: str, submit_dir: str, directory: str) -> str:
     """Write a program for a shell: a relative one lies where the job is submitted from, not where it works."""
-    if program.startswith("/"):
-        return quoted(program)
-    if submitted != folder:
-        return _in_dag(below(submitted, program))
-    return quoted(program if "/" in program else f"./{program}")
+    if executable.startswith("/"):
+        return quote_with_placeholders(executable)
+    if submit_dir != directory:
+        return _quote_dag_path(join_path(submit_dir, executable))
+    return quote_with_placeholders(executable if "/" in executable else f"./{executable}")
 
 
 _RETURN_ENV: dict[str, Json] = {"DAG_RETURN": "{{ 0 if tasks.dag.state == 'succeeded' else 1 }}"}
-_NO_CODE = "the node of a sub-DAG has no exit code here"
+_NO_EXIT_CODE_REASON = "the node of a sub-DAG has no exit code here"
 
 
-def running(workflow: str) -> dict[str, Json]:
+def build_sub_workflow_task(workflow: str) -> dict[str, Json]:
     """Return the work of a task that runs one of `workflows`."""
     return {"workflow": workflow, "params": {"folder": "{{ params.folder }}"}}
 
 
-def between_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Json]:
+def wrap_with_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Json]:
     """Return a definition that runs a workflow between the parts `before` and `after` of its node."""
     tasks: dict[str, Json] = {}
     if before := parts.get("before"):
-        tasks["pre"] = {"job": {"shell": before["shell"], "env": dict(FOLDER_ENV)}}
+        tasks["pre"] = {"job": {"shell": before["shell"], "env": dict(DAG_DIR_ENV)}}
         if "skip_exit" in before:
             tasks["pre"]["abort_on"] = {"exit": before["skip_exit"], "as": "succeeded"}
-    tasks["dag"] = running(workflow)
+    tasks["dag"] = build_sub_workflow_task(workflow)
     if before:  # DAGMan keeps the finished nodes of a failed sub-DAG although its PRE script runs again
-        tasks["dag"] = {"needs": ["pre"], "retry": {"child": "always_resume"}, **running(workflow)}
+        tasks["dag"] = {"needs": ["pre"], "retry": {"child": "always_resume"}, **build_sub_workflow_task(workflow)}
     if after := parts.get("after"):
-        job = {"shell": after["shell"], "env": FOLDER_ENV | _RETURN_ENV}
+        job = {"shell": after["shell"], "env": DAG_DIR_ENV | _RETURN_ENV}
         # A cleanup task waits only for direct dependants, so `post` names `pre` too.
         needs = [*(["pre"] if before else []), {"task": "dag", "on": "done"}]
         tasks["post"] = {"needs": needs, "recovers": True, "job": job}
     first = next(iter(tasks))
-    tasks["anew"] = {"description": f"Lets a retry begin with {first}", "cleanup": {"of": first}, "job": dict(NOTHING)}
+    tasks["anew"] = {"description": f"Lets a retry begin with {first}", "cleanup": {"of": first}, "job": dict(NOOP_JOB)}
     if not before:  # a failed sub-DAG is retried in any case, and must keep its finished nodes
         tasks["anew"]["when"] = "tasks.dag.state == 'succeeded'"
     return {"tasks": tasks}
 
 
-def judge_sub_dag(placed: Placed, verdicts: Verdicts) -> None:
+def report_sub_dag_limits(graph_node: GraphNode, report: ImportReport) -> None:
     """Say what is lost of the lines about a node because it runs a sub-DAG."""
-    dag, node = placed.dag, placed.node
-    if abort := dag.of(node, "ABORT", Abort):
-        if 0 in (abort[1].exit, abort[1].returns):
-            verdicts.judge(abort[0], Answer.NO, _NO_CODE)
+    dag, node = graph_node.dag, graph_node.node
+    if abort := dag.get_option(node, "ABORT", AbortRule):
+        if 0 in (abort[1].exit, abort[1].return_code):
+            report.set_status(abort[0], ImportStatus.UNSUPPORTED, _NO_EXIT_CODE_REASON)
         else:
-            verdicts.judge(abort[0], Answer.PARTLY, f"{_NO_CODE}: it fails after its retries, and other nodes go on")
-    if (retries := placed.retries()) and retries[1].unless:
-        verdicts.judge(retries[0], Answer.PARTLY, f"{_NO_CODE}: it is tried again after every failure")
-    if (priority := dag.of(node, "PRIORITY", int)) and priority[1]:
-        verdicts.judge(priority[0], Answer.PARTLY, "it is not added to the priorities within the sub-DAG")
-    post = dag.of(node, "POST", Script)
-    if retries and post and "$RETRY" in post[1].command.split() and dag.of(node, "PRE", Script):
-        verdicts.judge(post[0], Answer.PARTLY, "$RETRY does not count the tries whose PRE script failed")
+            report.set_status(
+                abort[0],
+                ImportStatus.PARTIAL,
+                f"{_NO_EXIT_CODE_REASON}: it fails after its retries, and other nodes go on",
+            )
+    if (retries := graph_node.get_retries()) and retries[1].unless_exit:
+        report.set_status(
+            retries[0], ImportStatus.PARTIAL, f"{_NO_EXIT_CODE_REASON}: it is tried again after every failure"
+        )
+    if (priority := dag.get_option(node, "PRIORITY", int)) and priority[1]:
+        report.set_status(priority[0], ImportStatus.PARTIAL, "it is not added to the priorities within the sub-DAG")
+    post = dag.get_option(node, "POST", NodeScript)
+    if retries and post and "$RETRY" in post[1].command.split() and dag.get_option(node, "PRE", NodeScript):
+        report.set_status(post[0], ImportStatus.PARTIAL, "$RETRY does not count the tries whose PRE script failed")

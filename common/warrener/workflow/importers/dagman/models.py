@@ -13,16 +13,16 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple, TypeVar
 
-from warrener.core.validation import printable
-from warrener.fs.confined import Line
-from warrener.workflow.importers.base import Verdicts
+from warrener.core.validation import format_name
+from warrener.fs.confined import SourceLocation
+from warrener.workflow.importers.base import ImportReport
 
-Block = tuple[tuple[Line, str], ...]
+DescriptionBlock = tuple[tuple[SourceLocation, str], ...]
 """The lines of a submit description, each with its place."""
 
-_NODES = {"JOB", "FINAL", "SERVICE", "PROVISIONER"}
-_QUOTED = re.compile("[\"']")
-_PAIR = re.compile(
+_NODE_COMMANDS = {"JOB", "FINAL", "SERVICE", "PROVISIONER"}
+_QUOTE_PATTERN = re.compile("[\"']")
+_ASSIGNMENT_PATTERN = re.compile(
     r"""([+\w.]+) [ \t]* = [ \t]* (?: "((?:[^"\\]|\\.)*)" | '((?:[^'\\]|\\.)*)' | ([^\s"']+) ) [ \t]*""", re.VERBOSE
 )
 
@@ -31,15 +31,15 @@ _PAIR = re.compile(
 class Statement:
     """One command: its name in capitals with `_` for `-`, and the text behind it."""
 
-    line: Line
+    line: SourceLocation
     command: str
     text: str
-    block: Block | None = None
+    block: DescriptionBlock | None = None
     """The description that follows in braces."""
 
-    def words(self) -> list[str]:
+    def split_tokens(self) -> list[str]:
         """Return the words of the text, without their quotes; raises ValueError if a quote is not closed."""
-        if not _QUOTED.search(self.text):
+        if not _QUOTE_PATTERN.search(self.text):
             return self.text.split()
         try:
             return shlex.split(self.text)
@@ -47,34 +47,34 @@ class Statement:
             raise ValueError("a quote is not closed") from None
 
 
-def first_word(text: str) -> tuple[str, str]:
+def split_first_token(text: str) -> tuple[str, str]:
     """Return the first word of a text and what follows it."""
-    word, *rest = text.split(maxsplit=1) or [""]
-    return word, rest[0] if rest else ""
+    token, *rest = text.split(maxsplit=1) or [""]
+    return token, rest[0] if rest else ""
 
 
-def pairs(text: str) -> list[tuple[str, str]]:
+def parse_assignments(text: str) -> list[tuple[str, str]]:
     """Read `name="value" other="value"`; raises ValueError."""
-    found, at = [], 0
+    found, offset = [], 0
     text = text.strip()
-    while at < len(text):
-        pair = _PAIR.match(text, at)
+    while offset < len(text):
+        pair = _ASSIGNMENT_PATTERN.match(text, offset)
         if pair is None:
-            raise ValueError(f'expected name="value", got {printable(text[at : at + 40])!r}')
+            raise ValueError(f'expected name="value", got {format_name(text[offset : offset + 40])!r}')
         name, double, single, plain = pair.groups()
         quoted = double if double is not None else single
         found.append((name, plain if quoted is None else re.sub(r"\\(.)", r"\1", quoted)))
-        at = pair.end()
+        offset = pair.end()
     return found
 
 
-def numbered(text: str, file: str) -> Iterator[tuple[Line, str]]:
+def enumerate_lines(text: str, file: str) -> Iterator[tuple[SourceLocation, str]]:
     """Yield the lines of a text without the spaces around them."""
     for number, line in enumerate(text.split("\n"), 1):
-        yield Line(file, number), line.strip()
+        yield SourceLocation(file, number), line.strip()
 
 
-def joined(lines: Iterator[tuple[Line, str]]) -> Iterator[tuple[Line, str]]:
+def join_continued_lines(lines: Iterator[tuple[SourceLocation, str]]) -> Iterator[tuple[SourceLocation, str]]:
     r"""Join lines that end with `\` to the next one, and leave out comments and empty lines."""
     for line, text in lines:
         if not text or text.startswith(("#", "//")):
@@ -86,41 +86,41 @@ def joined(lines: Iterator[tuple[Line, str]]) -> Iterator[tuple[Line, str]]:
             while following.startswith("#"):
                 following = next(lines, (line, ""))[1]
             parts.append(following)
-        if whole := " ".join(parts).strip():
-            yield line, whole
+        if joined_text := " ".join(parts).strip():
+            yield line, joined_text
 
 
-def read_statements(text: str, file: str, verdicts: Verdicts) -> Iterator[Statement]:
+def parse_statements(text: str, file: str, report: ImportReport) -> Iterator[Statement]:
     """Yield the statements of a DAG file; a description that does not end becomes a problem."""
-    lines = numbered(text, file)
-    for line, said in joined(lines):
-        name, rest = first_word(said)
+    lines = enumerate_lines(text, file)
+    for line, statement_text in join_continued_lines(lines):
+        name, rest = split_first_token(statement_text)
         command = name.upper().replace("-", "_")
-        verdicts.take(line, said)
+        report.add_line(line, statement_text)
         block = None
-        if command in _NODES | {"SUBMIT_DESCRIPTION"} and (opening := _end_of_block(rest)):
+        if command in _NODE_COMMANDS | {"SUBMIT_DESCRIPTION"} and (opening := _find_block_terminator(rest)):
             before, end = opening
-            block, after = _block(lines, end)
+            block, after = _read_block(lines, end)
             if after is None:
-                verdicts.wrong(line, f"the description that begins here does not end: a line with {end} is missing")
+                report.add_problem(line, f"the description that begins here does not end: a line with {end} is missing")
                 return
             rest = f"{before} {after}"
         yield Statement(line, command, rest, block)
 
 
-def _end_of_block(rest: str) -> tuple[str, str] | None:
+def _find_block_terminator(rest: str) -> tuple[str, str] | None:
     """Return what stands before an inline description, and the sign that ends it; None if there is none."""
-    words = rest.split(maxsplit=2)
-    if len(words) < 2:  # noqa: PLR2004 - a name, and the beginning of its description
+    tokens = rest.split(maxsplit=2)
+    if len(tokens) < 2:  # noqa: PLR2004 - a name, and the beginning of its description
         return None
-    if words[1].startswith("{"):
-        return words[0], "}"
-    return (words[0], f"@{words[1][2:]}") if words[1].startswith("@=") else None
+    if tokens[1].startswith("{"):
+        return tokens[0], "}"
+    return (tokens[0], f"@{tokens[1][2:]}") if tokens[1].startswith("@=") else None
 
 
-def _block(lines: Iterator[tuple[Line, str]], end: str) -> tuple[Block, str | None]:
+def _read_block(lines: Iterator[tuple[SourceLocation, str]], end: str) -> tuple[DescriptionBlock, str | None]:
     """Return the lines up to the end of a description, and what stands behind it; None if it does not end."""
-    found: list[tuple[Line, str]] = []
+    found: list[tuple[SourceLocation, str]] = []
     for line, text in lines:
         if text == end or text.startswith(f"{end} "):
             return tuple(found), text[len(end) :]
@@ -131,10 +131,10 @@ def _block(lines: Iterator[tuple[Line, str]], end: str) -> tuple[Block, str | No
 T = TypeVar("T")
 
 ALL_NODES = "ALL_NODES"
-_NOWHERE = Line("", 1)
+_UNKNOWN_LOCATION = SourceLocation("", 1)
 
 
-class Sort(StrEnum):
+class NodeType(StrEnum):
     """The sorts of nodes."""
 
     JOB = "JOB"
@@ -143,28 +143,28 @@ class Sort(StrEnum):
     JOIN = "JOIN"  # our own: a point between many parents and many children
 
 
-class Script(NamedTuple):
+class NodeScript(NamedTuple):
     """A PRE or POST script; `again` has the exit code after which it is started again, and the seconds until then."""
 
     command: str
-    again: tuple[int, int] | None
+    defer: tuple[int, int] | None
 
 
-class Retries(NamedTuple):
+class RetryRule(NamedTuple):
     """`RETRY 3 UNLESS-EXIT 2`."""
 
     times: int
-    unless: int | None
+    unless_exit: int | None
 
 
-class Abort(NamedTuple):
+class AbortRule(NamedTuple):
     """`ABORT-DAG-ON 3 RETURN 1`."""
 
     exit: int
-    returns: int | None
+    return_code: int | None
 
 
-class Var(NamedTuple):
+class NodeVariable(NamedTuple):
     """A variable of VARS. One that is appended wins over the description's own."""
 
     value: str
@@ -172,34 +172,34 @@ class Var(NamedTuple):
 
 
 @dataclass(slots=True)
-class Node:
+class DagNode:
     """A node as its line says it; `source` is a submit description or a DAG file, below `folder`."""
 
     name: str
-    sort: Sort
-    line: Line
+    node_type: NodeType
+    line: SourceLocation
     source: str
-    block: Block | None = None
-    folder: str = ""
+    block: DescriptionBlock | None = None
+    directory: str = ""
     noop: bool = False
     done: bool = False
     dag: Dag | None = None
     """The DAG of a SUBDAG; None if its file is not there."""
 
 
-class Said(NamedTuple):
+class NodeOption(NamedTuple):
     """Something that was said of a node, or of all: the later one counts."""
 
-    turn: int
-    line: Line
+    sequence: int
+    line: SourceLocation
     value: object
 
 
 @dataclass(slots=True)
-class Edge:
+class DagEdge:
     """A PARENT … CHILD line, by the names of nodes and splices."""
 
-    line: Line
+    line: SourceLocation
     parents: list[str]
     children: list[str]
     weak: bool = False
@@ -209,7 +209,7 @@ class Edge:
 class Splice:
     """A DAG that is put in under a name."""
 
-    line: Line
+    line: SourceLocation
     dag: Dag
 
 
@@ -218,35 +218,41 @@ class Dag:
     """A DAG file that was read. Its nodes work in `folder`, relative to that of the import."""
 
     file: str
-    folder: str = ""
-    begins: Line = _NOWHERE
-    nodes: dict[str, Node] = field(default_factory=dict)
+    directory: str = ""
+    location: SourceLocation = _UNKNOWN_LOCATION
+    nodes: dict[str, DagNode] = field(default_factory=dict)
     splices: dict[str, Splice] = field(default_factory=dict)
-    descriptions: dict[str, Block] = field(default_factory=dict)
-    edges: list[Edge] = field(default_factory=list)
-    connections: list[tuple[Line, str, str]] = field(default_factory=list)
-    pins: dict[str, dict[int, dict[str, Line]]] = field(default_factory=lambda: {"PIN_IN": {}, "PIN_OUT": {}})
+    descriptions: dict[str, DescriptionBlock] = field(default_factory=dict)
+    edges: list[DagEdge] = field(default_factory=list)
+    connections: list[tuple[SourceLocation, str, str]] = field(default_factory=list)
+    pins: dict[str, dict[int, dict[str, SourceLocation]]] = field(default_factory=lambda: {"PIN_IN": {}, "PIN_OUT": {}})
     """By command and number: the names of the nodes."""
-    limits: dict[str, tuple[Line, int]] = field(default_factory=dict)
+    limits: dict[str, tuple[SourceLocation, int]] = field(default_factory=dict)
     """MAXJOBS by category."""
-    missing: dict[str, str] = field(default_factory=dict)
+    unsupported_nodes: dict[str, str] = field(default_factory=dict)
     """The nodes that cannot be carried over, by name, each with the command that defines it."""
-    said: dict[str, dict[str, Said]] = field(default_factory=dict)
+    node_options: dict[str, dict[str, NodeOption]] = field(default_factory=dict)
     """By node, or ALL_NODES: what commands said of it, by command. Variables have the key `VARS name`."""
 
-    def of(self, node: Node, key: str, kind: type[T]) -> tuple[Line, T] | None:
+    def get_option(self, node: DagNode, key: str, value_type: type[T]) -> tuple[SourceLocation, T] | None:
         """Return what was said last of a node, by itself or by ALL_NODES, with its line."""
-        own = self.said.get(node.name, {}).get(key)
-        general = self.said.get(ALL_NODES, {}).get(key) if node.sort in (Sort.JOB, Sort.SUBDAG) else None
-        last = general if own is None or (general and general.turn > own.turn) else own
-        return (last.line, last.value) if last and isinstance(last.value, kind) else None
+        node_option = self.node_options.get(node.name, {}).get(key)
+        global_option = (
+            self.node_options.get(ALL_NODES, {}).get(key) if node.node_type in (NodeType.JOB, NodeType.SUBDAG) else None
+        )
+        last = (
+            global_option
+            if node_option is None or (global_option and global_option.sequence > node_option.sequence)
+            else node_option
+        )
+        return (last.line, last.value) if last and isinstance(last.value, value_type) else None
 
-    def variable(self, node: Node, name: str) -> Var | None:
+    def get_variable(self, node: DagNode, name: str) -> NodeVariable | None:
         """Return a variable of a node, by its name in small letters."""
-        said = self.of(node, f"VARS {name}", Var)
-        return said[1] if said else None
+        option = self.get_option(node, f"VARS {name}", NodeVariable)
+        return option[1] if option else None
 
 
-def below(folder: str, name: str) -> str:
+def join_path(directory: str, name: str) -> str:
     """Return the path of a file that is named in a folder."""
-    return posixpath.normpath(posixpath.join(folder, name)) if name else folder
+    return posixpath.normpath(posixpath.join(directory, name)) if name else directory

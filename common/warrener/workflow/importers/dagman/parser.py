@@ -8,249 +8,266 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from warrener.core.validation import printable
-from warrener.fs.confined import Folder, Line, Missing, Unreadable
-from warrener.workflow.importers.base import Answer, Verdicts
+from warrener.core.validation import format_name
+from warrener.fs.confined import ConfinedDirectory, MissingFileError, SourceLocation, UnreadableFileError
+from warrener.workflow.importers.base import ImportReport, ImportStatus
 from warrener.workflow.importers.dagman.models import (
     ALL_NODES,
-    Abort,
+    AbortRule,
     Dag,
-    Edge,
-    Node,
-    Retries,
-    Said,
-    Script,
-    Sort,
+    DagEdge,
+    DagNode,
+    NodeOption,
+    NodeScript,
+    NodeType,
+    NodeVariable,
+    RetryRule,
     Splice,
     Statement,
-    Var,
-    below,
-    first_word,
-    pairs,
-    read_statements,
+    join_path,
+    parse_assignments,
+    parse_statements,
+    split_first_token,
 )
-from warrener.workflow.planning.graph import shown_circle
+from warrener.workflow.planning.graph import format_cycle
 
-_ABOUT_DAGMAN = "it is about DAGMan itself"
-LEFT_OUT = {
-    "CONFIG": _ABOUT_DAGMAN,
-    "DOT": f"{_ABOUT_DAGMAN}; `warrener status` shows the tasks",
-    "ENV": _ABOUT_DAGMAN,
-    "JOBSTATE_LOG": f"{_ABOUT_DAGMAN}; `warrener status` shows the states",
-    "NODE_STATUS_FILE": f"{_ABOUT_DAGMAN}; `warrener status --json` shows the states",
-    "SET_JOB_ATTR": _ABOUT_DAGMAN,
+_DAGMAN_ONLY_REASON = "it is about DAGMan itself"
+IGNORED_COMMANDS = {
+    "CONFIG": _DAGMAN_ONLY_REASON,
+    "DOT": f"{_DAGMAN_ONLY_REASON}; `warrener status` shows the tasks",
+    "ENV": _DAGMAN_ONLY_REASON,
+    "JOBSTATE_LOG": f"{_DAGMAN_ONLY_REASON}; `warrener status` shows the states",
+    "NODE_STATUS_FILE": f"{_DAGMAN_ONLY_REASON}; `warrener status --json` shows the states",
+    "SET_JOB_ATTR": _DAGMAN_ONLY_REASON,
     "SAVE_POINT_FILE": "every run can be taken up again at any task: `warrener rerun RUN --from TASK`",
 }
 """Commands without which the work is the same, each with the reason."""
 
-NOT_CARRIED = {
+UNSUPPORTED_COMMANDS = {
     "SERVICE": "there are no tasks that run beside all others",
     "PROVISIONER": "there is no task that gets resources for others",
     "TOLERANCE": "a task runs one job, so it cannot tolerate the failure of some of its jobs",
 }
 """Commands that cannot be carried over, each with the reason."""
 
-UNSUPPORTED_NODES = ("SERVICE", "PROVISIONER")
-"""Those of `NOT_CARRIED` that define a node."""
-ABOUT_A_NODE = ("SAVE_POINT_FILE", "TOLERANCE")
-"""Those of `LEFT_OUT` and `NOT_CARRIED` that name a node which another line defines."""
+UNSUPPORTED_NODE_COMMANDS = ("SERVICE", "PROVISIONER")
+"""Those of `UNSUPPORTED_COMMANDS` that define a node."""
+NODE_REFERENCE_COMMANDS = ("SAVE_POINT_FILE", "TOLERANCE")
+"""Those of `LEFT_OUT` and `UNSUPPORTED_COMMANDS` that name a node which another line defines."""
 
-_MOST = 2**31 - 1
-_SCRIPTS = ("PRE", "POST", "HOLD")
+_MAX_INT = 2**31 - 1
+_SCRIPT_TYPES = ("PRE", "POST", "HOLD")
 
 
-def _number(word: str, least: int = -_MOST, most: int = _MOST) -> int:
+def _parse_int(token: str, minimum: int = -_MAX_INT, maximum: int = _MAX_INT) -> int:
     """Read a whole number; raises ValueError."""
     try:
-        number = int(word[:20])
+        number = int(token[:20])
     except ValueError:
-        raise ValueError(f"expected a whole number, got '{printable(word)}'") from None
-    if not least <= number <= most:
-        raise ValueError(f"{number} is no number from {least} to {most}")
+        raise ValueError(f"expected a whole number, got '{format_name(token)}'") from None
+    if not minimum <= number <= maximum:
+        raise ValueError(f"{number} is no number from {minimum} to {maximum}")
     return number
 
 
-def _counted(statement: Statement, form: str, least: int, most: int | None = None) -> list[str]:
+def _split_arguments(statement: Statement, usage: str, minimum: int, maximum: int | None = None) -> list[str]:
     """Return the words of a statement if there are as many as there should be."""
-    words = statement.words()
-    if not least <= len(words) <= (most or least):
-        raise ValueError(f"write it as {form}")
-    return words
+    tokens = statement.split_tokens()
+    if not minimum <= len(tokens) <= (maximum or minimum):
+        raise ValueError(f"write it as {usage}")
+    return tokens
 
 
-def _option(words: list[str], name: str, form: str) -> int | None:
+def _parse_option(tokens: list[str], name: str, usage: str) -> int | None:
     """Read `UNLESS-EXIT 3` or `RETURN 1` at the end of a statement."""
-    if not words:
+    if not tokens:
         return None
-    if len(words) != 2 or words[0].upper().replace("_", "-") != name:  # noqa: PLR2004 - the option and its number
-        raise ValueError(f"write it as {form}")
-    return _number(words[1])
+    if len(tokens) != 2 or tokens[0].upper().replace("_", "-") != name:  # noqa: PLR2004 - the option and its number
+        raise ValueError(f"write it as {usage}")
+    return _parse_int(tokens[1])
 
 
 # ── nodes ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def node_of(statement: Statement, folder: str) -> Node:
+def parse_node(statement: Statement, directory: str) -> DagNode:
     """Read `JOB name file [DIR folder] [NOOP] [DONE]`, and FINAL and SUBDAG, which are alike."""
-    words, sort = statement.words(), Sort(statement.command)
-    if sort is Sort.SUBDAG:
-        if not words or words[0].upper() != "EXTERNAL":
+    tokens, node_type = statement.split_tokens(), NodeType(statement.command)
+    if node_type is NodeType.SUBDAG:
+        if not tokens or tokens[0].upper() != "EXTERNAL":
             raise ValueError("write it as SUBDAG EXTERNAL NAME FILE")
-        words = words[1:]
+        tokens = tokens[1:]
     if statement.block is not None:
-        words = [*words[:1], "", *words[1:]]
-    if len(words) < 2:  # noqa: PLR2004 - the name and the file
-        raise ValueError(f"expected a name and the file of its {'DAG' if sort is Sort.SUBDAG else 'description'}")
-    node = Node(words[0], sort, statement.line, words[1], statement.block, folder)
-    rest = iter(words[2:])
-    for word in rest:
-        if word.upper() == "DIR":
-            node.folder = below(folder, next(rest, ""))
-        elif word.upper() == "NOOP":
+        tokens = [*tokens[:1], "", *tokens[1:]]
+    if len(tokens) < 2:  # noqa: PLR2004 - the name and the file
+        raise ValueError(
+            f"expected a name and the file of its {'DAG' if node_type is NodeType.SUBDAG else 'description'}"
+        )
+    node = DagNode(tokens[0], node_type, statement.line, tokens[1], statement.block, directory)
+    rest = iter(tokens[2:])
+    for token in rest:
+        if token.upper() == "DIR":
+            node.directory = join_path(directory, next(rest, ""))
+        elif token.upper() == "NOOP":
             node.noop = True
-        elif word.upper() == "DONE":
+        elif token.upper() == "DONE":
             node.done = True
         else:
-            raise ValueError(f"expected DIR, NOOP or DONE, got '{printable(word)}'")
+            raise ValueError(f"expected DIR, NOOP or DONE, got '{format_name(token)}'")
     return node
 
 
-def place_of_dag(statement: Statement, folder: str) -> tuple[str, str, str]:
+def parse_splice(statement: Statement, directory: str) -> tuple[str, str, str]:
     """Read `SPLICE name file [DIR folder]`: return its name, its file and the folder where its nodes work."""
-    form = "SPLICE NAME FILE [DIR FOLDER]"
-    words = _counted(statement, form, 2, 4)
-    if len(words) > 2:  # noqa: PLR2004 - the name and the file
-        if len(words) == 3 or words[2].upper() != "DIR":  # noqa: PLR2004 - DIR without a folder
-            raise ValueError(f"write it as {form}")
-        folder = below(folder, words[3])
-    return words[0], below(folder, words[1]), folder
+    usage = "SPLICE NAME FILE [DIR FOLDER]"
+    tokens = _split_arguments(statement, usage, 2, 4)
+    if len(tokens) > 2:  # noqa: PLR2004 - the name and the file
+        if len(tokens) == 3 or tokens[2].upper() != "DIR":  # noqa: PLR2004 - DIR without a folder
+            raise ValueError(f"write it as {usage}")
+        directory = join_path(directory, tokens[3])
+    return tokens[0], join_path(directory, tokens[1]), directory
 
 
 # ── what is said of nodes ───────────────────────────────────────────────────────────────────────────────────
 
 
-def _say(dag: Dag, statement: Statement, turn: int, node: str, **said: object) -> None:
+def _set_node_options(dag: Dag, statement: Statement, sequence: int, node: str, **options: object) -> None:
     name = ALL_NODES if node.upper() == ALL_NODES else node
-    for key, value in said.items():
-        dag.said.setdefault(name, {})[key] = Said(turn, statement.line, value)
+    for key, value in options.items():
+        dag.node_options.setdefault(name, {})[key] = NodeOption(sequence, statement.line, value)
 
 
-def _retry(dag: Dag, statement: Statement, turn: int) -> None:
-    form = "RETRY NODE NUMBER [UNLESS-EXIT CODE]"
-    node, count, *rest = _counted(statement, form, 2, 4)
-    _say(dag, statement, turn, node, RETRY=Retries(_number(count, 0), _option(rest, "UNLESS-EXIT", form)))
+def _parse_retry(dag: Dag, statement: Statement, sequence: int) -> None:
+    usage = "RETRY NODE NUMBER [UNLESS-EXIT CODE]"
+    node, count, *rest = _split_arguments(statement, usage, 2, 4)
+    _set_node_options(
+        dag, statement, sequence, node, RETRY=RetryRule(_parse_int(count, 0), _parse_option(rest, "UNLESS-EXIT", usage))
+    )
 
 
-def _abort(dag: Dag, statement: Statement, turn: int) -> None:
-    form = "ABORT-DAG-ON NODE CODE [RETURN CODE]"
-    node, code, *rest = _counted(statement, form, 2, 4)
-    returns = _option(rest, "RETURN", form)
-    _say(dag, statement, turn, node, ABORT=Abort(_number(code), returns))
+def _parse_abort(dag: Dag, statement: Statement, sequence: int) -> None:
+    usage = "ABORT-DAG-ON NODE CODE [RETURN CODE]"
+    node, code, *rest = _split_arguments(statement, usage, 2, 4)
+    returns = _parse_option(rest, "RETURN", usage)
+    _set_node_options(dag, statement, sequence, node, ABORT=AbortRule(_parse_int(code), returns))
 
 
-def _numbered(command: str, least: int = -_MOST, most: int = _MOST) -> Callable[[Dag, Statement, int], None]:
-    def read(dag: Dag, statement: Statement, turn: int) -> None:
-        node, number = _counted(statement, f"{command} NODE NUMBER", 2)
-        _say(dag, statement, turn, node, **{command: _number(number, least, most)})
+def _build_int_parser(
+    command: str, minimum: int = -_MAX_INT, maximum: int = _MAX_INT
+) -> Callable[[Dag, Statement, int], None]:
+    def parse(dag: Dag, statement: Statement, sequence: int) -> None:
+        node, number = _split_arguments(statement, f"{command} NODE NUMBER", 2)
+        _set_node_options(dag, statement, sequence, node, **{command: _parse_int(number, minimum, maximum)})
 
-    return read
-
-
-def _category(dag: Dag, statement: Statement, turn: int) -> None:
-    node, name = _counted(statement, "CATEGORY NODE NAME", 2)
-    _say(dag, statement, turn, node, CATEGORY=name)
+    return parse
 
 
-def _done(dag: Dag, statement: Statement, turn: int) -> None:
-    (node,) = _counted(statement, "DONE NODE", 1)
+def _parse_category(dag: Dag, statement: Statement, sequence: int) -> None:
+    node, name = _split_arguments(statement, "CATEGORY NODE NAME", 2)
+    _set_node_options(dag, statement, sequence, node, CATEGORY=name)
+
+
+def _parse_done(dag: Dag, statement: Statement, sequence: int) -> None:
+    (node,) = _split_arguments(statement, "DONE NODE", 1)
     if node.upper() == ALL_NODES:
         raise ValueError(f"DAGMan does not accept {ALL_NODES} here; write one line for each node that is done")
-    _say(dag, statement, turn, node, DONE=True)
+    _set_node_options(dag, statement, sequence, node, DONE=True)
 
 
-def note_node_reference(dag: Dag, statement: Statement, turn: int) -> None:
+def record_node_reference(dag: Dag, statement: Statement, sequence: int) -> None:
     """Record the node that an ignored command names, so that an unknown node is still reported."""
-    node, _ = first_word(statement.text)
+    node, _ = split_first_token(statement.text)
     if not node:
         raise ValueError("expected the name of a node")
-    _say(dag, statement, turn, statement.words()[0], **{statement.command: None})
+    _set_node_options(dag, statement, sequence, statement.split_tokens()[0], **{statement.command: None})
 
 
-def _variables(dag: Dag, statement: Statement, turn: int) -> str | None:
-    node, rest = first_word(statement.text)
-    how, behind = first_word(rest)
-    appended = how.upper() == "APPEND"
-    found = pairs(behind if appended or how.upper() == "PREPEND" else rest)
+def _parse_vars(dag: Dag, statement: Statement, sequence: int) -> str | None:
+    node, rest = split_first_token(statement.text)
+    mode, remainder = split_first_token(rest)
+    appended = mode.upper() == "APPEND"
+    found = parse_assignments(remainder if appended or mode.upper() == "PREPEND" else rest)
     if not found:
         raise ValueError('write it as VARS NODE NAME="VALUE" …')
     for name, value in found:
         if name.lower().startswith("queue"):
-            raise ValueError(f"'{printable(name)}': the name of a variable does not begin with queue")
-        _say(dag, statement, turn, node, **{f"VARS {name.lower()}": Var(value, appended)})
-    attributes = [printable(name) for name, _ in found if name.lower().startswith(("+", "my."))]
+            raise ValueError(f"'{format_name(name)}': the name of a variable does not begin with queue")
+        _set_node_options(dag, statement, sequence, node, **{f"VARS {name.lower()}": NodeVariable(value, appended)})
+    attributes = [format_name(name) for name, _ in found if name.lower().startswith(("+", "my."))]
     return f"{attributes[0]} is an attribute for HTCondor" if attributes else None
 
 
-def _script(dag: Dag, statement: Statement, turn: int) -> None:
+def _parse_script(dag: Dag, statement: Statement, sequence: int) -> None:
     """Read `SCRIPT [DEFER code seconds] [DEBUG file stream] PRE|POST|HOLD node command`."""
-    again, rest = None, statement.text
+    defer, rest = None, statement.text
     while True:
-        word, rest = first_word(rest)
-        if word.upper() in _SCRIPTS:
+        token, rest = split_first_token(rest)
+        if token.upper() in _SCRIPT_TYPES:
             break
         options = rest.split(maxsplit=2)
-        if word.upper() not in ("DEFER", "DEBUG") or len(options) < 3:  # noqa: PLR2004 - two words, and the rest
+        if token.upper() not in ("DEFER", "DEBUG") or len(options) < 3:  # noqa: PLR2004 - two words, and the rest
             raise ValueError("write it as SCRIPT PRE NODE COMMAND, or with POST or HOLD")
-        if word.upper() == "DEFER":
-            again = (_number(options[0]), _number(options[1], 0))
+        if token.upper() == "DEFER":
+            defer = (_parse_int(options[0]), _parse_int(options[1], 0))
         rest = options[2]
-    node, command = first_word(rest)
+    node, command = split_first_token(rest)
     if not command:
-        raise ValueError(f"names no command for the node '{printable(node)}'")
-    _say(dag, statement, turn, node, **{word.upper(): Script(command, again)})
+        raise ValueError(f"names no command for the node '{format_name(node)}'")
+    _set_node_options(dag, statement, sequence, node, **{token.upper(): NodeScript(command, defer)})
 
 
 # ── the DAG ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _edge(dag: Dag, statement: Statement, _: int) -> None:
-    words = statement.words()
+def _parse_edge(dag: Dag, statement: Statement, _: int) -> None:
+    tokens = statement.split_tokens()
     weak = statement.command == "WEAK"
-    if weak and (not words or words.pop(0).upper() != "PARENT"):
+    if weak and (not tokens or tokens.pop(0).upper() != "PARENT"):
         raise ValueError("write it as WEAK PARENT NODE … CHILD NODE …")
-    at = next((n for n, word in enumerate(words) if word.upper() == "CHILD"), 0)
-    if at == 0 or at == len(words) - 1:
+    child_index = next((n for n, token in enumerate(tokens) if token.upper() == "CHILD"), 0)
+    if child_index == 0 or child_index == len(tokens) - 1:
         raise ValueError("write it as PARENT NODE … CHILD NODE …")
-    dag.edges.append(Edge(statement.line, words[:at], words[at + 1 :], weak))
+    dag.edges.append(DagEdge(statement.line, tokens[:child_index], tokens[child_index + 1 :], weak))
 
 
-def _limit(dag: Dag, statement: Statement, _: int) -> None:
-    name, number = _counted(statement, "MAXJOBS CATEGORY NUMBER", 2)
-    dag.limits[name] = (statement.line, _number(number, 0))
+def _parse_max_jobs(dag: Dag, statement: Statement, _: int) -> None:
+    name, number = _split_arguments(statement, "MAXJOBS CATEGORY NUMBER", 2)
+    dag.limits[name] = (statement.line, _parse_int(number, 0))
 
 
-def _connect(dag: Dag, statement: Statement, _: int) -> None:
-    first, second = _counted(statement, "CONNECT SPLICE SPLICE", 2)
+def _parse_connect(dag: Dag, statement: Statement, _: int) -> None:
+    first, second = _split_arguments(statement, "CONNECT SPLICE SPLICE", 2)
     dag.connections.append((statement.line, first, second))
 
 
-def _pin(dag: Dag, statement: Statement, _: int) -> None:
-    node, number = _counted(statement, f"{statement.command} NODE NUMBER", 2)
-    dag.pins[statement.command].setdefault(_number(number, 1), {})[node] = statement.line
+def _parse_pin(dag: Dag, statement: Statement, _: int) -> None:
+    node, number = _split_arguments(statement, f"{statement.command} NODE NUMBER", 2)
+    dag.pins[statement.command].setdefault(_parse_int(number, 1), {})[node] = statement.line
 
 
-def _description(dag: Dag, statement: Statement, _: int) -> None:
+def _parse_inline_description(dag: Dag, statement: Statement, _: int) -> None:
     if statement.block is None:
         raise ValueError("write it as SUBMIT-DESCRIPTION NAME {, with the description in the lines below, and }")
-    dag.descriptions[_counted(statement, "SUBMIT-DESCRIPTION NAME {", 1)[0]] = statement.block
+    dag.descriptions[_split_arguments(statement, "SUBMIT-DESCRIPTION NAME {", 1)[0]] = statement.block
 
 
-COMMANDS: dict[str, Callable[[Dag, Statement, int], str | None]] = {
-    "PARENT": _edge, "WEAK": _edge, "CONNECT": _connect, "PIN_IN": _pin, "PIN_OUT": _pin,
-    "SCRIPT": _script, "PRE_SKIP": _numbered("PRE_SKIP", 1, 255), "RETRY": _retry, "ABORT_DAG_ON": _abort,
-    "PRIORITY": _numbered("PRIORITY"), "VARS": _variables, "DONE": _done,
-    "CATEGORY": _category, "MAXJOBS": _limit, "SUBMIT_DESCRIPTION": _description,
-}  # fmt: skip
+COMMAND_PARSERS: dict[str, Callable[[Dag, Statement, int], str | None]] = {
+    "PARENT": _parse_edge,
+    "WEAK": _parse_edge,
+    "CONNECT": _parse_connect,
+    "PIN_IN": _parse_pin,
+    "PIN_OUT": _parse_pin,
+    "SCRIPT": _parse_script,
+    "PRE_SKIP": _build_int_parser("PRE_SKIP", 1, 255),
+    "RETRY": _parse_retry,
+    "ABORT_DAG_ON": _parse_abort,
+    "PRIORITY": _build_int_parser("PRIORITY"),
+    "VARS": _parse_vars,
+    "DONE": _parse_done,
+    "CATEGORY": _parse_category,
+    "MAXJOBS": _parse_max_jobs,
+    "SUBMIT_DESCRIPTION": _parse_inline_description,
+}
 """The commands that say something of nodes or of the DAG, by their names; each returns what of it is left out."""
 
 
@@ -260,147 +277,159 @@ MAX_DAGS = 10_000
 """How many DAG files an import reads, each as often as it is included."""
 
 
-class DagReader:
+class DagParser:
     """Reads the DAG files of one import, each once for each folder that its nodes work in."""
 
-    def __init__(self, folder: Folder, verdicts: Verdicts) -> None:
-        self._folder = folder
-        self._verdicts = verdicts
-        self._read: dict[tuple[str, str], Dag] = {}
-        self._way: list[str] = []
+    def __init__(self, directory: ConfinedDirectory, report: ImportReport) -> None:
+        self._directory = directory
+        self._report = report
+        self._cache: dict[tuple[str, str], Dag] = {}
+        self._include_stack: list[str] = []
         """The files that are being read: each was named by the one before it."""
-        self._turn = 0
-        self._files = 0
+        self._sequence = 0
+        self._file_count = 0
 
-    def read(self, file: str, asked: Line, at: str = "") -> Dag | None:
+    def parse(self, file: str, referrer: SourceLocation, work_dir: str = "") -> Dag | None:
         """Return the DAG of a file whose nodes work in the folder `at`; None if there is no such file.
 
         Mistakes become problems, at the line that `asked` for the file or at its own lines.
         """
-        known = self._read.get((file, at))
-        if known and file not in self._way:
-            return known
-        begins = self._folder.place(file)
-        dag = Dag(file, at, begins)
-        if not self._take_file(dag, file, asked):
+        cached = self._cache.get((file, work_dir))
+        if cached and file not in self._include_stack:
+            return cached
+        location = self._directory.get_location(file)
+        dag = Dag(file, work_dir, location)
+        if not self._parse_file(dag, file, referrer):
             return None
-        self._read.setdefault((file, at), dag)
-        if file not in self._way:
-            with self._within(file):
-                self._go_down(dag)
+        self._cache.setdefault((file, work_dir), dag)
+        if file not in self._include_stack:
+            with self._push_file(file):
+                self._parse_nested_dags(dag)
         return dag
 
-    def _take_file(self, dag: Dag, file: str, asked: Line) -> bool:
+    def _parse_file(self, dag: Dag, file: str, referrer: SourceLocation) -> bool:
         """Add the statements of a file to a DAG; False if there is no such file."""
-        if file in self._way:
-            circle = shown_circle([printable(one) for one in (*self._way[self._way.index(file) :], file)])
-            self._verdicts.wrong(asked, f"files name one another in a circle: {circle}")
+        if file in self._include_stack:
+            cycle = format_cycle(
+                [format_name(name) for name in (*self._include_stack[self._include_stack.index(file) :], file)]
+            )
+            self._report.add_problem(referrer, f"files name one another in a circle: {cycle}")
             return True
-        if len(self._way) >= MAX_DEPTH:
-            self._verdicts.wrong(asked, f"files name one another more than {MAX_DEPTH} deep")
+        if len(self._include_stack) >= MAX_DEPTH:
+            self._report.add_problem(referrer, f"files name one another more than {MAX_DEPTH} deep")
             return True
-        self._files += 1
-        if self._files > MAX_DAGS:
-            self._verdicts.wrong(asked, f"an import reads at most {MAX_DAGS:,} DAG files")
+        self._file_count += 1
+        if self._file_count > MAX_DAGS:
+            self._report.add_problem(referrer, f"an import reads at most {MAX_DAGS:,} DAG files")
             return True
         try:
-            text = self._folder.read(file)
-        except Missing:
+            text = self._directory.read(file)
+        except MissingFileError:
             return False
-        except Unreadable as fault:
-            self._verdicts.wrong(asked, str(fault))
+        except UnreadableFileError as error:
+            self._report.add_problem(referrer, str(error))
             return True
-        with self._within(file):
-            for statement in read_statements(text, self._folder.place(file).file, self._verdicts):
-                self._take(dag, statement)
+        with self._push_file(file):
+            for statement in parse_statements(text, self._directory.get_location(file).file, self._report):
+                self._handle_statement(dag, statement)
         return True
 
     @contextmanager
-    def _within(self, file: str) -> Iterator[None]:
-        self._way.append(file)
+    def _push_file(self, file: str) -> Iterator[None]:
+        self._include_stack.append(file)
         try:
             yield
         finally:
-            self._way.pop()
+            self._include_stack.pop()
 
-    def _take(self, dag: Dag, statement: Statement) -> None:
+    def _handle_statement(self, dag: Dag, statement: Statement) -> None:
         line, command = statement.line, statement.command
         try:
             if command == "INCLUDE":
                 self._include(dag, statement)
             elif command in ("JOB", "FINAL", "SUBDAG"):
-                self._add(dag, node_of(statement, dag.folder))
+                self._add_node(dag, parse_node(statement, dag.directory))
             elif command == "SPLICE":
-                name, file, folder = place_of_dag(statement, dag.folder)
-                self._add_splice(dag, line, (name, file, folder))
-            elif command in COMMANDS:
-                self._turn += 1
-                if reason := COMMANDS[command](dag, statement, self._turn):
-                    self._verdicts.judge(line, Answer.LEFT_OUT, reason)
-            elif command in LEFT_OUT or command in NOT_CARRIED:
+                name, file, directory = parse_splice(statement, dag.directory)
+                self._add_splice(dag, line, (name, file, directory))
+            elif command in COMMAND_PARSERS:
+                self._sequence += 1
+                if reason := COMMAND_PARSERS[command](dag, statement, self._sequence):
+                    self._report.set_status(line, ImportStatus.IGNORED, reason)
+            elif command in IGNORED_COMMANDS or command in UNSUPPORTED_COMMANDS:
                 self._ignore(dag, statement)
             elif command == "REJECT":
-                self._verdicts.wrong(
+                self._report.add_problem(
                     line, "REJECT marks this file as one that must not run; remove the line to import it"
                 )
             else:
-                known = (*COMMANDS, *LEFT_OUT, *NOT_CARRIED, "INCLUDE", "JOB", "FINAL", "SUBDAG", "SPLICE", "PARENT")
-                self._verdicts.wrong(line, f"DAGMan has no command '{printable(command)}'", command, known)
-        except ValueError as fault:
-            self._verdicts.wrong(line, f"{printable(command)}: {fault}")
+                known = (
+                    *COMMAND_PARSERS,
+                    *IGNORED_COMMANDS,
+                    *UNSUPPORTED_COMMANDS,
+                    "INCLUDE",
+                    "JOB",
+                    "FINAL",
+                    "SUBDAG",
+                    "SPLICE",
+                    "PARENT",
+                )
+                self._report.add_problem(line, f"DAGMan has no command '{format_name(command)}'", command, known)
+        except ValueError as error:
+            self._report.add_problem(line, f"{format_name(command)}: {error}")
 
     def _ignore(self, dag: Dag, statement: Statement) -> None:
         """Give its verdict to a command that is not translated. The names in it are checked like any others."""
         command = statement.command
-        if command in LEFT_OUT:
-            self._verdicts.judge(statement.line, Answer.LEFT_OUT, LEFT_OUT[command])
+        if command in IGNORED_COMMANDS:
+            self._report.set_status(statement.line, ImportStatus.IGNORED, IGNORED_COMMANDS[command])
         else:
-            self._verdicts.judge(statement.line, Answer.NO, NOT_CARRIED[command])
-        if command in UNSUPPORTED_NODES:
-            name = next(iter(statement.words()), "")
-            self._check_name(dag, name)
-            dag.missing[name] = command
-        elif command in ABOUT_A_NODE:
-            note_node_reference(dag, statement, self._turn)
+            self._report.set_status(statement.line, ImportStatus.UNSUPPORTED, UNSUPPORTED_COMMANDS[command])
+        if command in UNSUPPORTED_NODE_COMMANDS:
+            name = next(iter(statement.split_tokens()), "")
+            self._validate_name(dag, name)
+            dag.unsupported_nodes[name] = command
+        elif command in NODE_REFERENCE_COMMANDS:
+            record_node_reference(dag, statement, self._sequence)
 
     def _include(self, dag: Dag, statement: Statement) -> None:
-        words = statement.words()
-        if len(words) != 1:
+        tokens = statement.split_tokens()
+        if len(tokens) != 1:
             raise ValueError("expected the name of one file")
-        if not self._take_file(dag, below(dag.folder, words[0]), statement.line):
-            raise ValueError(f"there is no file '{printable(words[0])}'")
+        if not self._parse_file(dag, join_path(dag.directory, tokens[0]), statement.line):
+            raise ValueError(f"there is no file '{format_name(tokens[0])}'")
 
-    def _add(self, dag: Dag, node: Node) -> None:
-        self._check_name(dag, node.name)
-        if node.sort is Sort.FINAL and any(other.sort is Sort.FINAL for other in dag.nodes.values()):
+    def _add_node(self, dag: Dag, node: DagNode) -> None:
+        self._validate_name(dag, node.name)
+        if node.node_type is NodeType.FINAL and any(other.node_type is NodeType.FINAL for other in dag.nodes.values()):
             raise ValueError("a DAG has one FINAL node at most")
         dag.nodes[node.name] = node
 
-    def _add_splice(self, dag: Dag, line: Line, of: tuple[str, str, str]) -> None:
-        name, file, folder = of
-        self._check_name(dag, name)
-        dag.splices[name] = Splice(line, Dag(file, folder))  # read when this file is closed
+    def _add_splice(self, dag: Dag, line: SourceLocation, splice: tuple[str, str, str]) -> None:
+        name, file, directory = splice
+        self._validate_name(dag, name)
+        dag.splices[name] = Splice(line, Dag(file, directory))  # read when this file is closed
 
-    def _check_name(self, dag: Dag, name: str) -> None:
+    def _validate_name(self, dag: Dag, name: str) -> None:
         if name.upper() in ("", ALL_NODES, "PARENT", "CHILD"):
-            raise ValueError(f"'{printable(name)}' is a word of DAGMan, and cannot be a name")
+            raise ValueError(f"'{format_name(name)}' is a word of DAGMan, and cannot be a name")
         if "+" in name:
-            raise ValueError(f"'{printable(name)}': a name has no +, which stands between a splice and its nodes")
+            raise ValueError(f"'{format_name(name)}': a name has no +, which stands between a splice and its nodes")
         other = dag.nodes.get(name) or dag.splices.get(name)
         if other:
-            raise ValueError(f"the name '{printable(name)}' is taken, at {other.line}")
-        if name in dag.missing:
-            raise ValueError(f"the name '{printable(name)}' is taken by a {dag.missing[name]} node")
+            raise ValueError(f"the name '{format_name(name)}' is taken, at {other.line}")
+        if name in dag.unsupported_nodes:
+            raise ValueError(f"the name '{format_name(name)}' is taken by a {dag.unsupported_nodes[name]} node")
 
-    def _go_down(self, dag: Dag) -> None:
+    def _parse_nested_dags(self, dag: Dag) -> None:
         """Read the splices and sub-DAGs of a DAG."""
         for name, splice in dag.splices.items():
-            found = self.read(splice.dag.file, splice.line, splice.dag.folder)
+            found = self.parse(splice.dag.file, splice.line, splice.dag.directory)
             if found is None:
-                says = f"there is no file '{printable(splice.dag.file)}' for the splice {printable(name)}"
-                self._verdicts.wrong(splice.line, says)
+                message = f"there is no file '{format_name(splice.dag.file)}' for the splice {format_name(name)}"
+                self._report.add_problem(splice.line, message)
             else:
                 splice.dag = found
         for node in dag.nodes.values():
-            if node.sort is Sort.SUBDAG and not node.noop and not node.done:
-                node.dag = self.read(below(node.folder, node.source), node.line, node.folder)
+            if node.node_type is NodeType.SUBDAG and not node.noop and not node.done:
+                node.dag = self.parse(join_path(node.directory, node.source), node.line, node.directory)

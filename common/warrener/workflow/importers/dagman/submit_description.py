@@ -16,44 +16,61 @@ import shlex
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from warrener.core.validation import printable
-from warrener.fs.confined import Line
-from warrener.workflow.importers.base import Answer, Verdicts, braces_apart
-from warrener.workflow.importers.dagman.models import first_word, joined
+from warrener.core.validation import format_name
+from warrener.fs.confined import SourceLocation
+from warrener.workflow.importers.base import ImportReport, ImportStatus, escape_template_braces
+from warrener.workflow.importers.dagman.models import join_continued_lines, split_first_token
 
-MAX_VALUE = 64 * 1024
+MAX_VALUE_LENGTH = 64 * 1024
 """How many characters a value may have with all its macros."""
-_ROUNDS = 32
+_MAX_EXPANSION_ROUNDS = 32
 
-RETRY, JOB, RUN, RETURN, DAG_RETURN, STATUS, FAILED = map(chr, range(1, 8))
-_AT_RUN_TIME = {
-    RETRY: '"$((WARRENER_ATTEMPT - 1))"',
-    JOB: '"$WARRENER_RUN.$WARRENER_TASK"',
-    RUN: '"$WARRENER_RUN"',
-    RETURN: '"$WARRENER_MAIN_EXIT"',
-    DAG_RETURN: '"$DAG_RETURN"',
-    STATUS: '"$DAG_STATUS"',
-    FAILED: '"$DAG_FAILED_COUNT"',
+(
+    RETRY_PLACEHOLDER,
+    JOB_PLACEHOLDER,
+    RUN_PLACEHOLDER,
+    RETURN_PLACEHOLDER,
+    DAG_RETURN_PLACEHOLDER,
+    STATUS_PLACEHOLDER,
+    FAILED_PLACEHOLDER,
+) = map(chr, range(1, 8))
+_PLACEHOLDER_EXPANSIONS = {
+    RETRY_PLACEHOLDER: '"$((WARRENER_ATTEMPT - 1))"',
+    JOB_PLACEHOLDER: '"$WARRENER_RUN.$WARRENER_TASK"',
+    RUN_PLACEHOLDER: '"$WARRENER_RUN"',
+    RETURN_PLACEHOLDER: '"$WARRENER_MAIN_EXIT"',
+    DAG_RETURN_PLACEHOLDER: '"$DAG_RETURN"',
+    STATUS_PLACEHOLDER: '"$DAG_STATUS"',
+    FAILED_PLACEHOLDER: '"$DAG_FAILED_COUNT"',
 }
-BUILT_IN = {
-    "retry": RETRY, "cluster": JOB, "clusterid": JOB, "dagmanjobid": RUN, "dag_status": STATUS, "failed_count": FAILED,
-    "process": "0", "procid": "0", "node": "0", "step": "0", "dollar": "$",
-}  # fmt: skip
+BUILT_IN_MACROS = {
+    "retry": RETRY_PLACEHOLDER,
+    "cluster": JOB_PLACEHOLDER,
+    "clusterid": JOB_PLACEHOLDER,
+    "dagmanjobid": RUN_PLACEHOLDER,
+    "dag_status": STATUS_PLACEHOLDER,
+    "failed_count": FAILED_PLACEHOLDER,
+    "process": "0",
+    "procid": "0",
+    "node": "0",
+    "step": "0",
+    "dollar": "$",
+}
 """The macros that are the same for every node, before its variables are set."""
-_MARK = re.compile("([\x01-\x07])")
-_INNERMOST = re.compile(r"(?<!\$)\$\(([^()$]*)\)")
-_STRANGE = re.compile(r"\$\$\([^()]{0,40}\)?|\$[A-Za-z]{1,40}\([^()]{0,40}\)?")
+_PLACEHOLDER_PATTERN = re.compile("([\x01-\x07])")
+_INNERMOST_MACRO_PATTERN = re.compile(r"(?<!\$)\$\(([^()$]*)\)")
+_UNSUPPORTED_MACRO_PATTERN = re.compile(r"\$\$\([^()]{0,40}\)?|\$[A-Za-z]{1,40}\([^()]{0,40}\)?")
 
-LookUp = Callable[[str], str | None]
+MacroLookup = Callable[[str], str | None]
 """Returns the value of a macro, by its name in small letters; None if there is none."""
 
 
-def expand(text: str, look_up: LookUp) -> str:
+def expand_macros(text: str, lookup: MacroLookup) -> str:
     """Put in the values of macros, from the inside out; raises ValueError if that does not end.
 
     Macros without a value are empty, as HTCondor has them.
     """
-    for _ in range(_ROUNDS):
+    for _ in range(_MAX_EXPANSION_ROUNDS):
         if "$(" not in text:
             return text
         size = len(text)
@@ -61,20 +78,20 @@ def expand(text: str, look_up: LookUp) -> str:
         def value(found: re.Match[str]) -> str:
             nonlocal size
             name, _, default = found[1].partition(":")
-            known = look_up(name.strip().lower())
-            put = default if known is None else known
-            size += len(put)
-            if size > MAX_VALUE:
-                raise ValueError(f"it has more than {MAX_VALUE // 1024} KiB with its macros")
-            return put
+            known = lookup(name.strip().lower())
+            replacement = default if known is None else known
+            size += len(replacement)
+            if size > MAX_VALUE_LENGTH:
+                raise ValueError(f"it has more than {MAX_VALUE_LENGTH // 1024} KiB with its macros")
+            return replacement
 
-        text, found = _INNERMOST.subn(value, text)
+        text, found = _INNERMOST_MACRO_PATTERN.subn(value, text)
         if not found:
             return text
     raise ValueError("its macros name one another in a circle")
 
 
-def with_previous_value(name: str, text: str, previous: str | None) -> str:
+def expand_self_references(name: str, text: str, previous: str | None) -> str:
     """Replace the references of a macro to itself, as HTCondor does when the macro is defined.
 
     Args:
@@ -93,195 +110,218 @@ def with_previous_value(name: str, text: str, previous: str | None) -> str:
         if other.strip().lower() != name:
             return found[0]
         size += len(previous or "")
-        if size > MAX_VALUE:
-            raise ValueError(f"it has more than {MAX_VALUE // 1024} KiB with its macros")
+        if size > MAX_VALUE_LENGTH:
+            raise ValueError(f"it has more than {MAX_VALUE_LENGTH // 1024} KiB with its macros")
         return default if previous is None else previous
 
-    return _INNERMOST.sub(value, text)
+    return _INNERMOST_MACRO_PATTERN.sub(value, text)
 
 
-def strange(text: str) -> str:
+def find_unsupported_macro(text: str) -> str:
     """Return the first macro that only HTCondor can fill in; empty if there is none."""
-    found = _STRANGE.search(text)
-    return printable(found[0]) if found else ""
+    found = _UNSUPPORTED_MACRO_PATTERN.search(text)
+    return format_name(found[0]) if found else ""
 
 
-def is_known(text: str) -> bool:
+def is_constant(text: str) -> bool:
     """Tell whether a text has no values that are known at run time only."""
-    return not _MARK.search(text)
+    return not _PLACEHOLDER_PATTERN.search(text)
 
 
-def quoted(text: str) -> str:
+def quote_with_placeholders(text: str) -> str:
     """Write a text as one word of a shell's script."""
-    parts = [_AT_RUN_TIME.get(part) or shlex.quote(part) for part in _MARK.split(text) if part]
-    return braces_apart("".join(parts)) or "''"
+    parts = [
+        _PLACEHOLDER_EXPANSIONS.get(part) or shlex.quote(part) for part in _PLACEHOLDER_PATTERN.split(text) if part
+    ]
+    return escape_template_braces("".join(parts)) or "''"
 
 
-WORDS = ("if", "elif", "else", "endif")
+CONDITIONAL_KEYWORDS = ("if", "elif", "else", "endif")
 _BOOLEANS = {"true": True, "yes": True, "false": False, "no": False}
 
 
-class Branches:
+class ConditionalStack:
     """Tells which lines of a description count."""
 
     def __init__(self) -> None:
-        self.counts = True
+        self.is_active = True
         """Whether the lines that follow count."""
-        self._open: list[tuple[bool, bool]] = []
+        self._stack: list[tuple[bool, bool]] = []
         """For each open `if`: whether it counts itself, and whether one of its branches did."""
 
-    def take(self, word: str, condition: str, look_up: LookUp) -> None:
+    def handle_keyword(self, keyword: str, condition: str, lookup: MacroLookup) -> None:
         """Take one of the WORDS; raises ValueError, and no line of the branch counts then."""
-        if word == "if":
-            self._open.append((self.counts, False))
-        elif not self._open:
-            raise ValueError(f"there is no if before this {word}")
-        outer, taken = self._open.pop()
-        if word == "endif":
-            self.counts = outer
+        if keyword == "if":
+            self._stack.append((self.is_active, False))
+        elif not self._stack:
+            raise ValueError(f"there is no if before this {keyword}")
+        outer, taken = self._stack.pop()
+        if keyword == "endif":
+            self.is_active = outer
             return
-        self._open.append((outer, taken))
-        self.counts = False
-        if outer and not taken and (word == "else" or _holds(condition, look_up)):
-            self.counts = True
-            self._open[-1] = (outer, True)
+        self._stack.append((outer, taken))
+        self.is_active = False
+        if outer and not taken and (keyword == "else" or _evaluate_condition(condition, lookup)):
+            self.is_active = True
+            self._stack[-1] = (outer, True)
 
 
-def _holds(condition: str, look_up: LookUp) -> bool:
+def _evaluate_condition(condition: str, lookup: MacroLookup) -> bool:
     """Read `defined NAME`, a number or true and false, each perhaps after `!`; raises ValueError for anything else."""
     bare = condition.lstrip("! \t")
     is_negated = condition[: len(condition) - len(bare)].count("!") % 2 == 1
-    word, _, name = bare.partition(" ")
-    if word.lower() == "defined":
-        return (look_up(name.strip().lower()) is not None) != is_negated
-    value = expand(bare, look_up).strip().lower()
+    keyword, _, name = bare.partition(" ")
+    if keyword.lower() == "defined":
+        return (lookup(name.strip().lower()) is not None) != is_negated
+    value = expand_macros(bare, lookup).strip().lower()
     try:
         return _BOOLEANS.get(value, False) != is_negated if value in _BOOLEANS else (float(value) != 0) != is_negated
     except ValueError:
         raise ValueError("only HTCondor can decide this, so the lines of this branch are left out") from None
 
 
-_SILENT = "nothing in the work depends on it"
-_ABOUT_HTCONDOR = {
+_NO_EFFECT_REASON = "nothing in the work depends on it"
+_IGNORED_COMMANDS = {
     "log": "`warrener status` shows the states",
-    "notification": "alerts tell of failures", "notify_user": "alerts tell of failures",
+    "notification": "alerts tell of failures",
+    "notify_user": "alerts tell of failures",
     "should_transfer_files": "the job works in the folder of the DAG, where its files are",
     "when_to_transfer_output": "the job works in the folder of the DAG, where its files are",
     "transfer_output_files": "the job works in the folder of the DAG, where its files are",
     "transfer_executable": "the job works in the folder of the DAG, where its files are",
-    "batch_name": _SILENT, "job_batch_name": _SILENT, "description": _SILENT, "copy_to_spool": _SILENT,
-    "stream_output": _SILENT, "stream_error": _SILENT, "priority": "PRIORITY of the DAG counts",
-    "accounting_group": _SILENT, "accounting_group_user": _SILENT, "nice_user": _SILENT, "leave_in_queue": _SILENT,
-}  # fmt: skip
-_HELD = "no job is put on hold here: one that fails is tried again as RETRY says"
-_LOST = {
-    "transfer_input_files": (Answer.PARTLY, "the files stay in their places; the job works in the folder of the DAG"),
-    "getenv": (Answer.PARTLY, "a job sees PATH, HOME, LANG and TMPDIR; write others into environment"),
-    "requirements": (Answer.NO, "the job runs on any worker"),
-    "rank": (Answer.NO, "no worker is preferred"),
-    "concurrency_limits": (Answer.NO, "nothing bounds it"),
-    "max_retries": (Answer.NO, "write RETRY into the DAG"),
-    "container_image": (Answer.NO, "the job runs without a container"),
-    "docker_image": (Answer.NO, "the job runs without a container"),
-    "hold": (Answer.NO, _HELD), "on_exit_hold": (Answer.NO, _HELD), "periodic_hold": (Answer.NO, _HELD),
-    "periodic_release": (Answer.LEFT_OUT, _HELD), "on_exit_remove": (Answer.NO, "the exit code alone decides"),
-    "periodic_remove": (Answer.NO, "write timeout into the task"),
-    "success_exit_code": (Answer.NO, "only the exit code 0 is a success"),
-}  # fmt: skip
+    "batch_name": _NO_EFFECT_REASON,
+    "job_batch_name": _NO_EFFECT_REASON,
+    "description": _NO_EFFECT_REASON,
+    "copy_to_spool": _NO_EFFECT_REASON,
+    "stream_output": _NO_EFFECT_REASON,
+    "stream_error": _NO_EFFECT_REASON,
+    "priority": "PRIORITY of the DAG counts",
+    "accounting_group": _NO_EFFECT_REASON,
+    "accounting_group_user": _NO_EFFECT_REASON,
+    "nice_user": _NO_EFFECT_REASON,
+    "leave_in_queue": _NO_EFFECT_REASON,
+}
+_NO_HOLD_REASON = "no job is put on hold here: one that fails is tried again as RETRY says"
+_UNSUPPORTED_COMMANDS = {
+    "transfer_input_files": (
+        ImportStatus.PARTIAL,
+        "the files stay in their places; the job works in the folder of the DAG",
+    ),
+    "getenv": (ImportStatus.PARTIAL, "a job sees PATH, HOME, LANG and TMPDIR; write others into environment"),
+    "requirements": (ImportStatus.UNSUPPORTED, "the job runs on any worker"),
+    "rank": (ImportStatus.UNSUPPORTED, "no worker is preferred"),
+    "concurrency_limits": (ImportStatus.UNSUPPORTED, "nothing bounds it"),
+    "max_retries": (ImportStatus.UNSUPPORTED, "write RETRY into the DAG"),
+    "container_image": (ImportStatus.UNSUPPORTED, "the job runs without a container"),
+    "docker_image": (ImportStatus.UNSUPPORTED, "the job runs without a container"),
+    "hold": (ImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
+    "on_exit_hold": (ImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
+    "periodic_hold": (ImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
+    "periodic_release": (ImportStatus.IGNORED, _NO_HOLD_REASON),
+    "on_exit_remove": (ImportStatus.UNSUPPORTED, "the exit code alone decides"),
+    "periodic_remove": (ImportStatus.UNSUPPORTED, "write timeout into the task"),
+    "success_exit_code": (ImportStatus.UNSUPPORTED, "only the exit code 0 is a success"),
+}
 """Commands of which something is lost, with what is left."""
 
 
 @dataclass(slots=True)
-class Description:
+class SubmitDescription:
     """The commands of one job: its values by name in small letters, each with its line."""
 
-    values: dict[str, tuple[Line, str]] = field(default_factory=dict)
-    has_branches: bool = False
+    values: dict[str, tuple[SourceLocation, str]] = field(default_factory=dict)
+    has_conditionals: bool = False
     """It says `if`, so it may be another one for each node."""
 
-    def macro(self, name: str, before: LookUp) -> str | None:
+    def get_macro(self, name: str, fallback: MacroLookup) -> str | None:
         """Return the value of a macro after the lines read so far; `before` gives the values before the first line."""
-        own = self.values.get(name)
-        return with_previous_value(name, own[1], before(name)) if own else before(name)
+        entry = self.values.get(name)
+        return expand_self_references(name, entry[1], fallback(name)) if entry else fallback(name)
 
 
-def read_description(lines: Iterable[tuple[Line, str]], look_up: LookUp, verdicts: Verdicts) -> Description:
+def parse_submit_description(
+    lines: Iterable[tuple[SourceLocation, str]], lookup: MacroLookup, report: ImportReport
+) -> SubmitDescription:
     """Read a description; says of each line what is lost. Commands after the first `queue` are for other jobs.
 
-    `look_up` knows the variables that are there before its first line.
+    `preload_keys` knows the variables that are there before its first line.
     """
-    found, branches = Description(), Branches()
+    description, conditionals = SubmitDescription(), ConditionalStack()
     queued = False
 
-    for line, text in joined(iter(lines)):
-        verdicts.take(line, text)
-        word, rest = first_word(text)
-        word = word.lower()
-        if word in WORDS and not rest.startswith("="):
-            found.has_branches = True
+    for line, text in join_continued_lines(iter(lines)):
+        report.add_line(line, text)
+        keyword, rest = split_first_token(text)
+        keyword = keyword.lower()
+        if keyword in CONDITIONAL_KEYWORDS and not rest.startswith("="):
+            description.has_conditionals = True
             try:
-                branches.take(word, rest, lambda name: found.macro(name, look_up))
-            except ValueError as fault:
-                verdicts.judge(line, Answer.NO, str(fault))
-        elif not branches.counts:
+                conditionals.handle_keyword(keyword, rest, lambda name: description.get_macro(name, lookup))
+            except ValueError as error:
+                report.set_status(line, ImportStatus.UNSUPPORTED, str(error))
+        elif not conditionals.is_active:
             continue
-        elif word in ("include", "use") and not rest.startswith("="):
-            verdicts.judge(line, Answer.NO, f"'{word}' of descriptions is not read")
-        elif word == "queue":
-            _queue(line, rest, verdicts, again=queued)
+        elif keyword in ("include", "use") and not rest.startswith("="):
+            report.set_status(line, ImportStatus.UNSUPPORTED, f"'{keyword}' of descriptions is not read")
+        elif keyword == "queue":
+            _handle_queue(line, rest, report, is_repeated=queued)
             queued = True
         elif queued:
-            verdicts.judge(line, Answer.NO, "it is for another job than the first")
+            report.set_status(line, ImportStatus.UNSUPPORTED, "it is for another job than the first")
         else:
-            _take(found, line, text, verdicts)
-    return found
+            _parse_assignment(description, line, text, report)
+    return description
 
 
-def _queue(line: Line, count: str, verdicts: Verdicts, *, again: bool) -> None:
-    if again:
-        verdicts.judge(line, Answer.NO, "a task runs the first job only")
+def _handle_queue(line: SourceLocation, count: str, report: ImportReport, *, is_repeated: bool) -> None:
+    if is_repeated:
+        report.set_status(line, ImportStatus.UNSUPPORTED, "a task runs the first job only")
     elif count not in ("", "1"):
-        verdicts.judge(line, Answer.NO, f"one job runs, and not 'queue {printable(count)}'; make nodes of the others")
+        report.set_status(
+            line,
+            ImportStatus.UNSUPPORTED,
+            f"one job runs, and not 'queue {format_name(count)}'; make nodes of the others",
+        )
 
 
-def _take(found: Description, line: Line, text: str, verdicts: Verdicts) -> None:
+def _parse_assignment(description: SubmitDescription, line: SourceLocation, text: str, report: ImportReport) -> None:
     name, equals, value = text.partition("=")
     name = name.strip().lower()
     if not equals or not name:
-        verdicts.wrong(line, f"expected name = value, got '{printable(text)}'")
+        report.add_problem(line, f"expected name = value, got '{format_name(text)}'")
     elif name.startswith(("+", "my.")):
-        verdicts.judge(line, Answer.LEFT_OUT, "it is an attribute for HTCondor")
+        report.set_status(line, ImportStatus.IGNORED, "it is an attribute for HTCondor")
     else:
-        if name in _ABOUT_HTCONDOR:
-            verdicts.judge(line, Answer.LEFT_OUT, _ABOUT_HTCONDOR[name])
-        elif name in _LOST and value.strip().lower() not in ("", "false", "0"):
-            verdicts.judge(line, *_LOST[name])
+        if name in _IGNORED_COMMANDS:
+            report.set_status(line, ImportStatus.IGNORED, _IGNORED_COMMANDS[name])
+        elif name in _UNSUPPORTED_COMMANDS and value.strip().lower() not in ("", "false", "0"):
+            report.set_status(line, *_UNSUPPORTED_COMMANDS[name])
         try:  # a first definition keeps its references to itself: their value depends on the node
-            if name in found.values:
-                value = with_previous_value(name, value, found.values[name][1])
-        except ValueError as fault:
-            verdicts.wrong(line, f"{printable(name)}: {fault}")
+            if name in description.values:
+                value = expand_self_references(name, value, description.values[name][1])
+        except ValueError as error:
+            report.add_problem(line, f"{format_name(name)}: {error}")
         else:
-            found.values[name] = (line, value.strip())
+            description.values[name] = (line, value.strip())
 
 
-_PIECE = re.compile(r"'(?:[^']|'')*'|\s+|[^\s']+|'")
+_ARGUMENT_TOKEN_PATTERN = re.compile(r"'(?:[^']|'')*'|\s+|[^\s']+|'")
 
 
-def arguments(text: str) -> list[str]:
+def parse_arguments(text: str) -> list[str]:
     """Split the arguments of a job; raises ValueError.
 
     Text in double quotes is the new syntax, in which single quotes keep spaces together.
     """
-    new = _in_quotes(text)
-    return [word.replace('\\"', '"') for word in text.split()] if new is None else _new_words(new)
+    inner = _strip_double_quotes(text)
+    return [token.replace('\\"', '"') for token in text.split()] if inner is None else _split_new_syntax(inner)
 
 
-def environment(text: str) -> dict[str, str]:
+def parse_environment(text: str) -> dict[str, str]:
     """Read `"A=1 B='two words'"` or `A=1;B=2`; raises ValueError."""
-    new = _in_quotes(text)
+    inner = _strip_double_quotes(text)
     found = {}
-    for pair in text.split(";") if new is None else _new_words(new):
+    for pair in text.split(";") if inner is None else _split_new_syntax(inner):
         name, equals, value = pair.strip().partition("=")
         if equals and re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]{0,254}", name, re.ASCII):
             found[name] = value
@@ -290,24 +330,24 @@ def environment(text: str) -> dict[str, str]:
     return found
 
 
-def _in_quotes(text: str) -> str | None:
+def _strip_double_quotes(text: str) -> str | None:
     """Return what stands between double quotes, where two mean one; None for the old syntax."""
     if len(text) < 2 or not (text.startswith('"') and text.endswith('"')):  # noqa: PLR2004 - two quotes
         return None
     return text[1:-1].replace('""', '"')
 
 
-def _new_words(text: str) -> list[str]:
-    words: list[list[str]] = []
+def _split_new_syntax(text: str) -> list[str]:
+    tokens: list[list[str]] = []
     is_open = False
-    for piece in _PIECE.findall(text):
-        if piece.isspace():
+    for fragment in _ARGUMENT_TOKEN_PATTERN.findall(text):
+        if fragment.isspace():
             is_open = False
             continue
-        if piece == "'":
+        if fragment == "'":
             raise ValueError("a single quote is not closed")
         if not is_open:
-            words.append([])
-        words[-1].append(piece[1:-1].replace("''", "'") if piece.startswith("'") else piece)
+            tokens.append([])
+        tokens[-1].append(fragment[1:-1].replace("''", "'") if fragment.startswith("'") else fragment)
         is_open = True
-    return ["".join(parts) for parts in words]
+    return ["".join(parts) for parts in tokens]

@@ -14,14 +14,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from warrener.core.json_utils import Json
-from warrener.core.validation import printable
-from warrener.workflow.importers.base import NOTHING, Answer, Verdicts, shell_word
-from warrener.workflow.importers.oozie.document import Element
-from warrener.workflow.importers.oozie.expressions import Names, as_template
-from warrener.workflow.importers.oozie.properties import FOLDER
+from warrener.core.validation import format_name
+from warrener.workflow.importers.base import NOOP_JOB, ImportReport, ImportStatus, quote_shell_argument
+from warrener.workflow.importers.oozie.document import XmlElement
+from warrener.workflow.importers.oozie.expressions import NameResolver, translate_template
+from warrener.workflow.importers.oozie.properties import DIRECTORY_PARAM
 
 
-class NoProgram(Exception):
+class UnsupportedActionError(Exception):
     """Nothing here does what an action does; the text says why."""
 
 
@@ -29,67 +29,67 @@ class NoProgram(Exception):
 class ActionReader:
     """Reads the element of an action, such as `<shell>`; its texts become templates. Raises Untranslatable."""
 
-    body: Element
-    names: Names
-    shared: Mapping[str, str] = field(default_factory=dict)
+    body: XmlElement
+    resolver: NameResolver
+    global_properties: Mapping[str, str] = field(default_factory=dict)
     """The properties that `<global>` gives to all actions, as templates."""
-    read: set[str] = field(default_factory=set)
+    used_elements: set[str] = field(default_factory=set)
     """The names of the elements that were asked for."""
 
-    def words(self, text: str) -> str:
-        return as_template(text, self.names)
+    def translate(self, text: str) -> str:
+        return translate_template(text, self.resolver)
 
-    def has(self, name: str) -> bool:
-        return self.body.first(name) is not None
+    def has_element(self, name: str) -> bool:
+        return self.body.find(name) is not None
 
-    def raw(self, name: str) -> list[str]:
-        self.read.add(name)
-        return [child.text for child in self.body.each(name)]
+    def get_raw(self, name: str) -> list[str]:
+        self.used_elements.add(name)
+        return [child.text for child in self.body.find_all(name)]
 
-    def each(self, name: str) -> list[str]:
-        return [self.words(text) for text in self.raw(name)]
+    def get_all(self, name: str) -> list[str]:
+        return [self.translate(text) for text in self.get_raw(name)]
 
-    def one(self, name: str) -> str:
+    def require(self, name: str) -> str:
         """Return the text of an element that must be there; raises NoProgram."""
-        found = self.each(name)
+        found = self.get_all(name)
         if not found:
-            raise NoProgram(f"it has no <{name}>")
+            raise UnsupportedActionError(f"it has no <{name}>")
         return found[0]
 
-    def inner(self, name: str) -> ActionReader | None:
-        self.read.add(name)
-        element = self.body.first(name)
-        return None if element is None else ActionReader(element, self.names)
+    def get_child(self, name: str) -> ActionReader | None:
+        self.used_elements.add(name)
+        element = self.body.find(name)
+        return None if element is None else ActionReader(element, self.resolver)
 
-    def settings(self) -> list[str]:
+    def list_properties(self) -> list[str]:
         """Return its properties, each as `name=value`."""
-        return [f"{name}={value}" for name, value in self._properties().items()]
+        return [f"{name}={value}" for name, value in self._get_properties().items()]
 
-    def setting(self, *names: str) -> str:
+    def require_property(self, *names: str) -> str:
         """Return a property that must be there under one of these names; raises NoProgram."""
-        found = self._properties()
+        found = self._get_properties()
         for name in names:
             if name in found:
                 return found[name]
-        raise NoProgram(f"it has no property {names[0]}")
+        raise UnsupportedActionError(f"it has no property {names[0]}")
 
-    def _properties(self) -> dict[str, str]:
-        self.read.add("configuration")
-        own = self.body.first("configuration")
-        found = {name: self.words(value) for name, value in properties_of(own)}
-        return {**self.shared, **found}
+    def _get_properties(self) -> dict[str, str]:
+        self.used_elements.add("configuration")
+        own = self.body.find("configuration")
+        found = {name: self.translate(value) for name, value in iter_properties(own)}
+        return {**self.global_properties, **found}
 
 
-def properties_of(configuration: Element | None) -> Iterator[tuple[str, str]]:
+def iter_properties(configuration: XmlElement | None) -> Iterator[tuple[str, str]]:
     """Go through the names and values of properties."""
-    for element in configuration.each("property") if configuration else ():
-        name, value = element.first("name"), element.first("value")
+    for element in configuration.find_all("property") if configuration else ():
+        name, value = element.find("name"), element.find("value")
         if name is not None:
             yield name.text, value.text if value else ""
 
 
-Words = list[str]
-INPUT = "\0"
+Argv = list[str]
+STDIN_MARKER = "\0"
 """Stands before a last word that the program reads as its input."""
 
 
@@ -99,171 +99,204 @@ class Operand(str):
     __slots__ = ()
 
 
-class RemoteWord(str):
+class RemoteArgument(str):
     """A word that a remote shell parses again: the value of a template is escaped for that shell."""
 
     __slots__ = ()
 
 
-class RemoteWords(str):
-    """Like `RemoteWord`, but spaces in the value still separate words."""
+class RemoteArgumentList(str):
+    """Like `RemoteArgument`, but spaces in the value still separate words."""
 
     __slots__ = ()
 
 
-_WORD = re.compile(r"(?:\$\{[^}]*+\}|\S)+")
+_ARGUMENT_PATTERN = re.compile(r"(?:\$\{[^}]*+\}|\S)+")
 """A word of a line of options; an expression may have spaces."""
-_PLACES = {
+_STREAMING_PATH_OPTIONS = {
     "-input": ("mapred.input.dir", "mapreduce.input.fileinputformat.inputdir"),
     "-output": ("mapred.output.dir", "mapreduce.output.fileoutputformat.outputdir"),
 }
 """The options of streaming for its folders, with the properties that name them."""
 
 
-def _shell(action: ActionReader) -> Iterator[Words]:
-    yield [Operand(action.one("exec")), *action.each("argument")]
+def _translate_shell(action: ActionReader) -> Iterator[Argv]:
+    yield [Operand(action.require("exec")), *action.get_all("argument")]
 
 
-def _java(action: ActionReader) -> Iterator[Words]:
-    options = [word for said in ("java-opts", "java-opt") for word in _split(action, said)]
-    yield ["java", *options, "-cp", ".:lib/*", Operand(action.one("main-class")), *action.each("arg")]
+def _translate_java(action: ActionReader) -> Iterator[Argv]:
+    options = [arg for tag in ("java-opts", "java-opt") for arg in _split_options(action, tag)]
+    yield ["java", *options, "-cp", ".:lib/*", Operand(action.require("main-class")), *action.get_all("arg")]
 
 
-def _pig(action: ActionReader) -> Iterator[Words]:
-    params = _each("-param", action.each("param"))
-    yield ["pig", *_defined(action), *action.each("argument"), *params, "-f", action.one("script")]
+def _translate_pig(action: ActionReader) -> Iterator[Argv]:
+    params = _repeat_option("-param", action.get_all("param"))
+    yield ["pig", *_build_property_args(action), *action.get_all("argument"), *params, "-f", action.require("script")]
 
 
-def _query(action: ActionReader) -> Words:
-    settings, params = _each("--hiveconf", action.settings()), _each("--hivevar", action.each("param"))
-    source = ["-e", action.one("query")] if action.has("query") else ["-f", action.one("script")]
-    return [*settings, *params, *action.each("argument"), *source]
+def _build_query_args(action: ActionReader) -> Argv:
+    settings, params = (
+        _repeat_option("--hiveconf", action.list_properties()),
+        _repeat_option("--hivevar", action.get_all("param")),
+    )
+    source = ["-e", action.require("query")] if action.has_element("query") else ["-f", action.require("script")]
+    return [*settings, *params, *action.get_all("argument"), *source]
 
 
-def _hive(action: ActionReader) -> Iterator[Words]:
-    yield ["hive", *_query(action)]
+def _translate_hive(action: ActionReader) -> Iterator[Argv]:
+    yield ["hive", *_build_query_args(action)]
 
 
-def _hive2(action: ActionReader) -> Iterator[Words]:
-    yield ["beeline", "-u", action.one("jdbc-url"), *_query(action)]
+def _translate_hive2(action: ActionReader) -> Iterator[Argv]:
+    yield ["beeline", "-u", action.require("jdbc-url"), *_build_query_args(action)]
 
 
-def _sqoop(action: ActionReader) -> Iterator[Words]:
-    tool, *words = _split(action, "command") or action.each("arg") or [""]
-    yield ["sqoop", tool, *_defined(action), *words]
+def _translate_sqoop(action: ActionReader) -> Iterator[Argv]:
+    tool, *args = _split_options(action, "command") or action.get_all("arg") or [""]
+    yield ["sqoop", tool, *_build_property_args(action), *args]
 
 
-def _spark(action: ActionReader) -> Iterator[Words]:
+def _translate_spark(action: ActionReader) -> Iterator[Argv]:
     options = {"master": "--master", "mode": "--deploy-mode", "name": "--name", "class": "--class"}
-    said = [word for name, option in options.items() for word in _option(action, name, option)]
-    yield ["spark-submit", *said, *_split(action, "spark-opts"), Operand(action.one("jar")), *action.each("arg")]
+    option_args = [arg for name, option in options.items() for arg in _build_option(action, name, option)]
+    yield [
+        "spark-submit",
+        *option_args,
+        *_split_options(action, "spark-opts"),
+        Operand(action.require("jar")),
+        *action.get_all("arg"),
+    ]
 
 
-def _distcp(action: ActionReader) -> Iterator[Words]:
-    yield ["hadoop", "distcp", *_defined(action), *action.each("arg")]
+def _translate_distcp(action: ActionReader) -> Iterator[Argv]:
+    yield ["hadoop", "distcp", *_build_property_args(action), *action.get_all("arg")]
 
 
-def _map_reduce(action: ActionReader) -> Iterator[Words]:
+def _translate_map_reduce(action: ActionReader) -> Iterator[Argv]:
     """Streaming has a command of its own; a job that is made of classes has none."""
-    streaming = action.inner("streaming")
+    streaming = action.get_child("streaming")
     if streaming is None:
-        raise NoProgram("no command starts a map-reduce job that is made of properties; write the one of its program")
-    said = [word for part in ("mapper", "reducer") for word in _option(streaming, part, f"-{part}")]
-    places = [word for option, names in _PLACES.items() for word in (option, action.setting(*names))]
-    yield ["mapred", "streaming", *_defined(action), *places, *said]
+        raise UnsupportedActionError(
+            "no command starts a map-reduce job that is made of properties; write the one of its program"
+        )
+    option_args = [arg for part in ("mapper", "reducer") for arg in _build_option(streaming, part, f"-{part}")]
+    path_args = [
+        arg for option, names in _STREAMING_PATH_OPTIONS.items() for arg in (option, action.require_property(*names))
+    ]
+    yield ["mapred", "streaming", *_build_property_args(action), *path_args, *option_args]
 
 
-def _ssh(action: ActionReader) -> Iterator[Words]:
-    words = [*map(RemoteWords, action.each("args")), *map(RemoteWord, action.each("arg"))]
-    yield ["ssh", "-o", "BatchMode=yes", Operand(action.one("host")), Operand(action.one("command")), *words]
+def _translate_ssh(action: ActionReader) -> Iterator[Argv]:
+    args = [*map(RemoteArgumentList, action.get_all("args")), *map(RemoteArgument, action.get_all("arg"))]
+    yield ["ssh", "-o", "BatchMode=yes", Operand(action.require("host")), Operand(action.require("command")), *args]
 
 
-def _email(action: ActionReader) -> Iterator[Words]:
-    others = [word for name, option in (("cc", "-c"), ("bcc", "-b")) for word in _option(action, name, option)]
-    yield ["mail", "-s", action.one("subject"), *others, Operand(action.one("to")), INPUT, action.one("body")]
+def _translate_email(action: ActionReader) -> Iterator[Argv]:
+    others = [arg for name, option in (("cc", "-c"), ("bcc", "-b")) for arg in _build_option(action, name, option)]
+    yield [
+        "mail",
+        "-s",
+        action.require("subject"),
+        *others,
+        Operand(action.require("to")),
+        STDIN_MARKER,
+        action.require("body"),
+    ]
 
 
-def _each(option: str, values: Words) -> Words:
-    return [word for value in values for word in (option, value)]
+def _repeat_option(option: str, values: Argv) -> Argv:
+    return [arg for value in values for arg in (option, value)]
 
 
-def _defined(action: ActionReader) -> Words:
-    return [f"-D{setting}" for setting in action.settings()]
+def _build_property_args(action: ActionReader) -> Argv:
+    return [f"-D{setting}" for setting in action.list_properties()]
 
 
-def _option(action: ActionReader, name: str, option: str) -> Words:
-    return [option, action.one(name)] if action.has(name) else []
+def _build_option(action: ActionReader, name: str, option: str) -> Argv:
+    return [option, action.require(name)] if action.has_element(name) else []
 
 
-def _split(action: ActionReader, name: str) -> Words:
+def _split_options(action: ActionReader, name: str) -> Argv:
     """Return the words of options that stand in one line."""
-    return [word for line in action.raw(name) for word in map(action.words, _WORD.findall(line))]
+    return [arg for line in action.get_raw(name) for arg in map(action.translate, _ARGUMENT_PATTERN.findall(line))]
 
 
 # ── files of Hadoop ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _recursive(step: Element) -> Words:
-    return ["-R"] if step.first("recursive") is not None else []
+def _build_recursive_flag(step: XmlElement) -> Argv:
+    return ["-R"] if step.find("recursive") is not None else []
 
 
-_STEPS: Mapping[str, Callable[[Element, Callable[[str], str]], Words]] = {
+_FS_COMMANDS: Mapping[str, Callable[[XmlElement, Callable[[str], str]], Argv]] = {
     "delete": lambda _, said: ["-rm", "-r", "-f", said("path")],
     "mkdir": lambda _, said: ["-mkdir", "-p", said("path")],
     "move": lambda _, said: ["-mv", said("source"), said("target")],
-    "chmod": lambda step, said: ["-chmod", *_recursive(step), said("permissions"), said("path")],
-    "chgrp": lambda step, said: ["-chgrp", *_recursive(step), said("group"), said("path")],
+    "chmod": lambda step, said: ["-chmod", *_build_recursive_flag(step), said("permissions"), said("path")],
+    "chgrp": lambda step, said: ["-chgrp", *_build_recursive_flag(step), said("group"), said("path")],
     "touchz": lambda _, said: ["-touchz", said("path")],
     "setrep": lambda _, said: ["-setrep", said("replication-factor"), said("path")],
 }
 
 
-def file_steps(parent: Element, words: Callable[[str], str]) -> Iterator[Words]:
+def translate_fs_steps(parent: XmlElement, translate: Callable[[str], str]) -> Iterator[Argv]:
     """Yield a command for each step of `<fs>` or `<prepare>`; `words` translates their texts."""
 
-    def said(name: str) -> str:
-        return Operand(words(step.attributes.get(name, "")))
+    def get_operand(name: str) -> str:
+        return Operand(translate(step.attributes.get(name, "")))
 
     for step in parent.children:
-        if step.name in _STEPS:
-            yield ["hadoop", "fs", *_STEPS[step.name](step, said)]
+        if step.name in _FS_COMMANDS:
+            yield ["hadoop", "fs", *_FS_COMMANDS[step.name](step, get_operand)]
 
 
-def is_file_step(element: Element) -> bool:
-    """Tell whether `file_steps` has a command for an element."""
-    return element.name in _STEPS
+def is_fs_step(element: XmlElement) -> bool:
+    """Tell whether `translate_fs_steps` has a command for an element."""
+    return element.name in _FS_COMMANDS
 
 
-def _fs(action: ActionReader) -> Iterator[Words]:
-    yield from file_steps(action.body, action.words)
+def _translate_fs(action: ActionReader) -> Iterator[Argv]:
+    yield from translate_fs_steps(action.body, action.translate)
 
 
-PROGRAMS: Mapping[str, Callable[[ActionReader], Iterator[Words]]] = {
-    "shell": _shell, "java": _java, "pig": _pig, "hive": _hive, "hive2": _hive2, "sqoop": _sqoop, "spark": _spark,
-    "distcp": _distcp, "map-reduce": _map_reduce, "ssh": _ssh, "email": _email, "fs": _fs,
-}  # fmt: skip
+ACTION_TRANSLATORS: Mapping[str, Callable[[ActionReader], Iterator[Argv]]] = {
+    "shell": _translate_shell,
+    "java": _translate_java,
+    "pig": _translate_pig,
+    "hive": _translate_hive,
+    "hive2": _translate_hive2,
+    "sqoop": _translate_sqoop,
+    "spark": _translate_spark,
+    "distcp": _translate_distcp,
+    "map-reduce": _translate_map_reduce,
+    "ssh": _translate_ssh,
+    "email": _translate_email,
+    "fs": _translate_fs,
+}
 """The sorts of actions that have a program."""
 
 
-def commands(action: ActionReader) -> list[Words]:
+def translate_action(action: ActionReader) -> list[Argv]:
     """Return the commands of an action, in their order; raises NoProgram."""
-    writer = PROGRAMS.get(action.body.name)
-    if writer is None:
-        raise NoProgram(f"there is no action '{printable(action.body.name)}' here")
-    return list(writer(action))
+    translator = ACTION_TRANSLATORS.get(action.body.name)
+    if translator is None:
+        raise UnsupportedActionError(f"there is no action '{format_name(action.body.name)}' here")
+    return list(translator(action))
 
 
-_ELSEWHERE = "the configuration of Hadoop says this where the job runs"
-_LEFT_OUT = {
-    "job-tracker": _ELSEWHERE, "resource-manager": _ELSEWHERE, "name-node": _ELSEWHERE,
+_HADOOP_CONFIG_REASON = "the configuration of Hadoop says this where the job runs"
+_IGNORED_ELEMENTS = {
+    "job-tracker": _HADOOP_CONFIG_REASON, "resource-manager": _HADOOP_CONFIG_REASON, "name-node": _HADOOP_CONFIG_REASON,
     "launcher": "there is no launcher here", "configuration": "its program reads none of them",
 }  # fmt: skip
-_BROUGHT = ("file", "archive")
-_CAPTURED = ("shell", "ssh")
+_DISTRIBUTED_FILE_ELEMENTS = ("file", "archive")
+_CAPTURING_ACTIONS = ("shell", "ssh")
 """The actions whose output is a text of `key=value` lines."""
-_REFUSE_OPTION = """case {0} in -*) printf 'the value %s would be read as an option\\n' {0} >&2; exit 1;; esac"""
-_ESCAPED = r'''"$(printf %s {0} | tr '\n' ' ' | sed 's/[^[:alnum:]{1}_./=:,@+-]/\\&/g')"'''
-_CAPTURE = r"""code=$?
+_REJECT_OPTION_SNIPPET = (
+    """case {0} in -*) printf 'the value %s would be read as an option\\n' {0} >&2; exit 1;; esac"""
+)
+_ESCAPE_SNIPPET = r'''"$(printf %s {0} | tr '\n' ' ' | sed 's/[^[:alnum:]{1}_./=:,@+-]/\\&/g')"'''
+_CAPTURE_SNIPPET = r"""code=$?
 cat "$WARRENER_OUTPUT.txt"
 tr -d '\000-\011\013-\037' <"$WARRENER_OUTPUT.txt" | sed -n 's/[\\"]/\\&/g; s/^ *\([^= ]*\) *= *\(.*\)$/,"\1": "\2"/p' |
   { printf '{'; sed '1s/,//'; printf '}'; } >"$WARRENER_OUTPUT"
@@ -274,88 +307,90 @@ exit $code
 
 
 @dataclass(frozen=True, slots=True)
-class ActionWriter:
+class ActionJobBuilder:
     """Writes the job of one action. `below`: the folder of the workflow within that of the import."""
 
     reader: ActionReader
-    verdicts: Verdicts
-    below: str
+    report: ImportReport
+    subdir: str
 
-    def write(self, *, is_asked: bool) -> dict[str, Json]:
+    def build(self, *, is_output_used: bool) -> dict[str, Json]:
         """Return the section `job`. `is_asked`: whether others ask for its output. Raises NoProgram, Untranslatable."""
         reader, body = self.reader, self.reader.body
-        every = commands(reader)
-        prepare = body.first("prepare")
-        first = list(file_steps(prepare, reader.words)) if prepare else []
-        exports = reader.each("env-var") if body.name == "shell" else []
-        self._judge_files()
-        self._judge_rest()
-        if not every and not first:
-            return dict(NOTHING)
-        needed = first if body.name == "shell" else [*first, *every]
+        action_commands = translate_action(reader)
+        prepare = body.find("prepare")
+        prepare_commands = list(translate_fs_steps(prepare, reader.translate)) if prepare else []
+        exports = reader.get_all("env-var") if body.name == "shell" else []
+        self._report_files()
+        self._report_unused_elements()
+        if not action_commands and not prepare_commands:
+            return dict(NOOP_JOB)
+        needed = prepare_commands if body.name == "shell" else [*prepare_commands, *action_commands]
         if needed:
-            says = f"it needs {' and '.join(dict.fromkeys(words[0] for words in needed))} where it runs"
-            self.verdicts.judge(body.line, Answer.PARTLY, says)
-        script = _Script(self.below)
+            message = f"it needs {' and '.join(dict.fromkeys(args[0] for args in needed))} where it runs"
+            self.report.set_status(body.line, ImportStatus.PARTIAL, message)
+        script = _ScriptBuilder(self.subdir)
         if body.name == "shell":
             script.lines.append('PATH="$PATH:."')  # as in Oozie, where the program lies beside its files
-        script.lines += [f"export {script.word(one)}" for one in exports]
-        script.run([*first, *every], captures=is_asked and captures(body))
-        return script.job()
+        script.lines += [f"export {script.quote(variable)}" for variable in exports]
+        script.add_commands([*prepare_commands, *action_commands], captures=is_output_used and captures_output(body))
+        return script.build_job()
 
-    def _judge_files(self) -> None:
+    def _report_files(self) -> None:
         """Files that lie in the folder of the workflow are there; Oozie brings others."""
         for child in self.reader.body.children:
-            if child.name in _BROUGHT:
+            if child.name in _DISTRIBUTED_FILE_ELEMENTS:
                 path, _, alias = child.text.partition("#")
                 if child.name == "archive" or not re.fullmatch(r"[\w.-]+", path) or alias not in ("", path):
-                    shown = printable(alias or path.rpartition("/")[2])
-                    says = f"nobody brings it: '{shown}' must lie in the folder of the workflow"
-                    self.verdicts.judge(child.line, Answer.PARTLY, says)
+                    display_name = format_name(alias or path.rpartition("/")[2])
+                    message = f"nobody brings it: '{display_name}' must lie in the folder of the workflow"
+                    self.report.set_status(child.line, ImportStatus.PARTIAL, message)
 
-    def _judge_rest(self) -> None:
+    def _report_unused_elements(self) -> None:
         """Name the elements that nothing here has read."""
-        known = {*self.reader.read, *_BROUGHT, "prepare", "capture-output"}
+        known = {*self.reader.used_elements, *_DISTRIBUTED_FILE_ELEMENTS, "prepare", "capture-output"}
         for child in self.reader.body.children:
-            if child.name in known or (self.reader.body.name == "fs" and is_file_step(child)):
+            if child.name in known or (self.reader.body.name == "fs" and is_fs_step(child)):
                 continue
-            if child.name in _LEFT_OUT:
-                self.verdicts.judge(child.line, Answer.LEFT_OUT, _LEFT_OUT[child.name])
+            if child.name in _IGNORED_ELEMENTS:
+                self.report.set_status(child.line, ImportStatus.IGNORED, _IGNORED_ELEMENTS[child.name])
             else:
-                self.verdicts.judge(child.line, Answer.NO, f"nothing here reads <{printable(child.name)}>")
+                self.report.set_status(
+                    child.line, ImportStatus.UNSUPPORTED, f"nothing here reads <{format_name(child.name)}>"
+                )
 
 
-def captures(body: Element) -> bool:
+def captures_output(body: XmlElement) -> bool:
     """Tell whether an action has an output that others can ask for."""
-    return body.name in _CAPTURED and body.first("capture-output") is not None
+    return body.name in _CAPTURING_ACTIONS and body.find("capture-output") is not None
 
 
-class _Script:
+class _ScriptBuilder:
     """Writes commands for a shell; words with templates are given to it as arguments, so none of them becomes code."""
 
-    def __init__(self, below: str) -> None:
-        self._given = {f"{{{{ params.{FOLDER} }}}}": 1}
-        self.lines = [f'cd "$1"{"/" + shell_word(below) if below else ""} || exit']
+    def __init__(self, subdir: str) -> None:
+        self._arguments = {f"{{{{ params.{DIRECTORY_PARAM} }}}}": 1}
+        self.lines = [f'cd "$1"{"/" + quote_shell_argument(subdir) if subdir else ""} || exit']
 
-    def word(self, text: str) -> str:
+    def quote(self, text: str) -> str:
         if "{{" not in text:
-            return shell_word(text)
-        value = f'"${{{self._given.setdefault(str(text), len(self._given) + 1)}}}"'
+            return quote_shell_argument(text)
+        value = f'"${{{self._arguments.setdefault(str(text), len(self._arguments) + 1)}}}"'
         if isinstance(text, Operand) and text.startswith("{{"):
-            self.lines.append(_REFUSE_OPTION.format(value))
-        if isinstance(text, RemoteWord | RemoteWords):
-            return _ESCAPED.format(value, " " if isinstance(text, RemoteWords) else "")
+            self.lines.append(_REJECT_OPTION_SNIPPET.format(value))
+        if isinstance(text, RemoteArgument | RemoteArgumentList):
+            return _ESCAPE_SNIPPET.format(value, " " if isinstance(text, RemoteArgumentList) else "")
         return value
 
-    def run(self, every: Iterable[Words], *, captures: bool) -> None:
-        *first, last = map(self._command, every)
+    def add_commands(self, action_commands: Iterable[Argv], *, captures: bool) -> None:
+        *first, last = map(self._format_command, action_commands)
         self.lines += [f"{command} || exit" for command in first]
-        self.lines.append(f'{last} >"$WARRENER_OUTPUT.txt"\n{_CAPTURE}' if captures else f"exec {last}")
+        self.lines.append(f'{last} >"$WARRENER_OUTPUT.txt"\n{_CAPTURE_SNIPPET}' if captures else f"exec {last}")
 
-    def _command(self, words: Words) -> str:
-        if INPUT in words:
-            return f"printf '%s\\n' {self.word(words[-1])} | {self._command(words[: words.index(INPUT)])}"
-        return " ".join(map(self.word, words))
+    def _format_command(self, args: Argv) -> str:
+        if STDIN_MARKER in args:
+            return f"printf '%s\\n' {self.quote(args[-1])} | {self._format_command(args[: args.index(STDIN_MARKER)])}"
+        return " ".join(map(self.quote, args))
 
-    def job(self) -> dict[str, Json]:
-        return {"argv": ["/bin/sh", "-c", "\n".join(self.lines), "sh", *self._given]}
+    def build_job(self) -> dict[str, Json]:
+        return {"argv": ["/bin/sh", "-c", "\n".join(self.lines), "sh", *self._arguments]}

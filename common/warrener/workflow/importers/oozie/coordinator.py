@@ -11,262 +11,319 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import PurePosixPath
 
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.timezones import zone_of
-from warrener.core.validation import join, printable
-from warrener.fs.confined import Folder, Missing, Unreadable
-from warrener.workflow.importers.base import Answer, Imported, Verdicts, free_name, stand_in, workflow_name
-from warrener.workflow.importers.oozie.actions import NoProgram
+from warrener.core.timezones import get_timezone
+from warrener.core.validation import format_name, format_path
+from warrener.fs.confined import ConfinedDirectory, MissingFileError, UnreadableFileError
+from warrener.workflow.importers.base import (
+    ImportReport,
+    ImportResult,
+    ImportStatus,
+    build_failing_job,
+    make_unique_name,
+    sanitize_workflow_name,
+)
+from warrener.workflow.importers.oozie.actions import UnsupportedActionError
 from warrener.workflow.importers.oozie.coordinator_datasets import (
     DataEvents,
-    InputWriter,
+    InputTaskBuilder,
     OozieDataset,
-    instances_of,
-    read_dataset,
+    parse_dataset,
+    parse_instances,
 )
 from warrener.workflow.importers.oozie.coordinator_schedule import (
     CALENDAR_FUNCTIONS,
-    calendar_length,
-    controls_of,
-    times_of,
+    translate_calendar_function,
+    translate_controls,
+    translate_times,
 )
-from warrener.workflow.importers.oozie.coordinator_scope import PropertyScope, constant
-from warrener.workflow.importers.oozie.document import Element, check_namespace, read_document
-from warrener.workflow.importers.oozie.expressions import Untranslatable
-from warrener.workflow.importers.oozie.importer import SUSPENDED, WorkflowImporter, candidates, import_oozie
+from warrener.workflow.importers.oozie.coordinator_scope import PropertyScope, evaluate_constant
+from warrener.workflow.importers.oozie.document import XmlElement, check_namespace, parse_xml
+from warrener.workflow.importers.oozie.expressions import UntranslatableError
+from warrener.workflow.importers.oozie.importer import (
+    SUSPEND_PROPERTY,
+    WorkflowImporter,
+    import_oozie,
+    iter_candidate_files,
+)
 from warrener.workflow.importers.oozie.properties import (
-    Parameters,
     Property,
     PropertyResolver,
-    advice_for_path,
-    properties_in,
-    read_config,
+    WorkflowParameters,
+    extract_properties,
+    format_path_hint,
+    load_config,
 )
-from warrener.workflow.importers.oozie.translator import ENDS, deadline_of
-from warrener.workflow.planning.definition import Definition
+from warrener.workflow.importers.oozie.translator import END_TASK, translate_sla
+from warrener.workflow.planning.definition import WorkflowDefinition
 
-_PARTS = ("parameters", "controls", "datasets", "input-events", "input-logic", "output-events", "action")
+_COORDINATOR_ELEMENTS = ("parameters", "controls", "datasets", "input-events", "input-logic", "output-events", "action")
 
 
-class Coordinator:
+class CoordinatorTranslator:
     """Translates one `<coordinator-app>`, which lies in `file`."""
 
-    def __init__(self, root: Element, file: str, folder: Folder, scope: PropertyScope) -> None:
-        self._root, self._file, self._folder, self._scope = root, file, folder, scope
-        self._importer = WorkflowImporter(folder, scope.verdicts)
-        scope.only(root, *_PARTS)
-        times, (controls, terms) = times_of(root, scope), controls_of(root, scope)
+    def __init__(self, root: XmlElement, file: str, directory: ConfinedDirectory, scope: PropertyScope) -> None:
+        self._root, self._file, self._directory, self._scope = root, file, directory, scope
+        self._importer = WorkflowImporter(directory, scope.report)
+        scope.filter_children(root, *_COORDINATOR_ELEMENTS)
+        times, (controls, condition_defaults) = translate_times(root, scope), translate_controls(root, scope)
         self._schedule = times | controls
         self._grids: dict[str, Json] = {}
-        self._datasets = {one.name: one for parent in root.each("datasets") for one in self._declared(parent)}
-        self._inputs = InputWriter(self._events("input-events", "data-in"), scope, terms)
-        self._outputs = self._events("output-events", "data-out")
+        self._datasets = {
+            dataset.name: dataset for parent in root.find_all("datasets") for dataset in self._parse_datasets(parent)
+        }
+        self._inputs = InputTaskBuilder(self._parse_events("input-events", "data-in"), scope, condition_defaults)
+        self._outputs = self._parse_events("output-events", "data-out")
         self.counts = {"coordinators": 1, "inputs": len(self._inputs.events), "outputs": len(self._outputs)}
 
-    def definition(self, name: str) -> dict[str, Json]:
+    def translate(self, name: str) -> dict[str, Json]:
         root, scope, inputs = self._root, self._scope, self._inputs
-        if (events := root.first("input-events")) and self._schedule["overlap"] != "allow":
-            scope.say(events, "a run that waits for its data counts for <concurrency>, so later ones wait behind it")
+        if (events := root.find("input-events")) and self._schedule["overlap"] != "allow":
+            scope.add_note(
+                events, "a run that waits for its data counts for <concurrency>, so later ones wait behind it"
+            )
         self._importer.workflows[name] = None  # keeps the name from inner workflows
         action: dict[str, Json] = {
-            "needs": inputs.needs(root.first("input-logic")),
-            "awaits": [{**one.condition, **inputs.terms} for one in inputs.sought],
-            "produces": [*self._products()],
+            "needs": inputs.build_needs(root.find("input-logic")),
+            "awaits": [{**instances.condition, **inputs.condition_defaults} for instances in inputs.searched_instances],
+            "produces": [*self._build_produces()],
         }
-        with scope.at(root.first("action") or root):
-            action |= self._action(child_of(root, "action"))
+        with scope.track_element(root.find("action") or root):
+            action |= self._translate_action(require_child(root, "action"))
         del self._importer.workflows[name]
-        top = {"workflow": name, "schedule": self._schedule}
-        if scope.lost:
-            return {**top, "tasks": {"action": {"job": stand_in(scope.lost)}}}
+        header = {"workflow": name, "schedule": self._schedule}
+        if scope.first_error:
+            return {**header, "tasks": {"action": {"job": build_failing_job(scope.first_error)}}}
         tasks = {**inputs.tasks, "action": {field: value for field, value in action.items() if value}}
         if inputs.has_choice:  # the waits that were not needed end with the action
-            tasks["end"] = {"needs": ["action"], **ENDS}
+            tasks["end"] = {"needs": ["action"], **END_TASK}
             tasks["fail"] = {
-                "needs": [{"task": "action", "on": "failed"}], "job": stand_in("the action has failed"),
+                "needs": [{"task": "action", "on": "failed"}], "job": build_failing_job("the action has failed"),
                 "abort_on": {"exit": 1, "as": "failed"},
             }  # fmt: skip
-        return {**top, "params": self._grids, "tasks": tasks, "workflows": self._importer.workflows}
+        return {**header, "params": self._grids, "tasks": tasks, "workflows": self._importer.workflows}
 
-    def _declared(self, parent: Element) -> Iterator[OozieDataset]:
+    def _parse_datasets(self, parent: XmlElement) -> Iterator[OozieDataset]:
         """Yield the included data sets, then the coordinator's own, which win."""
         scope, included = self._scope, []
-        scope.only(parent, "include", "dataset")
-        for child in parent.each("include"):
-            with scope.at(child):
-                _, root = document_at(scope.filled(child.text), self._file, self._folder, "datasets")
-                included += scope.only(root, "dataset")
-        used = {one.attributes.get("dataset", "") for events in self._root.children for one in events.children}
-        for child in (*included, *parent.each("dataset")):
-            with scope.at(child):
-                if scope.attribute(child, "name") in used or any("${" in one for one in used):
-                    yield read_dataset(child, scope)
+        scope.filter_children(parent, "include", "dataset")
+        for child in parent.find_all("include"):
+            with scope.track_element(child):
+                _, root = load_document(scope.expand(child.text), self._file, self._directory, "datasets")
+                included += scope.filter_children(root, "dataset")
+        used = {entry.attributes.get("dataset", "") for events in self._root.children for entry in events.children}
+        for child in (*included, *parent.find_all("dataset")):
+            with scope.track_element(child):
+                if scope.get_attribute(child, "name") in used or any("${" in entry for entry in used):
+                    yield parse_dataset(child, scope)
                 else:
-                    scope.say(child, "a coordinator that reads this file has no event for it", Answer.LEFT_OUT)
+                    scope.add_note(
+                        child, "a coordinator that reads this file has no event for it", ImportStatus.IGNORED
+                    )
 
-    def _events(self, group: str, sort: str) -> DataEvents:
+    def _parse_events(self, group: str, tag: str) -> DataEvents:
         scope, found, names = self._scope, {}, set()
-        for event in (one for parent in self._root.each(group) for one in scope.only(parent, sort)):
-            with scope.at(event):
-                name, wanted = scope.attribute(event, "name"), scope.attribute(event, "dataset")
+        for event in (
+            element for parent in self._root.find_all(group) for element in scope.filter_children(parent, tag)
+        ):
+            with scope.track_element(event):
+                name, dataset_name = scope.get_attribute(event, "name"), scope.get_attribute(event, "dataset")
                 if name in names:
-                    scope.verdicts.wrong(event.line, f"there is a <{sort}> '{printable(name)}' already; rename one")
+                    scope.report.add_problem(
+                        event.line, f"there is a <{tag}> '{format_name(name)}' already; rename one"
+                    )
                 names.add(name)
-                own = event.first("dataset")
-                if (dataset := read_dataset(own, scope) if own else self._datasets.get(wanted)) is None:
-                    raise Untranslatable(f"the data set '{printable(wanted)}' is missing, or was not carried over")
-                param = free_name(f"grid_{re.sub('[^A-Za-z0-9]', '_', name[:40])}", self._grids, "_")
+                inline = event.find("dataset")
+                if (dataset := parse_dataset(inline, scope) if inline else self._datasets.get(dataset_name)) is None:
+                    raise UntranslatableError(
+                        f"the data set '{format_name(dataset_name)}' is missing, or was not carried over"
+                    )
+                param = make_unique_name(f"grid_{re.sub('[^A-Za-z0-9]', '_', name[:40])}", self._grids, "_")
                 self._grids[param] = {"type": "object", "default": dict(dataset.grid)}
-                found[name] = event, [*instances_of(event, replace(dataset, param=param), scope)]
+                found[name] = event, [*parse_instances(event, replace(dataset, param=param), scope)]
         return found
 
-    def _products(self) -> Iterator[Json]:
-        for event, (one, *more) in self._outputs.values():
-            if more or one.picks or event.first("start-instance"):
-                self._scope.say(event, "an output is one <instance>, without latest() or future()", Answer.NO)
-            time = f"{one.times} | first"
-            yield {"dataset": one.dataset.path(time), "uri": f"{{{{ {one.dataset.place(time)} }}}}"}
+    def _build_produces(self) -> Iterator[Json]:
+        for event, (instances, *more) in self._outputs.values():
+            if more or instances.selected or event.find("start-instance"):
+                self._scope.add_note(
+                    event, "an output is one <instance>, without latest() or future()", ImportStatus.UNSUPPORTED
+                )
+            time = f"{instances.times} | first"
+            yield {
+                "dataset": instances.dataset.build_path_template(time),
+                "uri": f"{{{{ {instances.dataset.build_uri_expression(time)} }}}}",
+            }
 
-    def _action(self, action: Element) -> dict[str, Json]:
-        scope, workflow = self._scope, child_of(action, "workflow")
-        scope.only(action, "workflow", "info")
-        scope.only(workflow, "app-path", "configuration")
-        path, settings = child_of(workflow, "app-path"), settings_of(workflow, "configuration")
+    def _translate_action(self, action: XmlElement) -> dict[str, Json]:
+        scope, workflow = self._scope, require_child(action, "workflow")
+        scope.filter_children(action, "workflow", "info")
+        scope.filter_children(workflow, "app-path", "configuration")
+        path, settings = require_child(workflow, "app-path"), get_properties(workflow, "configuration")
 
         def inherited(name: str) -> str | None:
-            one = settings.get(name) or scope.known.get(name)
-            return None if one is None else scope.filled(one.value)
+            prop = settings.get(name) or scope.properties.get(name)
+            return None if prop is None else scope.expand(prop.value)
 
         try:
-            name, app = self._importer.found(scope.filled(path.text), self._file, path.line, inherited)
-        except NoProgram as fault:
-            raise Untranslatable(str(fault)) from fault
+            name, app = self._importer.resolve_app(scope.expand(path.text), self._file, path.line, inherited)
+        except UnsupportedActionError as error:
+            raise UntranslatableError(str(error)) from error
         self.counts |= app.counts
         params = {}
-        if SUSPENDED in {*settings, *scope.known}:
-            scope.say(workflow, f"{SUSPENDED} is not passed on: leave it out, and write `approve: true`", Answer.NO)
-        known = {**app.parameters.known, **scope.known, **settings}
+        if SUSPEND_PROPERTY in {*settings, *scope.properties}:
+            scope.add_note(
+                workflow,
+                f"{SUSPEND_PROPERTY} is not passed on: leave it out, and write `approve: true`",
+                ImportStatus.UNSUPPORTED,
+            )
+        known = {**app.parameters.properties, **scope.properties, **settings}
         resolver = PropertyResolver(inherited, app.parameters)
-        for theirs, ours in app.parameters.names.items():
-            one = known.get(theirs, Property(path.line, f"${{{theirs}}}"))
-            with scope.at(Element(path.name, {}, one.line, path.text)):
+        for oozie_name, param_name in app.parameters.names.items():
+            prop = known.get(oozie_name, Property(path.line, f"${{{oozie_name}}}"))
+            with scope.track_element(XmlElement(path.name, {}, prop.line, path.text)):
                 # Any property but the action's own may refer to those that the action or the workflow defines.
-                text = one.value if theirs in settings else resolver.fill(scope.filled(one.value))
-                params[ours] = f"{{{{ ({scope.expression(text, self._call)}) | string }}}}"
-        for theirs, one in settings.items():
-            scope.verdicts.take(one.line, f"{theirs}={one.value}")
-            if not any(theirs in used for used in (app.parameters.names, app.consulted, resolver.consulted)):
-                scope.verdicts.judge(one.line, Answer.LEFT_OUT, "no task asks for it")
-        deadline = deadline_of(action, Parameters(scope.known), scope.verdicts, "the logical time")
+                text = prop.value if oozie_name in settings else resolver.expand(scope.expand(prop.value))
+                params[param_name] = f"{{{{ ({scope.translate(text, self._translate_function)}) | string }}}}"
+        for oozie_name, prop in settings.items():
+            scope.report.add_line(prop.line, f"{oozie_name}={prop.value}")
+            if not any(
+                oozie_name in used for used in (app.parameters.names, app.inherited_values, resolver.inherited_values)
+            ):
+                scope.report.set_status(prop.line, ImportStatus.IGNORED, "no task asks for it")
+        deadline = translate_sla(action, WorkflowParameters(scope.properties), scope.report, "the logical time")
         return {"workflow": name, "params": params, **deadline}
 
-    def _call(self, function: str, arguments: list[str]) -> str | None:
+    def _translate_function(self, function: str, arguments: list[str]) -> str | None:
         events = {"coord:dataIn": self._inputs.events, "coord:dataOut": self._outputs}.get(function)
         if events is None or len(arguments) != 1:
             if function in CALENDAR_FUNCTIONS:
-                return calendar_length(function, arguments, zone_of(self._scope.attribute(self._root, "timezone")).key)
+                return translate_calendar_function(
+                    function, arguments, get_timezone(self._scope.get_attribute(self._root, "timezone")).key
+                )
             return {"coord:actionId": "run.id", "coord:name": "run.workflow"}.get(function)
-        if (name := constant(arguments[0])) not in events:
-            raise Untranslatable(f"'{printable(name)}' is no <data-in> or <data-out> that was carried over")
-        return " ~ ',' ~ ".join(map(self._inputs.places, events[name][1]))
+        if (name := evaluate_constant(arguments[0])) not in events:
+            raise UntranslatableError(f"'{format_name(name)}' is no <data-in> or <data-out> that was carried over")
+        return " ~ ',' ~ ".join(map(self._inputs.build_uri_expression, events[name][1]))
 
 
-def child_of(parent: Element, name: str) -> Element:
+def require_child(parent: XmlElement, name: str) -> XmlElement:
     """Return a child that has to be there; raises Untranslatable."""
-    if (child := parent.first(name)) is None:
-        raise Untranslatable(f"<{parent.name}> lacks its <{name}>")
+    if (child := parent.find(name)) is None:
+        raise UntranslatableError(f"<{parent.name}> lacks its <{name}>")
     return child
 
 
-def settings_of(parent: Element, part: str) -> Mapping[str, Property]:
+def get_properties(parent: XmlElement, part: str) -> Mapping[str, Property]:
     """Return the properties with values in `<configuration>` or `<parameters>`."""
-    return {name: one for child in parent.each(part) for name, one in properties_in(child).items()}
+    return {name: prop for child in parent.find_all(part) for name, prop in extract_properties(child).items()}
 
 
-def document_at(path: str, asking: str, folder: Folder, sort: str) -> tuple[str, Element]:
+def load_document(path: str, referrer: str, directory: ConfinedDirectory, root_tag: str) -> tuple[str, XmlElement]:
     """Return the file at a path of Hadoop with its root, which is of this sort; raises Untranslatable."""
-    for file in candidates(path, PurePosixPath(asking).parent, folder.path.name, f"{sort.removesuffix('-app')}.xml"):
+    for file in iter_candidate_files(
+        path, PurePosixPath(referrer).parent, directory.path.name, f"{root_tag.removesuffix('-app')}.xml"
+    ):
         try:
-            root = read_document(folder.read(file), folder.place(file).file)
-        except Missing:
+            root = parse_xml(directory.read(file), directory.get_location(file).file)
+        except MissingFileError:
             continue
-        except Unreadable as fault:
-            raise Untranslatable(str(fault)) from fault
-        if root.name == sort:
+        except UnreadableFileError as error:
+            raise UntranslatableError(str(error)) from error
+        if root.name == root_tag:
             return file, root
-    raise Untranslatable(f"there is no <{sort}> '{printable(path)}' below the folder; {advice_for_path(path)}")
+    raise UntranslatableError(
+        f"there is no <{root_tag}> '{format_name(path)}' below the folder; {format_path_hint(path)}"
+    )
 
 
-_MOST_COORDINATORS = 1_000
+_MAX_COORDINATORS = 1_000
 
 
 def import_application(
-    file: str, folder: Folder, *, name: str | None = None, given: Mapping[str, str],
+    file: str, directory: ConfinedDirectory, *, name: str | None = None, given: Mapping[str, str],
     config: Mapping[str, Property] | None = None,
-) -> Imported:  # fmt: skip
+) -> ImportResult:  # fmt: skip
     """Translate a workflow, a coordinator or a bundle. The arguments and errors are those of `import_oozie`."""
     try:
-        root = read_document(folder.read(file), folder.place(file).file)
-    except Unreadable as fault:
-        raise InvalidWorkflow([f"{fault} in {folder.path}"]) from fault
+        root = parse_xml(directory.read(file), directory.get_location(file).file)
+    except UnreadableFileError as error:
+        raise InvalidWorkflowError([f"{error} in {directory.path}"]) from error
     if root.name not in ("coordinator-app", "bundle-app"):
-        return import_oozie(file, folder, name=name, given=given, config=config)
-    verdicts = Verdicts()
-    check_namespace(root, verdicts)
-    known = _defaults(root, file, folder) | WorkflowImporter(folder, verdicts).job_properties(file, given, config)
-    scope = PropertyScope(known, verdicts)
-    with scope.at(root):
-        name = name or workflow_name(scope.attribute(root, "name"), "oozie")
+        return import_oozie(file, directory, name=name, given=given, config=config)
+    report = ImportReport()
+    check_namespace(root, report)
+    known = _load_default_properties(root, file, directory) | WorkflowImporter(directory, report).load_job_properties(
+        file, given, config
+    )
+    scope = PropertyScope(known, report)
+    with scope.track_element(root):
+        name = name or sanitize_workflow_name(scope.get_attribute(root, "name"), "oozie")
     if root.name == "bundle-app":
-        imported = _bundle(root, file, folder, scope, name or "oozie")
+        imported = _import_bundle(root, file, directory, scope, name or "oozie")
     else:
-        coordinator = Coordinator(root, file, folder, scope)
-        imported = Imported(coordinator.definition(name or "oozie"), verdicts, coordinator.counts)
-    verdicts.check()
+        coordinator = CoordinatorTranslator(root, file, directory, scope)
+        imported = ImportResult(coordinator.translate(name or "oozie"), report, coordinator.counts)
+    report.raise_for_problems()
     for definition in imported.bundle or [imported.definition]:
-        Definition.parse(definition, place=lambda path: f"{root.line}: {join(path)}")
+        WorkflowDefinition.parse(definition, locate=lambda path: f"{root.line}: {format_path(path)}")
     return imported
 
 
-def _defaults(root: Element, file: str, folder: Folder) -> dict[str, Property]:
+def _load_default_properties(root: XmlElement, file: str, directory: ConfinedDirectory) -> dict[str, Property]:
     """Return the default values of properties: from `<parameters>`, then from the default file beside `file`."""
     name = "coord-config-default.xml" if root.name == "coordinator-app" else "bundle-config-default.xml"
-    return {**read_config(str(PurePosixPath(file).parent / name), folder), **settings_of(root, "parameters")}
+    return {**load_config(str(PurePosixPath(file).parent / name), directory), **get_properties(root, "parameters")}
 
 
-def _bundle(root: Element, file: str, folder: Folder, scope: PropertyScope, label: str) -> Imported:
-    if len(scope.only(root, "parameters", "controls", "coordinator")) > _MOST_COORDINATORS:
-        raise InvalidWorkflow([f"{root.line}: a bundle has at most {_MOST_COORDINATORS:,} coordinators here"])
-    for child in (one for controls in root.each("controls") for one in scope.only(controls, "kick-off-time")):
-        scope.say(child, f"schedules begin with their deploy; `warrener schedules pause --label {label}` holds them")
+def _import_bundle(
+    root: XmlElement, file: str, directory: ConfinedDirectory, scope: PropertyScope, label: str
+) -> ImportResult:
+    if len(scope.filter_children(root, "parameters", "controls", "coordinator")) > _MAX_COORDINATORS:
+        raise InvalidWorkflowError([f"{root.line}: a bundle has at most {_MAX_COORDINATORS:,} coordinators here"])
+    for child in (
+        element
+        for controls in root.find_all("controls")
+        for element in scope.filter_children(controls, "kick-off-time")
+    ):
+        scope.add_note(
+            child, f"schedules begin with their deploy; `warrener schedules pause --label {label}` holds them"
+        )
     definitions: dict[str, dict[str, Json]] = {}
     counts = Counter[str]()
-    for child in root.each("coordinator"):
-        with scope.at(child):
-            if scope.text(child.attributes.get("enabled", "true")).lower() != "true":
-                scope.say(child, "it is not enabled", Answer.LEFT_OUT)
+    for child in root.find_all("coordinator"):
+        with scope.track_element(child):
+            if scope.evaluate(child.attributes.get("enabled", "true")).lower() != "true":
+                scope.add_note(child, "it is not enabled", ImportStatus.IGNORED)
                 continue
-            if scope.text(child.attributes.get("critical", "false")).lower() == "true":
-                scope.say(child, "the other schedules go on if this one fails")
-            name = free_name(workflow_name(f"{label}-{scope.attribute(child, 'name')}", label), definitions)
-            coordinator = _member(child, file, folder, scope)
-            definitions[name] = coordinator.definition(name)
+            if scope.evaluate(child.attributes.get("critical", "false")).lower() == "true":
+                scope.add_note(child, "the other schedules go on if this one fails")
+            name = make_unique_name(
+                sanitize_workflow_name(f"{label}-{scope.get_attribute(child, 'name')}", label), definitions
+            )
+            coordinator = _load_bundle_member(child, file, directory, scope)
+            definitions[name] = coordinator.translate(name)
             definitions[name]["schedule"]["label"] = label
             counts.update(coordinator.counts)
     if not definitions:
-        raise InvalidWorkflow([scope.lost or f"{root.line}: this bundle has no enabled <coordinator>"])
+        raise InvalidWorkflowError([scope.first_error or f"{root.line}: this bundle has no enabled <coordinator>"])
     bundle = tuple(definitions.values())
-    return Imported(bundle[0], scope.verdicts, dict(counts), bundle)
+    return ImportResult(bundle[0], scope.report, dict(counts), bundle)
 
 
-def _member(element: Element, file: str, folder: Folder, scope: PropertyScope) -> Coordinator:
-    scope.only(element, "app-path", "configuration")
-    its_file, root = document_at(scope.filled(child_of(element, "app-path").text), file, folder, "coordinator-app")
-    check_namespace(root, scope.verdicts)
-    known = {**_defaults(root, its_file, folder), **scope.known}
-    for name, one in settings_of(element, "configuration").items():
-        scope.verdicts.take(one.line, f"{name}={one.value}")
-        if one.value != f"${{{name}}}":
-            known[name] = Property(one.line, scope.filled(one.value))
-    return Coordinator(root, its_file, folder, PropertyScope(known, scope.verdicts))
+def _load_bundle_member(
+    element: XmlElement, file: str, directory: ConfinedDirectory, scope: PropertyScope
+) -> CoordinatorTranslator:
+    scope.filter_children(element, "app-path", "configuration")
+    member_file, root = load_document(
+        scope.expand(require_child(element, "app-path").text), file, directory, "coordinator-app"
+    )
+    check_namespace(root, scope.report)
+    known = {**_load_default_properties(root, member_file, directory), **scope.properties}
+    for name, prop in get_properties(element, "configuration").items():
+        scope.report.add_line(prop.line, f"{name}={prop.value}")
+        if prop.value != f"${{{name}}}":
+            known[name] = Property(prop.line, scope.expand(prop.value))
+    return CoordinatorTranslator(root, member_file, directory, PropertyScope(known, scope.report))

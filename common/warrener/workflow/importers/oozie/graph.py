@@ -20,21 +20,21 @@ from functools import reduce
 from graphlib import CycleError, TopologicalSorter
 from operator import and_
 
-from warrener.core.errors import InvalidWorkflow
-from warrener.core.validation import printable
-from warrener.fs.confined import Line
-from warrener.workflow.importers.base import Verdicts
-from warrener.workflow.importers.oozie.document import Element
-from warrener.workflow.planning.graph import find_circle, shown_circle
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.validation import format_name
+from warrener.fs.confined import SourceLocation
+from warrener.workflow.importers.base import ImportReport
+from warrener.workflow.importers.oozie.document import XmlElement
+from warrener.workflow.planning.graph import find_cycle, format_cycle
 
 MAX_NODES = 10_000
 """Oozie takes definitions of 100,000 characters by default, which hold a tenth of this."""
 
-OK, ERROR = "succeeded", "failed"
+OUTCOME_OK, OUTCOME_ERROR = "succeeded", "failed"
 """The outcomes of an action, by which its ways go on."""
 
 
-class Sort(StrEnum):
+class NodeType(StrEnum):
     """The sorts of nodes, by their elements."""
 
     START = "start"
@@ -47,207 +47,231 @@ class Sort(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class NodeTransition:
     """A transition. `outcome`: that of the action which it follows; `condition`: when a decision takes it."""
 
     to: str
-    line: Line
+    line: SourceLocation
     outcome: str = ""
     condition: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class FlowNode:
     """A node with its ways, in their order. The start has no name of its own."""
 
     name: str
-    sort: Sort
-    element: Element
-    ways: tuple[Way, ...] = ()
+    node_type: NodeType
+    element: XmlElement
+    transitions: tuple[NodeTransition, ...] = ()
 
     @property
-    def line(self) -> Line:
+    def line(self) -> SourceLocation:
         return self.element.line
 
 
-class NodeReader:
+class NodeParser:
     """Reads nodes, and notes their lines and problems."""
 
-    def __init__(self, verdicts: Verdicts) -> None:
-        self._verdicts = verdicts
+    def __init__(self, report: ImportReport) -> None:
+        self._report = report
 
-    def read(self, element: Element) -> Node:
+    def parse(self, element: XmlElement) -> FlowNode:
         """Read the element of a node."""
-        sort = Sort(element.name)
-        self._verdicts.take(element.line, str(element))
-        name = "" if sort is Sort.START else self._attribute(element, "name")
-        return Node(name, sort, element, tuple(_WAYS[sort](self, element)) if sort in _WAYS else ())
+        node_type = NodeType(element.name)
+        self._report.add_line(element.line, str(element))
+        name = "" if node_type is NodeType.START else self._require_attribute(element, "name")
+        return FlowNode(
+            name,
+            node_type,
+            element,
+            tuple(_TRANSITION_PARSERS[node_type](self, element)) if node_type in _TRANSITION_PARSERS else (),
+        )
 
-    def _attribute(self, element: Element, name: str) -> str:
+    def _require_attribute(self, element: XmlElement, name: str) -> str:
         value = element.attributes.get(name, "").strip()
         if not value:
-            self._verdicts.wrong(element.line, f'<{printable(element.name)}> has no {name}="…"')
+            self._report.add_problem(element.line, f'<{format_name(element.name)}> has no {name}="…"')
         return value
 
-    def _way(self, element: Element, outcome: str = "", condition: str | None = None, to: str = "to") -> Way:
-        self._verdicts.take(element.line, str(element))
-        return Way(self._attribute(element, to), element.line, outcome, condition)
+    def _parse_transition(
+        self, element: XmlElement, outcome: str = "", condition: str | None = None, to: str = "to"
+    ) -> NodeTransition:
+        self._report.add_line(element.line, str(element))
+        return NodeTransition(self._require_attribute(element, to), element.line, outcome, condition)
 
-    def only(self, element: Element) -> Iterator[Way]:
-        yield self._way(element)
+    def parse_single_transition(self, element: XmlElement) -> Iterator[NodeTransition]:
+        yield self._parse_transition(element)
 
-    def of_action(self, element: Element) -> Iterator[Way]:
-        for name, outcome in (("ok", OK), ("error", ERROR)):
-            found = element.first(name)
+    def parse_action_transitions(self, element: XmlElement) -> Iterator[NodeTransition]:
+        for name, outcome in (("ok", OUTCOME_OK), ("error", OUTCOME_ERROR)):
+            found = element.find(name)
             if found is None:
-                self._verdicts.wrong(element.line, f'this action has no <{name} to="…"/>')
+                self._report.add_problem(element.line, f'this action has no <{name} to="…"/>')
             else:
-                yield self._way(found, outcome)
+                yield self._parse_transition(found, outcome)
 
-    def of_fork(self, element: Element) -> Iterator[Way]:
-        paths = list(element.each("path"))
+    def parse_fork_transitions(self, element: XmlElement) -> Iterator[NodeTransition]:
+        paths = list(element.find_all("path"))
         if not paths:
-            self._verdicts.wrong(element.line, 'this fork has no <path start="…"/>')
-        yield from (self._way(path, to="start") for path in paths)
+            self._report.add_problem(element.line, 'this fork has no <path start="…"/>')
+        yield from (self._parse_transition(path, to="start") for path in paths)
 
-    def of_decision(self, element: Element) -> Iterator[Way]:
-        switch = element.first("switch") or element
-        cases, default = list(switch.each("case")), switch.first("default")
+    def parse_decision_transitions(self, element: XmlElement) -> Iterator[NodeTransition]:
+        switch = element.find("switch") or element
+        cases, default = list(switch.find_all("case")), switch.find("default")
         if not cases or default is None:
-            self._verdicts.wrong(element.line, "a decision has a <switch> with at least one <case>, and a <default>")
-        yield from (self._way(case, condition=case.text) for case in cases)
+            self._report.add_problem(
+                element.line, "a decision has a <switch> with at least one <case>, and a <default>"
+            )
+        yield from (self._parse_transition(case, condition=case.text) for case in cases)
         if default is not None:
-            yield self._way(default)
+            yield self._parse_transition(default)
 
 
-_WAYS: Mapping[Sort, Callable[[NodeReader, Element], Iterator[Way]]] = {
-    Sort.START: NodeReader.only, Sort.ACTION: NodeReader.of_action, Sort.FORK: NodeReader.of_fork,
-    Sort.JOIN: NodeReader.only, Sort.DECISION: NodeReader.of_decision,
-}  # fmt: skip
+_TRANSITION_PARSERS: Mapping[NodeType, Callable[[NodeParser, XmlElement], Iterator[NodeTransition]]] = {
+    NodeType.START: NodeParser.parse_single_transition,
+    NodeType.ACTION: NodeParser.parse_action_transitions,
+    NodeType.FORK: NodeParser.parse_fork_transitions,
+    NodeType.JOIN: NodeParser.parse_single_transition,
+    NodeType.DECISION: NodeParser.parse_decision_transitions,
+}
 """How the ways of nodes are read; the others have none."""
 
 
-_MOST_JOINS = 5
+_MAX_REPORTED_JOINS = 5
 """How many joins of one fork are told."""
 
 
 @dataclass(frozen=True, slots=True)
-class Edge:
+class FlowEdge:
     """A way from one node to another, by their numbers. `place`: its own among the ways that lead there."""
 
     source: int
     target: int
-    way: Way
-    place: int
+    transition: NodeTransition
+    index: int
 
 
-class Flow:
+class FlowGraph:
     """The nodes of a workflow, by numbers. Problems are noted; without any, all of them are whole."""
 
-    def __init__(self, nodes: Sequence[Node], verdicts: Verdicts) -> None:
+    def __init__(self, nodes: Sequence[FlowNode], report: ImportReport) -> None:
         self.nodes = nodes
-        self.out: list[list[Edge]] = [[] for _ in nodes]
-        self.into: list[list[Edge]] = [[] for _ in nodes]
+        self.outgoing: list[list[FlowEdge]] = [[] for _ in nodes]
+        self.incoming: list[list[FlowEdge]] = [[] for _ in nodes]
         """The ways to each node from those that the token can reach."""
-        self.order: list[int] = []
+        self.topological_order: list[int] = []
         """The nodes that the token can reach, each after those that lead to it."""
-        self.forks: dict[int, int] = {}
+        self.fork_by_join: dict[int, int] = {}
         """The fork that each join ends."""
-        self.joins: dict[int, int] = {}
+        self.join_by_fork: dict[int, int] = {}
         """The join of each fork."""
-        self.within: set[int] = set()
+        self.parallel_nodes: set[int] = set()
         """The nodes on the paths of a fork: others may run meanwhile."""
-        self.ends: set[int] = set()
+        self.nodes_reaching_end: set[int] = set()
         """The nodes from which a way leads to an end."""
-        self._verdicts = verdicts
-        self._numbers = self._named()
-        self._connect()
-        if not verdicts.found_problems:
-            self._pair()
-            self._look_around()
+        self._report = report
+        self._numbers = self._index_nodes()
+        self._build_edges()
+        if not report.has_problems:
+            self._match_forks()
+            self._classify_nodes()
 
     # ── names and ways ──────────────────────────────────────────────────────────────────────────────────────
 
-    def _named(self) -> dict[str, int]:
+    def _index_nodes(self) -> dict[str, int]:
         numbers: dict[str, int] = {}
         for n, node in enumerate(self.nodes):
             if node.name and numbers.setdefault(node.name, n) != n:
                 first = self.nodes[numbers[node.name]].line
-                self._verdicts.wrong(node.line, f"there is a node '{printable(node.name)}' already: {first}")
+                self._report.add_problem(node.line, f"there is a node '{format_name(node.name)}' already: {first}")
         return numbers
 
-    def _connect(self) -> None:
+    def _build_edges(self) -> None:
         """Follow all ways from the start."""
-        left = [n for n, node in enumerate(self.nodes) if node.sort is Sort.START]
-        reached = set(left)
-        while left:
-            n = left.pop()
-            for way in self.nodes[n].ways:
-                if way.to in self._numbers:
-                    target = self._numbers[way.to]
-                    edge = Edge(n, target, way, len(self.into[target]))
-                    self.out[n].append(edge)
-                    self.into[edge.target].append(edge)
+        pending = [n for n, node in enumerate(self.nodes) if node.node_type is NodeType.START]
+        reached = set(pending)
+        while pending:
+            n = pending.pop()
+            for transition in self.nodes[n].transitions:
+                if transition.to in self._numbers:
+                    target = self._numbers[transition.to]
+                    edge = FlowEdge(n, target, transition, len(self.incoming[target]))
+                    self.outgoing[n].append(edge)
+                    self.incoming[edge.target].append(edge)
                     if edge.target not in reached:
                         reached.add(edge.target)
-                        left.append(edge.target)
-                elif way.to:
-                    self._verdicts.wrong(way.line, f"there is no node '{printable(way.to)}'", way.to, self._numbers)
-        if circle := find_circle([[edge.target for edge in out] for out in self.out]):
-            names = shown_circle([printable(self.nodes[n].name) for n in circle])
-            way = next(edge.way for edge in self.out[circle[0]] if edge.target == circle[1])
-            self._verdicts.wrong(way.line, f"leads in a circle: {names}; Oozie knows no loops")
+                        pending.append(edge.target)
+                elif transition.to:
+                    self._report.add_problem(
+                        transition.line,
+                        f"there is no node '{format_name(transition.to)}'",
+                        transition.to,
+                        self._numbers,
+                    )
+        if cycle := find_cycle([[edge.target for edge in out] for out in self.outgoing]):
+            names = format_cycle([format_name(self.nodes[n].name) for n in cycle])
+            transition = next(edge.transition for edge in self.outgoing[cycle[0]] if edge.target == cycle[1])
+            self._report.add_problem(transition.line, f"leads in a circle: {names}; Oozie knows no loops")
             return
-        before = {n: [edge.source for edge in self.into[n]] for n in sorted(reached)}
-        self.order = list(TopologicalSorter(before).static_order())
+        predecessors = {n: [edge.source for edge in self.incoming[n]] for n in sorted(reached)}
+        self.topological_order = list(TopologicalSorter(predecessors).static_order())
 
     # ── forks and joins ─────────────────────────────────────────────────────────────────────────────────────
 
-    def _pair(self) -> None:
+    def _match_forks(self) -> None:
         """Find the join of each fork: the one that all its paths come to, unless they come to none."""
         joins: dict[int, frozenset[int]] = {}
         """The joins to which the token of a node comes next, not counting those of forks behind the node."""
-        for n in reversed(self.order):
-            sort = self.nodes[n].sort
-            found = _union(
-                frozenset([edge.target]) if self.nodes[edge.target].sort is Sort.JOIN else joins[edge.target]
-                for edge in self.out[n]
+        for n in reversed(self.topological_order):
+            node_type = self.nodes[n].node_type
+            found = _union_joins(
+                frozenset([edge.target]) if self.nodes[edge.target].node_type is NodeType.JOIN else joins[edge.target]
+                for edge in self.outgoing[n]
             )
-            joins[n] = self._behind(n, found, joins) if sort is Sort.FORK else found
-        start = self.order[0]
+            joins[n] = self._record_join(n, found, joins) if node_type is NodeType.FORK else found
+        start = self.topological_order[0]
         for join in sorted(joins[start]):
-            self._verdicts.wrong(self.nodes[join].line, "this join is reached by a way without a fork")
+            self._report.add_problem(self.nodes[join].line, "this join is reached by a way without a fork")
 
-    def _behind(self, fork: int, found: frozenset[int], joins: dict[int, frozenset[int]]) -> frozenset[int]:
+    def _record_join(self, fork: int, found: frozenset[int], joins: dict[int, frozenset[int]]) -> frozenset[int]:
         """Note the join of a fork; return the joins to which its token comes after that."""
         node = self.nodes[fork]
         if len(found) != 1:
-            names = ", ".join(sorted(f"'{printable(self.nodes[join].name)}'" for join in found)[:5])
-            says = f"its paths come to different joins: {names}" if found else "none of its paths comes to a join"
-            self._verdicts.wrong(node.line, f"the fork '{printable(node.name)}' needs one join: {says}")
+            names = ", ".join(sorted(f"'{format_name(self.nodes[join].name)}'" for join in found)[:5])
+            message = f"its paths come to different joins: {names}" if found else "none of its paths comes to a join"
+            self._report.add_problem(node.line, f"the fork '{format_name(node.name)}' needs one join: {message}")
             return frozenset()
         (join,) = found
-        self.joins[fork] = join
-        if self.forks.setdefault(join, fork) != fork:
-            names = " and ".join(f"'{printable(self.nodes[n].name)}'" for n in (fork, self.forks[join]))
-            self._verdicts.wrong(self.nodes[join].line, f"this join ends two forks, {names}; each needs its own")
-        return _union(
-            frozenset([edge.target]) if self.nodes[edge.target].sort is Sort.JOIN else joins[edge.target]
-            for edge in self.out[join]
+        self.join_by_fork[fork] = join
+        if self.fork_by_join.setdefault(join, fork) != fork:
+            names = " and ".join(f"'{format_name(self.nodes[n].name)}'" for n in (fork, self.fork_by_join[join]))
+            self._report.add_problem(self.nodes[join].line, f"this join ends two forks, {names}; each needs its own")
+        return _union_joins(
+            frozenset([edge.target]) if self.nodes[edge.target].node_type is NodeType.JOIN else joins[edge.target]
+            for edge in self.outgoing[join]
         )
 
-    def _look_around(self) -> None:
-        for n in self.order:
+    def _classify_nodes(self) -> None:
+        for n in self.topological_order:
             node = self.nodes[n]
-            before = [self.forks[n]] if n in self.forks else [edge.source for edge in self.into[n]]
-            if any(one in self.within or (node.sort is not Sort.JOIN and self._is_fork(one)) for one in before):
-                self.within.add(n)
-        for n in reversed(self.order):
-            if self.nodes[n].sort is Sort.END or any(edge.target in self.ends for edge in self.out[n]):
-                self.ends.add(n)
+            predecessors = (
+                [self.fork_by_join[n]] if n in self.fork_by_join else [edge.source for edge in self.incoming[n]]
+            )
+            if any(
+                source in self.parallel_nodes or (node.node_type is not NodeType.JOIN and self._is_fork(source))
+                for source in predecessors
+            ):
+                self.parallel_nodes.add(n)
+        for n in reversed(self.topological_order):
+            if self.nodes[n].node_type is NodeType.END or any(
+                edge.target in self.nodes_reaching_end for edge in self.outgoing[n]
+            ):
+                self.nodes_reaching_end.add(n)
 
     def _is_fork(self, n: int) -> bool:
-        return self.nodes[n].sort is Sort.FORK
+        return self.nodes[n].node_type is NodeType.FORK
 
     # ── figures ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -258,160 +282,168 @@ class Flow:
         A pair counts twice if it follows success as well as failure. Nodes count that the token never reaches, too.
         """
         nodes = self.nodes
-        known = [[self._numbers[way.to] for way in node.ways if way.to in self._numbers] for node in nodes]
-        behind: dict[int, int] = {}
+        successors = [
+            [self._numbers[transition.to] for transition in node.transitions if transition.to in self._numbers]
+            for node in nodes
+        ]
+        reachable_actions: dict[int, int] = {}
         """The actions to which a node leads, through nodes that are none; as bits, for there may be very many pairs."""
-        for n in self._backwards(known):
-            behind[n] = 1 << n if nodes[n].sort is Sort.ACTION else 0
-            for to in known[n] if nodes[n].sort is not Sort.ACTION else ():
-                behind[n] |= behind.get(to, 0)
-        actions = [n for n, node in enumerate(nodes) if node.sort is Sort.ACTION]
-        edges = sum(behind.get(to, 0).bit_count() for n in actions for to in known[n])
-        return {"actions": len(actions), "transitions": sum(len(node.ways) for node in nodes), "edges": edges}
+        for n in self._sort_reversed(successors):
+            reachable_actions[n] = 1 << n if nodes[n].node_type is NodeType.ACTION else 0
+            for to in successors[n] if nodes[n].node_type is not NodeType.ACTION else ():
+                reachable_actions[n] |= reachable_actions.get(to, 0)
+        actions = [n for n, node in enumerate(nodes) if node.node_type is NodeType.ACTION]
+        edges = sum(reachable_actions.get(to, 0).bit_count() for n in actions for to in successors[n])
+        return {"actions": len(actions), "transitions": sum(len(node.transitions) for node in nodes), "edges": edges}
 
-    def _backwards(self, known: Sequence[Sequence[int]]) -> Iterable[int]:
+    def _sort_reversed(self, successors: Sequence[Sequence[int]]) -> Iterable[int]:
         """Return the nodes, each after those to which it leads; without the unreached ones if these have circles."""
         try:
-            return list(TopologicalSorter(dict(enumerate(known))).static_order())
+            return list(TopologicalSorter(dict(enumerate(successors))).static_order())
         except CycleError:
-            return reversed(self.order)
+            return reversed(self.topological_order)
 
 
-def _union(sets: Iterable[frozenset[int]]) -> frozenset[int]:
+def _union_joins(sets: Iterable[frozenset[int]]) -> frozenset[int]:
     """Join sets of joins. More than a few are wrong anyway, so the others are left out."""
     found: frozenset[int] = frozenset()
-    for one in sets:
-        if not one <= found and len(found) < _MOST_JOINS:
-            found |= one
+    for joins in sets:
+        if not joins <= found and len(found) < _MAX_REPORTED_JOINS:
+            found |= joins
     return found
 
 
-_MOST_SHARED = 10
+_MAX_SHARED_NEEDS = 10
 """A fork after more tasks than these gets a joint, so that its paths do not repeat all of them."""
-_MOST_NEEDS = 1_000_000
+_MAX_TOTAL_NEEDS = 1_000_000
 """How many needs the gates of a workflow may have together."""
 
 
 @dataclass(frozen=True, slots=True)
-class Gate:
+class NodeDependencies:
     """The needs of a node: tasks, each with the outcomes after which it counts. `name`: that of its joint."""
 
     name: str
     needs: Mapping[str, frozenset[str]]
     is_any: bool = False
     """Whether one of the needs is enough."""
-    surely: int = 0
+    guaranteed_mask: int = 0
     """The nodes that have succeeded whenever it opens, as bits of their numbers."""
 
 
-class Gates:
+class DependencyResolver:
     """The gates of the nodes that the token can reach; a node without one cannot be reached after all."""
 
-    def __init__(self, flow: Flow) -> None:
-        self.joints: dict[str, Gate] = {}
+    def __init__(self, flow: FlowGraph) -> None:
+        self.join_tasks: dict[str, NodeDependencies] = {}
         """The tasks without work, by name."""
         self._flow = flow
-        self._gates: dict[int, Gate | None] = {}
-        self._needs_left = _MOST_NEEDS
-        self._arrivals = _arrivals(flow)
-        for n in flow.order:
-            self._gates[n] = self._count(self._gate(n))
+        self._dependencies: dict[int, NodeDependencies | None] = {}
+        self._needs_left = _MAX_TOTAL_NEEDS
+        self._arrival_masks = _compute_arrival_masks(flow)
+        for n in flow.topological_order:
+            self._dependencies[n] = self._charge_needs(self._resolve_node(n))
 
-    def __getitem__(self, n: int) -> Gate | None:
-        return self._gates[n]
+    def __getitem__(self, n: int) -> NodeDependencies | None:
+        return self._dependencies[n]
 
-    def settled(self, gate: Gate) -> Gate:
+    def add_join_task(self, gate: NodeDependencies) -> NodeDependencies:
         """Put a joint behind a gate; return the gate that needs nothing but it."""
-        self.joints.setdefault(gate.name, gate)
-        return Gate(gate.name, {gate.name: frozenset([OK])}, surely=gate.surely)
+        self.join_tasks.setdefault(gate.name, gate)
+        return NodeDependencies(gate.name, {gate.name: frozenset([OUTCOME_OK])}, guaranteed_mask=gate.guaranteed_mask)
 
-    def _count(self, gate: Gate | None) -> Gate | None:
+    def _charge_needs(self, gate: NodeDependencies | None) -> NodeDependencies | None:
         self._needs_left -= len(gate.needs) if gate else 0
         if self._needs_left < 0:
-            raise InvalidWorkflow([f"its nodes are too entangled: they have more than {_MOST_NEEDS:,} needs"])
+            raise InvalidWorkflowError([f"its nodes are too entangled: they have more than {_MAX_TOTAL_NEEDS:,} needs"])
         return gate
 
-    def _gate(self, n: int) -> Gate | None:
-        node, into = self._flow.nodes[n], self._flow.into[n]
-        if node.sort is Sort.START:
-            return Gate("start", {})
-        if node.sort is Sort.JOIN:
-            return self._all(node.name, [self._count(path) for path in self._paths(n)])
-        if node.sort is Sort.END:  # outside of a fork nothing else runs, and the run ends by itself
-            into = [edge for edge in into if edge.source in self._flow.within or self._is_fork(edge.source)]
-        gate = self._any(node.name, into)
-        is_wide = gate is not None and node.sort is Sort.FORK and len(gate.needs) > _MOST_SHARED
-        return self.settled(gate) if gate and is_wide else gate
+    def _resolve_node(self, n: int) -> NodeDependencies | None:
+        node, incoming = self._flow.nodes[n], self._flow.incoming[n]
+        if node.node_type is NodeType.START:
+            return NodeDependencies("start", {})
+        if node.node_type is NodeType.JOIN:
+            return self._combine_all(node.name, [self._charge_needs(path) for path in self._resolve_fork_paths(n)])
+        if node.node_type is NodeType.END:  # outside of a fork nothing else runs, and the run ends by itself
+            incoming = [
+                edge for edge in incoming if edge.source in self._flow.parallel_nodes or self._is_fork(edge.source)
+            ]
+        gate = self._combine_any(node.name, incoming)
+        is_wide = gate is not None and node.node_type is NodeType.FORK and len(gate.needs) > _MAX_SHARED_NEEDS
+        return self.add_join_task(gate) if gate and is_wide else gate
 
     def _is_fork(self, n: int) -> bool:
-        return self._flow.nodes[n].sort is Sort.FORK
+        return self._flow.nodes[n].node_type is NodeType.FORK
 
-    def _paths(self, join: int) -> list[Gate | None]:
+    def _resolve_fork_paths(self, join: int) -> list[NodeDependencies | None]:
         """Return a gate for each path of a fork: any of the ways by which the path comes to its join."""
-        into = self._flow.into[join]
+        incoming = self._flow.incoming[join]
         name = self._flow.nodes[join].name
-        ways = dict.fromkeys(_bits(self._flow, self._arrivals, edge) for edge in self._flow.out[self._flow.forks[join]])
+        masks = dict.fromkeys(
+            _get_edge_mask(self._flow, self._arrival_masks, edge)
+            for edge in self._flow.outgoing[self._flow.fork_by_join[join]]
+        )
         return [
-            self._any(f"{name}+{number}", [into[place] for place in _places(bits)])
-            for number, bits in enumerate(ways, 1)
+            self._combine_any(f"{name}+{number}", [incoming[index] for index in _iter_set_bits(bits)])
+            for number, bits in enumerate(masks, 1)
         ]
 
-    def _behind(self, edge: Edge) -> Gate | None:
+    def _resolve_edge(self, edge: FlowEdge) -> NodeDependencies | None:
         """Return what opens one way."""
-        node, gate = self._flow.nodes[edge.source], self._gates[edge.source]
-        if gate is None or node.sort not in (Sort.ACTION, Sort.DECISION):
+        node, gate = self._flow.nodes[edge.source], self._dependencies[edge.source]
+        if gate is None or node.node_type not in (NodeType.ACTION, NodeType.DECISION):
             return gate
-        outcome = edge.way.outcome or edge.way.to
-        surely = gate.surely | (outcome == OK) << edge.source
-        return Gate(f"{node.name}+{outcome}", {node.name: frozenset([outcome])}, surely=surely)
+        outcome = edge.transition.outcome or edge.transition.to
+        guaranteed = gate.guaranteed_mask | (outcome == OUTCOME_OK) << edge.source
+        return NodeDependencies(f"{node.name}+{outcome}", {node.name: frozenset([outcome])}, guaranteed_mask=guaranteed)
 
-    def _any(self, name: str, edges: Iterable[Edge]) -> Gate | None:
+    def _combine_any(self, name: str, edges: Iterable[FlowEdge]) -> NodeDependencies | None:
         """Join ways of which one is enough; None if none of them can be taken."""
-        found = [gate for edge in edges if (gate := self._behind(edge)) is not None]
+        found = [gate for edge in edges if (gate := self._resolve_edge(edge)) is not None]
         if len(found) <= 1 or any(not gate.needs for gate in found):
             return next((gate for gate in found if not gate.needs), found[0] if found else None)
         needs: dict[str, frozenset[str]] = {}
-        surely = reduce(and_, (gate.surely for gate in found))
+        guaranteed = reduce(and_, (gate.guaranteed_mask for gate in found))
         for gate in found:
-            one = self.settled(gate) if len(gate.needs) > 1 and not gate.is_any else gate
-            for task, outcomes in one.needs.items():
+            resolved = self.add_join_task(gate) if len(gate.needs) > 1 and not gate.is_any else gate
+            for task, outcomes in resolved.needs.items():
                 needs[task] = needs.get(task, frozenset()) | outcomes
-        return Gate(name, needs, len(needs) > 1, surely)
+        return NodeDependencies(name, needs, len(needs) > 1, guaranteed)
 
-    def _all(self, name: str, gates: Iterable[Gate | None]) -> Gate | None:
+    def _combine_all(self, name: str, gates: Iterable[NodeDependencies | None]) -> NodeDependencies | None:
         """Join paths that are all needed; None if one of them never arrives."""
         needs: dict[str, frozenset[str]] = {}
-        surely = 0
+        guaranteed = 0
         for gate in gates:
             if gate is None:
                 return None
-            surely |= gate.surely
+            guaranteed |= gate.guaranteed_mask
             differs = any(needs.get(task, outcomes) != outcomes for task, outcomes in gate.needs.items())
-            needs |= (self.settled(gate) if gate.is_any or differs else gate).needs
-        return Gate(name, needs, surely=surely)
+            needs |= (self.add_join_task(gate) if gate.is_any or differs else gate).needs
+        return NodeDependencies(name, needs, guaranteed_mask=guaranteed)
 
 
-def _arrivals(flow: Flow) -> dict[int, int]:
+def _compute_arrival_masks(flow: FlowGraph) -> dict[int, int]:
     """Return the ways by which the token of each node can come to its next join, as bits in the order of `into`."""
     found: dict[int, int] = {}
-    for n in reversed(flow.order):
-        out = flow.out[n]
-        if flow.nodes[n].sort is Sort.FORK:  # it goes on behind its join
-            out = flow.out[flow.joins[n]]
+    for n in reversed(flow.topological_order):
+        out = flow.outgoing[n]
+        if flow.nodes[n].node_type is NodeType.FORK:  # it goes on behind its join
+            out = flow.outgoing[flow.join_by_fork[n]]
         bits = 0
         for edge in out:
-            bits |= _bits(flow, found, edge)
+            bits |= _get_edge_mask(flow, found, edge)
         found[n] = bits
     return found
 
 
-def _bits(flow: Flow, arrivals: Mapping[int, int], edge: Edge) -> int:
-    if flow.nodes[edge.target].sort is Sort.JOIN:
-        return 1 << edge.place
+def _get_edge_mask(flow: FlowGraph, arrivals: Mapping[int, int], edge: FlowEdge) -> int:
+    if flow.nodes[edge.target].node_type is NodeType.JOIN:
+        return 1 << edge.index
     return arrivals[edge.target]
 
 
-def _places(bits: int) -> Iterator[int]:
+def _iter_set_bits(bits: int) -> Iterator[int]:
     while bits:
         yield (bits & -bits).bit_length() - 1
         bits &= bits - 1

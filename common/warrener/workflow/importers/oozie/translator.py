@@ -15,310 +15,350 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from warrener.core.errors import InvalidWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.validation import printable
-from warrener.scheduling.retries import LONGEST
-from warrener.workflow.importers.base import NOTHING, Answer, Verdicts, stand_in, task_names
-from warrener.workflow.importers.oozie.actions import ActionReader, ActionWriter, NoProgram, captures
-from warrener.workflow.importers.oozie.document import Element
-from warrener.workflow.importers.oozie.expressions import (
-    Names,
-    Untranslatable,
-    as_condition,
-    as_template,
-    never,
-    without_expressions,
+from warrener.core.validation import format_name
+from warrener.scheduling.retries import MAX_DURATION
+from warrener.workflow.importers.base import NOOP_JOB, ImportReport, ImportStatus, build_failing_job, build_task_names
+from warrener.workflow.importers.oozie.actions import (
+    ActionJobBuilder,
+    ActionReader,
+    UnsupportedActionError,
+    captures_output,
 )
-from warrener.workflow.importers.oozie.graph import ERROR, OK, Flow, Gate, Gates, Node, Sort
-from warrener.workflow.importers.oozie.properties import Parameters
+from warrener.workflow.importers.oozie.document import XmlElement
+from warrener.workflow.importers.oozie.expressions import (
+    NameResolver,
+    UntranslatableError,
+    build_failing_expression,
+    strip_expressions,
+    translate_condition,
+    translate_template,
+)
+from warrener.workflow.importers.oozie.graph import (
+    OUTCOME_ERROR,
+    OUTCOME_OK,
+    DependencyResolver,
+    FlowGraph,
+    FlowNode,
+    NodeDependencies,
+    NodeType,
+)
+from warrener.workflow.importers.oozie.properties import WorkflowParameters
 
-_MINUTES = {None: 1, "MINUTES": 1, "HOURS": 60, "DAYS": 24 * 60}
-_LONGEST_MINUTES = 365 * _MINUTES["DAYS"]
-_PRODUCT = re.compile(r"\$\{\s*([\w.-]{1,200})(?:\s*\*\s*(MINUTES|HOURS|DAYS))?\s*\}")
-_NUMBER = re.compile(r"[0-9]{1,9}")
+_MINUTES_PER_UNIT = {None: 1, "MINUTES": 1, "HOURS": 60, "DAYS": 24 * 60}
+_MAX_DEADLINE_MINUTES = 365 * _MINUTES_PER_UNIT["DAYS"]
+_PRODUCT_PATTERN = re.compile(r"\$\{\s*([\w.-]{1,200})(?:\s*\*\s*(MINUTES|HOURS|DAYS))?\s*\}")
+_NUMBER_PATTERN = re.compile(r"[0-9]{1,9}")
 
 
-def deadline_of(
-    parent: Element, parameters: Parameters, verdicts: Verdicts, since: str = "the beginning of the run"
+def translate_sla(
+    parent: XmlElement, parameters: WorkflowParameters, report: ImportReport, since: str = "the beginning of the run"
 ) -> dict[str, Json]:
     """Return the field `deadline` for the `<sla:info>` within an element; empty if there is none."""
-    info = parent.first("info")
+    info = parent.find("info")
     if info is None:
         return {}
-    verdicts.take(info.line, str(info))
-    end = info.first("should-end")
-    minutes = None if end is None else _minutes(end.text, parameters)
-    if minutes is None or minutes > _LONGEST_MINUTES:
-        says = "<should-end> is no known number of minutes within a year: write deadline into the workflow"
-        verdicts.judge(info.line, Answer.LEFT_OUT, says)
+    report.add_line(info.line, str(info))
+    end = info.find("should-end")
+    minutes = None if end is None else _parse_minutes(end.text, parameters)
+    if minutes is None or minutes > _MAX_DEADLINE_MINUTES:
+        message = "<should-end> is no known number of minutes within a year: write deadline into the workflow"
+        report.set_status(info.line, ImportStatus.IGNORED, message)
         return {}
-    verdicts.judge(info.line, Answer.PARTLY, f"only <should-end> is kept: a deadline, from {since}")
+    report.set_status(info.line, ImportStatus.PARTIAL, f"only <should-end> is kept: a deadline, from {since}")
     return {"deadline": f"{minutes}m"}
 
 
-def _minutes(text: str, parameters: Parameters) -> int | None:
+def _parse_minutes(text: str, parameters: WorkflowParameters) -> int | None:
     """Read `30`, `${limit}` or `${2 * HOURS}`; None for anything else."""
     number, unit = text, None
-    if product := _PRODUCT.fullmatch(text):
-        number, unit = parameters.filled(f"${{{product[1]}}}") or product[1], product[2]
-    return int(number) * _MINUTES[unit] if _NUMBER.fullmatch(number) else None
+    if product := _PRODUCT_PATTERN.fullmatch(text):
+        number, unit = parameters.expand(f"${{{product[1]}}}") or product[1], product[2]
+    return int(number) * _MINUTES_PER_UNIT[unit] if _NUMBER_PATTERN.fullmatch(number) else None
 
 
-MOST_RETRIES = 100
-_USUAL_MINUTES = 10
-_LONGEST_MINUTES_RETRIES = int(LONGEST.total_seconds() // 60)
+MAX_RETRIES = 100
+_DEFAULT_RETRY_MINUTES = 10
+_MAX_RETRY_MINUTES = int(MAX_DURATION.total_seconds() // 60)
 
 
-def retry_of(action: Element, verdicts: Verdicts) -> dict[str, Json]:
+def translate_retry(action: XmlElement, report: ImportReport) -> dict[str, Json]:
     """Return the section `retry` of an action; empty if it has none."""
-    count = _number(action, "retry-max", 0, verdicts)
-    minutes = _number(action, "retry-interval", _USUAL_MINUTES, verdicts)
-    if count > MOST_RETRIES:
-        verdicts.judge(action.line, Answer.PARTLY, f"a task is tried again at most {MOST_RETRIES} times")
+    count = _parse_int_attribute(action, "retry-max", 0, report)
+    minutes = _parse_int_attribute(action, "retry-interval", _DEFAULT_RETRY_MINUTES, report)
+    if count > MAX_RETRIES:
+        report.set_status(action.line, ImportStatus.PARTIAL, f"a task is tried again at most {MAX_RETRIES} times")
     if not count:
         return {}
-    count = min(count, MOST_RETRIES)
-    grows = action.attributes.get("retry-policy", "").strip().lower() == "exponential"
-    longest = min(minutes * 2 ** (count - 1) if grows else minutes, _LONGEST_MINUTES_RETRIES)
+    count = min(count, MAX_RETRIES)
+    is_exponential = action.attributes.get("retry-policy", "").strip().lower() == "exponential"
+    max_minutes = min(minutes * 2 ** (count - 1) if is_exponential else minutes, _MAX_RETRY_MINUTES)
     retry: dict[str, Json] = {
         "count": count,
-        "delay": f"{min(minutes, _LONGEST_MINUTES_RETRIES)}m",
-        "backoff": 2 if grows else 1,
+        "delay": f"{min(minutes, _MAX_RETRY_MINUTES)}m",
+        "backoff": 2 if is_exponential else 1,
     }
-    return {**retry, "max_delay": f"{longest}m"} if longest > 60 else retry  # noqa: PLR2004 - the usual one is an hour
+    return {**retry, "max_delay": f"{max_minutes}m"} if max_minutes > 60 else retry  # noqa: PLR2004 - the usual one is an hour
 
 
-def _number(action: Element, name: str, usual: int, verdicts: Verdicts) -> int:
-    said = action.attributes.get(name, "").strip()
-    if not said:
-        return usual
-    if said.isascii() and said.isdecimal():
-        return int(said[:9])
-    verdicts.judge(action.line, Answer.NO, f"{name} is no number, and is taken for {usual}")
-    return usual
+def _parse_int_attribute(action: XmlElement, name: str, default: int, report: ImportReport) -> int:
+    text = action.attributes.get(name, "").strip()
+    if not text:
+        return default
+    if text.isascii() and text.isdecimal():
+        return int(text[:9])
+    report.set_status(action.line, ImportStatus.UNSUPPORTED, f"{name} is no number, and is taken for {default}")
+    return default
 
 
-MAX_BYTES = 8 * 1024 * 1024
+MAX_JOBS_BYTES = 8 * 1024 * 1024
 """How long the jobs of a workflow may be together: `<global>` repeats itself in each of them."""
 
-_JOINT = "Several ways meet here; there is no work"
-_FIRST = 9
+_JOIN_TASK_DESCRIPTION = "Several ways meet here; there is no work"
+_TERMINAL_PRIORITY = 9
 """The priority of tasks that end a run."""
-ENDS: dict[str, Json] = {"job": NOTHING, "abort_on": {"exit": 0, "as": "succeeded"}, "priority": _FIRST}
+END_TASK: dict[str, Json] = {
+    "job": NOOP_JOB,
+    "abort_on": {"exit": 0, "as": "succeeded"},
+    "priority": _TERMINAL_PRIORITY,
+}
 
 
-class Surroundings(NamedTuple):
+class TranslationContext(NamedTuple):
     """The parts of a workflow that all of its nodes share."""
 
-    parameters: Parameters
-    folder: str
+    parameters: WorkflowParameters
+    directory: str
     """Its folder, within that of the import."""
-    settings: Mapping[str, str]
+    global_properties: Mapping[str, str]
     """The properties that `<global>` gives to all actions, as templates."""
-    asked: frozenset[str]
+    referenced_actions: frozenset[str]
     """The actions for whose output its expressions may ask."""
     suspended: frozenset[str]
     """The nodes before which Oozie waits for a person; `*`: all."""
 
 
 @dataclass(frozen=True, slots=True)
-class SubWorkflow:
+class SubWorkflowAction:
     """The element of an action that runs another workflow, and the names in its expressions."""
 
-    body: Element
-    names: Names
+    body: XmlElement
+    resolver: NameResolver
 
 
-class Translation:
+class FlowTranslator:
     """Writes the tasks of one workflow. `sub_workflow` returns the section of a task that runs another one."""
 
     def __init__(
-        self, flow: Flow, around: Surroundings, verdicts: Verdicts,
-        sub_workflow: Callable[[SubWorkflow], dict[str, Json]],
+        self, flow: FlowGraph, context: TranslationContext, report: ImportReport,
+        sub_workflow: Callable[[SubWorkflowAction], dict[str, Json]],
     ) -> None:  # fmt: skip
-        self._flow, self._around, self._verdicts, self._sub_workflow = flow, around, verdicts, sub_workflow
-        self._gates = Gates(flow)
+        self._flow, self._context, self._report, self._sub_workflow = flow, context, report, sub_workflow
+        self._dependencies = DependencyResolver(flow)
         self._numbers = {node.name: n for n, node in enumerate(flow.nodes)}
-        self._names = task_names([*self._numbers, *(name for name in self._gates.joints if name not in self._numbers)])
-        self._recovering, self._allowed = self._excuses()
-        self._asked: set[str] = set()
+        self._names = build_task_names(
+            [*self._numbers, *(name for name in self._dependencies.join_tasks if name not in self._numbers)]
+        )
+        self._failure_handlers, self._allowed_failures = self._classify_failures()
+        self._referenced_actions: set[str] = set()
         """The actions whose output the present node asks for."""
-        self._bytes_left = MAX_BYTES
+        self._bytes_left = MAX_JOBS_BYTES
 
-    def tasks(self) -> dict[str, Json]:
+    def build_tasks(self) -> dict[str, Json]:
         """Return the tasks, in the order of the file."""
-        reached = {*self._flow.order}
+        reached = {*self._flow.topological_order}
         tasks: dict[str, Json] = {}
         for n, node in enumerate(self._flow.nodes):
-            gate = self._gates[n] if n in reached else None
-            if gate is None and node.sort is not Sort.END:
-                self._verdicts.judge(node.line, Answer.LEFT_OUT, "no way leads here, so Oozie never runs it")
-            elif gate is not None and node.sort in _WRITERS:
-                self._asked = set()
-                task = _WRITERS[node.sort](self, n)
-                if {node.name, "*"} & self._around.suspended:
+            dependencies = self._dependencies[n] if n in reached else None
+            if dependencies is None and node.node_type is not NodeType.END:
+                self._report.set_status(node.line, ImportStatus.IGNORED, "no way leads here, so Oozie never runs it")
+            elif dependencies is not None and node.node_type in _NODE_TRANSLATORS:
+                self._referenced_actions = set()
+                task = _NODE_TRANSLATORS[node.node_type](self, n)
+                if {node.name, "*"} & self._context.suspended:
                     task = {"approve": True, **task}
-                tasks[self._names[node.name]] = self._placed(node.name, self._gate_for(node, gate)) | task
-            elif node.name and node.name in self._around.suspended:
-                says = f"this {node.sort} has no task that could wait for a person: suspend on an action or a decision"
-                self._verdicts.judge(node.line, Answer.NO, says)
-        for name, gate in self._gates.joints.items():
-            tasks[self._names[name]] = {**self._placed(name, gate), "description": _JOINT, "job": dict(NOTHING)}
-        return tasks or {"end": {"job": dict(NOTHING)}}
+                tasks[self._names[node.name]] = (
+                    self._build_needs(node.name, self._adjust_dependencies(node, dependencies)) | task
+                )
+            elif node.name and node.name in self._context.suspended:
+                message = (
+                    f"this {node.node_type} has no task that could wait for a person: "
+                    "suspend on an action or a decision"
+                )
+                self._report.set_status(node.line, ImportStatus.UNSUPPORTED, message)
+        for name, dependencies in self._dependencies.join_tasks.items():
+            tasks[self._names[name]] = {
+                **self._build_needs(name, dependencies),
+                "description": _JOIN_TASK_DESCRIPTION,
+                "job": dict(NOOP_JOB),
+            }
+        return tasks or {"end": {"job": dict(NOOP_JOB)}}
 
     # ── needs ───────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _gate_for(self, node: Node, gate: Gate) -> Gate:
+    def _adjust_dependencies(self, node: FlowNode, dependencies: NodeDependencies) -> NodeDependencies:
         """Return the gate of a node that asks for outputs, by which it needs their tasks, too: then all are needed."""
-        if not self._asked or not gate.is_any:
-            return gate
-        joint = Gate(f"{node.name}+any", gate.needs, is_any=True)
-        self._names.setdefault(joint.name, self._free(joint.name))
-        return self._gates.settled(joint)
+        if not self._referenced_actions or not dependencies.is_any:
+            return dependencies
+        join_task = NodeDependencies(f"{node.name}+any", dependencies.needs, is_any=True)
+        self._names.setdefault(join_task.name, self._make_unique_name(join_task.name))
+        return self._dependencies.add_join_task(join_task)
 
-    def _free(self, name: str) -> str:
-        return task_names([*self._names.values(), name])[name]
+    def _make_unique_name(self, name: str) -> str:
+        return build_task_names([*self._names.values(), name])[name]
 
-    def _placed(self, name: str, gate: Gate) -> dict[str, Json]:
+    def _build_needs(self, name: str, dependencies: NodeDependencies) -> dict[str, Json]:
         """Return the fields of a task that say when it runs, and its name in Oozie if it is another one."""
         task: dict[str, Json] = {} if self._names[name] == name else {"description": name}
-        if gate.needs:
-            needs = sorted(gate.needs.items(), key=lambda need: self._numbers.get(need[0], len(self._numbers)))
-            task["needs"] = [self._need(one, outcomes) for one, outcomes in needs]
-        return {**task, "join": "any"} if gate.is_any else task
+        if dependencies.needs:
+            needs = sorted(dependencies.needs.items(), key=lambda need: self._numbers.get(need[0], len(self._numbers)))
+            task["needs"] = [self._build_need(upstream, outcomes) for upstream, outcomes in needs]
+        return {**task, "join": "any"} if dependencies.is_any else task
 
-    def _need(self, name: str, outcomes: frozenset[str]) -> Json:
+    def _build_need(self, name: str, outcomes: frozenset[str]) -> Json:
         task = self._names[name]
         n = self._numbers.get(name)
-        if n is not None and self._flow.nodes[n].sort is Sort.DECISION:
+        if n is not None and self._flow.nodes[n].node_type is NodeType.DECISION:
             cases = sorted(self._names[outcome] for outcome in outcomes)
             return {"task": task, "case": cases[0] if len(cases) == 1 else cases}
-        if outcomes == {OK}:
+        if outcomes == {OUTCOME_OK}:
             return task
-        return {"task": task, "on": ERROR if outcomes == {ERROR} else "done"}
+        return {"task": task, "on": OUTCOME_ERROR if outcomes == {OUTCOME_ERROR} else "done"}
 
-    def _excuses(self) -> tuple[set[int], set[int]]:
+    def _classify_failures(self) -> tuple[set[int], set[int]]:
         """Return the actions that make up for failures, and those whose failure is allowed.
 
         A failure after which the token may still come to an end fails no run; where it comes to a kill, that does.
         """
         flow, recovering, allowed = self._flow, set[int](), set[int]()
-        for n in flow.order:
-            for edge in flow.out[n]:
-                if edge.way.outcome == ERROR and edge.target in flow.ends:
-                    if self._makes_up(edge.target, flow.nodes[n].name):
+        for n in flow.topological_order:
+            for edge in flow.outgoing[n]:
+                if edge.transition.outcome == OUTCOME_ERROR and edge.target in flow.nodes_reaching_end:
+                    if self._is_failure_handler(edge.target, flow.nodes[n].name):
                         recovering.add(edge.target)
                     else:
                         allowed.add(n)
         return recovering, allowed
 
-    def _makes_up(self, handler: int, name: str) -> bool:
+    def _is_failure_handler(self, handler: int, name: str) -> bool:
         """Tell whether the end of a node decides about the failure before it: if it fails, the run does."""
-        gate = self._gates[handler]
-        follows = gate is not None and ERROR in gate.needs.get(name, ())
-        fails = [self._flow.nodes[edge.target].sort for edge in self._flow.out[handler] if edge.way.outcome == ERROR]
-        return follows and fails == [Sort.KILL]
+        dependencies = self._dependencies[handler]
+        follows = dependencies is not None and OUTCOME_ERROR in dependencies.needs.get(name, ())
+        fails = [
+            self._flow.nodes[edge.target].node_type
+            for edge in self._flow.outgoing[handler]
+            if edge.transition.outcome == OUTCOME_ERROR
+        ]
+        return follows and fails == [NodeType.KILL]
 
     # ── one node ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _names_for(self, n: int) -> Names:
+    def _build_resolver(self, n: int) -> NameResolver:
         """Return where the expressions of a node find their values."""
 
         def output(action: str, key: str) -> str:
-            number, gate = self._numbers.get(action), self._gates[n]
-            body = _body(self._flow.nodes[number].element) if number is not None else None
-            if body is None or not captures(body):
-                raise Untranslatable(f"'{printable(action)}' has no output here")
-            if gate is None or not gate.surely >> (number or 0) & 1:
-                raise Untranslatable(f"'{printable(action)}' need not have run before")
-            self._asked.add(action)
+            number, dependencies = self._numbers.get(action), self._dependencies[n]
+            body = _get_action_body(self._flow.nodes[number].element) if number is not None else None
+            if body is None or not captures_output(body):
+                raise UntranslatableError(f"'{format_name(action)}' has no output here")
+            if dependencies is None or not dependencies.guaranteed_mask >> (number or 0) & 1:
+                raise UntranslatableError(f"'{format_name(action)}' need not have run before")
+            self._referenced_actions.add(action)
             return f"(tasks['{self._names[action]}'].output[{key!r}] | default(''))"
 
-        return Names(lambda name: f"params.{self._around.parameters.use(name)}", output)
+        return NameResolver(lambda name: f"params.{self._context.parameters.register(name)}", output)
 
-    def _action(self, n: int) -> dict[str, Json]:
+    def _translate_action(self, n: int) -> dict[str, Json]:
         node = self._flow.nodes[n]
         task: dict[str, Json] = {}
-        if n in self._recovering:
+        if n in self._failure_handlers:
             task["recovers"] = True
-        if n in self._allowed:
+        if n in self._allowed_failures:
             task["allow_failure"] = True
-        task |= deadline_of(node.element, self._around.parameters, self._verdicts)
-        if retry := retry_of(node.element, self._verdicts):
+        task |= translate_sla(node.element, self._context.parameters, self._report)
+        if retry := translate_retry(node.element, self._report):
             task["retry"] = retry
         if "cred" in node.element.attributes:
-            self._verdicts.judge(node.line, Answer.NO, "there are no credentials here")
-        work = self._work(n, node)
-        self._bytes_left -= sum(map(len, work.get("job", {}).get("argv", ())))
+            self._report.set_status(node.line, ImportStatus.UNSUPPORTED, "there are no credentials here")
+        body = self._translate_action_body(n, node)
+        self._bytes_left -= sum(map(len, body.get("job", {}).get("argv", ())))
         if self._bytes_left < 0:
-            raise InvalidWorkflow([f"{node.line}: its jobs have more than {MAX_BYTES // 1024**2} MiB together"])
-        return task | work
+            raise InvalidWorkflowError(
+                [f"{node.line}: its jobs have more than {MAX_JOBS_BYTES // 1024**2} MiB together"]
+            )
+        return task | body
 
-    def _work(self, n: int, node: Node) -> dict[str, Json]:
-        body = _body(node.element)
+    def _translate_action_body(self, n: int, node: FlowNode) -> dict[str, Json]:
+        body = _get_action_body(node.element)
         if body is None:
-            self._verdicts.wrong(node.line, "this action does not say what it does, such as <shell>")
-            return {"job": dict(NOTHING)}
+            self._report.add_problem(node.line, "this action does not say what it does, such as <shell>")
+            return {"job": dict(NOOP_JOB)}
         for child in (body, *body.children):
-            self._verdicts.take(child.line, str(child))
-        names = self._names_for(n)
+            self._report.add_line(child.line, str(child))
+        names = self._build_resolver(n)
         try:
             if body.name == "sub-workflow":
-                return self._sub_workflow(SubWorkflow(body, names))
-            writer = ActionWriter(ActionReader(body, names, self._around.settings), self._verdicts, self._around.folder)
-            return {"job": writer.write(is_asked=node.name in self._around.asked)}
-        except (NoProgram, Untranslatable) as fault:
-            self._asked = set()
-            self._verdicts.judge(body.line, Answer.NO, str(fault))
-            return {"job": stand_in(f"{node.name}: {fault}")}
+                return self._sub_workflow(SubWorkflowAction(body, names))
+            builder = ActionJobBuilder(
+                ActionReader(body, names, self._context.global_properties), self._report, self._context.directory
+            )
+            return {"job": builder.build(is_output_used=node.name in self._context.referenced_actions)}
+        except (UnsupportedActionError, UntranslatableError) as error:
+            self._referenced_actions = set()
+            self._report.set_status(body.line, ImportStatus.UNSUPPORTED, str(error))
+            return {"job": build_failing_job(f"{node.name}: {error}")}
 
-    def _decision(self, n: int) -> dict[str, Json]:
+    def _translate_decision(self, n: int) -> dict[str, Json]:
         node = self._flow.nodes[n]
-        names = self._names_for(n)
+        names = self._build_resolver(n)
         switch: dict[str, Json] = {"cases": {}}
-        for number, way in enumerate(node.ways, 1):
-            if way.condition is None:
-                switch["default"] = self._names[way.to]
+        for number, transition in enumerate(node.transitions, 1):
+            if transition.condition is None:
+                switch["default"] = self._names[transition.to]
                 continue
             try:
-                condition = as_condition(way.condition, names)
-            except Untranslatable as fault:
-                self._verdicts.judge(way.line, Answer.NO, f"{fault}; the switch fails if it comes to this case")
-                condition = never(str(fault))
+                condition = translate_condition(transition.condition, names)
+            except UntranslatableError as error:
+                self._report.set_status(
+                    transition.line, ImportStatus.UNSUPPORTED, f"{error}; the switch fails if it comes to this case"
+                )
+                condition = build_failing_expression(str(error))
             if condition in switch["cases"]:  # the first of them is taken, and the other one has to be there
                 condition = f"{condition} and {number} > 0"
-            switch["cases"][condition] = self._names[way.to]
+            switch["cases"][condition] = self._names[transition.to]
         return {"switch": switch}
 
-    def _kill(self, n: int) -> dict[str, Json]:
+    def _translate_kill(self, n: int) -> dict[str, Json]:
         node = self._flow.nodes[n]
-        element = node.element.first("message")
+        element = node.element.find("message")
         text = element.text if element else ""
         try:
-            message = as_template(text, self._names_for(n))
-        except Untranslatable as fault:
-            message = without_expressions(text)
+            message = translate_template(text, self._build_resolver(n))
+        except UntranslatableError as error:
+            message = strip_expressions(text)
             if element:
-                self._verdicts.take(element.line, str(element))
-                self._verdicts.judge(element.line, Answer.LEFT_OUT, f"{fault}; the task that failed says why")
-        says = ["/bin/sh", "-c", 'echo "$1" >&2; exit 1', "sh", message or node.name]
-        return {"job": {"argv": says}, "abort_on": {"exit": 1, "as": "failed"}, "priority": _FIRST}
+                self._report.add_line(element.line, str(element))
+                self._report.set_status(element.line, ImportStatus.IGNORED, f"{error}; the task that failed says why")
+        argv = ["/bin/sh", "-c", 'echo "$1" >&2; exit 1', "sh", message or node.name]
+        return {"job": {"argv": argv}, "abort_on": {"exit": 1, "as": "failed"}, "priority": _TERMINAL_PRIORITY}
 
-    def _end(self, n: int) -> dict[str, Json]:
-        for edge in self._flow.into[n]:
-            if edge.source in self._flow.within or self._flow.nodes[edge.source].sort is Sort.FORK:
-                says = "on a path of a fork; what else runs then is cancelled, and the run succeeds"
-                self._verdicts.judge(edge.way.line, Answer.PARTLY, says)
-        return dict(ENDS)
-
-
-_WRITERS: Mapping[Sort, Callable[[Translation, int], dict[str, Json]]] = {
-    Sort.ACTION: Translation._action, Sort.DECISION: Translation._decision, Sort.KILL: Translation._kill,  # noqa: SLF001
-    Sort.END: Translation._end,  # noqa: SLF001
-}  # fmt: skip
+    def _translate_end(self, n: int) -> dict[str, Json]:
+        for edge in self._flow.incoming[n]:
+            if edge.source in self._flow.parallel_nodes or self._flow.nodes[edge.source].node_type is NodeType.FORK:
+                message = "on a path of a fork; what else runs then is cancelled, and the run succeeds"
+                self._report.set_status(edge.transition.line, ImportStatus.PARTIAL, message)
+        return dict(END_TASK)
 
 
-def _body(action: Element) -> Element | None:
+_NODE_TRANSLATORS: Mapping[NodeType, Callable[[FlowTranslator, int], dict[str, Json]]] = {
+    NodeType.ACTION: FlowTranslator._translate_action,
+    NodeType.DECISION: FlowTranslator._translate_decision,
+    NodeType.KILL: FlowTranslator._translate_kill,  # noqa: SLF001
+    NodeType.END: FlowTranslator._translate_end,  # noqa: SLF001
+}
+
+
+def _get_action_body(action: XmlElement) -> XmlElement | None:
     """Return the element that says what an action does."""
     return next((child for child in action.children if child.name not in ("ok", "error", "info")), None)

@@ -20,273 +20,307 @@ from typing import Final
 
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import TaskFailed, Unavailable, WarrenerError
+from warrener.core.errors import TaskFailedError, UnavailableError, WarrenerError
 from warrener.core.ids import AttemptRef, new_run_id
-from warrener.core.sizes import size_text
-from warrener.core.task_queues import HERE
-from warrener.fs.safe_io import read_regular
-from warrener.fs.site import ID_FILE
-from warrener.scheduling.alerts import one_line
-from warrener.targets.base import CannotTell, Ended, Job, Lost, Postponed, Started, Target, Words
-from warrener.targets.remote.diagnostics import HostFacts
-from warrener.worker.failover import KeepersWords
-from warrener.workflow.spec.kinds import SetupSection
-from warrener.workflow.targets_config import NOTHING, Described, TargetFields, read_described
-from warrener_services.cli.doctor.findings import Condition, Finding, fault, unused, warning, well
-from warrener_services.cli.doctor.targets.probe import SURVEY, Visit, complaint
-from warrener_services.cli.doctor.targets.slurm import ask_slurm, try_options
-from warrener_services.cli.formatting.terminal import say_aside, span
-from warrener_services.job_submission.launch import behind
-from warrener_services.job_submission.remote_site import OtherSite
-from warrener_services.job_submission.target_factory import JobsPlace
+from warrener.core.sizes import format_size
+from warrener.core.task_queues import LOCAL_TARGET
+from warrener.fs.safe_io import read_regular_file
+from warrener.fs.site import SITE_ID_FILE
+from warrener.scheduling.alerts import to_single_line
+from warrener.targets.base import (
+    ActiveWorkerRecord,
+    Job,
+    JobFinished,
+    JobHandle,
+    JobLost,
+    JobPostponed,
+    JobStatusUnknown,
+    Target,
+)
+from warrener.targets.remote.diagnostics import HostDiagnostics
+from warrener.worker.failover import ActiveWorkerState
+from warrener.workflow.spec.kinds import SetupSpec
+from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
+from warrener_services.cli.doctor.findings import CheckStatus, Finding, fault, ok, skipped, warning
+from warrener_services.cli.doctor.targets.probe import PROBE_MODULE, TargetProbe, format_command_error
+from warrener_services.cli.doctor.targets.slurm import check_slurm, check_slurm_options
+from warrener_services.cli.formatting.terminal import format_duration, print_stderr
+from warrener_services.job_submission.launch import wrap_with_setup
+from warrener_services.job_submission.remote_site import RemoteSiteClient
+from warrener_services.job_submission.target_factory import TargetFactory
 
-_FEW_BYTES: Final = 10**9
-_FEW_FILES: Final = 10_000
-_SKEW_S: Final = 60.0
-_IS_THERE: Final = 'test -x "$(type -P "$0")" || { echo "there is no command $0" >&2; exit 1; }'
+_MIN_FREE_BYTES: Final = 10**9
+_MIN_FREE_FILES: Final = 10_000
+_MAX_CLOCK_SKEW_S: Final = 60.0
+_COMMAND_EXISTS_SCRIPT: Final = 'test -x "$(type -P "$0")" || { echo "there is no command $0" >&2; exit 1; }'
 
 
-def judge_host(facts: HostFacts, root: Path, now_s: float) -> Iterator[Finding]:
+def evaluate_host(facts: HostDiagnostics, root: Path, now_s: float) -> Iterator[Finding]:
     """Judge the folder of the jobs, and the clock there."""
-    about = "jobs' folder"
+    subject = "jobs' folder"
     files = "" if facts.free_files is None else f", for {facts.free_files:,} more files"
-    room = f"{root} has {size_text(facts.free_bytes)} free{files}; a quota may allow less"
-    is_tight = facts.free_bytes < _FEW_BYTES or (facts.free_files is not None and facts.free_files < _FEW_FILES)
-    yield warning(about, room, "make room: `warrener targets clean`") if is_tight else well(about, room)
+    space = f"{root} has {format_size(facts.free_bytes)} free{files}; a quota may allow less"
+    is_tight = facts.free_bytes < _MIN_FREE_BYTES or (
+        facts.free_files is not None and facts.free_files < _MIN_FREE_FILES
+    )
+    yield warning(subject, space, "make room: `warrener targets clean`") if is_tight else ok(subject, space)
     if not facts.has_links:
-        says = "its file system has no hard links, which keep a job from running twice"
-        yield fault(about, says, "choose a folder on another file system")
+        message = "its file system has no hard links, which keep a job from running twice"
+        yield fault(subject, message, "choose a folder on another file system")
     if not facts.is_private:
-        yield warning(about, "other accounts there can enter it", f"chmod 700 {root}")
-    if abs(skew_s := facts.now_s - now_s) > _SKEW_S:
-        says = f"it is {abs(skew_s):,.0f} s {'ahead of' if skew_s > 0 else 'behind'} ours; no decision rests on it"
-        yield warning("clock there", says, "mind that when you compare logs")
+        yield warning(subject, "other accounts there can enter it", f"chmod 700 {root}")
+    if abs(skew_s := facts.now_s - now_s) > _MAX_CLOCK_SKEW_S:
+        message = f"it is {abs(skew_s):,.0f} s {'ahead of' if skew_s > 0 else 'behind'} ours; no decision rests on it"
+        yield warning("clock there", message, "mind that when you compare logs")
 
 
-def judge_keeper(name: str, words: Words) -> Finding:
+def evaluate_active_worker(name: str, lease: ActiveWorkerRecord) -> Finding:
     """Say which worker looks after the jobs."""
-    about = "keeper"
-    if not words.token:
-        return unused(about, f"no worker {name} has been at work there yet")
-    said = KeepersWords.read(words.said)
-    if words.silent_s < said.lease_s and not said.left:
-        return well(about, f"worker {name} on {said.host} looks after the jobs")
-    silent = f"nobody has looked after the jobs of {name} for {span(words.silent_s)}; they go on"
-    return warning(about, silent, f"start a worker {name}, on {said.host} or another host")
+    subject = "keeper"
+    if not lease.token:
+        return skipped(subject, f"no worker {name} has been at work there yet")
+    holder = ActiveWorkerState.parse(lease.payload)
+    if lease.age_s < holder.lease_s and not holder.left:
+        return ok(subject, f"worker {name} on {holder.host} looks after the jobs")
+    silent = f"nobody has looked after the jobs of {name} for {format_duration(lease.age_s)}; they go on"
+    return warning(subject, silent, f"start a worker {name}, on {holder.host} or another host")
 
 
-def judge_accounts(described: Described, settings: Settings) -> Iterator[Finding]:
+def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iterator[Finding]:
     """Say for each target whose accounts its jobs have, and whether a worker with these settings gets any."""
-    about = "accounts"
-    for name, target in described.targets.items():
+    subject = "accounts"
+    for name, target in targets_config.targets.items():
         if target.accounts:
-            says = f"jobs on {name} run under their owners' accounts, and owners are only claimed"
-            yield warning(about, says, "give the gateway's token, and rights to submit by AMQP, to admins only")
+            message = f"jobs on {name} run under their owners' accounts, and owners are only claimed"
+            yield warning(subject, message, "give the gateway's token, and rights to submit by AMQP, to admins only")
         else:
-            yield well(about, f"all jobs on {name} run under one account, and can read one another's files")
+            yield ok(subject, f"all jobs on {name} run under one account, and can read one another's files")
         if name == settings.target and settings.account not in (target.accounts.values() or ("",)):
-            mend = "set WARRENER_ACCOUNT to one of its `accounts`" if target.accounts else "unset WARRENER_ACCOUNT"
-            yield fault(about, f"a worker with these settings gets no job of {name}", mend)
+            remedy = "set WARRENER_ACCOUNT to one of its `accounts`" if target.accounts else "unset WARRENER_ACCOUNT"
+            yield fault(subject, f"a worker with these settings gets no job of {name}", remedy)
 
 
-async def try_programs(visit: Visit, name: str, target: TargetFields, described: Described) -> AsyncIterator[Finding]:
+async def check_applications(
+    probe: TargetProbe, name: str, target: TargetSpec, targets_config: TargetsConfig
+) -> AsyncIterator[Finding]:
     """Run the `init` lines of a target, and look for each of its programs behind its modules."""
     if target.init:
-        answer = await visit.run(behind(SetupSection(init=target.init), ["true"]))
-        mend = f"correct targets.{name}.init in the targets file"
-        yield well("init", "each line succeeds") if answer.code == 0 else fault("init", complaint(answer), mend)
-    for program, places in described.programs.items():
-        if (there := places.get(name)) is not None:
-            setup = SetupSection(init=target.init, modules=there.modules)
-            answer = await visit.run(behind(setup, ["bash", "-c", _IS_THERE, there.argv[0]]))
-            if answer.code == 0:
-                yield well("program", f"{program} is there")
+        result = await probe.run(wrap_with_setup(SetupSpec(init=target.init), ["true"]))
+        remedy = f"correct targets.{name}.init in the targets file"
+        yield (
+            ok("init", "each line succeeds")
+            if result.code == 0
+            else fault("init", format_command_error(result), remedy)
+        )
+    for application, places in targets_config.programs.items():
+        if (installed := places.get(name)) is not None:
+            setup = SetupSpec(init=target.init, modules=installed.modules)
+            result = await probe.run(wrap_with_setup(setup, ["bash", "-c", _COMMAND_EXISTS_SCRIPT, installed.argv[0]]))
+            if result.code == 0:
+                yield ok("program", f"{application} is there")
             else:
-                mend = f"correct programs.{program}.{name} in the targets file, unless only the nodes have it"
-                if "module: command not found" in answer.err:
-                    mend = f"jobs have no login shell: add `source /etc/profile` to targets.{name}.init"
-                yield fault("program", f"{program}: {complaint(answer)}", mend)
+                remedy = f"correct programs.{application}.{name} in the targets file, unless only the nodes have it"
+                if "module: command not found" in result.stderr:
+                    remedy = f"jobs have no login shell: add `source /etc/profile` to targets.{name}.init"
+                yield fault("program", f"{application}: {format_command_error(result)}", remedy)
 
 
-COMMAND: Final = ("/bin/sh", "-c", "uname -n")
-_ABOUT: Final = "test job"
-_NOTE: Final = '{"worker": "(targets check)"}'
+TEST_JOB_COMMAND: Final = ("/bin/sh", "-c", "uname -n")
+_TEST_JOB_SUBJECT: Final = "test job"
+_TEST_JOB_METADATA: Final = '{"worker": "(targets check)"}'
 """No worker has this name, so none takes the job for its own."""
-_LEAVE_S: Final = 30.0
-_SAID: Final = 300
+_CLEANUP_TIMEOUT_S: Final = 30.0
+_MAX_OUTPUT_CHARS: Final = 300
 
 
-async def try_job(target: Target, job: Job, within_s: float, tell: Callable[[str], None]) -> Finding:
+async def run_test_job(target: Target, job: Job, timeout_s: float, on_wait: Callable[[str], None]) -> Finding:
     """Run a job, and remove it again. `tell` hears what it waits for."""
-    started = Started(AttemptRef(new_run_id(datetime.now(UTC), 0, SystemRandom()), 0, 1), _NOTE)
+    started = JobHandle(AttemptRef(new_run_id(datetime.now(UTC), 0, SystemRandom()), 0, 1), _TEST_JOB_METADATA)
     began_s = time.monotonic()
-    starting = asyncio.create_task(_start(target, started, job))
+    starting = asyncio.create_task(_start_test_job(target, started, job))
     try:
-        async with asyncio.timeout(within_s):
-            if isinstance(answer := await asyncio.shield(starting), Postponed):
-                return warning(_ABOUT, answer.why, "try again later")
-            end = await _end_of(target, started, tell)
-            return await _judged(target, started, end, time.monotonic() - began_s)
+        async with asyncio.timeout(timeout_s):
+            if isinstance(result := await asyncio.shield(starting), JobPostponed):
+                return warning(_TEST_JOB_SUBJECT, result.reason, "try again later")
+            end = await _wait_for_test_job(target, started, on_wait)
+            return await _evaluate_test_job(target, started, end, time.monotonic() - began_s)
     except TimeoutError:
-        return warning(_ABOUT, f"it has not ended within {span(within_s)}", "try again with a longer --wait")
-    except TaskFailed as error:
-        return fault(_ABOUT, str(error), "mend this, then check again")
+        return warning(
+            _TEST_JOB_SUBJECT, f"it has not ended within {format_duration(timeout_s)}", "try again with a longer --wait"
+        )
+    except TaskFailedError as error:
+        return fault(_TEST_JOB_SUBJECT, str(error), "mend this, then check again")
     finally:
-        with suppress(OSError, TaskFailed):  # a time-out, too; the site is cleaned now and then
-            async with asyncio.timeout(_LEAVE_S):
-                if isinstance(await starting, Started):
-                    await target.end(started, "cancelled")
-                    await _end_of(target, started, lambda _: None)
-                    await target.forget(started)
+        with suppress(OSError, TaskFailedError):  # a time-out, too; the site is cleaned now and then
+            async with asyncio.timeout(_CLEANUP_TIMEOUT_S):
+                if isinstance(await starting, JobHandle):
+                    await target.kill(started, "cancelled")
+                    await _wait_for_test_job(target, started, lambda _: None)
+                    await target.clean_up(started)
 
 
-async def _start(target: Target, started: Started, job: Job) -> Started | Postponed:
-    await target.found()  # as a worker does first; it waits until the host is reached
-    return await target.start(started.ref, job, note=started.note)
+async def _start_test_job(target: Target, started: JobHandle, job: Job) -> JobHandle | JobPostponed:
+    await target.list_jobs()  # as a worker does first; it waits until the host is reached
+    return await target.start(started.ref, job, metadata=started.metadata)
 
 
-async def _end_of(target: Target, started: Started, tell: Callable[[str], None]) -> Ended | Lost:
-    told = ""
-    while not isinstance(state := (await target.look([started], 2.0))[started.ref], Ended | Lost):
-        reason = state.why if isinstance(state, CannotTell) else state.reason
-        if reason and reason != told:
-            tell(told := reason)
+async def _wait_for_test_job(
+    target: Target, started: JobHandle, on_wait: Callable[[str], None]
+) -> JobFinished | JobLost:
+    last_reason = ""
+    while not isinstance(state := (await target.poll([started], 2.0))[started.ref], JobFinished | JobLost):
+        reason = state.reason if isinstance(state, JobStatusUnknown) else state.reason
+        if reason and reason != last_reason:
+            on_wait(last_reason := reason)
     return state
 
 
-async def _judged(target: Target, started: Started, state: Ended | Lost, took_s: float) -> Finding:
-    if isinstance(state, Lost):
-        return fault(_ABOUT, state.why, "the nodes need the jobs' folder, and the same Python at the same path")
-    pieces = await asyncio.to_thread(target.recorded(started).read, _SAID)
-    printed = one_line(b"".join(piece.data for piece in pieces).decode(errors="replace"), _SAID)
-    if state.exit_code or state.stopped or state.error:
-        why = state.error or state.stopped or f"exit code {state.exit_code}: {printed}"
-        return fault(_ABOUT, f"it has failed: {why}", "mend this, then check again")
-    return well(_ABOUT, f"it ran on {printed}, and its end was seen after {span(took_s)}")
+async def _evaluate_test_job(
+    target: Target, started: JobHandle, state: JobFinished | JobLost, took_s: float
+) -> Finding:
+    if isinstance(state, JobLost):
+        return fault(
+            _TEST_JOB_SUBJECT, state.reason, "the nodes need the jobs' folder, and the same Python at the same path"
+        )
+    chunks = await asyncio.to_thread(target.open_output(started).read, _MAX_OUTPUT_CHARS)
+    printed = to_single_line(b"".join(chunk.data for chunk in chunks).decode(errors="replace"), _MAX_OUTPUT_CHARS)
+    if state.exit_code or state.stop_reason or state.error:
+        reason = state.error or state.stop_reason or f"exit code {state.exit_code}: {printed}"
+        return fault(_TEST_JOB_SUBJECT, f"it has failed: {reason}", "mend this, then check again")
+    return ok(_TEST_JOB_SUBJECT, f"it ran on {printed}, and its end was seen after {format_duration(took_s)}")
 
 
-ABOUT = "host of the jobs"
-_TEST_JOB_S = 60.0
-_SITE_S = 25.0
+TARGET_SUBJECT = "host of the jobs"
+_TEST_JOB_TIMEOUT_S = 60.0
+_SITE_TIMEOUT_S = 25.0
 
-_Further = Callable[[Visit], AsyncIterator[Finding]]
+_ExtraChecks = Callable[[TargetProbe], AsyncIterator[Finding]]
 
 
-async def look(settings: Settings) -> list[Finding]:
+async def check_target_host(settings: Settings) -> list[Finding]:
     """Look at the host and at its batch system."""
     if not settings.jobs_at and not settings.batch_system:
-        return [unused(ABOUT, "it is that of their worker, without a batch system"), *await _other_sites(settings)]
-    return [finding async for finding in _visited(settings, None)]
+        return [
+            skipped(TARGET_SUBJECT, "it is that of their worker, without a batch system"),
+            *await _check_other_sites(settings),
+        ]
+    return [finding async for finding in _run_target_checks(settings, None)]
 
 
-async def look_at_accounts(settings: Settings) -> list[Finding]:
+async def check_accounts(settings: Settings) -> list[Finding]:
     """Say under whose accounts jobs run."""
     try:
-        return list(judge_accounts(await _described(settings), settings))
+        return list(evaluate_accounts(await _fetch_targets_config(settings), settings))
     except WarrenerError:
         return []  # that is a finding about the gateway
 
 
-def check(settings: Settings, *, job_within_s: float | None) -> AsyncIterator[Finding]:
+def check_target(settings: Settings, *, job_timeout_s: float | None) -> AsyncIterator[Finding]:
     """Look as the doctor does, then try what the targets file says; with a time for it, run a job, too."""
-    return _visited(settings, partial(_tried, job_within_s=job_within_s))
+    return _run_target_checks(settings, partial(_run_extended_checks, job_timeout_s=job_timeout_s))
 
 
-async def _visited(settings: Settings, further: _Further | None) -> AsyncIterator[Finding]:
+async def _run_target_checks(settings: Settings, extra_checks: _ExtraChecks | None) -> AsyncIterator[Finding]:
     """Yield the findings of one visit. The further looks are left out behind a fault, which they would only repeat."""
-    for finding in await _other_sites(settings):
+    for finding in await _check_other_sites(settings):
         yield finding
-    async with JobsPlace(settings) as place:
+    async with TargetFactory(settings) as place:
         try:
-            channel = await place.way(program=SURVEY)() if settings.jobs_at else None
-            with closing(Visit(place, channel)) as visit:
-                is_sound = True
-                async for finding in _seen(visit, channel.noise_bytes if channel else 0):
-                    is_sound &= finding.health is not Condition.FAULT
+            channel = await place.build_connector(program=PROBE_MODULE)() if settings.jobs_at else None
+            with closing(TargetProbe(place, channel)) as probe:
+                is_healthy = True
+                async for finding in _run_basic_checks(probe, channel.banner_bytes if channel else 0):
+                    is_healthy &= finding.status is not CheckStatus.FAULT
                     yield finding
-                if further is not None and is_sound:
-                    async for finding in further(visit):
+                if extra_checks is not None and is_healthy:
+                    async for finding in extra_checks(probe):
                         yield finding
-        except Unavailable as error:
-            yield fault(ABOUT, str(error), "see docs/operating/clusters.md")
+        except UnavailableError as error:
+            yield fault(TARGET_SUBJECT, str(error), "see docs/operating/clusters.md")
         except OSError as error:
-            yield fault(ABOUT, str(error), f"let our user write to {place.site.root}, or make room there")
+            yield fault(TARGET_SUBJECT, str(error), f"let our user write to {place.site.root}, or make room there")
 
 
-async def _other_sites(settings: Settings) -> list[Finding]:
-    async with JobsPlace(settings) as place:
-        return await asyncio.gather(*(_other_site(site, settings) for site in place.other_sites.values()))
+async def _check_other_sites(settings: Settings) -> list[Finding]:
+    async with TargetFactory(settings) as place:
+        return await asyncio.gather(*(_check_other_site(site, settings) for site in place.remote_sites.values()))
 
 
-async def _other_site(site: OtherSite, settings: Settings) -> Finding:
-    about, mend = f"site {site.name}", "see WARRENER_OTHER_SITES in docs/operating/sites.md"
+async def _check_other_site(site: RemoteSiteClient, settings: Settings) -> Finding:
+    subject, remedy = f"site {site.name}", "see WARRENER_OTHER_SITES in docs/operating/sites.md"
     try:
-        found = await asyncio.wait_for(site.folder_id(), _SITE_S)
+        found = await asyncio.wait_for(site.get_site_dir_id(), _SITE_TIMEOUT_S)
     except (WarrenerError, OSError) as error:
-        return fault(about, str(error) or "it gives no answer", mend)
+        return fault(subject, str(error) or "it gives no answer", remedy)
     with suppress(OSError):
-        if read_regular(settings.site_folder / ID_FILE, 100).strip() == found.encode():
-            return fault(about, "the way leads to this worker's own folder", mend)
-    return well(about, f"the way leads to the folder of a site; its workers must have WARRENER_SITE={site.name}")
+        if read_regular_file(settings.site_dir / SITE_ID_FILE, 100).strip() == found.encode():
+            return fault(subject, "the way leads to this worker's own folder", remedy)
+    return ok(subject, f"the way leads to the folder of a site; its workers must have WARRENER_SITE={site.name}")
 
 
-async def _seen(visit: Visit, noise_bytes: int) -> AsyncIterator[Finding]:
-    place, settings = visit.place, visit.place.settings
-    facts, asked_s = await visit.facts(), time.time()
-    words = await visit.keeper()
-    where = f"{settings.jobs_at} answers in {(time.time() - asked_s) * 1000:.0f} ms" if settings.jobs_at else "this one"
-    yield well(ABOUT, f"{where}; jobs run as {facts.user}, under Python {facts.python}")
+async def _run_basic_checks(probe: TargetProbe, noise_bytes: int) -> AsyncIterator[Finding]:
+    place, settings = probe.place, probe.place.settings
+    facts, started_s = await probe.get_host_facts(), time.time()
+    lease = await probe.get_active_worker_lease()
+    where = (
+        f"{settings.jobs_at} answers in {(time.time() - started_s) * 1000:.0f} ms" if settings.jobs_at else "this one"
+    )
+    yield ok(TARGET_SUBJECT, f"{where}; jobs run as {facts.user}, under Python {facts.python}")
     if noise_bytes:
-        says = f"its start files print {noise_bytes:,} bytes. Jobs do not mind, but that breaks SFTP on many hosts"
-        yield warning("login shell", says, "let them print only in interactive shells")
-    for finding in judge_host(facts, place.site.root, asked_s):
+        message = f"its start files print {noise_bytes:,} bytes. Jobs do not mind, but that breaks SFTP on many hosts"
+        yield warning("login shell", message, "let them print only in interactive shells")
+    for finding in evaluate_host(facts, place.site.root, started_s):
         yield finding
     if settings.jobs_at or settings.batch_system:
-        yield judge_keeper(place.worker, words)
+        yield evaluate_active_worker(place.worker, lease)
     if settings.batch_system:
-        async for finding in ask_slurm(visit, facts.uid):
+        async for finding in check_slurm(probe, facts.uid):
             yield finding
 
 
-async def _tried(visit: Visit, *, job_within_s: float | None) -> AsyncIterator[Finding]:
-    place, settings = visit.place, visit.place.settings
+async def _run_extended_checks(probe: TargetProbe, *, job_timeout_s: float | None) -> AsyncIterator[Finding]:
+    place, settings = probe.place, probe.place.settings
     if settings.jobs_at:
-        yield await _second_session(place)
-    name, described = settings.target or HERE, NOTHING
+        yield await _check_second_session(place)
+    name, targets_config = settings.target or LOCAL_TARGET, EMPTY_TARGETS_CONFIG
     try:
-        described = await _described(settings)
+        targets_config = await _fetch_targets_config(settings)
     except WarrenerError as error:
-        yield unused("targets file", f"its options and programs were not tried: {error}")
-    if (target := described.target(name)) is None:
+        yield skipped("targets file", f"its options and programs were not tried: {error}")
+    if (target := targets_config.get_target(name)) is None:
         yield fault("targets file", f"it has no target {name}, so no job can name it", "add it, and apply the file")
-        target = TargetFields()
-    for finding in judge_accounts(Described(targets={name: target}) if described else NOTHING, settings):
+        target = TargetSpec()
+    for finding in evaluate_accounts(
+        TargetsConfig(targets={name: target}) if targets_config else EMPTY_TARGETS_CONFIG, settings
+    ):
         yield finding
     time_s = target.defaults.time.total_seconds() if target.defaults.time else None
-    usual = Job(COMMAND, place.site.root, timeout_s=time_s, resources=target.defaults.resources())
+    default_job = Job(TEST_JOB_COMMAND, place.site.root, timeout_s=time_s, resources=target.defaults.to_resources())
     if settings.batch_system:
-        async for finding in try_options(visit, usual, target.options):
+        async for finding in check_slurm_options(probe, default_job, target.options):
             yield finding
     elif target.options or max(target.largest.nodes or 1, target.largest.tasks or 1) > 1:
-        says = f"it offers options, nodes or tasks on {name}, and this worker has no batch system"
-        yield fault("targets file", says, "set WARRENER_BATCH_SYSTEM, or take them out of the file")
-    async for finding in try_programs(visit, name, target, described):
+        message = f"it offers options, nodes or tasks on {name}, and this worker has no batch system"
+        yield fault("targets file", message, "set WARRENER_BATCH_SYSTEM, or take them out of the file")
+    async for finding in check_applications(probe, name, target, targets_config):
         yield finding
-    if job_within_s is not None:
-        visit.close()  # its session may be the only one
-        runs_on, _ = await place.target()
-        yield await try_job(runs_on, replace(usual, timeout_s=_TEST_JOB_S), job_within_s, say_aside)
+    if job_timeout_s is not None:
+        probe.close()  # its session may be the only one
+        runs_on, _ = await place.create_target()
+        yield await run_test_job(
+            runs_on, replace(default_job, timeout_s=_TEST_JOB_TIMEOUT_S), job_timeout_s, print_stderr
+        )
 
 
-async def _second_session(place: JobsPlace) -> Finding:
+async def _check_second_session(place: TargetFactory) -> Finding:
     try:
-        (await place.way(program=SURVEY)()).close()
-    except Unavailable:
-        says = "a connection gets only one, so the worker cannot clean up there beside its jobs"
-        return warning("sessions", says, "run `warrener targets clean` now and then, or ask for MaxSessions 2")
-    return well("sessions", "a connection gets the two that a worker needs")
+        (await place.build_connector(program=PROBE_MODULE)()).close()
+    except UnavailableError:
+        message = "a connection gets only one, so the worker cannot clean up there beside its jobs"
+        return warning("sessions", message, "run `warrener targets clean` now and then, or ask for MaxSessions 2")
+    return ok("sessions", "a connection gets the two that a worker needs")
 
 
-async def _described(settings: Settings) -> Described:
-    async with AsyncClient(settings.gateway_url, token=settings.token, patience_s=0) as client:
-        return read_described((await client.targets()).file)
+async def _fetch_targets_config(settings: Settings) -> TargetsConfig:
+    async with AsyncClient(settings.gateway_url, token=settings.token, overload_timeout_s=0) as client:
+        return parse_targets_config((await client.get_targets()).file)

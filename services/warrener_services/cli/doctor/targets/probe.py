@@ -8,53 +8,57 @@ from typing import Any, Final, TypeVar
 
 from pydantic import TypeAdapter
 
-from warrener.core.errors import Unavailable
-from warrener.scheduling.alerts import one_line
-from warrener.targets.base import Words
-from warrener.targets.batch.base import Answer
-from warrener.targets.remote.channel import Channel, understood
-from warrener.targets.remote.diagnostics import HostFacts, Survey
-from warrener_services.job_submission.target_factory import JobsPlace
+from warrener.core.errors import UnavailableError
+from warrener.scheduling.alerts import to_single_line
+from warrener.targets.base import ActiveWorkerRecord
+from warrener.targets.batch.base import CommandResult
+from warrener.targets.remote.channel import RpcChannel, translate_protocol_errors
+from warrener.targets.remote.diagnostics import HostDiagnostics, HostInspector
+from warrener_services.job_submission.target_factory import TargetFactory
 
 T = TypeVar("T")
-SURVEY: Final = Survey.__module__
+PROBE_MODULE: Final = HostInspector.__module__
 """The program that the channel of a visit has to lead to."""
-_COMMAND_S: Final = 20.0
-_ANSWER_S: Final = 25.0
-_SAID: Final = 200
+_COMMAND_TIMEOUT_S: Final = 20.0
+_REPLY_TIMEOUT_S: Final = 25.0
+_MAX_MESSAGE_CHARS: Final = 200
 
 
-class Visit:
+class TargetProbe:
     """Asks by a channel, or this host without one. All methods raise Unavailable and OSError."""
 
-    def __init__(self, place: JobsPlace, channel: Channel | None) -> None:
+    def __init__(self, place: TargetFactory, channel: RpcChannel | None) -> None:
         self.place, self._channel = place, channel
 
-    async def facts(self) -> HostFacts:
-        return await self._ask(HostFacts, "facts")
+    async def get_host_facts(self) -> HostDiagnostics:
+        return await self._call(HostDiagnostics, "facts")
 
-    async def keeper(self) -> Words:
-        return await self._ask(Words, "keeper", worker=self.place.worker)
+    async def get_active_worker_lease(self) -> ActiveWorkerRecord:
+        return await self._call(ActiveWorkerRecord, "keeper", worker=self.place.worker)
 
-    async def run(self, argv: Sequence[str]) -> Answer:
-        return await self._ask(Answer, "run", argv=argv, within_s=_COMMAND_S)
+    async def run(self, argv: Sequence[str]) -> CommandResult:
+        return await self._call(CommandResult, "run", argv=argv, within_s=_COMMAND_TIMEOUT_S)
 
     def close(self) -> None:
         if self._channel is not None:
             self._channel.close()
 
-    async def _ask(self, shape: type[T], do: str, **said: Any) -> T:
-        asking = self._channel.ask(do, **said) if self._channel else getattr(Survey(self.place.site.root), do)(**said)
+    async def _call(self, result_type: type[T], method: str, **arguments: Any) -> T:
+        pending = (
+            self._channel.call(method, **arguments)
+            if self._channel
+            else getattr(HostInspector(self.place.site.root), method)(**arguments)
+        )
         try:
-            answer = await asyncio.wait_for(asking, _ANSWER_S)
+            result = await asyncio.wait_for(pending, _REPLY_TIMEOUT_S)
         except TimeoutError:
-            raise Unavailable(f"it gives no answer within {_ANSWER_S:g} s") from None
-        with understood():
-            return TypeAdapter(shape).validate_python(answer)
+            raise UnavailableError(f"it gives no answer within {_REPLY_TIMEOUT_S:g} s") from None
+        with translate_protocol_errors():
+            return TypeAdapter(result_type).validate_python(result)
 
 
-def complaint(answer: Answer) -> str:
+def format_command_error(result: CommandResult) -> str:
     """Say in one line why a command has failed."""
-    if answer.code is None:
-        return f"no answer within {_COMMAND_S:g} s"
-    return one_line(answer.err or answer.out, _SAID) or f"exit code {answer.code}"
+    if result.code is None:
+        return f"no answer within {_COMMAND_TIMEOUT_S:g} s"
+    return to_single_line(result.stderr or result.stdout, _MAX_MESSAGE_CHARS) or f"exit code {result.code}"

@@ -8,69 +8,79 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from warrener.targets.base import CannotTell, Job
-from warrener.targets.batch.slurm import Slurm
-from warrener.targets.batch.submitter import AS_USUAL
-from warrener_services.cli.doctor.findings import Finding, fault, warning, well
-from warrener_services.cli.doctor.targets.probe import Visit, complaint
+from warrener.targets.base import Job, JobStatusUnknown
+from warrener.targets.batch.slurm import SlurmBatchSystem
+from warrener.targets.batch.submitter import DEFAULT_BATCH_TIMEOUTS
+from warrener_services.cli.doctor.findings import Finding, fault, ok, warning
+from warrener_services.cli.doctor.targets.probe import TargetProbe, format_command_error
 
-_ABOUT: Final = "batch system"
-_LINE: Final = re.compile(r"^(\w{1,64}) {1,64}= (\S{1,500})", re.MULTILINE)
-_TOLD: Final = ("MaxArraySize", "MaxJobCount", "MinJobAge", "MessageTimeout", "JobRequeue")
+_SUBJECT: Final = "batch system"
+_CONFIG_LINE: Final = re.compile(r"^(\w{1,64}) {1,64}= (\S{1,500})", re.MULTILINE)
+_REPORTED_SETTINGS: Final = ("MaxArraySize", "MaxJobCount", "MinJobAge", "MessageTimeout", "JobRequeue")
 
 
-async def ask_slurm(visit: Visit, uid: int) -> AsyncIterator[Finding]:
+async def check_slurm(probe: TargetProbe, uid: int) -> AsyncIterator[Finding]:
     """Ask for our jobs, for the configuration, and for the accounts of jobs."""
-    look = Slurm(uid=uid).look()
-    rows = look.read(await visit.run(look.argv))
-    if isinstance(rows, CannotTell):
-        yield fault(_ABOUT, rows.why, "`squeue` has to work there without a login shell: look at PATH and SLURM_CONF")
+    query = SlurmBatchSystem(uid=uid).build_status_command()
+    rows = query.parse(await probe.run(query.argv))
+    if isinstance(rows, JobStatusUnknown):
+        yield fault(
+            _SUBJECT, rows.reason, "`squeue` has to work there without a login shell: look at PATH and SLURM_CONF"
+        )
         return
-    config = dict(_LINE.findall((await visit.run(("scontrol", "show", "config"))).out))
+    config = dict(_CONFIG_LINE.findall((await probe.run(("scontrol", "show", "config"))).stdout))
     slurm = f"Slurm {config.get('SLURM_VERSION', '')}".strip()
-    yield well(_ABOUT, f"{slurm} answers; {sum(row.phase != 'ended' for row in rows)} of our jobs are there")
-    history = await visit.run(Slurm().history(["warrener-check"]).argv)
-    for finding in judge_config(config, visit.place.settings.slots, "" if history.code == 0 else complaint(history)):
+    yield ok(_SUBJECT, f"{slurm} answers; {sum(row.phase != 'ended' for row in rows)} of our jobs are there")
+    history = await probe.run(SlurmBatchSystem().build_history_command(["warrener-check"]).argv)
+    for finding in evaluate_slurm_config(
+        config, probe.place.settings.slots, "" if history.code == 0 else format_command_error(history)
+    ):
         yield finding
 
 
-def judge_config(config: Mapping[str, str], slots: int, no_history: str) -> Iterator[Finding]:
+def evaluate_slurm_config(config: Mapping[str, str], slots: int, sacct_error: str) -> Iterator[Finding]:
     """Judge the words of `scontrol show config`. `no_history`: why `sacct` fails, if it does."""
-    about = "its limits"
-    numbers = {name: int(config[name]) for name in _TOLD if config.get(name, "").isdecimal()}
+    subject = "its limits"
+    numbers = {name: int(config[name]) for name in _REPORTED_SETTINGS if config.get(name, "").isdecimal()}
     if numbers:
         rate = "; it limits requests" if "rl_enable" in config.get("SlurmctldParameters", "") else ""
-        yield well(about, ", ".join(f"{name} {number}" for name, number in numbers.items()) + rate)
+        yield ok(subject, ", ".join(f"{name} {number}" for name, number in numbers.items()) + rate)
     if numbers.get("MaxArraySize") == 0:
-        yield fault(about, "it takes no arrays, and each of our jobs is in one", "ask its admins to raise MaxArraySize")
+        yield fault(
+            subject, "it takes no arrays, and each of our jobs is in one", "ask its admins to raise MaxArraySize"
+        )
     if numbers.get("MaxJobCount", slots) < slots:
-        yield warning(about, f"our {slots:,} jobs would leave no room for anybody else", "lower WARRENER_SLOTS")
-    if not no_history:
-        yield well("accounting", "sacct answers")
-    elif 0 < numbers.get("MinJobAge", 0) < 2 * AS_USUAL.ask:
-        says = f"{no_history}, and ended jobs are forgotten soon: a job that Slurm kills is lost without a reason"
-        yield warning("accounting", says, "ask its admins for accounting, or for a MinJobAge of 300")
+        yield warning(subject, f"our {slots:,} jobs would leave no room for anybody else", "lower WARRENER_SLOTS")
+    if not sacct_error:
+        yield ok("accounting", "sacct answers")
+    elif 0 < numbers.get("MinJobAge", 0) < 2 * DEFAULT_BATCH_TIMEOUTS.queue_poll_s:
+        message = f"{sacct_error}, and ended jobs are forgotten soon: a job that Slurm kills is lost without a reason"
+        yield warning("accounting", message, "ask its admins for accounting, or for a MinJobAge of 300")
     else:
-        yield well("accounting", f"{no_history}; jobs run without it")
+        yield ok("accounting", f"{sacct_error}; jobs run without it")
 
 
-async def try_options(visit: Visit, usual: Job, offered: Mapping[str, tuple[str, ...]]) -> AsyncIterator[Finding]:
+async def check_slurm_options(
+    probe: TargetProbe, default_job: Job, offered: Mapping[str, tuple[str, ...]]
+) -> AsyncIterator[Finding]:
     """Ask whether Slurm would take a job with the defaults, and one with each option; none is submitted."""
-    own = shlex.split(visit.place.settings.batch_options)
+    batch_options = shlex.split(probe.place.settings.batch_options)
 
-    async def refusal(job: Job) -> str:
-        answer = await visit.run(("sbatch", "--test-only", *own, *Slurm().asks_for(job), "--wrap=true"))
-        return "" if answer.code == 0 else complaint(answer)
+    async def get_rejection(job: Job) -> str:
+        result = await probe.run(
+            ("sbatch", "--test-only", *batch_options, *SlurmBatchSystem().build_resource_options(job), "--wrap=true")
+        )
+        return "" if result.code == 0 else format_command_error(result)
 
-    if why := await refusal(usual):
-        mend = "correct WARRENER_BATCH_OPTIONS, or the `defaults` in the targets file"
-        yield fault("options", f"it refuses a job that chooses nothing: {why}", mend)
+    if reason := await get_rejection(default_job):
+        remedy = "correct WARRENER_BATCH_OPTIONS, or the `defaults` in the targets file"
+        yield fault("options", f"it refuses a job that chooses nothing: {reason}", remedy)
     else:
-        yield well("options", "it takes a job that chooses nothing")
+        yield ok("options", "it takes a job that chooses nothing")
     for name, value in ((name, value) for name, values in offered.items() for value in values):
-        resources = usual.resources._replace(gpus=1) if name == "gpu" else usual.resources
-        if why := await refusal(replace(usual, options={name: value}, resources=resources)):
-            mend = "take it out of the targets file, unless it works together with another option"
-            yield warning("options", f"it refuses the {name} {value}: {why}", mend)
+        resources = default_job.resources._replace(gpus=1) if name == "gpu" else default_job.resources
+        if reason := await get_rejection(replace(default_job, options={name: value}, resources=resources)):
+            remedy = "take it out of the targets file, unless it works together with another option"
+            yield warning("options", f"it refuses the {name} {value}: {reason}", remedy)
         else:
-            yield well("options", f"it takes the {name} {value}")
+            yield ok("options", f"it takes the {name} {value}")

@@ -19,26 +19,26 @@ from datetime import datetime, timedelta
 from typing import TypeVar
 
 from warrener.core.ids import TaskRef
-from warrener.core.run_states import site_name
-from warrener.db.rows.host_restrictions import OF_WORKERS, Drain, names_of_worker
+from warrener.core.run_states import parse_site_name
+from warrener.db.rows.host_restrictions import WORKER_DRAIN_SCOPES, DrainRow, list_worker_drain_keys
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.dispatches import Limit
-from warrener.scheduling.fleet.quarantine import Penalty, slots_left
-from warrener_services.scheduler.state.workers.models import NONE, KnownWorker
+from warrener.messages.dispatches import SlotLimit
+from warrener.scheduling.fleet.quarantine import HostQuarantine, get_allowed_slots
+from warrener_services.scheduler.state.workers.models import NO_SLOT_LIMIT, WorkerRecord
 
-_MOST_RESUMED = 1_000
+_MAX_RESUMED = 1_000
 
 
 @dataclass(slots=True)
-class KnownRestraints:
+class HostRestrictions:
     """Drains by kind and name, penalties by host, as they were at the last look."""
 
-    drains: dict[tuple[str, str], Drain] = field(default_factory=dict)
-    penalties: dict[str, Penalty] = field(default_factory=dict)
-    looked_at: datetime | None = None
-    doubted: bool = True
+    drains: dict[tuple[str, str], DrainRow] = field(default_factory=dict)
+    quarantines: dict[str, HostQuarantine] = field(default_factory=dict)
+    polled_at: datetime | None = None
+    is_stale: bool = True
     """Whether a worker obeys a limit that we do not know: then look into the store before the time."""
-    told: dict[str, tuple[int | None, datetime]] = field(default_factory=dict)
+    sent_limits: dict[str, tuple[int | None, datetime]] = field(default_factory=dict)
 
     planned: dict[tuple[str, str], datetime] = field(default_factory=dict)
     """The beginnings of the drains that are still to come."""
@@ -46,141 +46,156 @@ class KnownRestraints:
     resumed: dict[tuple[str, str], datetime] = field(default_factory=dict)
     """The ends of recent pauses: graces begin anew there."""
 
-    def take_in(self, drains: Sequence[Drain], now: datetime) -> None:
+    def load_drains(self, drains: Sequence[DrainRow], now: datetime) -> None:
         """Take in the drains and pauses of the store."""
-        holding = {(str(one.what), one.name): one for one in drains if one.holds(now)}
-        self.drains = {name: one for name, one in holding.items() if one.what in OF_WORKERS}
-        self.planned = {(one.what, one.name): one.begins_at or now for one in drains if one.is_planned(now)}
-        before, self.pauses = self.pauses, frozenset(holding.keys() - self.drains.keys())
-        self.resumed = dict(list(self.resumed.items())[-_MOST_RESUMED:]) | dict.fromkeys(before - self.pauses, now)
+        active = {(str(entry.what), entry.name): entry for entry in drains if entry.is_active(now)}
+        self.drains = {name: entry for name, entry in active.items() if entry.what in WORKER_DRAIN_SCOPES}
+        self.planned = {(entry.what, entry.name): entry.begins_at or now for entry in drains if entry.is_planned(now)}
+        before, self.pauses = self.pauses, frozenset(active.keys() - self.drains.keys())
+        self.resumed = dict(list(self.resumed.items())[-_MAX_RESUMED:]) | dict.fromkeys(before - self.pauses, now)
 
-    def drain_of(self, worker: KnownWorker) -> Drain | None:
+    def find_drain(self, worker: WorkerRecord) -> DrainRow | None:
         """Return the drain of a worker, of its host, of its site, or of the target whose lane it has."""
-        return next((self.drains[one] for one in _names(worker) if one in self.drains), None) if self.drains else None
+        return (
+            next((self.drains[entry] for entry in _list_drain_keys(worker) if entry in self.drains), None)
+            if self.drains
+            else None
+        )
 
-    def closes_in_s(self, worker: KnownWorker, now: datetime) -> float:
+    def get_time_to_drain_s(self, worker: WorkerRecord, now: datetime) -> float:
         """Return in how many seconds a planned drain of a worker begins; infinity without one."""
-        moments = [self.planned[one] for one in _names(worker) if one in self.planned] if self.planned else ()
+        moments = (
+            [self.planned[entry] for entry in _list_drain_keys(worker) if entry in self.planned] if self.planned else ()
+        )
         return (min(moments) - now).total_seconds() if moments else math.inf
 
-    def of(self, worker: KnownWorker, now: datetime, alone: Callable[[KnownWorker], bool]) -> Limit:
+    def get_slot_limit(
+        self, worker: WorkerRecord, now: datetime, is_only_host: Callable[[WorkerRecord], bool]
+    ) -> SlotLimit:
         """Return the limit of a worker; `alone` tells whether no other host could do its work."""
-        drain = self.drain_of(worker)
+        drain = self.find_drain(worker)
         if drain is not None:
-            what = "its target was paused" if drain.what == "target" else "drained"
-            return Limit(slots=0, reason=f"{what} by {drain.by}" + (f": {drain.reason}" if drain.reason else ""))
-        penalty = self.penalties.get(worker.host)
-        if penalty is None:
-            return NONE
-        slots = slots_left(penalty, worker.whole, now, alone=alone(worker))
-        return NONE if slots is None else Limit(slots=slots, reason=f"the penalty box: {penalty.reason}")
+            action = "its target was paused" if drain.what == "target" else "drained"
+            return SlotLimit(slots=0, reason=f"{action} by {drain.by}" + (f": {drain.reason}" if drain.reason else ""))
+        quarantine = self.quarantines.get(worker.host)
+        if quarantine is None:
+            return NO_SLOT_LIMIT
+        slots = get_allowed_slots(quarantine, worker.total_slots, now, is_only_host=is_only_host(worker))
+        return (
+            NO_SLOT_LIMIT if slots is None else SlotLimit(slots=slots, reason=f"the penalty box: {quarantine.reason}")
+        )
 
 
-def _names(worker: KnownWorker) -> list[tuple[str, str]]:
-    return names_of_worker(worker.name, worker.host, site_name(worker.site), worker.lanes)
+def _list_drain_keys(worker: WorkerRecord) -> list[tuple[str, str]]:
+    return list_worker_drain_keys(worker.name, worker.host, parse_site_name(worker.site), worker.task_queues)
 
 
 _K = TypeVar("_K")
 
-LATELY = timedelta(minutes=10)
+FAILURE_WINDOW = timedelta(minutes=10)
 _MAX_TASKS = 2_000
 
 
 @dataclass(slots=True)
-class Troubles:
+class HostFailureHistory:
     """The recent failures and successes, as far as they tell a host's own trouble from a general one."""
 
-    _went_well: dict[tuple[str, str], datetime] = field(default_factory=dict)  # by kind and host
+    _succeeded_at: dict[tuple[str, str], datetime] = field(default_factory=dict)  # by kind and host
     _failed: dict[tuple[str, str], dict[str, datetime]] = field(default_factory=dict)  # by task, the hosts
-    _lives: dict[str, None] = field(default_factory=dict)
+    _crashed_instances: dict[str, None] = field(default_factory=dict)
     _blamed: dict[str, dict[TaskRef, None]] = field(default_factory=dict)  # the reasons of strikes, by host
 
-    def went_well(self, kind: str, host: str, now: datetime) -> None:
-        _note(self._went_well, (kind, host), now)
+    def record_success(self, kind: str, host: str, now: datetime) -> None:
+        _record_observation(self._succeeded_at, (kind, host), now)
 
-    def is_own(self, row: TaskRow, host: str, now: datetime) -> bool:
+    def record_failure(self, row: TaskRow, host: str, now: datetime) -> bool:
         """Note that a task failed on a host.
 
         Return whether the host is to blame: others did such work, and none failed at this task.
         """
         hosts = self._failed.setdefault((row.workflow, row.name), {})
-        _note(hosts, host, now)
+        _record_observation(hosts, host, now)
         if len(self._failed) > _MAX_TASKS:
             del self._failed[next(iter(self._failed))]
-        elsewhere = len(hosts) > 1
-        able = any(
-            kind == row.kind and other != host and now - at < LATELY for (kind, other), at in self._went_well.items()
+        failed_on_others = len(hosts) > 1
+        succeeded_on_others = any(
+            kind == row.kind and other != host and now - at < FAILURE_WINDOW
+            for (kind, other), at in self._succeeded_at.items()
         )
-        return able and not elsewhere
+        return succeeded_on_others and not failed_on_others
 
-    def is_new_life(self, boot: str) -> bool:
+    def record_crash(self, instance_id: str) -> bool:
         """Tell whether the end of this life is news."""
-        news = boot not in self._lives
-        self._lives[boot] = None
-        if len(self._lives) > _MAX_TASKS:
-            del self._lives[next(iter(self._lives))]
-        return news
+        is_first = instance_id not in self._crashed_instances
+        self._crashed_instances[instance_id] = None
+        if len(self._crashed_instances) > _MAX_TASKS:
+            del self._crashed_instances[next(iter(self._crashed_instances))]
+        return is_first
 
-    def is_new(self, host: str, tasks: Collection[TaskRef]) -> bool:
+    def record_blame(self, host: str, tasks: Collection[TaskRef]) -> bool:
         """Tell whether none of these tasks has brought this host a strike before; from now on, all of them have."""
         blamed = self._blamed.setdefault(host, {})
-        news = blamed.keys().isdisjoint(tasks)
+        is_first = blamed.keys().isdisjoint(tasks)
         blamed.update(dict.fromkeys(tasks))
         while len(blamed) > _MAX_TASKS:
             del blamed[next(iter(blamed))]
-        return news
+        return is_first
 
-    def forget(self, host: str) -> None:
+    def clear(self, host: str) -> None:
         """Forget the troubles of a host without a penalty."""
         self._blamed.pop(host, None)
 
 
-def _note(seen: dict[_K, datetime], key: _K, now: datetime) -> None:
+def _record_observation(seen: dict[_K, datetime], key: _K, now: datetime) -> None:
     """Note a new observation, and forget old ones: names of hosts come and go."""
     seen.pop(key, None)
     seen[key] = now
-    while now - seen[oldest := next(iter(seen))] >= LATELY:
+    while now - seen[oldest := next(iter(seen))] >= FAILURE_WINDOW:
         del seen[oldest]
 
 
-_SHORTEST_S = 0.5
+_MIN_SAMPLE_S = 0.5
 """Shorter run times say more of chance than of a host."""
-_WEIGHT = 0.1
-_FIRST = 3
+_SMOOTHING = 0.1
+_MIN_SAMPLES = 3
 """How many run times a host needs before it has a speed."""
-_FARTHEST = math.log(10)
-_MOST = 10_000
+_MAX_LOG_SPEED = math.log(10)
+_MAX_SPEED_ENTRIES = 10_000
 
 
 @dataclass(slots=True)
-class Speeds:
+class HostSpeedTracker:
     """The measured speeds. They are a hint, which a new scheduler learns again."""
 
-    _logs: dict[str, dict[str, tuple[float, int]]] = field(default_factory=dict)  # by kind and host, with a count
+    _log_speeds: dict[str, dict[str, tuple[float, int]]] = field(default_factory=dict)  # by kind and host, with a count
     _sums: dict[str, float] = field(default_factory=lambda: defaultdict(float))
     _hosts: dict[tuple[str, str], str] = field(default_factory=dict)  # of tasks that ran on one alone; else empty
 
-    def of(self, kind: str, host: str) -> float:
+    def get_speed(self, kind: str, host: str) -> float:
         """Return the speed of a host in tenths; 1 while it is unknown."""
-        hosts = self._logs.get(kind, {})
-        log, count = hosts.get(host, (0.0, 0))
-        return 1.0 if count < _FIRST else round(math.exp(_near(log - self._sums[kind] / len(hosts))), 1)
+        hosts = self._log_speeds.get(kind, {})
+        log_speed, count = hosts.get(host, (0.0, 0))
+        return (
+            1.0
+            if count < _MIN_SAMPLES
+            else round(math.exp(_clamp_log_speed(log_speed - self._sums[kind] / len(hosts))), 1)
+        )
 
-    def learn(self, kind: str, host: str, task: tuple[str, str], seconds: float, usual_s: float | None) -> None:
+    def record(self, kind: str, host: str, task: tuple[str, str], seconds: float, usual_s: float | None) -> None:
         """Learn from a run time and the usual one. A task that only one host has done compares nothing."""
-        if seconds < _SHORTEST_S and (usual_s or 0) < _SHORTEST_S:
+        if seconds < _MIN_SAMPLE_S and (usual_s or 0) < _MIN_SAMPLE_S:
             return
-        if len(self._hosts) >= _MOST:
+        if len(self._hosts) >= _MAX_SPEED_ENTRIES:
             self._hosts.clear()
         if self._hosts.setdefault(task, host) == host or not usual_s:
             return
         self._hosts[task] = ""
-        hosts = self._logs.setdefault(kind, {})
-        log, count = hosts.pop(host, (0.0, 0))
-        step = (_near(math.log(usual_s / max(seconds, 1e-3))) - log) * max(_WEIGHT, 1 / (count + 1))
-        hosts[host] = log + step, count + 1
-        self._sums[kind] += step - (hosts.pop(next(iter(hosts)))[0] if len(hosts) > _MOST else 0)
+        hosts = self._log_speeds.setdefault(kind, {})
+        log_speed, count = hosts.pop(host, (0.0, 0))
+        step = (_clamp_log_speed(math.log(usual_s / max(seconds, 1e-3))) - log_speed) * max(_SMOOTHING, 1 / (count + 1))
+        hosts[host] = log_speed + step, count + 1
+        self._sums[kind] += step - (hosts.pop(next(iter(hosts)))[0] if len(hosts) > _MAX_SPEED_ENTRIES else 0)
 
 
-def _near(log: float) -> float:
-    return max(-_FARTHEST, min(log, _FARTHEST))
+def _clamp_log_speed(log_speed: float) -> float:
+    return max(-_MAX_LOG_SPEED, min(log_speed, _MAX_LOG_SPEED))

@@ -15,175 +15,187 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.core.ids import BootId, WorkerName
-from warrener.core.kinds import Kind
-from warrener.core.task_queues import Lane
-from warrener.messages.dispatches import Limit
-from warrener.messages.heartbeats import HEARD_FOR, Attributes, Heartbeat
-from warrener.scheduling.placement.costs import Attribute
-from warrener.workflow.worker_matching import attributes_of
+from warrener.core.ids import InstanceId, WorkerName
+from warrener.core.kinds import TaskKind
+from warrener.core.task_queues import TaskQueue
+from warrener.messages.dispatches import SlotLimit
+from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
+from warrener.scheduling.placement.costs import AttributeValue
+from warrener.workflow.worker_matching import get_worker_attributes
 
-NONE = Limit()
+NO_SLOT_LIMIT = SlotLimit()
 
 
 @dataclass(slots=True)
-class KnownWorker:
+class WorkerRecord:
     """A worker, by its last heartbeat."""
 
     name: WorkerName
-    boot: BootId
+    instance_id: InstanceId
     seq: int
     """The number of its last heartbeat."""
-    kind: Kind
-    lanes: tuple[Lane, ...]
+    kind: TaskKind
+    task_queues: tuple[TaskQueue, ...]
     site: str
     host: str
     member: str | None
     slots: int
     """How many slots may be filled: without those withheld for load, and within the worker's limit."""
     state: str
-    seen_at: datetime
-    whole: int
+    last_heartbeat_at: datetime
+    total_slots: int
     withheld: int
-    obeys: int | None
+    applied_limit: int | None
     """The limit that the worker obeys, and the one that it should obey."""
-    limit: Limit = NONE
+    limit: SlotLimit = NO_SLOT_LIMIT
     free: int = 0
     """The slots that it reported as free, for tasks of any lane and scheduler."""
     isolates: bool = False
-    outlives: bool = False
-    folder: str = ""
+    jobs_outlive_worker: bool = False
+    directory_id: str = ""
     """The id of its site's folder."""
-    earlier_seen_at: datetime | None = None
+    previous_heartbeat_at: datetime | None = None
     """When its life before this one was last heard; None if this scheduler has heard no other."""
 
     dedicated: frozenset[str] = frozenset()
     digest: str = ""
-    has: Attributes | None = None
+    reported_attributes: HostAttributes | None = None
     """The attributes that it told with this digest."""
-    attributes: Mapping[str, Attribute] = field(default_factory=dict)
+    attributes: Mapping[str, AttributeValue] = field(default_factory=dict)
     """All that requirements can ask of it."""
     cached: Mapping[str, int] = field(default_factory=dict)
     load: float = 0.0
     speed: float = 1.0
 
     @property
-    def is_described(self) -> bool:
+    def has_attributes(self) -> bool:
         """Whether its attributes are known, if it has any."""
-        return self.has is not None or not self.digest
+        return self.reported_attributes is not None or not self.digest
 
-    def describe(self, beat: Heartbeat, before: KnownWorker | None, speed: float) -> None:
+    def update_attributes(self, heartbeat: Heartbeat, previous: WorkerRecord | None, speed: float) -> None:
         """Take in what a heartbeat says that the worker is and has."""
-        self.has = beat.attributes or (before.has if before is not None and before.digest == beat.digest else None)
-        self.digest, self.dedicated, self.cached = beat.digest, frozenset(beat.dedicated), beat.cached
-        self.load, self.speed = (0.0, 1.0) if beat.outlives else (beat.load, speed)
-        self.attributes = attributes_of(beat, self.has, self.speed)
+        self.reported_attributes = heartbeat.attributes or (
+            previous.reported_attributes if previous is not None and previous.digest == heartbeat.digest else None
+        )
+        self.digest, self.dedicated, self.cached = heartbeat.digest, frozenset(heartbeat.dedicated), heartbeat.cached
+        self.load, self.speed = (0.0, 1.0) if heartbeat.outlives else (heartbeat.load, speed)
+        self.attributes = get_worker_attributes(heartbeat, self.reported_attributes, self.speed)
 
-    def last_heard(self, boot: str) -> datetime:
+    def get_last_heartbeat(self, instance_id: str) -> datetime:
         """Return when a life of this worker was last heard; of an unknown life, the earliest moment that is likely."""
-        return self.seen_at if boot == self.boot else self.earlier_seen_at or self.seen_at - HEARD_FOR
+        return (
+            self.last_heartbeat_at
+            if instance_id == self.instance_id
+            else self.previous_heartbeat_at or self.last_heartbeat_at - HEARTBEAT_TTL
+        )
 
 
-RETURNS = 3
+DUPLICATE_THRESHOLD = 3
 """How often a life must be heard again after another one: a second apart, each time with a later number."""
 
-APART = timedelta(seconds=1)
-MOST_LIVES = 100
+MIN_ALTERNATION_INTERVAL = timedelta(seconds=1)
+MAX_INSTANCES = 100
 """How many lives of one name are remembered: the latest ones."""
 
-QUIET = timedelta(minutes=1)
+DUPLICATE_EXPIRY = timedelta(minutes=1)
 """How long one life must be heard alone until the twins count as over."""
 
 
 @dataclass(slots=True)
-class Twins:
+class DuplicateWorkerName:
     """The lives of one name that were heard in turn."""
 
     changed_at: datetime
-    hosts: dict[BootId, str] = field(default_factory=dict)
-    returns: int = 0
-    told: bool = False
+    hosts: dict[InstanceId, str] = field(default_factory=dict)
+    alternations: int = 0
+    is_alerted: bool = False
     """Whether the admins know."""
-    _numbers: dict[BootId, int] = field(default_factory=dict)
-    _proved: set[BootId] = field(default_factory=set)
-    _returned_at: datetime | None = None
+    _sequences: dict[InstanceId, int] = field(default_factory=dict)
+    _verified: set[InstanceId] = field(default_factory=set)
+    _alternated_at: datetime | None = None
 
-    def hear(self, beat: Heartbeat, now: datetime) -> None:
+    def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> None:
         """Take in a heartbeat of another life than the last one."""
-        self.changed_at, self.hosts[beat.boot] = now, beat.host
-        before = self._numbers.get(beat.boot)
-        if before is not None and beat.seq > before and (self._returned_at is None or now - self._returned_at >= APART):
-            self.returns, self._returned_at = self.returns + 1, now
+        self.changed_at, self.hosts[heartbeat.boot] = now, heartbeat.host
+        before = self._sequences.get(heartbeat.boot)
+        if (
+            before is not None
+            and heartbeat.seq > before
+            and (self._alternated_at is None or now - self._alternated_at >= MIN_ALTERNATION_INTERVAL)
+        ):
+            self.alternations, self._alternated_at = self.alternations + 1, now
 
-    def note(self, known: KnownWorker) -> None:
+    def record_previous(self, known: WorkerRecord) -> None:
         """Note the last number of a life before another life is heard."""
-        self._numbers[known.boot], self.hosts[known.boot] = known.seq, known.host
+        self._sequences[known.instance_id], self.hosts[known.instance_id] = known.seq, known.host
 
     def trim(self) -> None:
         """Forget the first lives if there are too many."""
-        for boot in list(self.hosts)[:-MOST_LIVES]:
-            del self.hosts[boot]
-            self._numbers.pop(boot, None)
+        for instance_id in list(self.hosts)[:-MAX_INSTANCES]:
+            del self.hosts[instance_id]
+            self._sequences.pop(instance_id, None)
 
-    def prove(self, boot: BootId) -> None:
+    def mark_verified(self, instance_id: InstanceId) -> None:
         """Note that a life holds work that it was granted."""
-        self._proved.add(boot)
+        self._verified.add(instance_id)
 
-    def outranks(self, known: BootId, other: BootId) -> bool:
+    def outranks(self, known: InstanceId, other: InstanceId) -> bool:
         """Tell whether a life has proved that it holds work, while another life of the same time has not."""
-        return self.are_two and known in self._proved and other not in self._proved
+        return self.is_confirmed and known in self._verified and other not in self._verified
 
     @property
-    def are_two(self) -> bool:
-        return self.returns >= RETURNS
+    def is_confirmed(self) -> bool:
+        return self.alternations >= DUPLICATE_THRESHOLD
 
     @property
-    def first(self) -> BootId:
+    def first(self) -> InstanceId:
         """The life that began first. Ids of lives sort by time, so all schedulers name the same one."""
         return min(self.hosts)
 
     @property
-    def superfluous(self) -> list[BootId]:
+    def superfluous(self) -> list[InstanceId]:
         """The lives that have to end."""
-        return sorted(self.hosts.keys() - {self.first}) if self.are_two and self.first in self._proved else []
+        return sorted(self.hosts.keys() - {self.first}) if self.is_confirmed and self.first in self._verified else []
 
 
 @dataclass(slots=True)
-class Doubles:
+class DuplicateNameDetector:
     """The names that several lives have used of late."""
 
-    _known: dict[WorkerName, Twins] = field(default_factory=dict)
-    _unasked: set[WorkerName] = field(default_factory=set)
-    _asked_at: datetime | None = None
+    _known: dict[WorkerName, DuplicateWorkerName] = field(default_factory=dict)
+    _pending_requests: set[WorkerName] = field(default_factory=set)
+    _requested_at: datetime | None = None
 
     def __bool__(self) -> bool:
         return bool(self._known)
 
-    def get(self, name: WorkerName) -> Twins | None:
+    def get(self, name: WorkerName) -> DuplicateWorkerName | None:
         return self._known.get(name)
 
-    def change(self, known: KnownWorker, beat: Heartbeat, now: datetime) -> Twins:
+    def record_instance_change(self, known: WorkerRecord, heartbeat: Heartbeat, now: datetime) -> DuplicateWorkerName:
         """Take in a new life of a worker; return the known lives of its name."""
-        twins = self._known.setdefault(known.name, Twins(now))
-        twins.note(known)
-        twins.hear(beat, now)
-        twins.trim()
-        self._unasked.add(known.name)
-        return twins
+        duplicate = self._known.setdefault(known.name, DuplicateWorkerName(now))
+        duplicate.record_previous(known)
+        duplicate.record_heartbeat(heartbeat, now)
+        duplicate.trim()
+        self._pending_requests.add(known.name)
+        return duplicate
 
-    def leave(self, name: WorkerName) -> None:
+    def record_shutdown(self, name: WorkerName) -> None:
         """Note that a life ends as planned: the next one is a restart."""
-        if (twins := self._known.get(name)) is not None and not twins.told:
+        if (duplicate := self._known.get(name)) is not None and not duplicate.is_alerted:
             del self._known[name]
 
-    def to_ask(self, now: datetime) -> list[WorkerName]:
+    def take_heartbeat_requests(self, now: datetime) -> list[WorkerName]:
         """Return the workers that should be asked for a heartbeat now; all together, once a second."""
-        if not self._unasked or (self._asked_at is not None and now - self._asked_at < APART):
+        if not self._pending_requests or (
+            self._requested_at is not None and now - self._requested_at < MIN_ALTERNATION_INTERVAL
+        ):
             return []
-        asked, self._unasked, self._asked_at = sorted(self._unasked), set(), now
-        return asked
+        names, self._pending_requests, self._requested_at = sorted(self._pending_requests), set(), now
+        return names
 
-    def over(self, now: datetime) -> Iterator[tuple[WorkerName, Twins]]:
+    def take_resolved(self, now: datetime) -> Iterator[tuple[WorkerName, DuplicateWorkerName]]:
         """Yield and forget the names that one life alone has used for a while."""
-        for name in [name for name, twins in self._known.items() if now - twins.changed_at >= QUIET]:
+        for name in [name for name, duplicate in self._known.items() if now - duplicate.changed_at >= DUPLICATE_EXPIRY]:
             yield name, self._known.pop(name)

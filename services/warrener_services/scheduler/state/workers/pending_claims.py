@@ -11,50 +11,54 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import WorkerName
-from warrener.messages.reports import Claims
+from warrener.messages.reports import ClaimBatch
 
-PATIENCE = timedelta(seconds=2)
+HEARTBEAT_WAIT = timedelta(seconds=2)
 """How long a claim waits for its worker's heartbeat."""
 
-ASK_EVERY = timedelta(seconds=1)
-MOST = 1_000
+HEARTBEAT_REQUEST_INTERVAL = timedelta(seconds=1)
+MAX_PENDING_CLAIMS = 1_000
 """How many messages of claims wait at most; the oldest are refused beyond that."""
 
 
 @dataclass(slots=True)
-class Early:
+class PendingClaimBuffer:
     """The claims of unknown workers, the oldest first."""
 
-    _kept: dict[WorkerName, list[tuple[datetime, Claims]]] = field(default_factory=dict)
-    _asked: dict[WorkerName, datetime] = field(default_factory=dict)
+    _claims: dict[WorkerName, list[tuple[datetime, ClaimBatch]]] = field(default_factory=dict)
+    _requested_at: dict[WorkerName, datetime] = field(default_factory=dict)
     _count: int = 0
 
     def __bool__(self) -> bool:
-        return bool(self._kept)
+        return bool(self._claims)
 
-    def keep(self, message: Claims, now: datetime) -> None:
+    def add(self, message: ClaimBatch, now: datetime) -> None:
         """Keep a message until its worker is heard."""
-        self._kept.setdefault(message.worker, []).append((now, message))
+        self._claims.setdefault(message.worker, []).append((now, message))
         self._count += 1
 
-    def take(self, worker: WorkerName) -> Sequence[Claims]:
+    def take(self, worker: WorkerName) -> Sequence[ClaimBatch]:
         """Return the claims of a worker that has now been heard."""
-        kept = self._kept.pop(worker, [])
-        self._asked.pop(worker, None)
-        self._count -= len(kept)
-        return [message for _, message in kept]
+        claims = self._claims.pop(worker, [])
+        self._requested_at.pop(worker, None)
+        self._count -= len(claims)
+        return [message for _, message in claims]
 
-    def take_late(self, now: datetime) -> Sequence[Claims]:
+    def take_expired(self, now: datetime) -> Sequence[ClaimBatch]:
         """Return the claims whose workers were not heard in time."""
-        late: list[Claims] = []
-        for worker, kept in list(self._kept.items()):
-            if now - kept[0][0] < PATIENCE and self._count <= MOST:
+        expired: list[ClaimBatch] = []
+        for worker, claims in list(self._claims.items()):
+            if now - claims[0][0] < HEARTBEAT_WAIT and self._count <= MAX_PENDING_CLAIMS:
                 break
-            late += self.take(worker)
-        return late
+            expired += self.take(worker)
+        return expired
 
-    def to_ask(self, now: datetime) -> list[WorkerName]:
+    def take_heartbeat_requests(self, now: datetime) -> list[WorkerName]:
         """Return the workers that should be asked for a heartbeat now."""
-        names = [name for name in self._kept if name not in self._asked or now - self._asked[name] >= ASK_EVERY]
-        self._asked.update(dict.fromkeys(names, now))
+        names = [
+            name
+            for name in self._claims
+            if name not in self._requested_at or now - self._requested_at[name] >= HEARTBEAT_REQUEST_INTERVAL
+        ]
+        self._requested_at.update(dict.fromkeys(names, now))
         return names

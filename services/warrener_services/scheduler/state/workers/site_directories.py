@@ -7,66 +7,74 @@ from datetime import datetime, timedelta
 
 from warrener.scheduling.alerts import Alert, AlertKind
 
-_KEPT = timedelta(minutes=10)
-_MOST_FOLDERS = 100
+_RETENTION = timedelta(minutes=10)
+_MAX_DIRECTORIES = 100
 """How many folders of a site are told apart. Each further folder is a place of its own, and never the site."""
-_MOST_SITES = 5_000
+_MAX_SITES = 5_000
 """How many sites are remembered: those with the latest heartbeats."""
-_SHOWN = 3
-_END = 4
+_MAX_LISTED_HOSTS = 3
+_SUFFIX_LENGTH = 4
 
 
-def lasting(site: str, folder: str) -> str:
+def build_stable_location(site: str, directory: str) -> str:
     """Return the lasting name of a run's place: its folder, whatever other folders get the site's name later."""
-    return f"{site}~{folder[-_END:]}" if folder else site
+    return f"{site}~{directory[-_SUFFIX_LENGTH:]}" if directory else site
 
 
 @dataclass(slots=True)
-class SiteFolders:
+class SiteDirectoryTracker:
     """The folders of each site by their ids, with the time and host of each one's last heartbeat."""
 
     _seen: dict[str, dict[str, tuple[datetime, str]]] = field(default_factory=dict)
-    _told: set[str] = field(default_factory=set)
+    _alerted: set[str] = field(default_factory=set)
 
-    def hear(self, site: str, folder: str, host: str, now: datetime) -> bool:
+    def record(self, site: str, directory: str, host: str, now: datetime) -> bool:
         """Take in a worker's folder; return whether workers of this site have changed their places."""
-        if not folder:
+        if not directory:
             return False
         known = self._seen.pop(site, {})
-        folders = self._seen[site] = {one: told for one, told in known.items() if now - told[0] < _KEPT}
-        if folder in folders or len(folders) < _MOST_FOLDERS:
-            folders[folder] = now, host
-        while len(self._seen) > _MOST_SITES:
+        directories = self._seen[site] = {
+            directory_id: entry for directory_id, entry in known.items() if now - entry[0] < _RETENTION
+        }
+        if directory in directories or len(directories) < _MAX_DIRECTORIES:
+            directories[directory] = now, host
+        while len(self._seen) > _MAX_SITES:
             del self._seen[next(iter(self._seen))]
-        return min(folders) != min(known, default=folder)
+        return min(directories) != min(known, default=directory)
 
-    def place(self, site: str, folder: str) -> str:
+    def get_location(self, site: str, directory: str) -> str:
         """Return the place of a worker: the oldest folder is the site, each other one a place of its own."""
-        return site if not folder or folder == min(self._seen.get(site, (folder,))) else lasting(site, folder)
+        return (
+            site
+            if not directory or directory == min(self._seen.get(site, (directory,)))
+            else build_stable_location(site, directory)
+        )
 
-    def called(self, place: str) -> str:
+    def resolve_location(self, location: str) -> str:
         """Return the present name of a run's place: while its folder is the oldest one, that is the site."""
-        site, _, end = place.partition("~")
-        return site if end and min(self._seen.get(site, ("",))).endswith(end) else place
+        site, _, suffix = location.partition("~")
+        return site if suffix and min(self._seen.get(site, ("",))).endswith(suffix) else location
 
-    def end_of(self, place: str) -> str:
+    def get_directory_suffix(self, location: str) -> str:
         """Return the end of the id of a place's folder; empty if it is not known."""
-        return place.partition("~")[2] or min(self._seen.get(place, ("",)))[-_END:]
+        return location.partition("~")[2] or min(self._seen.get(location, ("",)))[-_SUFFIX_LENGTH:]
 
-    def news(self, site: str) -> Alert | None:
+    def take_alert(self, site: str) -> Alert | None:
         """Return an alert, once, when a site turns out to be several folders, or is one again."""
-        folders = self._seen.get(site, {})
-        if (len(folders) > 1) == (site in self._told):
+        directories = self._seen.get(site, {})
+        if (len(directories) > 1) == (site in self._alerted):
             return None
-        if site in self._told:
-            self._told.discard(site)
-            return Alert(AlertKind.SITE_TORN, site, f"site {site} is one folder again", over=True)
-        self._told.add(site)
-        hosts = [folders[one][1] for one in sorted(folders)]
-        others = ", ".join(hosts[1 : _SHOWN + 1]) + (" and others" if len(hosts) > _SHOWN + 1 else "")
+        if site in self._alerted:
+            self._alerted.discard(site)
+            return Alert(AlertKind.SITE_SPLIT, site, f"site {site} is one folder again", resolved=True)
+        self._alerted.add(site)
+        hosts = [directories[directory_id][1] for directory_id in sorted(directories)]
+        others = ", ".join(hosts[1 : _MAX_LISTED_HOSTS + 1]) + (
+            " and others" if len(hosts) > _MAX_LISTED_HOSTS + 1 else ""
+        )
         return Alert(
-            AlertKind.SITE_TORN, site,
+            AlertKind.SITE_SPLIT, site,
             f"site {site} is several folders: {others} and {hosts[0]} do not share their files, so each run stays with"
             " one of them; give hosts that share no folder a WARRENER_SITE of their own", site=site,
-            look="warrener workers",
+            suggested_command="warrener workers",
         )  # fmt: skip
