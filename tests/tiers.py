@@ -81,7 +81,7 @@ REQUIREMENTS = {
         "runs Warrener's own services or other programs, for real or in the simulation",
         Tier.STANDARD,
         ("terminal",),
-        directories=("acceptance", "integration", "simulation"),
+        directories=("e2e", "integration", "simulation"),
     ),
     "rabbitmq": Requirement(
         "needs RabbitMQ",

@@ -48,7 +48,7 @@ SELECT 'task ' || t.run || '/' || t.name || ' waits for ' || t.unmet || ' tasks,
 UNION ALL
 SELECT 'task ' || a.run || '/' || a.n || ' has succeeded ' || count(*) || ' times'
   FROM attempts a WHERE a.ended = 'succeed' GROUP BY a.run, a.n HAVING count(*) > 1
-"""  # noqa: S608 - constants
+"""
 """Rows that contradict one another; one statement, so all of it is seen at one moment."""
 
 

@@ -178,7 +178,7 @@ class _SubmissionFaultCampaign(FailoverCampaign):
         await (self._kill(site, active_worker) if fault == "keeper_kills" else self._cut(active_worker))
         self.count(fault, f"{fault}_while_{phase}")
         async with asyncio.timeout(_END_TIMEOUT_S):
-            while _list_open_attempts(site_dir, run):  # noqa: ASYNC110 - other processes write these files
+            while _list_open_attempts(site_dir, run):
                 await asyncio.sleep(0.3)
         self.end_trial(fault, f"host-{active_worker}", number)
         return True

@@ -50,7 +50,7 @@ async def _submit_bulk_load(campaign: Campaign, tasks: int) -> AsyncIterator[asy
 
     async def submit() -> None:
         for _ in range(0, tasks, _TASKS):
-            while await campaign.inspector.count(_OPEN, _TASKS) not in range(_RUNS_OPEN):  # noqa: ASYNC110
+            while await campaign.inspector.count(_OPEN, _TASKS) not in range(_RUNS_OPEN):
                 await asyncio.sleep(0.05)
             await campaign.traffic.submit(campaign.load.make_large(_TASKS))
 
@@ -131,7 +131,7 @@ async def inject_broker_data_loss(campaign: Campaign) -> None:
 
 async def _count_tasks(campaign: Campaign, condition: str) -> int:
     """Count tasks; -1 while the store is away."""
-    count = await campaign.inspector.count(f"SELECT count(*) FROM tasks WHERE {condition}")  # noqa: S608 - constants
+    count = await campaign.inspector.count(f"SELECT count(*) FROM tasks WHERE {condition}")
     return -1 if count is None else count
 
 

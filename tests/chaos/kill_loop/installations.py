@@ -94,13 +94,13 @@ class SingleProcessInstallation:
         if self._process is not None:
             self._process.stop()
 
-    def kill(self, name: str) -> None:  # noqa: ARG002 - there is only one
+    def kill(self, name: str) -> None:
         assert self._process is not None
         if self._process.running:
             os.kill(self._process.pid, signal.SIGKILL)
             self._process.reap()
 
-    def restart(self, name: str) -> None:  # noqa: ARG002 - there is only one
+    def restart(self, name: str) -> None:
         self._start()
 
     def _start(self, **settings: str) -> None:

@@ -107,7 +107,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Leave some tests of the slow targets out."""
     left_out = set()
     for name, number in SAMPLE_SIZES.items():
-        its = [item for item in items if getattr(item, "callspec", None) and item.callspec.params.get("place") == name]
+        its = [
+            item for item in items if getattr(item, "callspec", None) and item.callspec.params.get("testbed") == name
+        ]
         left_out |= set(its) - set(sample(its, number))
     config.hook.pytest_deselected(items=[item for item in items if item in left_out])
     items[:] = [item for item in items if item not in left_out]

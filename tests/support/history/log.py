@@ -122,4 +122,4 @@ SELECT json_build_object('run', r.id, 'key', r.key, 'state', r.state, 'n', (r.pa
                         WHERE a.run = t.run AND a.n = t.n AND a.started_at IS NULL AND a.ended = 'place_anew'))
                      ORDER BY t.n)
                      FROM tasks t WHERE t.run = r.id), '[]'::json)) AS line
-FROM runs r WHERE {condition} ORDER BY r.id"""  # noqa: S608 - of the trials themselves
+FROM runs r WHERE {condition} ORDER BY r.id"""

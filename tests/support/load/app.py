@@ -55,7 +55,7 @@ async def escape(error: str) -> None:
 @worker.function
 async def block(n: int, seconds: float) -> int:
     """Return 2n, and let no other call have the loop meanwhile."""
-    time.sleep(seconds)  # noqa: ASYNC251 - that is the point
+    time.sleep(seconds)
     return 2 * n
 
 

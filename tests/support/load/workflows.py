@@ -194,7 +194,7 @@ def timed(history: str) -> WorkflowDict:
 
 
 @cache
-def long(history: str, lease_s: float | None, call: bool) -> WorkflowDict:  # noqa: FBT001 - cached, so by position
+def long(history: str, lease_s: float | None, call: bool) -> WorkflowDict:
     """A job, or a call, that takes long, under a lease; and a call that follows it."""
     first: dict[str, Any] = _make_job(history, _FIRST_IS_LONG + _RESULT)
     if call:

@@ -22,7 +22,7 @@ from tests.support.servers.process import (
 )
 
 USER = "warrener"
-PASSWORD = "burrows"  # noqa: S105 - of a throw-away server on the loopback
+PASSWORD = "burrows"
 _PACKAGE = "postgresql"
 
 

@@ -27,7 +27,7 @@ from tests.support.servers.process import (  # fmt: skip
 )
 
 USER = "warrener"
-PASSWORD = "rabbits"  # noqa: S105 - of a throw-away node on the loopback
+PASSWORD = "rabbits"
 _SEARCH_DIRS = [Path("/usr/lib/rabbitmq/bin")]  # Debian's own scripts on the path insist on one user and one folder
 _PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 _VHOSTS_AT_A_TIME = 8
