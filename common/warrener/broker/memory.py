@@ -239,7 +239,7 @@ def _check_same_arguments(existing: MemoryQueue, queue: QueueDeclaration, owner:
 
 
 def _iter_differences(existing: MemoryQueue, queue: QueueDeclaration) -> Iterable[str]:
-    for name in ("exclusive", "expires", "max_length", "max_bytes", "refuses"):
+    for name in ("exclusive", "expires", "max_length", "max_bytes", "rejects_when_full"):
         actual, wanted = getattr(existing, name), getattr(queue, name)
         if actual != wanted:
             yield f"{name} is {actual}, wanted {wanted}"

@@ -90,11 +90,8 @@ class AttemptWorkDirectory:
         """
         self._work_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         task = f"{self._ref.run}-{self._ref.n}"
-        others = [
-            match
-            for match in map(_DIRECTORY_PATTERN.fullmatch, os.listdir(self._work_dir))
-            if match and match[1] == task
-        ]  # noqa: PTH208
+        names = os.listdir(self._work_dir)  # noqa: PTH208
+        others = [match for match in map(_DIRECTORY_PATTERN.fullmatch, names) if match and match[1] == task]
         if any(int(other[2]) > self._ref.attempt for other in others):
             raise build_superseded_error()
         for other in sorted(others, key=lambda other: -int(other[2])):

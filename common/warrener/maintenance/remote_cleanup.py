@@ -35,18 +35,18 @@ class RemoteSiteCleaner:
         self.has_only_unknown_runs = False
 
     def get_free_bytes(self) -> int:
-        return self._call(int, "free_bytes")
+        return self._call(int, "get_free_bytes")
 
     def get_disk_bytes(self) -> int:
-        return self._call(int, "disk_bytes")
+        return self._call(int, "get_disk_bytes")
 
     def scan(self, retention: RetentionPolicy) -> Sequence[CleanupCandidate]:
-        statuses = self._fetch_statuses(self._call(list[str], "runs"))
+        statuses = self._fetch_statuses(self._call(list[str], "list_runs"))
         self.has_only_unknown_runs = bool(statuses) and not any(statuses.values())
         return (
             []
             if self.has_only_unknown_runs
-            else self._call(list[CleanupCandidate], "look", keeping=asdict(retention), ends=statuses)
+            else self._call(list[CleanupCandidate], "scan", retention=asdict(retention), statuses=statuses)
         )
 
     def remove(self, removals: Sequence[Removal]) -> CleanupResult:
@@ -56,7 +56,7 @@ class RemoteSiteCleaner:
             statuses = self._fetch_statuses(
                 [removal.candidate.name for removal in batch]
             )  # a run may have been retried since the look
-            batch_result = self._call(CleanupResult, "remove", going=list(map(asdict, batch)), ends=statuses)
+            batch_result = self._call(CleanupResult, "remove", removals=list(map(asdict, batch)), statuses=statuses)
             result.removed += [removal for removal in batch if removal in batch_result.removed]
             result.errors = list(dict.fromkeys(result.errors + batch_result.errors))
         return result

@@ -53,7 +53,7 @@ class _CleanupServer:
         self._statuses = statuses
         return asdict(
             self._cleaner.remove(
-                [Removal(CleanupCandidate(**removal["found"]), removal["why"]) for removal in removals]
+                [Removal(CleanupCandidate(**removal["candidate"]), removal["reason"]) for removal in removals]
             )
         )
 

@@ -16,7 +16,7 @@ from warrener.scheduling.alerts import Alert, Severity
 
 _SUGGESTED_COMMAND_PATTERN = re.compile(r"warrener(?: [A-Za-z0-9_./:=@,'-]+){1,8}")
 """The commands that alerts may tell admins to type: any program may have written the alert."""
-_ALERT_FIELDS = ("subject", "text", "severity", "site", "owner", "cause", "look", "excerpt", "over", "project")
+_ALERT_FIELDS = ("subject", "text", "severity", "site", "owner", "cause", "excerpt", "project")
 
 
 class StateChangeEvent(MessageModel):
@@ -83,11 +83,11 @@ class AlertMessage(MessageBody):
     @classmethod
     def from_alert(cls, alert: Alert, at: datetime) -> AlertMessage:
         """Write an alert as a message."""
-        return cls(alert_kind=alert.kind, at=at, **{name: getattr(alert, name) for name in _ALERT_FIELDS})
+        fields = {name: getattr(alert, name) for name in _ALERT_FIELDS}
+        return cls(alert_kind=alert.kind, at=at, look=alert.suggested_command, over=alert.resolved, **fields)
 
     def to_alert(self) -> Alert:
         """Return the alert. Its lines are clean and bounded, and only known commands are passed on."""
         fields = {name: getattr(self, name) for name in _ALERT_FIELDS}
-        if not _SUGGESTED_COMMAND_PATTERN.fullmatch(self.look):
-            fields["look"] = ""
-        return Alert(kind=self.alert_kind, **fields)
+        command = self.look if _SUGGESTED_COMMAND_PATTERN.fullmatch(self.look) else ""
+        return Alert(kind=self.alert_kind, suggested_command=command, resolved=self.over, **fields)

@@ -5,7 +5,7 @@ from warrener.messages.base import MessageBody
 
 MESSAGE_TYPES: dict[str, type[MessageBody]] = {
     body.KIND: body
-    for module in (events, dispatches, heartbeats, control, reports, reports, sensors, control, submissions)
+    for module in (events, dispatches, heartbeats, control, reports, sensors, submissions)
     for body in vars(module).values()
     if isinstance(body, type) and issubclass(body, MessageBody) and body is not MessageBody
 }

@@ -1,6 +1,6 @@
 """The program of the starter: a small process beside each worker, from which the runners of its jobs are forked.
 
-    python -I -S starter_program.py <folder of the attempts>
+    python -I -S fork_server.py <folder of the attempts>
 
 A fork takes a tenth of the time that a new interpreter needs. The starter has one thread and holds nothing of a job. It
 may die at any moment: its runners live on, and the worker starts another.

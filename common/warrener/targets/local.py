@@ -52,7 +52,7 @@ from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.processes import NO_PROCESS, ProcessIdentity, is_alive, send_signal, wait_for_exit, wait_readable
 
-FORK_SERVER_SCRIPT = Path(__file__).with_name("starter_program.py")
+FORK_SERVER_SCRIPT = Path(__file__).with_name("fork_server.py")
 
 
 class ForkServerClient:

@@ -93,8 +93,12 @@ class HttpTransfer(AsyncCloseable):
         """Close nothing: each connection ends with its file."""
 
     async def deliver(
-        self, source: Path, destination: str, *, observer: TransferObserver = pass_through
-    ) -> TransferredFile:  # noqa: ARG002
+        self,
+        source: Path,
+        destination: str,
+        *,
+        observer: TransferObserver = pass_through,  # noqa: ARG002
+    ) -> TransferredFile:
         raise TaskFailedError(
             FailureCause.REFUSED,
             f"cannot deliver {source} to {destination}: HTTP cannot write; deliver to a file: URL",

@@ -44,7 +44,7 @@ class CrossSiteJob(NamedTuple):
 
 
 class RemoteSiteClient:
-    """Asks the program `list_project_dirs` there. All methods raise Unavailable, TaskFailed and OSError."""
+    """Asks `run_dir_server` there. All methods raise Unavailable, TaskFailed and OSError."""
 
     def __init__(self, name: str, connect: ChannelFactory) -> None:
         self.name, self._connect = name, connect
@@ -58,7 +58,7 @@ class RemoteSiteClient:
 
     async def get_site_dir_id(self) -> str:
         """Return the id of the folder that the way leads to."""
-        found = await self._call("folder_id")
+        found = await self._call("get_site_dir_id")
         if not found or not isinstance(found, str):
             raise UnavailableError(
                 "WARRENER_OTHER_SITES leads to a folder that is no WARRENER_SITE_ROOT, or is not mounted"
@@ -75,7 +75,7 @@ class RemoteSiteClient:
         call_task = asyncio.create_task(channel.call(method, **params))
         try:
             while not (await asyncio.wait({call_task}, timeout=PROBE_INTERVAL_S))[0]:
-                await asyncio.wait_for(channel.call("folder_id"), PROBE_INTERVAL_S)
+                await asyncio.wait_for(channel.call("get_site_dir_id"), PROBE_INTERVAL_S)
                 self.last_response_s = time.monotonic()
             response = call_task.result()
         except TimeoutError:

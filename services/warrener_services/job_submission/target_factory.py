@@ -89,7 +89,7 @@ class TargetFactory(AsyncCloseable):
         if settings.jobs_at:
             connect = self.build_connector(
                 worker=self.worker, orphan_after_s=orphan_after_s, batch_system=settings.batch_system, options=options,
-                env={}, patience={}, heeds_s=STOP_POLL_INTERVAL_S, cache_bytes=self._cache_bytes,
+                env={}, timeouts={}, stop_poll_interval_s=STOP_POLL_INTERVAL_S, cache_bytes=self._cache_bytes,
             )  # fmt: skip
             remote = RemoteTarget(connect, SystemRandom())
             return remote, remote

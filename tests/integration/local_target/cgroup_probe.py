@@ -1,6 +1,6 @@
 """Runs in a kernel of its own, and tells how it holds jobs: `test_control_groups.py` starts it.
 
-guest.py VERSION FOLDER      the version of control groups, and a folder to work in
+cgroup_probe.py VERSION FOLDER      the version of control groups, and a folder to work in
 """
 
 from __future__ import annotations

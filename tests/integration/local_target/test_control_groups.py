@@ -26,18 +26,18 @@ pytestmark = [
 
 
 async def run_cgroup_probe(version: int) -> dict[str, Any]:
-    """Boot a kernel, and return what `guest.py` told there."""
-    cross_site_job = await asyncio.create_subprocess_exec(
-        str(KERNEL), "mem=256M", "rootfstype=hostfs", "rootflags=/", "ro", f"init={HERE / 'guest.sh'}",
+    """Boot a kernel, and return what `cgroup_probe.py` told there."""
+    kernel = await asyncio.create_subprocess_exec(
+        str(KERNEL), "mem=256M", "rootfstype=hostfs", "rootflags=/", "ro", f"init={HERE / 'cgroup_probe.sh'}",
         "con=null", "con0=null,fd:1", f"GROUPS_VERSION={version}", f"GUEST_PYTHON={sys.executable}",
-        f"GUEST_PROGRAM={HERE / 'guest.py'}",
+        f"GUEST_PROGRAM={HERE / 'cgroup_probe.py'}",
         stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
     )  # fmt: skip
     try:
-        text, _ = await cross_site_job.communicate()
+        text, _ = await kernel.communicate()
     finally:
-        if cross_site_job.returncode is None:
-            cross_site_job.kill()
+        if kernel.returncode is None:
+            kernel.kill()
     line = next((line for line in text.decode(errors="replace").splitlines() if line.startswith("TOLD ")), None)
     assert line is not None, text[-3000:].decode(errors="replace")
     found: dict[str, Any] = json.loads(line.removeprefix("TOLD "))

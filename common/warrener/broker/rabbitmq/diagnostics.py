@@ -110,7 +110,7 @@ async def _collect_diagnostics(
         address=address,
         product=_to_text(server_properties.get("product")) or "a broker",
         version=_to_text(server_properties.get("version")),
-        heartbeat_s=int(getattr(tuned, "next_heartbeat", 0) or 0),
+        heartbeat_s=int(getattr(tuned, "heartbeat", 0) or 0),
         round_trip_s=round_trip_s,
         access_error=refused,
         missing_exchanges=missing,

@@ -18,13 +18,27 @@ from typing import NamedTuple
 from warrener.targets.remote.codec import HANDSHAKE_MARKER
 
 _SHIPPED_MODULES = (
-    "__init__.py", "errors.py", "ids.py", "target.py", "files/*.py", "values/__init__.py", "values/sizes.py",
-    "targets/*.py", "targets/batch/*.py", "targets/batch/systems/*.py", "targets/remote/__init__.py",
-    "targets/remote/answering.py", "targets/remote/cached_files.py", "targets/remote/serve.py",
-    "targets/remote/run_folders.py", "targets/remote/survey.py", "targets/remote/wire.py",
-    "environments/__init__.py", "environments/completeness.py", "environments/uses.py", "housekeeping/__init__.py",
-    "housekeeping/cleaner.py", "housekeeping/cleaning.py", "housekeeping/leftovers.py", "housekeeping/retention.py",
-)  # fmt: skip
+    "__init__.py",
+    "core/__init__.py",
+    "core/errors.py",
+    "core/ids.py",
+    "core/sizes.py",
+    "environments/__init__.py",
+    "environments/lifecycle.py",
+    "fs/*.py",
+    "maintenance/__init__.py",
+    "maintenance/remote_cleanup_server.py",
+    "maintenance/site_cleanup.py",
+    "targets/*.py",
+    "targets/batch/*.py",
+    "targets/remote/__init__.py",
+    "targets/remote/codec.py",
+    "targets/remote/diagnostics.py",
+    "targets/remote/file_cache.py",
+    "targets/remote/rpc_server.py",
+    "targets/remote/run_dir_server.py",
+    "targets/remote/target_server.py",
+)
 
 BOOTSTRAP_SCRIPT = f"""
 import hashlib, importlib, io, json, os, pathlib, sys, tarfile

@@ -39,7 +39,7 @@ class StreamWriterLike(Protocol):
     async def drain(self) -> None: ...
 
 
-ChannelFactory = Callable[[], Awaitable["Channel"]]
+ChannelFactory = Callable[[], Awaitable["RpcChannel"]]
 """Makes a channel that has begun, or raises Unavailable with the reason."""
 
 
@@ -103,9 +103,8 @@ class RpcChannel:
         except OSError as error:
             raise ChannelClosedError("the channel is cut") from error
         except asyncio.CancelledError:
-            if (
-                method == "look"
-            ):  # it would go on there, and take the news that the next one waits for; changes do go on
+            # An abandoned poll would consume the updates that the next poll waits for. Other calls run to completion.
+            if method == "poll":
                 with suppress(OSError):
                     self._writer.write(codec.encode_frame({"id": request_id}))
             raise

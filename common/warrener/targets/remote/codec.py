@@ -40,14 +40,14 @@ def encode_job(job: Job) -> dict[str, Any]:
     return (
         payload
         | {name: dict(payload[name]) for name in ("files", "env", "secrets", "options")}
-        | {"folder": str(job.directory)}
+        | {"directory": str(job.directory)}
     )
 
 
 def decode_job(payload: dict[str, Any]) -> Job:
     """Read a job as `encode_job` writes it."""
     parts = {name: None if payload[name] is None else kind(*payload[name]) for name, kind in _PARTS.items()}
-    return Job(**{**payload, **parts, "folder": Path(payload["folder"])})
+    return Job(**{**payload, **parts, "directory": Path(payload["directory"])})
 
 
 def encode_state(state: JobStatus) -> list[Any]:

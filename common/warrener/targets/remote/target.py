@@ -82,18 +82,18 @@ class RemoteTarget:
         self._upload_locks = WeakValueDictionary[str, asyncio.Lock]()
 
     async def read_active_record(self, host: str) -> ActiveWorkerRecord:
-        response = await self._call_with_retry("hear", host=host)
+        response = await self._call_with_retry("read_active_record", host=host)
         with translate_protocol_errors():
             token, payload, silent_s = response
             return ActiveWorkerRecord(int(token), str(payload), float(silent_s))
 
     async def acquire(self, token: int) -> bool:
-        is_taken = bool(await self._call_with_retry("take", token=token))
+        is_taken = bool(await self._call_with_retry("acquire", token=token))
         self._token = token if is_taken else 0
         return is_taken
 
     async def write_active_record(self, payload: str) -> Sequence[str]:
-        response = await self._call_with_retry("tell", said=payload)
+        response = await self._call_with_retry("write_active_record", payload=payload)
         with translate_protocol_errors():
             return [str(host) for host in response]
 
@@ -111,7 +111,7 @@ class RemoteTarget:
     async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
         try:
             channel = await self._get_channel()
-            payload = await channel.call("look", jobs=[job.ref for job in jobs], within_s=timeout_s)
+            payload = await channel.call("poll", jobs=[job.ref for job in jobs], timeout_s=timeout_s)
             with translate_protocol_errors():
                 found = zip(jobs, payload, strict=True)
                 return {job.ref: _STATE_ADAPTERS[kind].validate_python(raw_state) for job, (kind, raw_state) in found}
@@ -126,12 +126,12 @@ class RemoteTarget:
     async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
         self._stop_reasons[job.ref] = reason  # first: it may be forgotten before the answer comes
         async with self._stop_semaphore:
-            await self._call_with_retry("end", ref=job.ref, reason=reason)
+            await self._call_with_retry("kill", ref=job.ref, reason=reason)
 
     async def list_jobs(self) -> Sequence[JobHandle]:
         found: list[JobHandle] = []
         size = 0
-        while page := await self._call_with_retry("found", after=found[-1].ref.file_name if found else ""):
+        while page := await self._call_with_retry("list_jobs", after=found[-1].ref.file_name if found else ""):
             with translate_protocol_errors():
                 found += [JobHandle(codec.decode_ref(ref), str(note)) for ref, note in page]
                 size += sum(_JOB_OVERHEAD_CHARS + len(note) for _, note in page)
@@ -143,23 +143,23 @@ class RemoteTarget:
         self._with_secrets.pop(job.ref, None)
         self._stop_reasons.pop(job.ref, None)
         async with self._cleanup_semaphore:
-            await self._call_with_retry("forget", ref=job.ref)
+            await self._call_with_retry("clean_up", ref=job.ref)
 
     async def fill_from_cache(self, directory: PurePath, files: Sequence[JobFile]) -> Collection[str]:
-        missing = await self._call_fenced("fill", folder=str(directory), files=list(files))
+        missing = await self._call_fenced("fill_from_cache", directory=str(directory), files=list(files))
         with translate_protocol_errors():
             return {digest for digest in missing if isinstance(digest, str)}
 
     async def cache_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
-        payload = await self._call_fenced("keep", folder=str(directory), names=list(names))
+        payload = await self._call_fenced("cache_outputs", directory=str(directory), names=list(names))
         with translate_protocol_errors():
             return _FILES_ADAPTER.validate_python(payload)
 
     async def upload(self, directory: PurePath, file: JobFile, source: int, on_progress: Callable[[int], None]) -> None:
-        change = partial(self._call_fenced, folder=str(directory), sha256=file.sha256)
+        change = partial(self._call_fenced, directory=str(directory), sha256=file.sha256)
         async with self._upload_locks.setdefault(file.sha256, asyncio.Lock()):
             for _ in range(2):  # the part that an earlier life has left may be damaged
-                if (arrived := await change("arrived")) is None:
+                if (arrived := await change("get_received_bytes")) is None:
                     return
                 with translate_protocol_errors():
                     offsets = range(max(0, arrived), max(1, file.size_bytes), _CHUNK_BYTES)
@@ -177,7 +177,7 @@ class RemoteTarget:
         while at < file.size_bytes:
             async with self._chunk_semaphore:
                 payload = await self._call_with_retry(
-                    "fetch", folder=str(directory), name=file.name, at=at, most=_CHUNK_BYTES
+                    "fetch", directory=str(directory), name=file.name, at=at, max_bytes=_CHUNK_BYTES
                 )
             if not (chunk := b64decode(payload)):
                 return  # it has become shorter, which is found out
@@ -216,13 +216,13 @@ class RemoteTarget:
             if self._channel is None or self._channel.is_closed:
                 self._channel = await self._connect()
                 if self._token:
-                    await self._channel.call("act_as", token=self._token)
+                    await self._channel.call("set_lease_token", token=self._token)
                 for payload in list(self._with_secrets.values()):  # its program is new, and a job may ask for them
                     with suppress(TaskFailedError, OSError):  # that job waits in vain, and says so
                         await self._channel.call("start", **payload)
                 for ref, reason in list(self._stop_reasons.items()):  # it would wait for one that never began
                     with suppress(OSError):
-                        await self._channel.call("end", ref=ref, reason=reason)
+                        await self._channel.call("kill", ref=ref, reason=reason)
             return self._channel
 
 
@@ -236,21 +236,21 @@ class RemoteOutputReader:
         self._position: list[Any] | None = None
 
     def read(self, max_bytes: int) -> Sequence[OutputChunk]:
-        chunks, self._position = self._call_blocking("read", place=self._position, most=max_bytes)
+        chunks, self._position = self._call_blocking("read", place=self._position, max_bytes=max_bytes)
         return [
             OutputChunk("stderr" if stream == "stderr" else "stdout", b64decode(data)[:max_bytes], int(missing))
             for stream, data, missing in chunks
         ]
 
     def skip_to_tail(self, tail_bytes: int) -> None:
-        self._position = self._call_blocking("skip", place=self._position, all_but=tail_bytes)
+        self._position = self._call_blocking("skip_to_tail", place=self._position, tail_bytes=tail_bytes)
 
     def read_result(self, max_bytes: int) -> bytes | None:
-        payload: str | None = self._call_blocking("output", most=max_bytes)
+        payload: str | None = self._call_blocking("read_result", max_bytes=max_bytes)
         return None if payload is None else payload.encode("latin-1")
 
     def read_progress(self) -> str:
-        return str(self._call_blocking("progress"))[:_MAX_PROGRESS_CHARS]
+        return str(self._call_blocking("read_progress"))[:_MAX_PROGRESS_CHARS]
 
     def _call_blocking(self, method: str, **payload: Any) -> Any:
         future = asyncio.run_coroutine_threadsafe(self._call(method, ref=self._ref, **payload), self._loop)

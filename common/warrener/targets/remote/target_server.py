@@ -30,7 +30,7 @@ _PAGE_CHARACTERS = 4 * 1024 * 1024
 
 def main(options: dict[str, Any]) -> None:
     """Serve on the standard streams. `said` tells the folder, and the batch system if there is one."""
-    root, timeouts = Path(options["root"]), BatchTimeouts(**options["patience"])
+    root, timeouts = Path(options["root"]), BatchTimeouts(**options["timeouts"])
     lease_dir = FailoverLeaseDirectory(root / "keepers" / options["worker"], options["orphan_after_s"])
     target: LocalTarget | BatchTarget
     if options["batch_system"]:
@@ -40,7 +40,7 @@ def main(options: dict[str, Any]) -> None:
             system,
             LocalCommandRunner(options["env"]),
             timeouts,
-            options["heeds_s"],
+            options["stop_poll_interval_s"],
             lease_dir=lease_dir,
         )
     else:

@@ -55,5 +55,6 @@ def last_progress() -> tuple[float | None, str] | None:
 
 def _get_current_assignment() -> Assignment | None:
     """Return the attempt whose function runs here; None in a process that is no worker."""
-    call_log = sys.modules.get("warrener.worker.functions.log_capture")  # a job need not load a worker's libraries
-    return None if call_log is None else call_log.printing.get()
+    # Look the module up instead of importing it, so that a job does not load the worker's libraries.
+    log_capture = sys.modules.get("warrener.worker.functions.log_capture")
+    return None if log_capture is None else log_capture.current_assignment.get()

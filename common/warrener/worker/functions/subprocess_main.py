@@ -110,7 +110,7 @@ class _CallServer:
             self.send(reply | {"worn": needs_restart})
 
     def _execute(self, worker: Any, request: dict[str, Any]) -> dict[str, Any]:
-        from warrener.worker import results as endings
+        from warrener.worker import results
 
         process_state.previous_progress_line, process_state.current_progress = request["progress"], None
         try:
@@ -119,9 +119,9 @@ class _CallServer:
             output = function.call(*args, **kwargs)
             if inspect.isawaitable(output):
                 output = self._runner.run(_await_value(output))
-            result = endings.build_success(output, 0.0)
+            result = results.build_success(output, 0.0)
         except BaseException as error:  # noqa: BLE001 - whatever it is, it is the end of the call
-            result = endings.build_failure_from_error(error, 0.0)
+            result = results.build_failure_from_error(error, 0.0)
         return {
             "outcome": result.outcome,
             "cause": result.cause,

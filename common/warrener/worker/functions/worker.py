@@ -279,7 +279,7 @@ class CallExecutor:
         context = copy_context()
         context.run(current_assignment.set, assignment)
         return await run_in_thread(
-            self._thread_pool, partial(context.run, call), partial(setattr, assignment, "runs_on")
+            self._thread_pool, partial(context.run, call), partial(setattr, assignment, "lingering_thread")
         )
 
     async def _run_on_dedicated_loop(self, assignment: Assignment, name: str, call: Callable[[], Any]) -> Any:

@@ -34,7 +34,6 @@ from warrener.targets.base import (
     JobHandle,
     JobLost,
     JobPostponed,
-    JobStatusUnknown,
     Target,
 )
 from warrener.targets.remote.diagnostics import HostDiagnostics
@@ -169,9 +168,8 @@ async def _wait_for_test_job(
 ) -> JobFinished | JobLost:
     last_reason = ""
     while not isinstance(state := (await target.poll([started], 2.0))[started.ref], JobFinished | JobLost):
-        reason = state.reason if isinstance(state, JobStatusUnknown) else state.reason
-        if reason and reason != last_reason:
-            on_wait(last_reason := reason)
+        if state.reason and state.reason != last_reason:
+            on_wait(last_reason := state.reason)
     return state
 
 

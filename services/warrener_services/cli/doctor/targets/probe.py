@@ -31,10 +31,10 @@ class TargetProbe:
         self.place, self._channel = place, channel
 
     async def get_host_facts(self) -> HostDiagnostics:
-        return await self._call(HostDiagnostics, "facts")
+        return await self._call(HostDiagnostics, "inspect_host")
 
     async def get_active_worker_lease(self) -> ActiveWorkerRecord:
-        return await self._call(ActiveWorkerRecord, "keeper", worker=self.place.worker)
+        return await self._call(ActiveWorkerRecord, "read_active_record", worker=self.place.worker)
 
     async def run(self, argv: Sequence[str]) -> CommandResult:
         return await self._call(CommandResult, "run", argv=argv, within_s=_COMMAND_TIMEOUT_S)
