@@ -13,9 +13,9 @@ from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.submission import start_gateway
 from warrener import AsyncClient
 from warrener.broker.base import Message
+from warrener.broker.topology import INGEST_EXCHANGE
 from warrener.db.base import Transaction
 from warrener.messages.submissions import RunSubmission
-from warrener.messages.topology import INGEST_EXCHANGE
 
 _CONSUMERS, _TASKS_PER_RUN, _BATCH_SIZE = 100, 100, 1_000
 

@@ -12,9 +12,9 @@ import yaml
 from pydantic.json_schema import models_json_schema
 
 from generators.base import generate_files
+from warrener.broker import topology as messages_topology
 from warrener.broker.base import QueueDeclaration
 from warrener.broker.rabbitmq import topology
-from warrener.messages import topology as messages_topology
 from warrener.messages.base import MessageBody
 from warrener.messages.control import (
     AutoscalerStatus,
@@ -33,7 +33,7 @@ from warrener.messages.sensors import SensorCheckRequest, SensorCheckResponse
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
 
 FILE = "asyncapi.yaml"
-_HEAD = "# Drawn by scripts/draw-messages from warrener.messages and warrener.messages.topology; do not edit.\n"
+_HEAD = "# Drawn by scripts/draw-messages from warrener.messages and warrener.broker.topology; do not edit.\n"
 _ABOUT = """\
 The AMQP contract of Warrener, for clients and workers in any language. docs/amqp.md explains it. `send` and `receive`
 are said from the side of Warrener's scheduler, gateway and workers: a client sends what Warrener receives.

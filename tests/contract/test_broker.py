@@ -20,8 +20,7 @@ from tests.support.waiting import retry_until_success
 from warrener.broker.base import MAX_BODY_BYTES, Broker, Delivery, Message, QueueDeclaration, Subscription
 from warrener.broker.memory import MemoryBroker, MemoryNode
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
-from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
-from warrener.messages.topology import (
+from warrener.broker.topology import (
     CONTROL_EXCHANGE,
     DEAD_LETTER_EXCHANGE,
     DEAD_LETTER_QUEUE,
@@ -31,6 +30,7 @@ from warrener.messages.topology import (
     get_control_queue,
     get_dispatch_queue,
 )
+from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 
 Connect = Callable[[], Broker]
 

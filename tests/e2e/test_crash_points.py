@@ -26,6 +26,7 @@ from tests.support.sampling import SEED, sample
 from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.factory import open_broker
+from warrener.broker.topology import DISPATCH_EXCHANGE, REPORTS_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import GatewayUnavailableError
 from warrener.core.ids import RunId
@@ -34,7 +35,6 @@ from warrener.db.store import open_store
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.reports import ReportBatch
 from warrener.messages.submissions import SubmitMessage
-from warrener.messages.topology import DISPATCH_EXCHANGE, REPORTS_EXCHANGE
 from warrener.runtime.crash_points import CRASH_POINTS
 
 RUNS = 12

@@ -20,6 +20,7 @@ from tests.support.background import run_in_background
 from tests.support.mail_server import PASSWORD, USER, CertificateAuthority, MailServer, private_file, run_mail_server
 from tests.support.waiting import wait_until
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import ALERTS_QUEUE
 from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import StoreUnavailableError
@@ -28,7 +29,6 @@ from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.db.store import SqlStore, open_store
 from warrener.membership.base import Member, MemberStatus
 from warrener.membership.snapshot import MembershipEvent, MembershipEventType
-from warrener.messages.topology import ALERTS_QUEUE
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender

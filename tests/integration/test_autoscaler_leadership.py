@@ -12,12 +12,12 @@ import pytest
 from tests.support.worker_harness import LoopClock
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker, MemoryNode
+from warrener.broker.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.ids import new_token
 from warrener.messages.base import decode, encode
 from warrener.messages.control import AutoscalerStatus, QueueDemand, SchedulerDemand
 from warrener.messages.events import AlertMessage
-from warrener.messages.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, get_control_queue
 from warrener_services.autoscaler import service as turn
 from warrener_services.autoscaler.config import AutoscalerConfig, PoolConfig, ProcessDriverConfig
 from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers

@@ -15,9 +15,9 @@ from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.waiting import retry_until_success, wait_until
 from warrener.broker.base import Message, Subscription
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 from warrener.client.async_client import AsyncClient, AsyncRun
 from warrener.core.errors import BrokerBlockedError, GatewayUnavailableError
-from warrener.messages.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 
 pytestmark = pytest.mark.rabbitmq
 

@@ -18,9 +18,9 @@ from warrener.api.runs import RunRequest
 from warrener.broker.base import Message, Subscription
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.rabbitmq.connection import parse_broker_url
+from warrener.broker.topology import DEAD_LETTER_QUEUE, DISPATCH_EXCHANGE, get_dispatch_queue
 from warrener.client.async_client import AsyncClient, AsyncRun
 from warrener.core.errors import BrokerUnavailableError, GatewayUnavailableError, InvalidSettingsError
-from warrener.messages.topology import DEAD_LETTER_QUEUE, DISPATCH_EXCHANGE, get_dispatch_queue
 
 pytestmark = pytest.mark.rabbitmq
 

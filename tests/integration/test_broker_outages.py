@@ -23,9 +23,9 @@ from tests.support.waiting import retry_until_success, wait_until
 from warrener.api.runs import RunRequest
 from warrener.broker.base import Message, Subscription
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 from warrener.client.async_client import AsyncClient, AsyncRun
 from warrener.core.errors import BrokerUnavailableError, GatewayUnavailableError
-from warrener.messages.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 
 pytestmark = pytest.mark.rabbitmq
 

@@ -9,7 +9,7 @@ import pytest
 from tests.chaos.compose.credentials import BROKER_CONF
 from tests.support.servers.rabbitmq import PASSWORD, RABBITMQ_4, RabbitMQNode
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
-from warrener.messages.topology import DEAD_LETTER_QUEUE
+from warrener.broker.topology import DEAD_LETTER_QUEUE
 
 
 @pytest.mark.rabbitmq4

@@ -15,9 +15,7 @@ from tests.support.servers.process import find_free_port
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import ForgedMessageError, InvalidMessageError, InvalidSettingsError
-from warrener.membership.factory import open_membership
-from warrener.membership.serf.agent import run_configured_agent
-from warrener.membership.serf.discovery import (
+from warrener.membership.discovery import (
     DISCOVERY_QUERY,
     MAX_REPLY_BYTES,
     InstallationAddresses,
@@ -28,6 +26,8 @@ from warrener.membership.serf.discovery import (
     get_installation_addresses,
     serve_discovery,
 )
+from warrener.membership.factory import open_membership
+from warrener.membership.serf.agent import run_configured_agent
 from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.signing import create_keys, decode_signed, read_signer, read_verifier
 from warrener_services.cli.doctor import membership as doctor

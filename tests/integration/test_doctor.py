@@ -20,11 +20,11 @@ from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.servers.serf import SerfAgent
 from warrener.broker.base import Message
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.broker.topology import DEAD_LETTER_QUEUE
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
 from warrener.db import inspection, migrations
 from warrener.db.store import open_store
-from warrener.messages.topology import DEAD_LETTER_QUEUE
 from warrener_services.cli.doctor import backends
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.serf]

@@ -16,11 +16,11 @@ from tests.support.servers.serf import SerfAgent
 from tests.support.waiting import wait_until
 from warrener import AsyncClient
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.errors import UnavailableError
 from warrener.messages.base import decode
 from warrener.messages.control import MembershipUpdate
-from warrener.messages.topology import get_control_queue
 from warrener_services.gossip.__main__ import run
 
 MAILED_WITHIN_S = 20.0

@@ -12,12 +12,12 @@ from tests.support.waiting import retry_until_success
 from warrener.broker.base import Broker, Message, Subscription
 from warrener.broker.factory import open_broker
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, UnroutableError
 from warrener.messages.base import decode, encode
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener_services.gossip.__main__ import run
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.servers.serf import SerfAgent
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import get_control_queue
 from warrener.core.ids import WorkerName
 from warrener.core.kinds import TaskKind
 from warrener.membership.factory import open_membership
@@ -20,7 +21,6 @@ from warrener.membership.tags import WorkerTag
 from warrener.messages.base import decode
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat
-from warrener.messages.topology import get_control_queue
 from warrener.worker.host.tag_publisher import TagPublisher
 from warrener_services.gateway.registries import WorkerDirectory
 from warrener_services.gossip.publisher import MembershipPublisher

@@ -21,8 +21,7 @@ from warrener.broker.base import Delivery, Message, Subscription
 from warrener.broker.factory import open_broker
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.rabbitmq.topology import rebind_queues
-from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, UnroutableError
-from warrener.messages.topology import (
+from warrener.broker.topology import (
     CONTROL_EXCHANGE,
     DEAD_LETTER_EXCHANGE,
     DEAD_LETTER_QUEUE,
@@ -30,6 +29,7 @@ from warrener.messages.topology import (
     get_control_queue,
     get_dispatch_queue,
 )
+from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, UnroutableError
 
 pytestmark = pytest.mark.rabbitmq
 

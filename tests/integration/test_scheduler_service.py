@@ -21,6 +21,7 @@ from tests.support.scheduler_harness import FakeWorker, call, job
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.waiting import wait_until
 from tests.support.worker_harness import ScriptedExecutor, run_forever
+from warrener.broker import topology
 from warrener.broker.base import Broker, Message, QueueDeclaration
 from warrener.broker.memory import MemoryBroker, MemoryNode
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
@@ -36,7 +37,6 @@ from warrener.db.rows.runs import RunFilter
 from warrener.db.store import open_store
 from warrener.fs.site import SiteLayout
 from warrener.maintenance.archive import ArchiveReader, ArchiveWriter
-from warrener.messages import topology
 from warrener.messages.base import AttemptModel, MessageBody, decode, encode
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.events import EventBatch

@@ -17,6 +17,7 @@ from tests.support.servers.serf import SerfAgent
 from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.errors import MembershipUnavailableError
 from warrener.membership.base import Member, MembershipChange, MemberStatus
 from warrener.membership.factory import open_membership
@@ -40,7 +41,6 @@ from warrener.membership.snapshot import (
 from warrener.messages.base import decode, encode
 from warrener.messages.control import MemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener_services.gossip.publisher import MembershipPublisher
 
 pytestmark = pytest.mark.serf

@@ -14,6 +14,7 @@ from tests.support.ssh import make_ssh_settings
 from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.clock import SystemClock
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId, WorkerName, new_run_id
@@ -27,7 +28,6 @@ from warrener.maintenance.site_cleanup import RetentionPolicy, select_removals
 from warrener.messages.base import decode, encode
 from warrener.messages.control import RunCompletion, RunCompletionRequest, RunCompletionResponse
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, create_keys, read_keys, read_verifier
-from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.worker.host.site_cleaner import PeriodicSiteCleaner
 from warrener_services.job_submission.target_factory import TargetFactory
 from warrener_services.scheduler.config import SchedulerConfig

@@ -15,9 +15,9 @@ from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.waiting import wait_until_sync
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
+from warrener.broker.topology import SUBMISSIONS_QUEUE
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreUnavailableError
 from warrener.db.store import open_store
-from warrener.messages.topology import SUBMISSIONS_QUEUE
 
 
 @pytest.fixture

@@ -14,13 +14,13 @@ from tests.support.worker_harness import (
     run_forever,
     run_in_virtual_time,
 )
+from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.errors import InvalidSettingsError
 from warrener.fs.site import SiteLayout
 from warrener.messages.base import encode
 from warrener.messages.dispatches import DuplicateWorkerNotice, ReportReceipt, SlotLimit, StopCommand
 from warrener.messages.reports import AttemptOutcome, ClaimBatch
 from warrener.messages.signing import SIGNATURE_HEADER
-from warrener.messages.topology import CONTROL_EXCHANGE
 
 SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 

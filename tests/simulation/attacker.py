@@ -15,12 +15,12 @@ from random import Random
 from typing import Any
 
 from warrener.broker.base import Message
+from warrener.broker.topology import DEAD_LETTER_EXCHANGE
 from warrener.core.ids import new_token
 from warrener.messages.dispatches import DispatchBatch, SchedulerReply
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.submissions import SubmitMessage
-from warrener.messages.topology import DEAD_LETTER_EXCHANGE
 
 MALFORMED_BODIES = (
     b"",

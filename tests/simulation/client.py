@@ -16,6 +16,7 @@ from tests.simulation.store import SimStore
 from tests.simulation.trace import Trace
 from warrener.api.runs import AddTasksRequest, ChangeRunRequest
 from warrener.broker.base import Message, QueueDeclaration
+from warrener.broker.topology import CONTROL_EXCHANGE, REPORTS_EXCHANGE, SUBMISSIONS_QUEUE
 from warrener.core.cpu_limit import stopped_cpu_clock
 from warrener.core.errors import (
     BrokerUnavailableError,
@@ -35,13 +36,12 @@ from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import WakeupMessage
 from warrener.messages.signing import SIGNATURE_HEADER, SubmitKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
-from warrener.messages.topology import CONTROL_EXCHANGE, REPORTS_EXCHANGE, SUBMISSIONS_QUEUE
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import SubmissionPlanner, build_definition_row
+from warrener_services.gateway.admission import validate_submission
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 from warrener_services.gateway.routes import revisions
-from warrener_services.gateway.submissions.admission import validate_submission
 
 OWNER = "tester"
 _REPLIES = QueueDeclaration("replies.client", exclusive=True)

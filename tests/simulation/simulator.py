@@ -35,6 +35,7 @@ from tests.simulation.schedules import list_schedule_violations
 from tests.simulation.store import START_TIME, SimDatabase, SimStore
 from tests.simulation.trace import Trace
 from warrener.broker.base import Message
+from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.cpu_limit import stopped_cpu_clock
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import WorkerName, new_instance_id, new_token
@@ -46,7 +47,6 @@ from warrener.fs.site import SiteLayout
 from warrener.messages.base import encode
 from warrener.messages.control import MemberInfo, MembershipUpdate
 from warrener.messages.signing import ClaimKey, DispatchSigner, SchedulerKeys, SubmitKey
-from warrener.messages.topology import CONTROL_EXCHANGE
 from warrener.worker.host.load import HostSample, LoadThresholds
 from warrener.worker.instance import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity

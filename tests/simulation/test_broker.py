@@ -12,8 +12,8 @@ from tests.simulation.faults import FaultRates
 from tests.simulation.loop import SimProcess
 from tests.simulation.trace import Trace
 from tests.support.waiting import wait_until
+from warrener.broker.topology import get_dispatch_queue
 from warrener.core.errors import BrokerUnavailableError
-from warrener.messages.topology import get_dispatch_queue
 
 JOBS = get_dispatch_queue("job")
 

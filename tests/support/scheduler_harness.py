@@ -19,6 +19,7 @@ from sqlalchemy import Engine as SqlEngine
 from sqlalchemy.pool import StaticPool
 
 from warrener.broker.base import Delivery, Message
+from warrener.broker.topology import get_report_queue
 from warrener.core.cpu_limit import CpuClock, stopped_cpu_clock
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
@@ -48,7 +49,6 @@ from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest, HeldAttemp
 from warrener.messages.reports import AttemptOutcome, AttemptReport, Claim, ClaimBatch, ReportBatch
 from warrener.messages.signing import SIGNATURE_HEADER, ClaimKey, DispatchSigner, SchedulerKeys, SubmitKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
-from warrener.messages.topology import get_report_queue
 from warrener.scheduling.alerts import Alert
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row, build_run_row

@@ -15,12 +15,12 @@ from typing import Any, Self
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from tests.support.event_loop import InlineExecutorLoop
+from warrener.broker import topology
 from warrener.broker.base import Delivery, Message
 from warrener.broker.memory import MemoryBroker, MemoryQueue
 from warrener.core.ids import AttemptRef, RunId, new_instance_id, new_run_id, new_token
 from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
-from warrener.messages import topology
 from warrener.messages.base import AttemptModel, MessageBody, decode, encode
 from warrener.messages.dispatches import (
     ClaimGrant,

@@ -123,7 +123,7 @@ class Broker(AsyncCloseable, Protocol):
     """A connection to a broker. An implementation's `connect` makes it, without waiting."""
 
     async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
-        """Make sure that the exchanges of `warrener.messages.topology` and these queues exist; repeating is harmless.
+        """Make sure that the exchanges of `warrener.broker.topology` and these queues exist; repeating is harmless.
 
         Returns the names of the durable queues that were missing. Raises BrokerUnavailable; a queue that exists with
         other arguments raises it too, with the difference.

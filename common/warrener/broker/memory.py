@@ -17,10 +17,10 @@ from typing import Protocol, cast
 from weakref import WeakValueDictionary
 
 from warrener.broker.base import MAX_PRIORITY, Delivery, Message, QueueDeclaration, QueueLostCallback
+from warrener.broker.topology import EXCHANGES
 from warrener.broker.validation import build_queue_full_error, build_unroutable_error, check_publishable
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, UnroutableError
-from warrener.messages.topology import EXCHANGES
 
 
 class Consumer(Protocol):

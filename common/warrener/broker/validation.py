@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from warrener.broker.base import MAX_BODY_BYTES, MAX_PRIORITY, Message, QueueDeclaration
+from warrener.broker.topology import EXCHANGES
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
-from warrener.messages.topology import EXCHANGES
 
 _MAX_KEY_BYTES = 255  # of AMQP
 

@@ -16,6 +16,7 @@ from typing import TypeVar
 import structlog
 
 from warrener.broker.base import Broker, Delivery, Message, QueueDeclaration
+from warrener.broker.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, REPORTS_EXCHANGE, get_control_queue
 from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, UnroutableError
 from warrener.core.ids import new_token
@@ -25,7 +26,6 @@ from warrener.messages.events import AlertMessage
 from warrener.messages.reports import FullLogRequest
 from warrener.messages.sensors import SensorCheckRequest
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner
-from warrener.messages.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, REPORTS_EXCHANGE, get_control_queue
 from warrener.scheduling.alerts import Alert
 
 B = TypeVar("B", bound=MessageBody)

@@ -23,8 +23,8 @@ import structlog
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener.membership.discovery import discover_settings
 from warrener.membership.serf.agent import run_configured_agent
-from warrener.membership.serf.discovery import discover_settings
 from warrener.runtime.config_sync import sync_dynamic_config
 from warrener.runtime.crash_points import arm_from_environment
 from warrener.runtime.gc_tuning import set_gc_thresholds

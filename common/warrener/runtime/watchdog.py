@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING
 import structlog
 
 from warrener.broker.base import Broker, Delivery, Message
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
 from warrener.membership.base import Membership
-from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.runtime.health import HealthCheck, HealthChecker, open_health_socket, serve_health
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.service import schedule_forced_exit

@@ -13,16 +13,16 @@ from contextlib import suppress
 
 import structlog
 
+from warrener.broker import topology
 from warrener.broker.base import Broker, Delivery, Subscription
+from warrener.broker.topology import CLAIM_HEADER
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.errors import BrokerUnavailableError, ForgedMessageError, InvalidMessageError
 from warrener.core.ids import get_run_shard
 from warrener.core.kinds import TaskKind
-from warrener.messages import topology
 from warrener.messages.base import decode
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchVerifier
-from warrener.messages.topology import CLAIM_HEADER
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.attempts import AttemptManager
 from warrener.worker.instance import WorkerInstance

@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
+from warrener.broker import topology
 from warrener.broker.base import Delivery
 from warrener.core.errors import FailureCause, ForgedMessageError, InvalidMessageError, TaskFailedError, describe_error
-from warrener.messages import topology
 from warrener.messages.dispatches import DuplicateWorkerNotice
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage, FullLogRequest

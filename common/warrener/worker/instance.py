@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import structlog
 
 from warrener.broker.base import MAX_BODY_BYTES, Broker, Delivery, Message
+from warrener.broker.topology import DEAD_LETTER_EXCHANGE
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
 from warrener.core.errors import BrokerUnavailableError, UnroutableError
@@ -22,7 +23,6 @@ from warrener.core.ids import new_token
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.signing import DispatchVerifier
-from warrener.messages.topology import DEAD_LETTER_EXCHANGE
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.failover import FailoverCoordinator
 from warrener.worker.host.load import HostSample, LoadThresholds

@@ -15,9 +15,9 @@ from random import Random
 import structlog
 
 from warrener.broker.base import Broker, Delivery
+from warrener.broker.topology import get_control_queue
 from warrener.core.errors import InvalidSettingsError
 from warrener.messages.control import DEMAND_TTL_S, SchedulerDemand
-from warrener.messages.topology import get_control_queue
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.scheduling.fleet.slot_shifting import (
     SlotBounds,

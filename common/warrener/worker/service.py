@@ -8,12 +8,12 @@ from typing import Any
 
 import structlog
 
+from warrener.broker import topology
 from warrener.broker.base import Delivery, QueueDeclaration
 from warrener.core.errors import InvalidMessageError, InvalidSettingsError
 from warrener.core.ids import NO_ATTEMPT
 from warrener.core.kinds import TaskKind
 from warrener.membership.tags import WorkerTag
-from warrener.messages import topology
 from warrener.messages.base import decode
 from warrener.messages.dispatches import SchedulerReply
 from warrener.runtime.messaging import consume_forever

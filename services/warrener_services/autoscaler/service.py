@@ -18,6 +18,7 @@ from random import Random
 import structlog
 
 from warrener.broker.base import Broker, Delivery, Message
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
@@ -26,7 +27,6 @@ from warrener.core.ids import new_token
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.control import AutoscalerStatus, SchedulerDemand
 from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
-from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.runtime.messaging import consume_forever, decode_deliveries, send_alert
 from warrener.runtime.supervision import run_with_restarts
 from warrener.scheduling.alerts import Alert, AlertKind

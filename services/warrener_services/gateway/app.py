@@ -33,6 +33,7 @@ from warrener.core.errors import (
     UnavailableError,
     WarrenerError,
 )
+from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.admission_control import RejectionLogger
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
@@ -66,7 +67,6 @@ from warrener_services.gateway.routes.alerts import ListAlertsRequest
 from warrener_services.gateway.routes.dependencies import get_caller
 from warrener_services.gateway.routes.runs import ListRunsRequest
 from warrener_services.gateway.routes.task_lists import ListTasksRequest
-from warrener_services.gateway.submissions.admission import accept_submission
 
 log = structlog.get_logger(__name__)
 

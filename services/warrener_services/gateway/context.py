@@ -18,6 +18,7 @@ from typing import Generic, TypeVar
 import structlog
 
 from warrener.broker.base import Broker, Message
+from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s
@@ -29,7 +30,6 @@ from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.events.journal import EventJournal, open_journal
 from warrener.messages.base import encode
 from warrener.messages.control import WakeupMessage
-from warrener.messages.topology import CONTROL_EXCHANGE
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.workflow.planning.submission import RunQuotaTracker
 from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy

@@ -67,10 +67,7 @@ from warrener.workflow.spec.schedule import (
 from warrener.workflow.targets_config import diff_configs
 from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflow.templates.filters import EvaluationBudget
-from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import Caller
-from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.submissions.admission import (
+from warrener_services.gateway.admission import (
     admit_submission,
     check_code_package,
     check_notify_address,
@@ -78,6 +75,9 @@ from warrener_services.gateway.submissions.admission import (
     find_unplaceable_tasks,
     validate_submission,
 )
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.auth import Caller
+from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_SUGGESTION_CANDIDATES = 300

@@ -13,12 +13,12 @@ import structlog
 import uvicorn
 
 from warrener.broker.base import Delivery, Message
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue, get_event_queue
 from warrener.core.ids import WorkerName, new_token
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand
 from warrener.messages.events import EventBatch
 from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
-from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue, get_event_queue
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.supervision import run_with_restarts
 from warrener_services.gateway.app import create_app

@@ -12,7 +12,7 @@ from warrener.db.base import Installation, Store
 from warrener.db.rows.configuration import get_setting_values
 from warrener.db.store import open_store
 from warrener.membership.base import Membership
-from warrener.membership.serf.discovery import encode_discovery_reply, get_installation_addresses, serve_discovery
+from warrener.membership.discovery import encode_discovery_reply, get_installation_addresses, serve_discovery
 from warrener.membership.serf.live_config import ConfigBroadcast, broadcast_config
 from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.signing import DispatchSigner, read_signer

@@ -21,6 +21,7 @@ import structlog
 from pydantic import ValidationError
 
 from warrener.broker.base import Broker, Delivery, Message
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableError
 from warrener.core.ids import new_token
@@ -34,7 +35,6 @@ from warrener.membership.snapshot import (
 )
 from warrener.messages.base import MAX_NAMED_ITEMS, encode
 from warrener.messages.control import MemberInfo, MembershipUpdate
-from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.supervision import run_with_restarts
 from warrener_services.gossip.listener import HealthListener, NullHealthListener, OutageTracker

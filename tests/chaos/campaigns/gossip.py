@@ -12,11 +12,11 @@ from aio_pika.abc import AbstractIncomingMessage
 
 from tests.chaos.campaign import Campaign
 from tests.support.servers.virtual_hosts import VirtualHost
+from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.membership.serf.rpc.client import SerfClient
 from warrener.membership.serf.rpc.protocol import SerfError
 from warrener.messages.base import decode, encode
 from warrener.messages.control import MemberInfo, MembershipUpdate
-from warrener.messages.topology import CONTROL_EXCHANGE
 
 _STATUS_TIMEOUT_S = 30.0
 

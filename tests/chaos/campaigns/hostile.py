@@ -16,8 +16,8 @@ from aio_pika.abc import AbstractExchange
 from tests.chaos.campaign import Campaign
 from tests.support.history.log import now_s
 from tests.support.load.clients import open_load_clients
+from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
 from warrener.messages.submissions import RunSubmission
-from warrener.messages.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
 
 _SCRIPT_PREFIX = '#!/bin/sh\nown=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own/spec ] || exit 66; : >"$FOUND"; '
 """A job finds its runner's folder by the runner itself, and leaves a mark that it did."""

@@ -11,9 +11,9 @@ import aio_pika
 from aio_pika.abc import AbstractChannel, AbstractIncomingMessage
 
 from tests.chaos.campaign import Campaign
+from warrener.broker.topology import CONTROL_EXCHANGE, DISPATCH_EXCHANGE, REPORTS_EXCHANGE
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, read_keys
-from warrener.messages.topology import CONTROL_EXCHANGE, DISPATCH_EXCHANGE, REPORTS_EXCHANGE
 
 _MARK = "chaos"
 _MAX_CAPTURED = 20_000

@@ -21,11 +21,11 @@ from typing import Any
 from tests.support.load.generator import LoadMix
 from tests.support.waiting import wait_until
 from warrener.broker.base import Broker, Message, Subscription
+from warrener.broker.topology import INGEST_EXCHANGE, get_subscription_queue
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import ConflictError, GatewayUnavailableError
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.timezones import format_timestamp
-from warrener.messages.topology import INGEST_EXCHANGE, get_subscription_queue
 
 _MAX_OCCURRENCES = 500
 _QUIET_S = 1.0

@@ -17,6 +17,7 @@ from tests.support.gateway import NOW, WORKFLOW, set_run_state
 from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.factory import open_broker
+from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
@@ -27,7 +28,6 @@ from warrener.fs.site import SiteLayout
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.control import AutoscalerStatus, MemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
-from warrener.messages.topology import CONTROL_EXCHANGE
 from warrener_services.cli.__main__ import app
 
 Typed = Callable[..., Awaitable[Result]]

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.gateway import NOW, WORKFLOW, run_gateway, set_run_state
 from warrener.broker.factory import open_broker
+from warrener.broker.topology import EVENTS_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import (
@@ -25,7 +26,6 @@ from warrener.db.base import Store
 from warrener.messages.base import encode
 from warrener.messages.events import EventBatch, StateChangeEvent
 from warrener.messages.heartbeats import Heartbeat
-from warrener.messages.topology import EVENTS_EXCHANGE
 
 
 async def test_a_run_is_found_by_the_beginning_of_its_id(client: AsyncClient) -> None:
@@ -141,7 +141,7 @@ async def test_why_says_what_a_run_waits_for(client: AsyncClient) -> None:
 
 async def test_workers_are_known_by_their_heartbeats(client: AsyncClient, settings: Settings) -> None:
     from warrener.broker.base import Message
-    from warrener.messages.topology import CONTROL_EXCHANGE
+    from warrener.broker.topology import CONTROL_EXCHANGE
 
     broker = open_broker(settings.broker, name="worker")
     beat = Heartbeat(

@@ -13,13 +13,13 @@ from tests.support.gateway import NOW, WORKFLOW, set_run_state
 from tests.support.waiting import wait_until
 from warrener.api.runs import RunRequest, RunView
 from warrener.broker.factory import open_broker
+from warrener.broker.topology import get_control_queue
 from warrener.client.async_client import AsyncClient
 from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, GatewayUnavailableError, InvalidWorkflowError, NotFoundError
 from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.diagnostics import DeadLetterRow
-from warrener.messages.topology import get_control_queue
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunContext
 from warrener_services.cli.__main__ import app

@@ -13,6 +13,7 @@ from tests.support.gateway import WORKFLOW, load_run, make_settings, run_gateway
 from warrener.api.runs import RunRequest
 from warrener.broker.base import Delivery
 from warrener.broker.factory import open_broker
+from warrener.broker.topology import get_control_queue
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
@@ -21,7 +22,6 @@ from warrener.db.base import Store
 from warrener.db.store import SqlStore
 from warrener.messages.base import decode
 from warrener.messages.control import WakeupMessage
-from warrener.messages.topology import get_control_queue
 
 
 async def test_an_accepted_run_is_committed_when_the_answer_comes(client: AsyncClient, store: Store) -> None:

@@ -15,9 +15,9 @@ from tests.support.worker_harness import (
     start_fake_scheduler,
     virtual_time,
 )
+from warrener.broker import topology
 from warrener.broker.base import Delivery
 from warrener.core.kinds import TaskKind
-from warrener.messages import topology
 from warrener.messages.reports import ClaimBatch
 
 

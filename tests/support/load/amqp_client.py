@@ -10,13 +10,13 @@ from types import TracebackType
 from typing import Any, Self
 
 from warrener.broker.base import Broker, Delivery, Message, QueueDeclaration, Subscription
+from warrener.broker.topology import REPORTS_EXCHANGE, SUBMISSIONS_QUEUE, get_event_queue
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, QueueFullError
 from warrener.core.ids import RunId, new_token
 from warrener.messages.base import decode, encode
 from warrener.messages.events import EventBatch, StateChangeEvent
 from warrener.messages.signing import SIGNATURE_HEADER, SubmitKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmissionResult, SubmitMessage, SubmitReply
-from warrener.messages.topology import REPORTS_EXCHANGE, SUBMISSIONS_QUEUE, get_event_queue
 
 REPLY_TIMEOUT_S = 5.0
 """How long to wait for a reply before the same requests are sent again: repeating them is harmless.

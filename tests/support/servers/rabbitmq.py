@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from tests.support.servers.process import (  # fmt: skip
+from tests.support.servers.process import (
     HOST,
     LOOPBACK,
     ManagedProcess,

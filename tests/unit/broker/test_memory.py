@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from warrener.broker.base import Message, QueueDeclaration
 from warrener.broker.memory import MemoryBroker, matches_topic
-from warrener.messages.topology import DISPATCH_EXCHANGE, get_dispatch_queue
+from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 
 JOBS = get_dispatch_queue("job")
 

@@ -12,7 +12,7 @@ from warrener.config.settings import Settings
 from warrener.core.credentials import strip_credentials
 from warrener.core.errors import InvalidSettingsError
 from warrener.db.store import parse_database_url
-from warrener.membership.serf.discovery import get_installation_addresses
+from warrener.membership.discovery import get_installation_addresses
 from warrener.runtime.logs import hide_passwords
 from warrener.scheduling.alerts import redact_secrets
 

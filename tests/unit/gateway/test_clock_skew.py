@@ -16,9 +16,9 @@ from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.ids import RunId
 from warrener.db.store import SqlStore
+from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
-from warrener_services.gateway.submissions.admission import accept_submission
 
 
 class WrongClock:

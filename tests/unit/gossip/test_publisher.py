@@ -14,12 +14,12 @@ from structlog.testing import capture_logs
 from tests.support.waiting import wait_until
 from warrener.broker.base import MAX_BODY_BYTES, Message, QueueDeclaration
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableError
 from warrener.membership.base import Member, MembershipChange, MemberStatus
 from warrener.messages.base import decode, encode
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener.messages.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener_services.gossip.listener import NullHealthListener, OutageTracker
 from warrener_services.gossip.publisher import MembershipPublisher, MembershipUpdateBuffer, PendingUpdate, encode_update
 

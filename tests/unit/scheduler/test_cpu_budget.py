@@ -29,8 +29,8 @@ from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.templates.compiler import compile_expression
 from warrener.workflow.templates.filters import FILTERS, EvaluationBudget, RenderBudget, TemplateError
+from warrener_services.gateway import admission
 from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
-from warrener_services.gateway.submissions import admission
 from warrener_services.scheduler.handlers import events, polling
 from warrener_services.scheduler.schedules import polling as schedules
 

@@ -11,11 +11,11 @@ from tests.support.load import amqp_client
 from tests.support.load.amqp_client import AmqpClient
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import SUBMISSIONS_QUEUE
 from warrener.core.ids import RunId
 from warrener.messages.base import encode
 from warrener.messages.signing import SubmitKey
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitReply
-from warrener.messages.topology import SUBMISSIONS_QUEUE
 
 RUN = RunId("0123456789abcdef")
 

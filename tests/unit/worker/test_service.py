@@ -16,9 +16,9 @@ from tests.support.worker_harness import (
     run_forever,
     run_in_virtual_time,
 )
+from warrener.broker import topology
 from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
-from warrener.messages import topology
 
 SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 

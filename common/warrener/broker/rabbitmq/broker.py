@@ -27,10 +27,10 @@ from warrener.broker.rabbitmq.topology import (
     open_channel,
     rebind_queues,
 )
+from warrener.broker.topology import REJECT_WHEN_FULL_QUEUES
 from warrener.broker.validation import build_nack_error, build_unroutable_error, check_publishable, is_publishable
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import BrokerUnavailableError
-from warrener.messages.topology import REJECT_WHEN_FULL_QUEUES
 
 _REBIND_INTERVAL_S = 3.0
 """How often bindings are renewed. Shorter: deleted ones are whole again sooner; the broker looks at each binding of

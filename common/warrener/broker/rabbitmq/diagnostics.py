@@ -19,9 +19,9 @@ from yarl import URL
 from warrener.broker.rabbitmq.connection import BrokerNodes, ResourceAlarm, parse_broker_url
 from warrener.broker.rabbitmq.errors import describe_error, translate_errors
 from warrener.broker.rabbitmq.topology import open_channel
+from warrener.broker.topology import CONTROL_EXCHANGE, EXCHANGES
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
-from warrener.messages.topology import CONTROL_EXCHANGE, EXCHANGES
 
 _TIMEOUT_S = 10.0
 _HEARTBEAT_S = 5  # the same that programs ask for

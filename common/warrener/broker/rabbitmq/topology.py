@@ -21,8 +21,8 @@ from aiormq.exceptions import (
 
 from warrener.broker.base import QueueDeclaration
 from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error
+from warrener.broker.topology import DEAD_LETTER_EXCHANGE, EXCHANGES
 from warrener.core.errors import BrokerUnavailableError
-from warrener.messages.topology import DEAD_LETTER_EXCHANGE, EXCHANGES
 
 _CLOSE_TIMEOUT_S = 2.0
 _MAX_PRIORITY = 10
@@ -68,7 +68,7 @@ async def _open_temporary_channel(connection: AbstractConnection) -> AsyncIterat
 
 
 async def declare_exchanges(connection: AbstractConnection) -> None:
-    """Make sure that the exchanges of `warrener.messages.topology` exist."""
+    """Make sure that the exchanges of `warrener.broker.topology` exist."""
     try:
         await _declare_exchanges(connection, passive=False)
     except ChannelAccessRefused:

@@ -19,7 +19,7 @@ from functools import cache
 from typing import Final
 
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown
-from warrener.targets.batch.base import (  # fmt: skip
+from warrener.targets.batch.base import (
     NOT_STARTED_EXIT_CODE,
     BatchCommand,
     BatchJobPhase,

@@ -6,11 +6,11 @@ import asyncio
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.backoff import Backoff
 from warrener.core.ids import AttemptRef, get_run_shard
 from warrener.messages.dispatches import ClaimRejection, Dispatch, RunSite, SchedulerReply
 from warrener.messages.reports import Claim, ClaimBatch
-from warrener.messages.topology import REPORTS_EXCHANGE
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.instance import WorkerInstance
 from warrener.worker.models import MAX_INITIAL_SEQUENCE

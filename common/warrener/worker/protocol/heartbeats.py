@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.clock import Clock
 from warrener.core.kinds import TaskKind
 from warrener.messages.dispatches import LeaseExtension, SchedulerReply
@@ -21,7 +22,6 @@ from warrener.messages.heartbeats import (
     HostAttributes,
     LostQueue,
 )
-from warrener.messages.topology import CONTROL_EXCHANGE
 from warrener.worker.host.site_inventory import SiteInventory
 from warrener.worker.host.slot_limiter import SlotLimiter
 from warrener.worker.instance import WorkerInstance

@@ -17,10 +17,10 @@ from functools import partial
 from operator import itemgetter
 from typing import Literal
 
+from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.backoff import Backoff
 from warrener.core.ids import get_run_shard
 from warrener.messages.reports import LogBatch, LogChunk
-from warrener.messages.topology import REPORTS_EXCHANGE
 from warrener.worker.instance import WorkerInstance
 from warrener.worker.models import ActiveAttempt
 from warrener.worker.results import sanitize_text

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 
 import structlog
 
+from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.ids import AttemptRef, InstanceId, get_run_shard
 from warrener.messages.heartbeats import HeldAttempt
 from warrener.messages.reports import AttemptReport, LogChunk, ReportBatch
-from warrener.messages.topology import REPORTS_EXCHANGE
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.instance import WorkerInstance

@@ -10,7 +10,7 @@ from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
-    from warrener.membership.serf.discovery import InstallationAddresses
+    from warrener.membership.discovery import InstallationAddresses
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -64,10 +64,10 @@ async def _discover(settings: Settings, member: str | None) -> InstallationAddre
     from contextlib import AsyncExitStack
     from pathlib import Path
 
+    from warrener.membership.discovery import discover_installation as found_in
     from warrener.membership.factory import open_membership
     from warrener.membership.serf.agent import run_agent
     from warrener.membership.serf.agent_config import build_query_agent_config
-    from warrener.membership.serf.discovery import discover_installation as found_in
     from warrener.messages.signing import read_verifier
 
     verifier = read_verifier(settings.keys_dir)

@@ -9,11 +9,11 @@ import re
 from collections.abc import Iterator, Sequence
 
 from warrener.broker.rabbitmq.diagnostics import BrokerDiagnostics, diagnose_broker
+from warrener.broker.topology import DEAD_LETTER_QUEUE, EXCHANGES, SUBMISSIONS_QUEUE, get_dispatch_queue
 from warrener.config.settings import Settings
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreRejectedError, StoreUnavailableError
 from warrener.core.kinds import TaskKind
 from warrener.db.inspection import StoreDiagnostics, inspect_store
-from warrener.messages.topology import DEAD_LETTER_QUEUE, EXCHANGES, SUBMISSIONS_QUEUE, get_dispatch_queue
 from warrener.worker.startup import get_worker_name
 from warrener_services.cli.doctor.findings import Finding, fault, ok, skipped, warning
 

@@ -16,6 +16,7 @@ import structlog
 
 from warrener.api.data import StoredEventsResponse
 from warrener.broker.base import Delivery
+from warrener.broker.topology import get_ingest_queue
 from warrener.core.errors import (
     ForgedMessageError,
     InvalidRequestError,
@@ -26,7 +27,6 @@ from warrener.core.errors import (
 from warrener.events.consumer_actions import serialize_event
 from warrener.events.journal import EventJournal
 from warrener.events.topics import compute_short_digest, format_source_topic, get_display_name
-from warrener.messages.topology import get_ingest_queue
 from warrener.runtime.messaging import consume_forever
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events.consumers import get_consumer

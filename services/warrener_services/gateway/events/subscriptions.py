@@ -16,6 +16,7 @@ from functools import partial
 
 from warrener.api.data import EventPage, SubscriptionRequest, SubscriptionView
 from warrener.broker.base import Message
+from warrener.broker.topology import EVENTS_EXCHANGE, get_subscription_queue
 from warrener.core.errors import (
     ConflictError,
     InvalidRequestError,
@@ -30,7 +31,6 @@ from warrener.db.base import Transaction
 from warrener.db.rows.events import EventQueries, SubscriptionRow
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
 from warrener.events.topics import get_display_name
-from warrener.messages.topology import EVENTS_EXCHANGE, get_subscription_queue
 from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
 from warrener.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.context import GatewayContext

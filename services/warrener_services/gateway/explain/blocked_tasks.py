@@ -27,7 +27,7 @@ from warrener.scheduling.joins import JoinMode
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener.workflow.run_throttle import RunThrottle, is_active
 from warrener.workflow.spec.policy import MAP_GROUP_SUFFIX, has_flag, parse_policy
-from warrener_services.gateway.explain.formatting import (
+from warrener_services.gateway.formatting import (
     format_duration,
     format_list,
     format_one_line,

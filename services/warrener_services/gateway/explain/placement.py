@@ -40,7 +40,7 @@ from warrener.workflow.worker_matching import (
     count_mismatches,
     explain_no_match,
 )
-from warrener_services.gateway.explain.formatting import format_list, format_since, format_time
+from warrener_services.gateway.formatting import format_list, format_since, format_time
 from warrener_services.gateway.queries.workers import PLANNED_DRAIN_NOTE
 from warrener_services.gateway.registries import WorkerDirectory
 

@@ -22,8 +22,8 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
 from warrener.workflow.planning.submission import format_concurrency_full
 from warrener.workflow.worker_matching import build_planned_candidate
-from warrener_services.gateway.explain.formatting import format_duration, format_list
 from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.formatting import format_duration, format_list
 from warrener_services.gateway.queries.limits import list_limit_views
 
 _MAX_LISTED_TASKS = 200

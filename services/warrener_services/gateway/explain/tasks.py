@@ -27,7 +27,8 @@ from warrener_services.gateway.explain.blocked_tasks import (
     explain_event_wait,
     explain_waiting,
 )
-from warrener_services.gateway.explain.formatting import (
+from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.formatting import (
     MAX_LISTED_NAMES,
     format_duration,
     format_list,
@@ -35,7 +36,6 @@ from warrener_services.gateway.explain.formatting import (
     format_since,
     format_time,
 )
-from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.queries.limits import describe_full_limit, describe_rate_limits
 from warrener_services.gateway.queries.workers import TARGET_PAUSED_NOTE
 

@@ -12,7 +12,7 @@ from warrener.core.task_queues import get_kind_queues
 from warrener.db.base import Transaction
 from warrener.db.rows.host_restrictions import DrainRow, list_worker_drain_keys
 from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
-from warrener_services.gateway.explain.formatting import format_time
+from warrener_services.gateway.formatting import format_time
 
 TARGET_PAUSED_NOTE = "its target was paused"
 PLANNED_DRAIN_NOTE = "a drain from"

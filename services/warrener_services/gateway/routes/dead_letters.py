@@ -15,11 +15,11 @@ from fastapi import APIRouter, Path, Query
 from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.broker.base import Message
+from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import new_token
 from warrener.db.base import ChangeSet, Transaction
 from warrener.db.rows.diagnostics import DeadLetterRow
-from warrener.messages.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_dead_letter_detail, build_dead_letter_view, build_views

@@ -23,6 +23,7 @@ from warrener.api.data import (
     SignalRequest,
     StoredEventsResponse,
 )
+from warrener.broker.topology import get_ingest_queue
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, UnavailableError
 from warrener.core.field_types import SanitizeForStorage, SequenceNumber
 from warrener.core.validation import Problem, format_problems
@@ -30,7 +31,6 @@ from warrener.db.base import Transaction
 from warrener.db.rows.events import DeliveryOutcome
 from warrener.events import consumer_actions
 from warrener.messages.base import NameText
-from warrener.messages.topology import get_ingest_queue
 from warrener.workflow.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.events import callbacks, ingestion
 from warrener_services.gateway.events import consumers as kept

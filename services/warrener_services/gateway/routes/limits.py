@@ -22,7 +22,7 @@ from warrener.scheduling.limits import (
     parse_rate,
 )
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.explain.formatting import format_list
+from warrener_services.gateway.formatting import format_list
 from warrener_services.gateway.queries.limits import build_limit_detail, list_hold_views, list_limit_views
 from warrener_services.gateway.routes.dependencies import GatewayDep
 

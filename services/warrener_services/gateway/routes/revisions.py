@@ -21,17 +21,13 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.revision import add_tasks, restore_generated_tasks, update_task_fields
 from warrener.workflow.planning.submission import get_run_context
 from warrener.workflow.spec.policy import has_flag
+from warrener_services.gateway.admission import check_code_package, find_policy_violations, validate_submission
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import Caller
 from warrener_services.gateway.queries.runs import check_output_size, find_run, get_task_output, list_item_outputs
 from warrener_services.gateway.rescue_files import compute_task_digests, list_completed_tasks
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
 from warrener_services.gateway.run_commands import submit_run_command
-from warrener_services.gateway.submissions.admission import (
-    check_code_package,
-    find_policy_violations,
-    validate_submission,
-)
 
 _MAX_DEFINITION_CHARS = 1_000_000
 """The longest definition that is revised: its scheduler reads it anew, and serves nobody meanwhile."""

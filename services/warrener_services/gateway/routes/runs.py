@@ -43,6 +43,7 @@ from warrener.maintenance.run_status import load_run_statuses
 from warrener.messages.base import MAX_TAGS, TagText
 from warrener.messages.control import RunCompletion
 from warrener.scheduling.joins import ON_SUCCEEDED
+from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.blocked_tasks import load_run_context
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
@@ -61,7 +62,6 @@ from warrener_services.gateway.queries.runs import (
 )
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
 from warrener_services.gateway.run_commands import submit_run_command, wait_for_outcomes
-from warrener_services.gateway.submissions.admission import accept_submission
 
 router = APIRouter(tags=["runs"])
 

@@ -22,6 +22,7 @@ from warrener.workflow.planning.submission import get_run_context
 from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
 from warrener.workflow.targets_config import apply_targets
 from warrener.workflow.templates.compiler import estimate_parse_time_s
+from warrener_services.gateway.admission import find_policy_violations, find_unplaceable_tasks, validate_submission
 from warrener_services.gateway.context import PROPAGATION_DELAY_S
 from warrener_services.gateway.explain.placement import list_fair_share_views
 from warrener_services.gateway.explain.plans import build_plan_view
@@ -29,11 +30,6 @@ from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.queries.workers import build_drain_view, list_open_drains
 from warrener_services.gateway.routes.admin_files import add_file_version, get_file_view_fields
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
-from warrener_services.gateway.submissions.admission import (
-    find_policy_violations,
-    find_unplaceable_tasks,
-    validate_submission,
-)
 
 router = APIRouter(tags=["deployment"])
 

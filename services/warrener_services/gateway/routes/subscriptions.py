@@ -9,12 +9,12 @@ from fastapi import APIRouter, Header, Query
 from fastapi.responses import StreamingResponse
 
 from warrener.api.data import AffectedCountResponse, EventPage, SubscriptionRequest, SubscriptionView
+from warrener.broker.topology import get_subscription_queue
 from warrener.core.errors import InvalidRequestError, TaskFailedError
 from warrener.core.field_types import SequenceNumber
 from warrener.events.journal import MAX_SUBSCRIPTIONS
 from warrener.events.topics import format_topic
 from warrener.messages.base import NameText
-from warrener.messages.topology import get_subscription_queue
 from warrener.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.context import PROPAGATION_DELAY_S
 from warrener_services.gateway.events import subscriptions

@@ -10,12 +10,12 @@ from fastapi import APIRouter, Response
 
 from warrener.api.admin import GatewayHealthView, MemberView, PoolView, WorkerView
 from warrener.broker.base import Message
+from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.errors import StoreUnavailableError, UnavailableError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import Json
 from warrener.messages.base import encode
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener.messages.topology import CONTROL_EXCHANGE
 from warrener.workflow.spec.json_schema import build_json_schema
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.workers import apply_host_restrictions

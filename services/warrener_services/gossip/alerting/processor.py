@@ -26,6 +26,7 @@ from random import Random
 import structlog
 
 from warrener.broker.base import Broker, Delivery
+from warrener.broker.topology import ALERTS_QUEUE
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import AlertSettings, Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
@@ -36,7 +37,6 @@ from warrener.db.store import open_store
 from warrener.membership.snapshot import MembershipEvent
 from warrener.messages.base import decode
 from warrener.messages.events import AlertMessage
-from warrener.messages.topology import ALERTS_QUEUE
 from warrener.runtime.crash_points import crash_point
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.supervision import run_with_restarts

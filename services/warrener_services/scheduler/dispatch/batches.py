@@ -8,6 +8,7 @@ from datetime import timedelta
 from functools import lru_cache
 
 from warrener.broker.base import Message
+from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
 from warrener.core.ids import DEFAULT_PROJECT, new_token
 from warrener.core.json_utils import dump_json
@@ -16,7 +17,6 @@ from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CodePackageAddress, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER
-from warrener.messages.topology import DISPATCH_EXCHANGE
 from warrener.scheduling.credit import LONG_TASK_DURATION, compute_batch_size
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.workflow.spec.policy import has_flag, parse_policy

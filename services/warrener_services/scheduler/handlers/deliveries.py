@@ -10,6 +10,7 @@ from datetime import datetime
 import structlog
 
 from warrener.broker.base import MAX_BODY_BYTES, Delivery
+from warrener.broker.topology import DEAD_LETTER_EXCHANGE
 from warrener.core.errors import ForgedMessageError, InvalidMessageError
 from warrener.core.field_types import sanitize_for_storage
 from warrener.db.rows.diagnostics import DeadLetterRow
@@ -19,7 +20,6 @@ from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
-from warrener.messages.topology import DEAD_LETTER_EXCHANGE
 from warrener_services.scheduler.handlers.submissions import build_rejections, check_reply_to
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
+from warrener.broker.topology import get_dispatch_queue
 from warrener.core.errors import FailureCause
 from warrener.core.ids import NO_ATTEMPT, get_run_shard
 from warrener.core.task_queues import TaskQueue, get_queue_app
@@ -14,7 +15,6 @@ from warrener.messages.control import MembershipUpdate
 from warrener.messages.dispatches import DuplicateWorkerNotice, StopCommand
 from warrener.messages.heartbeats import EndedInstance, Heartbeat, HeartbeatRequest, HeldAttempt
 from warrener.messages.signing import is_same_token
-from warrener.messages.topology import get_dispatch_queue
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.workflow.spec.policy import parse_policy
 from warrener_services.scheduler.config import LEASE_MARGIN

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from warrener.broker.base import Broker, Message
+from warrener.broker.topology import CONTROL_EXCHANGE, get_worker_control_queue
 from warrener.core.clock import Clock
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, StoreUnavailableError
 from warrener.core.ids import new_token
@@ -26,7 +27,6 @@ from warrener.messages.sensors import (
     SensorCheckResponse,
     SensorResult,
 )
-from warrener.messages.topology import CONTROL_EXCHANGE, get_worker_control_queue
 from warrener.runtime.messaging import request_reply
 from warrener.runtime.supervision import run_with_restarts
 from warrener_services.scheduler.config import SchedulerConfig

@@ -15,11 +15,11 @@ from typing import Any
 import structlog
 
 from warrener.broker.base import Broker, Message, QueueDeclaration, QueueLostCallback
+from warrener.broker.topology import DISPATCH_EXCHANGE, REPORTS_EXCHANGE, get_dispatch_queue, get_report_queue
 from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, UnroutableError
 from warrener.core.task_queues import is_worker_queue
 from warrener.messages.submissions import SubmitReply
-from warrener.messages.topology import DISPATCH_EXCHANGE, REPORTS_EXCHANGE, get_dispatch_queue, get_report_queue
 from warrener.runtime.crash_points import crash_point
 
 log = structlog.get_logger(__name__)

@@ -20,6 +20,7 @@ import structlog
 from pydantic import ValidationError
 
 from warrener.broker.base import Broker, Delivery, Message, QueueDeclaration
+from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.config.dynamic import apply_overrides
 from warrener.config.settings import SchedulerSettings
 from warrener.core.clock import Clock
@@ -34,7 +35,6 @@ from warrener.maintenance.run_status import load_run_statuses
 from warrener.messages.base import encode
 from warrener.messages.control import RunCompletionRequest, RunCompletionResponse
 from warrener.messages.signing import SIGNATURE_HEADER
-from warrener.messages.topology import CONTROL_EXCHANGE
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.scheduling.retries import MAX_DURATION
 from warrener_services.scheduler.config import SchedulerConfig

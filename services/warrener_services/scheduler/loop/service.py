@@ -17,6 +17,14 @@ from datetime import timedelta
 import structlog
 
 from warrener.broker.base import Broker, Delivery, Message, QueueDeclaration, Subscription
+from warrener.broker.topology import (
+    CLAIM_HEADER,
+    CONTROL_EXCHANGE,
+    DEAD_LETTER_QUEUE,
+    SUBMISSIONS_QUEUE,
+    get_control_queue,
+    get_report_queue,
+)
 from warrener.core.backoff import Backoff
 from warrener.core.clock import MAX_CLOCK_SKEW, Clock, DatabaseSyncedClock
 from warrener.core.errors import (
@@ -33,14 +41,6 @@ from warrener.messages.base import encode
 from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener.messages.topology import (
-    CLAIM_HEADER,
-    CONTROL_EXCHANGE,
-    DEAD_LETTER_QUEUE,
-    SUBMISSIONS_QUEUE,
-    get_control_queue,
-    get_report_queue,
-)
 from warrener.runtime.crash_points import crash_point
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.supervision import count_cancellations, raise_if_cancelled

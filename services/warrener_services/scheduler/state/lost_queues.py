@@ -16,11 +16,11 @@ from itertools import islice
 
 import structlog
 
+from warrener.broker.topology import get_dispatch_queue, get_report_queue
 from warrener.core import task_queues
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.topology import get_dispatch_queue, get_report_queue
 
 log = structlog.get_logger(__name__)
 

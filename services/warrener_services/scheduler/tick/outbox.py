@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 import structlog
 
 from warrener.broker.base import MAX_BODY_BYTES, Message
+from warrener.broker.topology import CONTROL_EXCHANGE, EVENTS_EXCHANGE, REPORTS_EXCHANGE
 from warrener.core.errors import FailureCause
 from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import DEFAULT_PROJECT, InstanceId, RunId, TaskRef, get_run_shard, new_token
@@ -37,7 +38,6 @@ from warrener.messages.dispatches import (
 from warrener.messages.events import EventBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, SubmissionResult, SubmitReply
-from warrener.messages.topology import CONTROL_EXCHANGE, EVENTS_EXCHANGE, REPORTS_EXCHANGE
 from warrener_services.scheduler.config import SchedulerConfig
 
 log = structlog.get_logger(__name__)

@@ -13,7 +13,7 @@ from tests.support.waiting import wait_until
 from warrener.broker.base import Delivery
 from warrener.broker.rabbitmq.frames import IncomingMessage, MessageProperties
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
-from warrener.messages.topology import get_dispatch_queue
+from warrener.broker.topology import get_dispatch_queue
 
 TIMEOUT_S = 0.05
 

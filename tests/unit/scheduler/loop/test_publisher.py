@@ -9,8 +9,8 @@ from structlog.testing import capture_logs
 
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 from warrener.core.errors import BrokerBlockedError
-from warrener.messages.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 from warrener_services.scheduler.loop import publisher as module
 from warrener_services.scheduler.loop.publisher import MAX_UNSENT, MAX_UNSENT_BYTES, OutboxPublisher
 
