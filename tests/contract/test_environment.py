@@ -203,9 +203,9 @@ import asyncio, json, os, sys
 from pathlib import Path
 from warrener.environments.venv import VenvBuilder
 from warrener.workflow.spec.kinds import EnvSpec
-section = EnvSection.model_validate_json(sys.argv[3])
-venvs = VenvEnvironment(Path(sys.argv[1]), environ=os.environ, builder=sys.argv[2])
-built = asyncio.run(venvs.build(section, log=lambda stream, line: print(line, flush=True)))
+spec = EnvSpec.model_validate_json(sys.argv[3])
+venvs = VenvBuilder(Path(sys.argv[1]), environ=os.environ, builder=sys.argv[2])
+built = asyncio.run(venvs.build(spec, log=lambda stream, line: print(line, flush=True)))
 print("reused" if built.reused else "new", built.path)
 """
 

@@ -365,12 +365,12 @@ async def test_a_database_that_is_away_is_told_without_it_and_its_return_as_well
     async with testbed.working(processor):
         processor.raise_alert(failed(1))
         await server.wait_for_mails(1)
-        store.away = True  # type: ignore[attr-defined]
+        store.is_unavailable = True  # type: ignore[attr-defined]
         processor.raise_alert(failed(2))
         mail = (await server.wait_for_mails(2))[1]
         assert mail["Subject"] == "[warrener] Trouble with the database: database"
         assert "alerts ack" not in mail.get_body(("plain",)).get_content()
-        store.away = False  # type: ignore[attr-defined]
+        store.is_unavailable = False  # type: ignore[attr-defined]
         await server.wait_until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
         await server.wait_until(lambda: any("run/2" in mail["Subject"] for mail in server.mails))
 

@@ -149,19 +149,19 @@ async def test_a_batch_that_loses_its_folder_fails_no_attempt(
 ) -> None:
     monkeypatch.setattr("warrener.targets.batch.submitter.MAX_BATCH_SIZE", 2)  # submitted when both are there
     request: list[str] = []
-    reach = InterceptingRunner(slurm.env, lambda query: request.append(query.argv[0]))
+    runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv[0]))
     target = again(
-        patience=FAST_TIMEOUTS._replace(batch_window_s=600), options=["--exclusive"], reach=reach
+        timeouts=FAST_TIMEOUTS._replace(batch_window_s=600), options=["--exclusive"], runner=runner
     )  # the second one waits
     started = await asyncio.gather(*(start(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)))
     await wait_until((tmp_path / "run" / "count").exists)
     (batch,) = batches(tmp_path)
     shutil.rmtree(batch)
     if by_new_instance:
-        target = again(reach=reach)
+        target = again(runner=runner)
         started = [await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)]
     request.clear()
-    await wait_until(lambda: target.look(started, 0), lambda _: request.count("squeue") >= 3)
+    await wait_until(lambda: target.poll(started, 0), lambda _: request.count("squeue") >= 3)
     (tmp_path / "run" / "go").touch()
     ends = [await wait_for_end(target, one) for one in started]
     assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == ([0, 0] if by_new_instance else [0])
@@ -170,7 +170,7 @@ async def test_a_batch_that_loses_its_folder_fails_no_attempt(
 async def test_other_jobs_cannot_forge_the_state_of_ours_or_get_cancelled(slurm, again, job, tmp_path) -> None:
     target = again(options=["--hold"])
     started = await start(target, job("true"))
-    (stored,) = target._folders.all()
+    (stored,) = target._store.iter_batches()
 
     def submit(*options: str) -> str:
         return slurm.run("sbatch", "--parsable", "--hold", "--output=/dev/null", *options, "--wrap=true").strip()
@@ -182,9 +182,9 @@ async def test_other_jobs_cannot_forge_the_state_of_ours_or_get_cancelled(slurm,
     namesake = submit("--array=0", f"--job-name={stored.batch.name}")
     rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
     assert not [row for row in rows if row.phase == "never"]
-    await target.end(started, "cancelled")
+    await target.kill(started, "cancelled")
     await wait_for_end(target, started)
-    await target.forget(started)
+    await target.clean_up(started)
     pending = slurm.run("squeue", "-h", "-t", "pending", "-o", "%F").split()
     assert {victim, namesake} <= {*pending}
     assert stored.id not in pending
@@ -195,9 +195,9 @@ async def test_attempt_whose_owner_file_is_gone_still_counts_as_begun(again, job
     started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     for name in ("owner", "runner"):
-        (first.folder_of(REF) / name).unlink()
+        (first.get_attempt_dir(REF) / name).unlink()
     later = again()
-    assert is_running((await later.look([started], 0))[REF])
+    assert is_running((await later.poll([started], 0))[REF])
     (tmp_path / "run" / "go").touch()
     assert (await wait_for_end(later, started)).exit_code == 0
 
@@ -206,11 +206,11 @@ async def test_a_second_copy_that_has_ended_ends_no_attempt(slurm, again, job, t
     target = again()
     started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await begins(target, started)
-    (stored,) = target._folders.all()
+    (stored,) = target._store.iter_batches()
     await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
     await wait_until(lambda: "is another job's" in read_text_or_empty(batches(tmp_path)[0] / "log"))
     for _ in range(3):
-        seen = await target.look([started], 2 * FAST_TIMEOUTS.report_wait_s)
+        seen = await target.poll([started], 2 * FAST_TIMEOUTS.report_wait_s)
         assert is_running(seen[REF])
     (tmp_path / "run" / "go").touch()
     assert (await wait_for_end(target, started)).exit_code == 0
@@ -231,21 +231,21 @@ async def test_one_that_was_put_back_into_the_queue_is_lost(slurm, again, job) -
 
 
 async def test_nothing_is_left_though_a_life_ends_between_two_that_are_forgotten(again, job, tmp_path) -> None:
-    first = again(patience=FAST_TIMEOUTS._replace(batch_window_s=0.5))
+    first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5))
     both = await asyncio.gather(*(start(first, job("true"), ref=ref) for ref in refs(2)))
     for one in both:
         await wait_for_end(first, one)
-    await first.forget(both[0])
+    await first.clean_up(both[0])
     assert batches(tmp_path)
     later = again()
-    await later.forget(both[1])
-    await later.forget(both[1])
+    await later.clean_up(both[1])
+    await later.clean_up(both[1])
     assert not batches(tmp_path)
 
 
 async def test_all_attempts_of_a_batch_in_doubt_wait_if_slurm_takes_none(slurm, again, job, tmp_path) -> None:
     loses = InterceptingRunner(slurm.env, lambda query: CommandResult(None) if query.argv[0] == "sbatch" else None)
-    first = again(patience=FAST_TIMEOUTS._replace(batch_window_s=0.5), reach=loses)
+    first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=loses)
     starting = [asyncio.create_task(start(first, job("true"), ref=ref)) for ref in refs(2)]
     await wait_until(lambda: batches(tmp_path))
     for one in starting:
@@ -253,11 +253,11 @@ async def test_all_attempts_of_a_batch_in_doubt_wait_if_slurm_takes_none(slurm, 
     full = CommandResult(1, stderr="sbatch: error: Slurm temporarily unable to accept job, sleeping and retrying")
     answers = [full]
     later = again(
-        reach=InterceptingRunner(
+        runner=InterceptingRunner(
             slurm.env, lambda request: answers.pop() if request.argv[0] == "sbatch" and answers else None
         )
     )
-    answered = await asyncio.gather(*(later.start(ref, job("true"), note="note") for ref in refs(2)))
+    answered = await asyncio.gather(*(later.start(ref, job("true"), metadata="note") for ref in refs(2)))
     assert [type(one) for one in answered] == [JobPostponed, JobPostponed]
     for ref in refs(2):
         assert (await wait_for_end(later, await start(later, job("true"), ref=ref))).exit_code == 0
@@ -269,7 +269,7 @@ async def test_a_job_that_has_begun_ends_the_doubt_of_its_batch_at_once(again, j
     submitted = batches(tmp_path)[0] / "submitted"
     number = submitted.read_text()
     submitted.unlink()
-    later = again(patience=FAST_TIMEOUTS._replace(confirm_poll_s=3600))
+    later = again(timeouts=FAST_TIMEOUTS._replace(confirm_poll_s=3600))
     starting = asyncio.create_task(start(later, job("true")))
     await wait_until(starting.done)
     assert (await wait_for_end(later, await starting)).exit_code == 0
@@ -277,16 +277,16 @@ async def test_a_job_that_has_begun_ends_the_doubt_of_its_batch_at_once(again, j
 
 
 async def test_a_forgotten_batch_that_has_begun_loses_only_waiting_attempts(slurm, again, job, tmp_path) -> None:
-    first = again(patience=FAST_TIMEOUTS._replace(batch_window_s=0.5), options=["--hold"])
+    first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), options=["--hold"])
     counts = job(*shell("echo ran >> count"))
     await asyncio.gather(*(start(first, counts, ref=ref) for ref in refs(2)))
     submitted = batches(tmp_path)[0] / "submitted"
     slurm.run("scontrol", "release", f"{submitted.read_text()}_0")
-    await wait_until(lambda: any((first.folder_of(ref) / "end.json").exists() for ref in refs(2)))
+    await wait_until(lambda: any((first.get_attempt_dir(ref) / "end.json").exists() for ref in refs(2)))
     submitted.unlink()
-    later = again(reach=InterceptingRunner(slurm.env, knows_nothing))
+    later = again(runner=InterceptingRunner(slurm.env, knows_nothing))
     started = [await start(later, counts, ref=ref) for ref in refs(2)]
-    await wait_until(lambda: later.look(started, 0), lambda seen: {*map(type, seen.values())} == {JobFinished, JobLost})
+    await wait_until(lambda: later.poll(started, 0), lambda seen: {*map(type, seen.values())} == {JobFinished, JobLost})
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
 
@@ -294,14 +294,14 @@ async def test_one_that_has_run_does_not_run_again_though_its_batch_is_refused(s
     first = again()
     await wait_for_end(first, await start(first, job(*shell("echo ran >> count"))))
     (batches(tmp_path)[0] / "submitted").unlink()
-    (first.folder_of(REF) / "owner").write_text("damaged")
+    (first.get_attempt_dir(REF) / "owner").write_text("damaged")
 
     def forgets(query: BatchCommand[Any]) -> CommandResult | None:
         return (
             CommandResult(1, stderr="Slurm temporarily unable") if query.argv[0] == "sbatch" else knows_nothing(query)
         )
 
-    later = again(reach=InterceptingRunner(slurm.env, forgets))
+    later = again(runner=InterceptingRunner(slurm.env, forgets))
     assert (await wait_for_end(later, await start(later, job(*shell("echo ran >> count"))))).exit_code == 0
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
@@ -313,7 +313,7 @@ async def test_a_site_that_takes_few_jobs_at_a_time_gets_few(slurm, again, job, 
         sizes = [int(token.rpartition("-")[2]) + 1 for token in query.argv if token.startswith("--array=")]
         return CommandResult(1, stderr=description) if sizes and sizes[0] > 3 else None
 
-    target = again(patience=FAST_TIMEOUTS._replace(batch_window_s=0.5), reach=InterceptingRunner(slurm.env, limit))
+    target = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=InterceptingRunner(slurm.env, limit))
     started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(10)))
     assert [(await wait_for_end(target, one)).exit_code for one in started] == [0] * 10
     assert len(batches(tmp_path)) in (4, 5)  # of two and of three
@@ -325,7 +325,7 @@ async def test_one_whose_batch_is_damaged_still_runs_once(again, job, tmp_path) 
     (batches(tmp_path)[0] / "batch.json").write_text('{"members": 1')
     later = again()
     started = await start(later, job(*shell(WAIT_FOR_GO_SCRIPT)))
-    assert is_running((await later.look([started], 3 * FAST_TIMEOUTS.report_wait_s))[REF])
+    assert is_running((await later.poll([started], 3 * FAST_TIMEOUTS.report_wait_s))[REF])
     (tmp_path / "run" / "go").touch()
     assert (await wait_for_end(later, started)).exit_code == 0
     assert (await read_output(later, started))["stdout"] == "1\n"
@@ -333,7 +333,7 @@ async def test_one_whose_batch_is_damaged_still_runs_once(again, job, tmp_path) 
 
 async def test_one_that_is_lost_before_it_began_never_begins(slurm, again, job, tmp_path) -> None:
     """Slurm hides it, and lets it begin when its loss has been told."""
-    target = again(options=["--hold"], reach=InterceptingRunner(slurm.env, knows_nothing))
+    target = again(options=["--hold"], runner=InterceptingRunner(slurm.env, knows_nothing))
     started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     assert isinstance(await wait_for_end(target, started), JobLost)
     (row,) = [
@@ -348,11 +348,11 @@ async def test_one_that_is_lost_before_it_began_never_begins(slurm, again, job, 
 
 async def test_one_that_slurm_has_forgotten_runs_on(slurm, again, job, tmp_path) -> None:
     target = again(
-        patience=FAST_TIMEOUTS._replace(report_wait_s=3.0), reach=InterceptingRunner(slurm.env, knows_nothing)
+        timeouts=FAST_TIMEOUTS._replace(report_wait_s=3.0), runner=InterceptingRunner(slurm.env, knows_nothing)
     )
     started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
-    assert is_running((await target.look([started], 9))[REF])
+    assert is_running((await target.poll([started], 9))[REF])
     (tmp_path / "run" / "go").touch()
     assert (await wait_for_end(target, started)).exit_code == 0
 
@@ -381,7 +381,7 @@ async def test_one_that_a_node_cannot_start_is_lost_and_takes_no_other_one_with_
         target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(batch_window_s=0.5))
         started = await asyncio.gather(*(start(target, job("sleep", "3"), ref=ref) for ref in refs(3)))
         ends = [await wait_for_end(target, one) for one in started]
-        assert sorted(type(end).__name__ for end in ends) == ["Ended", "Ended", "Lost"]
+        assert sorted(type(end).__name__ for end in ends) == ["JobFinished", "JobFinished", "JobLost"]
         assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == [0, 0]
         for one in started:
             await target.clean_up(one)
@@ -413,7 +413,7 @@ async def test_one_that_will_never_start_is_given_up_and_says_what_to_change(slu
         assert end.stop_reason == "refused"
         assert "it asks for more time than it may have there (PartitionTimeLimit)" in str(end.error)
         assert "lower its `timeout`" in str(end.error)
-        await target.forget(started)
+        await target.clean_up(started)
         assert not [
             row
             for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
@@ -430,7 +430,7 @@ async def test_the_next_attempt_avoids_the_node_that_has_lost_one_unless_there_i
         if query.argv[0] == "sbatch":
             request.append(next((token for token in query.argv if token.startswith("--exclude")), ""))
 
-    target = again(reach=InterceptingRunner(slurm.env, note))
+    target = again(runner=InterceptingRunner(slurm.env, note))
     started = await start(target, job("sleep", "60"))
     await begins(target, started)
     slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
@@ -445,10 +445,12 @@ async def test_the_next_attempt_avoids_the_node_that_has_lost_one_unless_there_i
 
 async def test_a_cancel_whose_command_is_lost_is_repeated(slurm, again, job) -> None:
     lost = [CommandResult(None), CommandResult(None)]
-    reach = InterceptingRunner(slurm.env, lambda request: lost.pop() if request.argv[0] == "scancel" and lost else None)
-    target = again(options=["--hold"], reach=reach)
+    runner = InterceptingRunner(
+        slurm.env, lambda request: lost.pop() if request.argv[0] == "scancel" and lost else None
+    )
+    target = again(options=["--hold"], runner=runner)
     started = await start(target, job("true"))
-    await target.end(started, "cancelled")
+    await target.kill(started, "cancelled")
     assert await wait_for_end(target, started) == JobLost("it was ended before it began")
     assert not lost
     assert not [
@@ -460,10 +462,10 @@ async def test_a_cancel_whose_command_is_lost_is_repeated(slurm, again, job) -> 
 
 async def test_all_that_wait_are_cancelled_by_one_request(slurm, again, job) -> None:
     request: list[Sequence[str]] = []
-    reach = InterceptingRunner(slurm.env, lambda query: request.append(query.argv))
-    target = again(options=["--hold"], patience=FAST_TIMEOUTS._replace(batch_window_s=0.5), reach=reach)
+    runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv))
+    target = again(options=["--hold"], timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=runner)
     started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(20)))
-    await asyncio.gather(*(target.end(one, "cancelled") for one in started))
+    await asyncio.gather(*(target.kill(one, "cancelled") for one in started))
     for one in started:
         assert await wait_for_end(target, one) == JobLost("it was ended before it began")
     assert len([argv for argv in request if argv[0] == "scancel"]) == 1
@@ -471,28 +473,28 @@ async def test_all_that_wait_are_cancelled_by_one_request(slurm, again, job) -> 
 
 async def test_one_that_no_life_has_submitted_can_be_ended(again, job) -> None:
     first = again()
-    first._starter.create_attempt_dir(first.folder_of(REF), job("true"), "note")
+    first._starter.create_attempt_dir(first.get_attempt_dir(REF), job("true"), "note")
     later = again()
-    (found,) = await later.found()
-    await later.end(found, "cancelled")
+    (found,) = await later.list_jobs()
+    await later.kill(found, "cancelled")
     assert await wait_for_end(later, found) == JobLost("it was ended before it began")
-    await later.forget(found)
+    await later.clean_up(found)
 
 
 async def test_one_that_waits_for_its_secrets_heeds_a_stop(again, job, tmp_path) -> None:
     first = again()
     started = await start(first, job("true", secrets={"PASSWORD": "canary"}))
-    await wait_until((first.folder_of(REF) / "asks").exists)
+    await wait_until((first.get_attempt_dir(REF) / "asks").exists)
     later = again()
-    await later.end(started, "cancelled")
-    assert (await wait_for_end(later, started)).stopped == "cancelled"
+    await later.kill(started, "cancelled")
+    assert (await wait_for_end(later, started)).stop_reason == "cancelled"
 
 
 async def test_one_whose_runner_stands_still_is_cancelled_there(again, job) -> None:
-    target = again(patience=FAST_TIMEOUTS._replace(stop_grace_s=1.0))
+    target = again(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0))
     started = await start(target, job(*shell("kill -STOP $PPID; sleep 300"), grace_s=0.5))
     await begins(target, started)
-    await target.end(started, "cancelled")
+    await target.kill(started, "cancelled")
     assert await wait_for_end(target, started)
 
 
@@ -506,7 +508,7 @@ class StaleControllerRunner(LocalCommandRunner):
         rows = await super().run(command)
         if command.argv[0] != "squeue" or isinstance(rows, JobStatusUnknown):
             return rows
-        return [row._replace(phase="running", word="RUNNING", reason="", termination_cause="") for row in rows]
+        return [row._replace(phase="running", native_state="RUNNING", reason="", termination_cause="") for row in rows]
 
 
 async def test_one_that_was_cancelled_there_stays_so_in_the_next_life(slurm, again, job, tmp_path) -> None:
@@ -516,7 +518,7 @@ async def test_one_that_was_cancelled_there_stays_so_in_the_next_life(slurm, aga
     slurm.run("scancel", "--user=root")
     reported = await wait_for_end(first, started)
     assert "was cancelled there" in reported.error
-    assert await wait_for_end(again(reach=StaleControllerRunner(slurm.env)), started) == reported
+    assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == reported
 
 
 async def test_one_that_was_refused_stays_so_in_the_next_life(slurm, again, job) -> None:
@@ -527,27 +529,27 @@ async def test_one_that_was_refused_stays_so_in_the_next_life(slurm, again, job)
         reported = await wait_for_end(first, started)
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
-    assert reported.stopped == "refused"
-    assert await wait_for_end(again(reach=StaleControllerRunner(slurm.env)), started) == reported
+    assert reported.stop_reason == "refused"
+    assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == reported
 
 
 async def test_one_that_was_ended_before_it_began_is_not_waited_for(slurm, again, job) -> None:
     first = again(options=["--hold"])
     started = await start(first, job("true"))
-    await first.end(started, "cancelled")
+    await first.kill(started, "cancelled")
     await wait_for_end(first, started)
-    assert await wait_for_end(again(reach=StaleControllerRunner(slurm.env)), started) == JobLost(
+    assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == JobLost(
         "it was ended before it began"
     )
 
 
 async def test_the_next_life_cancels_one_that_was_to_end_and_only_seems_to_run(slurm, again, job, tmp_path) -> None:
     hangs = f"""sed '2i sleep 300' | {shutil.which("sbatch")} "$@" """
-    first = again(reach=LocalCommandRunner(wrapped(tmp_path / "bin", slurm.env, sbatch=hangs)))
+    first = again(runner=LocalCommandRunner(wrapped(tmp_path / "bin", slurm.env, sbatch=hangs)))
     started = await start(first, job("true"))
     await wait_until(lambda: slurm.run("squeue", "-h", "-t", "running"))
-    await first.end(started, "cancelled")
-    assert await wait_for_end(again(patience=FAST_TIMEOUTS._replace(stop_grace_s=1.0)), started) == JobLost(
+    await first.kill(started, "cancelled")
+    assert await wait_for_end(again(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0)), started) == JobLost(
         "it was ended before it began"
     )
     assert not slurm.run("squeue", "-h", "-t", "running")
@@ -557,21 +559,21 @@ async def test_a_keeper_that_was_replaced_leaves_no_verdict(slurm, again, job, t
     old, new = FailoverLeaseDirectory(tmp_path / "keeper"), FailoverLeaseDirectory(tmp_path / "keeper")
     await old.acquire(1)
     deaf = InterceptingRunner(slurm.env, lambda request: CommandResult(1) if request.argv[0] == "squeue" else None)
-    first = again(keeper=old, reach=deaf)
+    first = again(failover_dir=old, runner=deaf)
     started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     await new.acquire(2)
     slurm.run("scancel", "--user=root")
     await wait_for_end(first, started)
-    assert "was cancelled there" in (await wait_for_end(again(keeper=new), started)).error
+    assert "was cancelled there" in (await wait_for_end(again(failover_dir=new), started)).error
 
 
 async def test_one_whose_end_nobody_explains_is_lost_and_says_so(slurm, again, job, tmp_path) -> None:
-    target = again(reach=StaleControllerRunner(slurm.env))
+    target = again(runner=StaleControllerRunner(slurm.env))
     started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
-    assert (await wait_for_end(target, started)).why.endswith("the batch system does not say by whom (RUNNING)")
+    assert (await wait_for_end(target, started)).reason.endswith("the batch system does not say by whom (RUNNING)")
 
 
 # ── words and files of any kind ──────────────────────────────────────────────────────────────────────────────────
@@ -603,8 +605,8 @@ async def test_an_attempt_ends_whatever_its_job_does_to_its_files(again, job, tm
     target = again()
     started = await start(target, job(*shell(f"cd {shlex.quote(str(tmp_path))}/run; {does}")))
     assert isinstance(await wait_for_end(target, started), JobFinished | JobLost)
-    await target.forget(started)
-    assert await target.found() == []
+    await target.clean_up(started)
+    assert await target.list_jobs() == []
 
 
 async def test_words_of_the_site_around_the_answers_do_no_harm(slurm, again, job, tmp_path) -> None:
@@ -612,16 +614,16 @@ async def test_words_of_the_site_around_the_answers_do_no_harm(slurm, again, job
     commands = ("sbatch", "squeue")
     env = wrapped(tmp_path / "bin", slurm.env, **{one: noisy.format(f"/usr/bin/{one}") for one in commands})
     slurm.run("sbatch", "--hold", "--job-name=a|b\n7_0|RUNNING|None|n1|c", "--wrap=true")
-    target = again(reach=LocalCommandRunner(env))
+    target = again(runner=LocalCommandRunner(env))
     started = await start(target, job(*shell("sleep 1; exit 3")))
     assert (await wait_for_end(target, started)).exit_code == 3
 
 
 async def test_a_question_without_an_answer_and_without_an_error_ends_nothing(slurm, again, job, tmp_path) -> None:
     silent = InterceptingRunner(slurm.env, lambda query: CommandResult(0) if query.argv[0] == "squeue" else None)
-    target = again(reach=silent, options=["--hold"])
+    target = again(runner=silent, options=["--hold"])
     started = await start(target, job("true"))
-    seen = await target.look([started], 4 * FAST_TIMEOUTS.report_wait_s)
+    seen = await target.poll([started], 4 * FAST_TIMEOUTS.report_wait_s)
     assert isinstance(seen[REF], JobActive)
 
 
@@ -645,7 +647,7 @@ async def test_the_jobs_of_this_user_are_asked_for_whatever_the_environment_says
 
 
 async def test_without_a_batch_system_attempts_wait(again, job) -> None:
-    answer = await again(reach=LocalCommandRunner({"PATH": "/nowhere"})).start(REF, job("true"), note="note")
+    answer = await again(runner=LocalCommandRunner({"PATH": "/nowhere"})).start(REF, job("true"), metadata="note")
     assert isinstance(answer, JobPostponed)
     assert "sbatch cannot be started" in answer.reason
 

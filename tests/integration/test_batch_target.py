@@ -133,7 +133,7 @@ async def test_a_batch_in_doubt_that_has_not_begun_is_found_by_its_name(slurm, t
 async def test_a_batch_that_is_submitted_again_by_hand_runs_once(slurm, target, job, tmp_path) -> None:
     started = await start(target, job(COUNTS))
     (batch,) = (tmp_path / "site" / "batches").glob("wr*")
-    (stored,) = target._folders.all()
+    (stored,) = target._store.iter_batches()
     await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
     assert (await wait_for_end(target, started)).exit_code == 0
     await wait_until(lambda: "is another job's" in (batch / "log").read_text())
@@ -158,7 +158,7 @@ async def test_while_slurm_takes_no_jobs_an_attempt_waits_and_has_not_failed(slu
         answer = await target.start(REF, job("true"), note="note")
         assert isinstance(answer, JobPostponed)
         assert "Slurm takes no job now" in answer.reason
-        assert await target.found() == []
+        assert await target.list_jobs() == []
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "State=UP")
     assert (await wait_for_end(target, await start(target, job("true")))).exit_code == 0
@@ -191,17 +191,17 @@ async def test_one_that_another_person_cancels_says_so(slurm, tmp_path, job) -> 
 
 async def test_one_whose_node_fails_is_lost(slurm, target, job) -> None:
     started = await start(target, job("sleep 60"))
-    await wait_until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
+    await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[REF]))
     slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
     assert isinstance(await wait_for_end(target, started), JobLost)  # the node comes back by itself
 
 
 async def test_a_controller_that_does_not_answer_ends_nothing(slurm, target, job) -> None:
     started = await start(target, job("while [ ! -e go ]; do sleep 0.1; done"))
-    await wait_until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
+    await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[REF]))
     slurm.controller.freeze()
     try:
-        seen = await target.look([started], 5)
+        seen = await target.poll([started], 5)
         assert is_running(seen[REF])
     finally:
         slurm.controller.thaw()
@@ -248,7 +248,7 @@ async def test_secrets_reach_a_job_that_begins_after_its_worker_was_cut_off(
 ) -> None:
     text = {
         "root": str(tmp_path / "site"), "batch_system": "slurm", "options": ["--hold"], "env": slurm.env,
-        "patience": FAST_TIMEOUTS._asdict(), "heeds_s": 0.1,
+        "timeouts": FAST_TIMEOUTS._asdict(), "stop_poll_interval_s": 0.1,
     }  # fmt: skip
     target = make_remote_target(sshd.client, sshd.port, text)
     started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))

@@ -413,7 +413,7 @@ class TestAFullDisk:
     async def test_when_a_long_log_is_to_be_kept(self, worker, small_disk):
         worker.executor._full_logs = FullLogStore(small_disk / "printed", lambda: timedelta(minutes=1))
         with capture_logs() as logs:
-            assert await worker.executor.perform(worker.assignment("seq 1 300000")) == {"exit_code": 0}
+            assert await worker.executor.execute(worker.make_assignment("seq 1 300000")) == {"exit_code": 0}
         [reported] = [line for line in logs if line["event"] == "the whole log of a job cannot be kept"]
         assert "No space left" in reported["error"]
         assert list((small_disk / "printed").iterdir()) == []

@@ -89,19 +89,19 @@ async def test_a_killed_broker_is_used_again_when_it_is_back(node, amqp_url, con
     with pytest.raises(BrokerUnavailableError, match=rf"127\.0\.0\.1:{node.port}") as caught:
         await broker.publish(order("lost"))
     assert "rabbits" not in str(caught.value)
-    await jobs.settle(held)  # of a connection that is gone: does nothing
+    await jobs.ack(held)  # of a connection that is gone: does nothing
     await asyncio.to_thread(node.start)
 
     seen = await take_until(jobs, "a", "b")
     assert all(seen[text].redelivered for text in "ab")
-    await jobs.settle(held)
-    await jobs.settle(seen.values())
+    await jobs.ack(held)
+    await jobs.ack(seen.values())
     await take_until(jobs, "c")  # marked redelivered too: after a crash the broker does not know better
     await publish_until_taken(
         broker, order("w", key="wake", exchange=CONTROL_EXCHANGE)
     )  # the exclusive queue is there anew
     await waiting
-    await wait_until(broker.ready)
+    await wait_until(broker.is_ready)
 
 
 @pytest.mark.slow
@@ -140,19 +140,19 @@ async def test_a_frozen_broker_is_noticed_and_used_again_when_it_thaws(node, amq
     broker = connect(amqp_url, heartbeat_s=1)
     jobs = await broker.subscribe([JOBS], prefetch=10)
     await broker.publish(order("a"))
-    await jobs.take(1)
+    await jobs.receive(1)
     node.pause()
     try:
         with pytest.raises(BrokerUnavailableError, match="no answer in time"):
             await broker.publish(order("b"))
 
         async def noticed() -> bool:  # by both of its connections, each for itself
-            return not (broker._publish_connection.up or broker._consuming.up)
+            return not (broker._publish_connection.is_connected or broker._consume_connection.is_connected)
 
         await wait_until(noticed)
     finally:
         node.unpause()
-    await wait_until(broker.ready)
+    await wait_until(broker.is_ready)
     await broker.publish(order("c"))
     seen = await take_until(jobs, "a", "c")
     assert seen["a"].redelivered
@@ -167,7 +167,7 @@ async def test_a_broker_that_is_away_at_the_start_is_waited_for_and_told_once(no
             with pytest.raises(BrokerUnavailableError, match=rf"no connection to the broker at 127.0.0.1:{node.port}"):
                 await broker.declare([JOBS])
             subscription = await broker.subscribe([JOBS], prefetch=10)
-            assert not await broker.ready()
+            assert not await broker.is_ready()
     finally:
         await asyncio.to_thread(node.start)
     reported = [line for line in logs if line["event"] == "broker is away, retrying"]

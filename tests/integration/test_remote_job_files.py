@@ -29,10 +29,10 @@ from warrener_services.job_submission.file_stager import JobFileStager
 MIB = 1024 * 1024
 
 
-def worker_at(directory: Path, root: Path, **text: Any) -> JobExecutorHarness:
+def worker_at(directory: Path, root: Path, **params: Any) -> JobExecutorHarness:
     """Return a life of a worker whose jobs have this root behind SSH."""
     server, there = get_shared_sshd(), SiteLayout("there", root)
-    target = make_remote_target(server.client, server.port, {"root": str(root), "batch_system": "", **text})
+    target = make_remote_target(server.client, server.port, {"root": str(root), "batch_system": "", **params})
     worker = JobExecutorHarness(directory, target=target)
     worker.run_dir.mkdir(parents=True, exist_ok=True)
     worker.executor = JobExecutor(
@@ -56,10 +56,10 @@ def travelled(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Count the pieces of files that are written there, and fetched from there."""
     count, make_request = Counter[str](), RpcChannel.call
 
-    async def counted(channel: RpcChannel, do: str, **text: Any) -> Any:
-        if do in ("write", "fetch"):
-            count[do] += 1
-        return await make_request(channel, do, **text)
+    async def counted(channel: RpcChannel, method: str, **params: Any) -> Any:
+        if method in ("write", "fetch"):
+            count[method] += 1
+        return await make_request(channel, method, **params)
 
     monkeypatch.setattr(RpcChannel, "call", counted)
     return count
@@ -120,17 +120,17 @@ async def test_a_cut_connection_costs_a_file_nothing_but_time(
     assert travelled["write"] < 25
 
 
-@pytest.mark.parametrize("query", ["read", "progress", "skip", "output"])
+@pytest.mark.parametrize("query", ["read", "read_progress", "skip_to_tail", "read_result"])
 async def test_a_job_outlasts_a_host_that_is_away_while_it_is_read(
     sshd: SshServer, worker: JobExecutorHarness, query: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server, make_request = sshd, RpcChannel.call
 
-    async def dropping(channel: RpcChannel, do: str, **text: Any) -> Any:
-        if do == query:
+    async def dropping(channel: RpcChannel, method: str, **params: Any) -> Any:
+        if method == query:
             monkeypatch.setattr(RpcChannel, "call", make_request)
             server.drop_connections()
-        return await make_request(channel, do, **text)
+        return await make_request(channel, method, **params)
 
     monkeypatch.setattr(RpcChannel, "call", dropping)
     job = worker.make_assignment('echo half > "$WARRENER_PROGRESS"; sleep 0.5; echo last; echo 7 > "$WARRENER_OUTPUT"')
@@ -219,7 +219,7 @@ async def test_a_job_waits_for_room_and_says_so(worker: JobExecutorHarness, smal
 async def test_modules_that_were_purged_or_changed_there_come_again(worker: JobExecutorHarness) -> None:
     await worker.target.list_jobs()
     (program,) = (worker.directory / "there/bin").iterdir()
-    (program / "warrener/ids.py").unlink()
+    (program / "warrener/core/ids.py").unlink()
     (program / "warrener/targets/runner.py").write_text("raise SystemExit(3)")
     worker.target.close()
     assert await asyncio.wait_for(worker.executor.execute(worker.make_assignment()), 60) == {"exit_code": 0}
@@ -231,9 +231,9 @@ async def test_readers_leave_the_threads_free_that_a_new_login_needs(
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
     server, make_request = sshd, RpcChannel.call
 
-    async def cutting(channel: RpcChannel, do: str, **text: Any) -> Any:
-        answer = await make_request(channel, do, **text)
-        if do == "skip":  # its thread goes on to read
+    async def cutting(channel: RpcChannel, method: str, **params: Any) -> Any:
+        answer = await make_request(channel, method, **params)
+        if method == "skip_to_tail":  # its thread goes on to read
             monkeypatch.setattr(RpcChannel, "call", make_request)
             server.drop_connections()
             server.start()

@@ -111,8 +111,8 @@ def test_a_lower_limit_of_the_host_stays() -> None:
     """A user without rights could not raise it, and for root it is meant as well."""
     program = (
         "import resource; from warrener.targets.runner import set_rlimit; what = resource.RLIMIT_FSIZE;"
-        "resource.setrlimit(what, (1000, 1000)); limit(what, 5000); print(resource.getrlimit(what));"
-        "limit(what, 500); print(resource.getrlimit(what))"
+        "resource.setrlimit(what, (1000, 1000)); set_rlimit(what, 5000); print(resource.getrlimit(what));"
+        "set_rlimit(what, 500); print(resource.getrlimit(what))"
     )
     text = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True, text=True).stdout
     assert text.splitlines() == ["(1000, 1000)", "(500, 500)"]

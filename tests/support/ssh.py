@@ -65,7 +65,7 @@ def make_remote_target(client: Path, port: int, overrides: Mapping[str, Any]) ->
     """Make a target on the SSH host at this port, as each life of its worker does."""
     hosts = SshConnectionPool(client)
     _opened.append(hosts)
-    remote_config = {"worker": "hpc", "orphan_after_s": None, "patience": {}, **overrides}
+    remote_config = {"worker": "hpc", "orphan_after_s": None, "timeouts": {}, **overrides}
     return RemoteTarget(build_ssh_connector(hosts, ("127.0.0.1", port), sys.executable, remote_config), Random())
 
 

@@ -290,7 +290,7 @@ class WorkerHarness:
         identity = WorkerIdentity(
             scheduler.worker, instance_id, executor.kind, options.pop("apps", apps), site, slots, "h1", member
         )
-        around = {name: options.pop(name) for name in ("load", "attributes", "look_at_host") if name in options}
+        around = {name: options.pop(name) for name in ("load", "attributes", "sample_host") if name in options}
         dependencies = WorkerDependencies(
             self.broker, scheduler.signer.get_verifier(), self.clock, rng, self.spool, **around
         )

@@ -88,7 +88,7 @@ async def open_ssh(directory: Path, **overrides: Any) -> AsyncIterator[TargetTes
 @asynccontextmanager
 async def open_slurm_over_ssh(directory: Path) -> AsyncIterator[TargetTestbed]:
     env = (await asyncio.to_thread(get_shared_slurm)).env
-    quick = {"patience": FAST_TIMEOUTS._asdict(), "heeds_s": 0.1, "options": [], "env": env}
+    quick = {"timeouts": FAST_TIMEOUTS._asdict(), "stop_poll_interval_s": 0.1, "options": [], "env": env}
     async with open_ssh(directory, batch_system="slurm", **quick) as place:
         yield place
 

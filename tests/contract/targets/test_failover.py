@@ -70,18 +70,20 @@ async def test_a_worker_whose_name_was_taken_changes_nothing(
     assert found.ref == started.ref
     assert is_running((await later.target.poll([found], 0))[found.ref]) or isinstance(found, JobHandle)
     (tmp_path / "run" / "go").touch()
-    assert (await wait_for_end(later.target, found)).stopped is None
+    assert (await wait_for_end(later.target, found)).stop_reason is None
 
 
 @pytest.mark.usefixtures("sshd")
 async def test_files_of_a_worker_whose_name_was_taken_are_refused(tmp_path: Path) -> None:
     earlier, later = by_ssh(tmp_path / "site").target, by_ssh(tmp_path / "site").target
     (tmp_path / "data").write_text("data")
-    assert await earlier.take(1)
-    assert await later.take(2)
+    assert await earlier.acquire(1)
+    assert await later.acquire(2)
     with (tmp_path / "data").open() as file, pytest.raises(TimeoutError):
         async with asyncio.timeout(1):  # its end is near, and no failure of the job
-            await earlier.put(tmp_path / "run/files", JobFile("data", "file", 0o600, 4, "0" * 64), file.fileno(), print)
+            await earlier.upload(
+                tmp_path / "run/files", JobFile("data", "file", 0o600, 4, "0" * 64), file.fileno(), print
+            )
     assert not [*tmp_path.glob("run"), *tmp_path.glob("site/inputs")]
     await close_hosts()
 
@@ -100,6 +102,6 @@ async def test_a_job_ends_when_nobody_has_kept_it_for_long(tmp_path: Path, sshd:
     while is_kept and not ending.done():
         await target.write_active_record(str(count := count + 1))
         await asyncio.sleep(0.1)
-    assert (await ending).stopped == (None if is_kept else "orphaned")
+    assert (await ending).stop_reason == (None if is_kept else "orphaned")
     await target.clean_up(started)
     await close_hosts()

@@ -41,8 +41,8 @@ async def test_that_the_target_does_not_answer_is_no_end(testbed, target, job, i
     await wait_for_output(target, started, "begun")
     target = target if instance == "the same" else testbed.make_target()
     with testbed.make_unresponsive():
-        assert isinstance((await target.look([started], within_s))[REF], JobStatusUnknown)
-    await wait_until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
+        assert isinstance((await target.poll([started], within_s))[REF], JobStatusUnknown)
+    await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[REF]))
 
 
 async def test_an_end_is_told_with_its_exit_code_and_time(target, job):

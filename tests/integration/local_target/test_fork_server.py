@@ -18,11 +18,11 @@ NEXT = AttemptRef(REF.run, REF.n, REF.attempt + 1)
 BREAKS = f"""
 import _socket, sys
 sys.path.append({str(local.FORK_SERVER_SCRIPT.parent)!r})
-import starter_program
-def main(folder):
+import fork_server
+def main(directory):
     raise ValueError("no such luck")
-starter_program.runner.main = main
-starter_program.serve(_socket.socket(fileno=0))
+fork_server.runner.main = main
+fork_server.serve(_socket.socket(fileno=0))
 """
 
 

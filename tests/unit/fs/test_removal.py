@@ -90,8 +90,8 @@ if os.getuid() == 0:  # whom no rights stop
 (top / "run/a/b/file").touch()
 for name in ("run/a/b", "run/a", "run"):
     (top / name).chmod(0)
-set_aside(top, "run")
-print(empty_aside(top, lambda: None), list(top.iterdir()))
+move_to_trash(top, "run")
+print(empty_trash(top, lambda: None), list(top.iterdir()))
 """
     done = subprocess.run([sys.executable, "-c", program, own], capture_output=True, text=True, check=False)
     assert done.stdout == "0 []\n", done.stderr
@@ -109,8 +109,8 @@ from pathlib import Path
 from warrener.fs.removal import empty_trash, move_to_trash
 top = Path(sys.argv[1])
 subprocess.run(["mount", "--bind", top / "precious", top / "runs/one/deep/mount"], check=True)
-set_aside(top / "runs", "one")
-print(empty_aside(top / "runs", lambda: None))
+move_to_trash(top / "runs", "one")
+print(empty_trash(top / "runs", lambda: None))
 """
     argv = ["unshare", "--mount", "--map-root-user", sys.executable, "-c", program, str(tmp_path)]
     try:

@@ -20,7 +20,7 @@ class Queue:
     def __init__(self, end: JobLost = NEVER_STARTED) -> None:
         self.takes = asyncio.Event()
         self.calls, self.states, self._end = [], {}, end
-        self.record = Mock(**{"read.return_value": (), "progress.return_value": ""})
+        self.record = Mock(**{"read.return_value": (), "read_progress.return_value": ""})
 
     async def start(self, ref, job, *, metadata):
         self.calls.append(ref.attempt)

@@ -7,36 +7,38 @@ from pathlib import Path
 
 import pytest
 
-import warrener.environments.factory
-import warrener.membership.factory
+import warrener.environments
+import warrener.membership.serf
 import warrener.targets
 import warrener_services.autoscaler.drivers
 import warrener_services.job_submission
 
 OPENING = {"open", "fdopen", "read_text", "read_bytes", "write_text", "write_bytes", "touch", "mkstemp", "copyfile"}
 ALLOWED = {
-    "agent_folder.py": {"held", "end_leftover", "_write"},  # a lock, /proc, and a new file
-    "attempt_folder.py": {"secrets_file"},  # in memory
-    "completeness.py": {"_opened"},  # a lock, to read and write: that waits for nobody
-    # /proc, and the file system of control groups, where nobody can make a link or a pipe
-    "control_groups.py": {"_mounts", "_delegated", "find_groups", "_write"},
-    "processes.py": {"_belongs", "boot", "_start_time", "_started", "_locked", "_tell"},  # /proc; a lock; a signal
-    "runner.py": {
+    "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},  # a lock, /proc, and a new file
+    "attempt_dir.py": {"open_secrets_file"},  # in memory
+    "lifecycle.py": {"_open_lock_file"},  # a lock file, opened for reading and writing, which never blocks
+    # /proc and the cgroup file system, where nobody can create a link or a pipe
+    "cgroups.py": {"_read_cgroup_mounts", "_find_delegated_cgroup", "find_cgroups", "_write_setting"},
+    # /proc, a lock, and a signal
+    "processes.py": {"_is_leftover", "get_boot_id", "_read_start_time", "_try_lock", "_send_signal_once"},
+    "runner.py": {  # cannot import the safe functions
         "read_bytes",
-        "create",
+        "create_file",
         "write_atomically",
-        "keep_room",
-        "use_room",
-        "_offer_to_the_oom_killer",
+        "reserve_space",
+        "write_reserved",
+        "_raise_oom_score",
         "main",
-        "_tell",  # beside the folders of the attempts, whose name no job is told
-        "enter",  # a control group
-    },  # imports nothing
-    "starter_program.py": {"become_runner", "show"},  # as the runner does; /proc
+        "_write_end_event",  # next to the attempt directories, in a directory whose name jobs do not know
+        "enter_cgroups",
+    },
+    "fork_server.py": {"become_runner", "set_process_title"},  # the same as the runner, and /proc
 }
 PACKAGES = (
     warrener.environments,
-    warrener.gossips,
+    warrener.membership,
+    warrener.membership.serf,
     warrener.targets,
     warrener_services.autoscaler.drivers,
     warrener_services.job_submission,

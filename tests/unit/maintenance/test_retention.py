@@ -24,9 +24,9 @@ THERE = st.lists(st.tuples(SIZES, st.none() | AGES, st.booleans()), max_size=8).
 KEEPING = st.builds(
     RetentionPolicy,
     older_than_s=st.none() | AGES,
-    most_bytes=st.none() | SIZES,
+    max_bytes=st.none() | SIZES,
     free_bytes=st.none() | SIZES,
-    at_least_s=AGES,
+    min_age_s=AGES,
 )
 
 

@@ -28,12 +28,12 @@ class Member:
 
     def __init__(self, slots: tuple[int, int]) -> None:
         self.slots = SlotPool(*slots)
-        self.who = SimpleNamespace(site=SimpleNamespace(name="here"))
-        self.up = asyncio.Event()
+        self.identity = SimpleNamespace(site=SimpleNamespace(name="here"))
+        self.ready = asyncio.Event()
         self.slot_updates: list[int] = []
-        self.takes_work = True
+        self.accepts_work = True
 
-    def resized(self) -> None:
+    def on_slots_changed(self) -> None:
         self.slot_updates.append(self.slots.offered)
 
 
@@ -137,7 +137,7 @@ def test_what_is_bound_to_another_site_attracts_no_slots(worker: Worker) -> None
 
 
 def test_a_drained_kind_gets_no_slots_and_gives_its_own(worker: Worker) -> None:
-    worker.members["job"].takes_work = False
+    worker.members["job"].accepts_work = False
     worker.record_demand(job=50)
     worker.several.rebalance()
     assert worker.counts["job"] == 3

@@ -56,11 +56,8 @@ class LoadedNotification:
     @property
     def single_alert(self) -> AlertRow | None:
         """The only alert of the letter; None if it has several."""
-        return (
-            self.alert_rows[0]
-            if len(self.alert_rows) == 1 and self.content.raised_count + self.content.resolved_count <= 2
-            else None
-        )  # noqa: PLR2004 - began, and ended
+        changes = self.content.raised_count + self.content.resolved_count
+        return self.alert_rows[0] if len(self.alert_rows) == 1 and changes <= 2 else None  # noqa: PLR2004 - raised, resolved
 
     @property
     def omitted_count(self) -> int:

@@ -76,7 +76,7 @@ def put_on(subscription: AmqpSubscription, then: Callable[[], Any]) -> None:
 
 
 @pytest.mark.parametrize("then", [for_ever, cancelled, gone])
-@pytest.mark.parametrize("doing", ["settle", "give_back", "pause", "resume"])
+@pytest.mark.parametrize("doing", ["ack", "requeue", "pause", "resume"])
 async def test_a_channel_that_neither_takes_nor_fails_holds_nobody_up_and_is_left(subscription, doing, then):
     put_on(subscription, then)
     deliveries: list[Delivery] = list(await subscription.receive(2))
@@ -89,7 +89,7 @@ async def test_a_channel_that_neither_takes_nor_fails_holds_nobody_up_and_is_lef
     assert not subscription._lock.locked()
 
 
-@pytest.mark.parametrize("doing", ["settle", "give_back", "pause", "resume"])
+@pytest.mark.parametrize("doing", ["ack", "requeue", "pause", "resume"])
 async def test_who_does_not_get_the_channel_in_time_goes_on_without_it(subscription, doing):
     """As when a function has held up the whole process: every time is over before anybody had a turn."""
     put_on(subscription, for_ever)

@@ -33,7 +33,15 @@ async def test_a_host_hears_us_out_before_it_says_why_it_cannot(before: str, des
     await there.communicate()
 
 
-@pytest.mark.parametrize("program", ["targets.remote.serve", "targets.remote.survey", "housekeeping.cleaner"])
+@pytest.mark.parametrize(
+    "program",
+    [
+        "targets.remote.target_server",
+        "targets.remote.run_dir_server",
+        "targets.remote.diagnostics",
+        "maintenance.remote_cleanup_server",
+    ],
+)
 def test_a_program_needs_nothing_but_python_and_what_travels_with_it(program: str, tmp_path: Path) -> None:
     subprocess.run(["tar", "x"], input=build_helper_archive().tar, cwd=tmp_path, check=True, capture_output=True)
     subprocess.run([sys.executable, "-E", "-S", "-c", f"import warrener.{program}"], cwd=tmp_path, check=True)
@@ -44,17 +52,17 @@ import asyncio, sys
 from warrener.targets.remote.rpc_server import serve_rpc
 class Served:
     waiting = set()
-    async def look(self, name):
+    async def poll(self, name):
         self.waiting.add(name)
         try:
             await asyncio.Future()
         finally:
             self.waiting.remove(name)
-    forget = look
+    clean_up = poll
     async def names(self):
         return sorted(self.waiting)
-def main(said):
-    answer_by(Served())
+def main(options):
+    serve_rpc(Served())
 """
 
 
@@ -64,10 +72,10 @@ async def test_a_look_that_nobody_waits_for_ends_there_and_a_change_goes_on(tmp_
     )
     channel = RpcChannel(there.stdout, there.stdin, there.stdin.close)
     await channel.handshake({"root": str(tmp_path), "program": "__main__"})
-    requester = [asyncio.create_task(channel.call(do, name=do)) for do in ("forget", "look")]
-    await wait_until(lambda: channel.call("names"), lambda names: names == ["forget", "look"])
+    requester = [asyncio.create_task(channel.call(do, name=do)) for do in ("clean_up", "poll")]
+    await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up", "poll"])
     for one in requester:
         one.cancel()
-    await wait_until(lambda: channel.call("names"), lambda names: names == ["forget"])
+    await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up"])
     channel.close()
     await there.communicate()

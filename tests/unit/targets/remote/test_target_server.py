@@ -18,10 +18,10 @@ async def test_no_job_is_passed_over_while_others_are_forgotten(monkeypatch: pyt
     monkeypatch.setattr(target_server, "_PAGE_CHARACTERS", 1)
     jobs = {n: JobHandle(AttemptRef(RunId("0" * 16), n, 1), "note") for n in range(12)}
 
-    async def found() -> list[JobHandle]:
+    async def list_jobs() -> list[JobHandle]:
         return list(jobs.values())
 
-    target: Any = SimpleNamespace(found=found)
+    target: Any = SimpleNamespace(list_jobs=list_jobs)
     served, after, reported = target_server._TargetHandler(target, NOBODY, NOBODY), "", []
     while page := await served.list_jobs(after):
         [(ref, _)] = page

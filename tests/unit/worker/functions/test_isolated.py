@@ -274,12 +274,12 @@ def test_it_ends_with_its_worker_however_that_ends(tmp_path: Path) -> None:
     file = tmp_path / "pids"
     program = f"""
 import asyncio, sys
-sys.path[:0] = {[str(Path(__file__).parent), str(Path(__file__).parents[3]), str(tmp_path)]!r}
-from test_isolated import Caller, made
-made.is_apart = True
+sys.path[:0] = {[str(Path(__file__).parents[4]), str(tmp_path)]!r}
+from tests.unit.worker.functions.test_isolated import Caller, process_state
+process_state.is_subprocess = True
 try: import apart_app
 except SystemExit: pass
-asyncio.run(Caller(made.workers["apart"])("spins", file={str(file)!r}))
+asyncio.run(Caller(process_state.workers["apart"])("spins", file={str(file)!r}))
 """
     worker = subprocess.Popen([sys.executable, "-c", program])
     wait_until_sync(lambda: file.exists() and file.read_text())

@@ -120,12 +120,12 @@ def test_a_note_that_was_cut_off_is_none(note: bytes) -> None:
 def test_notes_outlive_a_process_that_ends_at_once(tmp_path: Path, end: str) -> None:
     program = f"""
 import os, sys
-sys.path[:0] = {[str(Path(__file__).parent), str(Path(__file__).parents[3])]!r}
+sys.path[:0] = {[str(Path(__file__).parents[4])]!r}
 from pathlib import Path
-from test_in_hand import InHand, open_notes, work
-notes = InHand()
-notes.open(open_notes(Path({str(tmp_path)!r})))
-notes.take(work(7, "the culprit"))
+from tests.unit.worker.persistence.test_journal import AttemptJournal, open_journal, work
+journal = AttemptJournal()
+journal.open(open_journal(Path({str(tmp_path)!r})))
+journal.add(work(7, "the culprit"))
 {end}
 """
     assert subprocess.run([sys.executable, "-c", program], check=False, env=dict(os.environ)).returncode in (3, -9)
