@@ -21,6 +21,10 @@ class TaskKind(StrEnum):
 WORKERLESS_KINDS = frozenset({TaskKind.SWITCH, TaskKind.WORKFLOW, TaskKind.APPROVE})
 """The kinds whose tasks no worker does."""
 
+MAP_GROUP_SUFFIX = "[]"
+"""The items of a map `m` with `max_parallel` form the implicit group `m[]`. The map itself only bounds how many items
+it creates, so this group is what bounds the items that a retry or a rerun starts again."""
+
 SERVICE_BY_KIND: Mapping[str, str] = {
     TaskKind.ENV: "env_setup",
     TaskKind.STAGE: "data_staging",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import math
+import re
 import typing
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -26,6 +27,7 @@ MAX_PROBLEMS = 200
 """After this many problems the others are not examined closely, because good explanations take time."""
 MAX_SUGGESTION_CANDIDATES = 300
 _MAX_SUGGESTIONS = 20
+_SCHEME_PATTERN = re.compile(r"[a-z][a-z0-9+.-]*:")
 
 
 @dataclass(frozen=True, slots=True)
@@ -358,3 +360,8 @@ def _find_model(annotation: Any) -> type[BaseModel] | None:
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         return annotation
     return next((model for part in typing.get_args(annotation) if (model := _find_model(part))), None)
+
+
+def has_scheme(location: str) -> bool:
+    """Return whether a staging location is a URL, that is, whether it starts with a scheme such as `https:`."""
+    return _SCHEME_PATTERN.match(location) is not None

@@ -16,7 +16,7 @@ from http import HTTPStatus
 from tempfile import TemporaryFile
 from urllib.parse import quote
 
-from pydantic import Field
+from pydantic import BaseModel, ConfigDict, Field
 from pydantic_core import from_json
 
 from warrener.config.settings import Settings
@@ -29,11 +29,12 @@ from warrener.external.base import ExternalAdapter, ExternalJobRequest, Launched
 from warrener.fs.secrets import read_secret
 from warrener.messages.sensors import SensorResult
 from warrener.transfers.http import HttpResponse, RestrictedHttpClient, parse_url
-from warrener.workflow.spec.base import SpecModel
 
 
-class JobStateMapping(SpecModel):
+class JobStateMapping(BaseModel):
     """Any other word means that a job goes on. Upper and lower case are alike."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
 
     succeeded: tuple[str, ...] = ("succeeded",)
     failed: tuple[str, ...] = ("failed", "cancelled")

@@ -16,11 +16,10 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from itertools import islice
 from pathlib import Path, PurePosixPath
-from typing import BinaryIO
+from typing import BinaryIO, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_directory_fd, open_regular_file
-from warrener.targets.base import JobFile
 
 MAX_JOB_FILES = 10_000
 """How many files and folders one job can name, with all that is in them."""
@@ -38,6 +37,18 @@ _MAX_CACHED_DIGESTS = 100_000
 
 StatSignature = tuple[int, int, int, int, int]
 """The facts of a file that its file system changes with each change of it."""
+
+
+class JobFile(NamedTuple):
+    """A file of a job, a folder, or a link, by its name below the job's folder. `mode` has its permissions."""
+
+    name: str
+    kind: Literal["file", "folder", "link"]
+    mode: int = 0
+    size_bytes: int = 0
+    sha256: str = ""
+    link: str = ""
+    """Where a link leads."""
 
 
 def collect_files(directory: Path, names: Iterable[str]) -> Mapping[str, JobFile]:

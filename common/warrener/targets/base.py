@@ -23,6 +23,7 @@ from pathlib import PurePath
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
 
 from warrener.core.ids import AttemptRef
+from warrener.fs.job_files import JobFile
 
 DEFAULT_AFTER_TIMEOUT_S = 300.0
 """How long the command after the main one may run, unless the job says it."""
@@ -288,18 +289,6 @@ class LeaseEnforcingTarget(Protocol):
     async def extend_lease(self, job: JobHandle, lease_until_s: float) -> None:
         """Move the lease; no effect once the job has ended. After a failure the job ends with its present lease."""
         ...
-
-
-class JobFile(NamedTuple):
-    """A file of a job, a folder, or a link, by its name below the job's folder. `mode` has its permissions."""
-
-    name: str
-    kind: Literal["file", "folder", "link"]
-    mode: int = 0
-    size_bytes: int = 0
-    sha256: str = ""
-    link: str = ""
-    """Where a link leads."""
 
 
 class DiskFullError(OSError):

@@ -34,6 +34,7 @@ from urllib.parse import quote, unquote
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.validation import has_scheme
 from warrener.transfers.base import (
     RETRY_DELAYS_S,
     DirectoryStore,
@@ -44,7 +45,6 @@ from warrener.transfers.base import (
     TransferredFile,
 )
 from warrener.transfers.receiver import build_no_space_error
-from warrener.workflow.spec.kinds import has_scheme
 
 MAX_ENTRIES: Final = 100_000
 """How many files and folders are looked at, at most."""

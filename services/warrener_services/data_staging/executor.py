@@ -21,7 +21,7 @@ from warrener.core.json_utils import Json
 from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.posix import normalize_path
 from warrener.core.sizes import format_size
-from warrener.core.validation import format_name
+from warrener.core.validation import format_name, has_scheme
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.progress import update_progress
@@ -33,7 +33,7 @@ from warrener.transfers.local import FileTransfer, RunFileStore
 from warrener.transfers.paths import open_source
 from warrener.worker.executor import Assignment
 from warrener.workflow.planning.map_items import ReadItemsSpec, read_item_page
-from warrener.workflow.spec.kinds import StageItemSpec, StageSpec, has_scheme
+from warrener.workflow.spec.kinds import StageItemSpec, StageSpec
 from warrener_services.data_staging.sensors import check_file_sensor, check_url_sensor
 
 _PROGRESS_INTERVAL_S: Final = 1.0

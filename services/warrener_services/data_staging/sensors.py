@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from http import HTTPStatus
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.validation import has_scheme
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.transfers.base import Transfer
 from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.local import FileTransfer
 from warrener.transfers.paths import open_parent_dir
-from warrener.workflow.spec.kinds import has_scheme
 
 
 async def check_url_sensor(http: RestrictedHttpClient, url: str) -> SensorResult:

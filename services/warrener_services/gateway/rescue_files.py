@@ -16,14 +16,13 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
 from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.task_states import TaskState
-from warrener.core.validation import format_name
+from warrener.core.validation import format_name, has_scheme
 from warrener.scheduling.graph import build_successor_lists, find_downstream
 from warrener.scheduling.joins import ON_EACH, ON_STARTED
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
 from warrener.workflow.planning.revision import add_all_generated_tasks
 from warrener.workflow.planning.unresolved_spec import list_switch_cases
-from warrener.workflow.spec.kinds import has_scheme
 
 
 class RescuePlan(NamedTuple):

@@ -16,13 +16,20 @@ from pathlib import Path, PurePosixPath
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.fs.job_files import StatSignature, collect_inputs, copy_files, expand_glob, hash_file, open_parent
+from warrener.fs.job_files import (
+    JobFile,
+    StatSignature,
+    collect_inputs,
+    copy_files,
+    expand_glob,
+    hash_file,
+    open_parent,
+)
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.site import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
-from warrener.targets.base import JobFile
 
 
 class CacheAttemptRunner:

@@ -22,12 +22,12 @@ from pydantic import NonNegativeInt, TypeAdapter
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import MAX_JOB_FILES, collect_files, collect_inputs, validate_remote_files
+from warrener.fs.job_files import MAX_JOB_FILES, JobFile, collect_files, collect_inputs, validate_remote_files
 from warrener.fs.site import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
-from warrener.targets.base import DiskFullError, JobFile
+from warrener.targets.base import DiskFullError
 from warrener.targets.remote.channel import translate_protocol_errors
 from warrener.targets.remote.file_cache import JobFileCache, read_file_chunk
 from warrener_services.job_submission.progress import TransferProgress, WaitReporter

@@ -20,6 +20,7 @@ from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import (
+    JobFile,
     StatSignature,
     collect_files,
     collect_inputs,
@@ -35,7 +36,7 @@ from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.crash_points import crash_point
-from warrener.targets.base import DiskFullError, JobFile, RemoteFileStore, Target
+from warrener.targets.base import DiskFullError, RemoteFileStore, Target
 from warrener.transfers.base import SourceFile
 from warrener.transfers.local import confine_to_run_dir
 from warrener.transfers.paths import open_source

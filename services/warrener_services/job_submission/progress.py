@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 
 from warrener.core.errors import UnavailableError
 from warrener.core.sizes import format_binary_size
+from warrener.fs.job_files import JobFile
 from warrener.scheduling.progress import (
     MAX_MESSAGE_LENGTH,
     ProgressPoint,
@@ -18,7 +19,7 @@ from warrener.scheduling.progress import (
     sanitize_progress_message,
     update_progress,
 )
-from warrener.targets.base import JobFile, JobOutputReader
+from warrener.targets.base import JobOutputReader
 from warrener.worker.executor import Assignment
 from warrener_services.job_submission.redaction import SecretRedactor
 

@@ -16,7 +16,8 @@ from tests.support.slurm import get_shared_slurm, make_batch_target
 from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
 from warrener.core.errors import FencedError
 from warrener.core.ids import AttemptRef
-from warrener.targets.base import FailoverStore, Job, JobFile, JobHandle, JobPostponed, Target
+from warrener.fs.job_files import JobFile
+from warrener.targets.base import FailoverStore, Job, JobHandle, JobPostponed, Target
 from warrener.targets.failover import FailoverLeaseDirectory
 
 

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from warrener.targets.base import JobFile, RemoteFileStore, Target
+from warrener.fs.job_files import JobFile
+from warrener.targets.base import RemoteFileStore, Target
 
 DATA = b"carrots\n" * 50_000
 FILE = JobFile("data", "file", 0o644, len(DATA), sha256(DATA).hexdigest())

@@ -13,7 +13,7 @@ import pytest
 
 from warrener.core.errors import TaskFailedError
 from warrener.fs import job_files
-from warrener.targets.base import JobFile
+from warrener.fs.job_files import JobFile
 
 
 def copy(source: Path, names: list[str], into: Path) -> None:

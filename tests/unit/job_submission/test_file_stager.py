@@ -11,9 +11,9 @@ import pytest
 
 from warrener.core.errors import TaskFailedError
 from warrener.core.kinds import TaskKind
+from warrener.fs.job_files import JobFile
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.targets.base import JobFile
 from warrener_services.job_submission.file_stager import JobFileStager
 
 DATA = b"data"

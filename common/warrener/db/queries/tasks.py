@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Any
 
+from pydantic import BaseModel
 from sqlalchemy import (
     ColumnElement,
     Connection,
@@ -32,6 +33,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.core.ids import RunId, TaskRef, WorkerName
+from warrener.core.kinds import MAP_GROUP_SUFFIX
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition, build_text_parameter
@@ -64,7 +66,6 @@ from warrener.db.tables import (
 )
 from warrener.db.tables import shards as all_shards
 from warrener.scheduling.ordering import TaskSortKey
-from warrener.workflow.spec.policy import MAP_GROUP_SUFFIX, parse_policy
 
 _COLUMN_NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
 _COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
@@ -372,10 +373,17 @@ def _select_maps(run: RunId) -> Select[Any]:
     return select(tasks.c.n, tasks.c.name).where(tasks.c.run == run, tasks.c.n.in_(numbers))
 
 
+class _PolicyGroups(BaseModel):
+    """The group fields of the `policy` column. The full model, `TaskPolicy`, is in a higher layer."""
+
+    group: str | None = None
+    groups: tuple[str, ...] = ()
+
+
 def _parse_policy_groups(policy: str | None) -> Collection[str]:
     """Return the groups that a policy names; a damaged one names none."""
     try:
-        parsed = parse_policy(policy or "{}")
+        parsed = _PolicyGroups.model_validate_json(policy or "{}")
     except ValueError:
         return ()
     return (*(group for group in parsed.groups if not group.endswith(MAP_GROUP_SUFFIX)), parsed.group or "")

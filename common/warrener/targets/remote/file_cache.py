@@ -24,10 +24,18 @@ from typing import Final
 
 from warrener.core.sizes import format_binary_size
 from warrener.fs.cache import evict_files, get_accounted_bytes, get_reclaimable_bytes
-from warrener.fs.job_files import collect_files, copy_if_identical, create_entry, hash_file, is_disk_full, open_parent
+from warrener.fs.job_files import (
+    JobFile,
+    collect_files,
+    copy_if_identical,
+    create_entry,
+    hash_file,
+    is_disk_full,
+    open_parent,
+)
 from warrener.fs.removal import empty_trash, move_to_trash
 from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file
-from warrener.targets.base import DiskFullError, JobFile
+from warrener.targets.base import DiskFullError
 
 DEFAULT_CACHE_BYTES: Final = 10 * 10**9
 """The high mark of the cache, unless WARRENER_KEEP_INPUTS says another."""

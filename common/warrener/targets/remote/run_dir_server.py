@@ -25,6 +25,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.sizes import format_binary_size
 from warrener.fs.job_files import (
+    JobFile,
     StatSignature,
     collect_inputs,
     copy_if_identical,
@@ -37,7 +38,7 @@ from warrener.fs.job_files import (
 from warrener.fs.safe_io import open_directory, open_regular_file, read_regular_file
 from warrener.fs.site import SITE_ID_FILE, SiteLayout
 from warrener.fs.work_directory import AttemptWorkDirectory, build_superseded_error
-from warrener.targets.base import DiskFullError, JobFile
+from warrener.targets.base import DiskFullError
 from warrener.targets.remote import codec
 from warrener.targets.remote.file_cache import read_file_chunk
 from warrener.targets.remote.rpc_server import serve_rpc

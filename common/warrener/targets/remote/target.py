@@ -23,11 +23,11 @@ from pydantic import TypeAdapter
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
+from warrener.fs.job_files import JobFile
 from warrener.targets.base import (
     ActiveWorkerRecord,
     Job,
     JobActive,
-    JobFile,
     JobFinished,
     JobHandle,
     JobLost,

@@ -13,7 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from warrener.targets.base import JobFile, JobHandle, JobPostponed
+from warrener.fs.job_files import JobFile
+from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.batch.command_runner import LocalCommandRunner
 from warrener.targets.batch.registry import BATCH_SYSTEMS
 from warrener.targets.batch.submitter import BatchTimeouts

@@ -17,10 +17,10 @@ from typing import NamedTuple
 
 from warrener.core.kinds import TaskKind
 from warrener.core.posix import normalize_path
-from warrener.core.validation import Problem
+from warrener.core.validation import Problem, has_scheme
 from warrener.scheduling.joins import ON_CASE, ON_SUCCEEDED, JoinMode
 from warrener.workflow.planning.graph import Reachability, TaskEdges, are_mutually_exclusive
-from warrener.workflow.spec.kinds import TEMPLATE_OPEN, has_scheme
+from warrener.workflow.spec.kinds import TEMPLATE_OPEN
 from warrener.workflow.spec.task import TaskSpec
 from warrener.workflow.templates.compiler import compile_template
 

@@ -32,7 +32,7 @@ from warrener.core.kinds import TaskKind
 from warrener.core.posix import build_script_command, normalize_path
 from warrener.core.sizes import parse_size
 from warrener.core.task_queues import is_target_name
-from warrener.core.validation import format_name, suggest_name
+from warrener.core.validation import format_name, has_scheme, suggest_name
 from warrener.messages.base import DigestText
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
@@ -178,7 +178,6 @@ _REQUIREMENT_PATTERN = re.compile(
 _PIP_OPTION_PATTERN = re.compile(r"[\x00-\x08\n-\x1f\x85\u2028\u2029]|\s-|\\\Z")
 """What pip would read as an option in a requirements file: another line, a word with a dash, or a continued line."""
 _PYTHON_MINOR_VERSIONS = range(7, 31)
-_SCHEME_PATTERN = re.compile(r"[a-z][a-z0-9+.-]*:")
 _FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
 _ENV_NAME_REGEX = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
 APPLICATION_NAME_REGEX = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
@@ -208,11 +207,6 @@ def validate_relative_path(value: str, info: ValidationInfo) -> str:
     if PurePosixPath(value) == PurePosixPath() or value.endswith(("/", "/.")):
         raise ValueError(f"{value[:80]!r} names a folder: add the name of the file")
     return normalize_path(value)
-
-
-def has_scheme(location: str) -> bool:
-    """Tell whether a place of staging is remote: it begins with a scheme such as `https:` or `file:`."""
-    return _SCHEME_PATTERN.match(location) is not None
 
 
 def _is_unrendered(info: ValidationInfo, *values: str | None) -> bool:

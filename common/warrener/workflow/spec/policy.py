@@ -91,9 +91,6 @@ OnLost = Literal["retry", "hold", "fail"]
 QueueOrder = Literal["path", "fifo", "lifo"]
 StartTimeoutBase = Literal["ready", "run", "logical"]
 OnSiteLost = Literal["wait", "fail"]
-MAP_GROUP_SUFFIX = "[]"
-"""The items of a map `m` with `max_parallel` form the implicit group `m[]`. The map itself only bounds how many items
-it creates, so this group is what bounds the items that a retry or a rerun starts again."""
 APPROVED_CAUSE = "approved"
 """The cause that a task has for a moment, between a person's answer and its line."""
 

@@ -18,7 +18,7 @@ from pydantic import ValidationError
 
 from warrener.core import task_queues
 from warrener.core.json_utils import Json
-from warrener.core.kinds import SITE_BOUND_KINDS, TaskKind
+from warrener.core.kinds import MAP_GROUP_SUFFIX, SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import (
     SITE_BOUND_QUEUES,
     build_ready_queue_name,
@@ -52,7 +52,7 @@ from warrener.workflow.spec.external import EXTERNAL_FIELD, convert_to_call
 from warrener.workflow.spec.kinds import KIND_SPECS, UNRENDERED_CONTEXT, ResourcesSpec
 from warrener.workflow.spec.kinds import TEMPLATE_OPEN as KINDS_TEMPLATE_OPEN
 from warrener.workflow.spec.params import parse_params
-from warrener.workflow.spec.policy import MAP_GROUP_SUFFIX, TaskPolicy
+from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.spec.task import (
     InheritedSpec,
     TaskDefaultsSpec,

@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
+from warrener.core.kinds import MAP_GROUP_SUFFIX, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition
 from warrener.db.base import Transaction
 from warrener.db.rows.events import WaitRow
@@ -26,7 +26,7 @@ from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener.workflow.run_throttle import RunThrottle, is_active
-from warrener.workflow.spec.policy import MAP_GROUP_SUFFIX, has_flag, parse_policy
+from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.gateway.formatting import (
     format_duration,
     format_list,

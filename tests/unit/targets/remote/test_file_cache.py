@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from warrener.fs.job_files import JobFile
 from warrener.fs.site import SiteLayout
 from warrener.maintenance.site_cleanup import RetentionPolicy, SiteCleaner, select_removals
-from warrener.targets.base import DiskFullError, JobFile
+from warrener.targets.base import DiskFullError
 from warrener.targets.remote.file_cache import JobFileCache
 
 
