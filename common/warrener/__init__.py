@@ -1,9 +1,11 @@
-"""Warrener: a workload manager for science gateways and data pipelines.
+"""Warrener is a workflow manager for science gateways and data pipelines.
 
-    from warrener import Client, Workflow        submit and watch
-    from warrener import Worker                  register functions for `call` tasks
+This package exports the public Python API:
 
-Every error is here too: `from warrener import InvalidWorkflowError`. Each name is loaded at its first use.
+    from warrener import Client, Workflow    # submit workflows and monitor their runs
+    from warrener import Worker              # register functions for `call` tasks
+
+The public exceptions, such as `InvalidWorkflowError`, are exported too. Each name is imported lazily, on first use.
 """
 
 from __future__ import annotations

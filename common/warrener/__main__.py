@@ -1,4 +1,4 @@
-"""`python -m warrener` is the command `warrener`."""
+"""Entry point that makes `python -m warrener` equivalent to the `warrener` command."""
 
 from __future__ import annotations
 

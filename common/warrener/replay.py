@@ -1,9 +1,9 @@
-"""The app `replay`: its calls only wait, as light stand-ins for work of a known length.
+"""The `replay` app, whose only function sleeps. It is a lightweight substitute for work of a known duration.
 
     warrener up --app warrener.replay --slots 32        # on one machine
     WARRENER_SLOTS=32 python -m warrener.replay         # in a fleet
 
-`warrener import` writes workflows that call it.
+`warrener import` generates workflows that call this app.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ worker = Worker(APP)
 
 @worker.function
 async def wait(seconds: float) -> None:
-    """Take a slot for this long, and do no more."""
+    """Occupy a slot for the given number of seconds without doing any work."""
     await asyncio.sleep(seconds)
 
 

@@ -1,16 +1,18 @@
-"""The names of exchanges, queues and routing keys; the public AMQP contract rests on them.
+"""The broker's exchanges, queues and routing keys. Their names are part of the public AMQP interface.
 
-warrener.in       direct  <source>                                → ingest.<source>
-warrener.orders   direct  <kind> | call.<app> | worker.<worker>   → orders.<the same>
-warrener.reports  direct  <shard> | submissions | answers.<worker> → reports.<shard>, submissions, answers.<worker>
-                          | alerts                                → alerts
-warrener.events   topic   runs | tasks                            → whoever binds
-                          watch.<project>.<subscription>          → a queue of the same name
-warrener.control  topic   heartbeat | rollcall | wake | demand |   → every scheduler, worker, gossip, gateway and
-                          member | elastic | whole | whole.<token> | elastic, each its own
-                          ends | ends.<token> | look.<worker>.<token>
-warrener.parked   fanout                                          → parked
-(default)         direct  control.<worker>.<boot>                 → that queue alone: looks
+exchange          type    routing key                              queue
+warrener.in       direct  <source>                                 ingest.<source>
+warrener.orders   direct  <kind>, call.<app>, worker.<worker>      orders.<routing key>
+warrener.reports  direct  <shard>                                  reports.<shard>
+                          submissions, answers.<worker>, alerts    <routing key>
+warrener.events   topic   runs, tasks                              any queue that a subscriber binds
+                          watch.<project>.<subscription>           <routing key>
+warrener.control  topic   heartbeat, rollcall, wake, demand,       the control queue of each scheduler, worker,
+                          member, elastic, whole, whole.<token>,   gossip service, gateway and autoscaler
+                          ends, ends.<token>,
+                          look.<worker>.<token>
+warrener.parked   fanout                                           parked (dead letters)
+(default)         direct  control.<worker>.<instance ID>           <routing key> (for sensor checks)
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ EXCHANGES: dict[str, str] = {
     CONTROL_EXCHANGE: "topic",
     DEAD_LETTER_EXCHANGE: "fanout",
 }
-"""Every exchange and its type; all durable."""
+"""The type of each exchange. All exchanges are durable."""
 
 SUBMISSIONS_QUEUE = QueueDeclaration(
     "submissions",
@@ -44,59 +46,62 @@ SUBMISSIONS_QUEUE = QueueDeclaration(
     max_bytes=64 * 1024 * 1024,
     rejects_when_full=True,
 )
-"""Bounded: a flood is refused at once, before it fills the broker's memory and disk."""
+"""The submissions queue is bounded, so that a flood is rejected before it exhausts the broker's memory and disk."""
 DEAD_LETTER_QUEUE = QueueDeclaration("parked", [(DEAD_LETTER_EXCHANGE, "")])
 ALERTS_QUEUE = QueueDeclaration("alerts", [(REPORTS_EXCHANGE, "alerts")], max_length=10_000, max_bytes=64 * 1024 * 1024)
-"""Bounded: no program may fill the broker with alerts. The oldest ones are dropped beyond that."""
+"""The alerts queue is bounded, so that no process can fill the broker. When it is full, the oldest alerts are dropped.
+"""
 
 REJECT_WHEN_FULL_QUEUES: dict[tuple[str, str], QueueDeclaration] = dict.fromkeys(
     SUBMISSIONS_QUEUE.bindings, SUBMISSIONS_QUEUE
 )
-"""The queues that refuse messages when they are full, by exchange and routing key: a broker's refusal names no
-queue."""
+"""The queues that reject messages when they are full, by exchange and routing key.
+
+This lookup is needed because the broker's rejection does not name the queue.
+"""
 
 CLAIM_HEADER = "claim"
-"""With `1` every order of a message is claimed, whatever the body says."""
+"""If this header is `1`, every dispatch in the message must be claimed, regardless of the body's `claim` field."""
 
 _REPLY_QUEUE_TTL = timedelta(hours=24)
 _WORKER_QUEUE_TTL = timedelta(hours=24)
 
 
 def get_dispatch_queue(task_queue: str) -> QueueDeclaration:
-    """Return the queue of a lane: `env`, `stage`, `job`, `call.<app>`, or `worker.<worker>`."""
+    """Return the broker queue for a task queue, such as `env`, `stage`, `job`, `call.<app>` or `worker.<worker>`."""
     expires = _WORKER_QUEUE_TTL if task_queues.is_worker_queue(task_queue) else None
     return QueueDeclaration(f"orders.{task_queue}", [(DISPATCH_EXCHANGE, task_queue)], expires=expires)
 
 
 def get_report_queue(shard: int) -> QueueDeclaration:
-    """Return the queue on which the owner of a shard hears from workers."""
+    """Return the queue from which a shard's leader receives messages from workers."""
     return QueueDeclaration(f"reports.{shard}", [(REPORTS_EXCHANGE, str(shard))])
 
 
 def get_reply_queue(worker: str) -> QueueDeclaration:
-    """Return the queue on which a worker hears from owners."""
+    """Return the queue from which a worker receives replies from shard leaders."""
     return QueueDeclaration(f"answers.{worker}", [(REPORTS_EXCHANGE, f"answers.{worker}")], expires=_REPLY_QUEUE_TTL)
 
 
 def get_control_queue(consumer: str, *topics: str) -> QueueDeclaration:
-    """Return a program's own queue for these control topics; it goes away with the program."""
+    """Return a service's exclusive queue for the given control topics. It is deleted when the service disconnects."""
     return QueueDeclaration(f"control.{consumer}", [(CONTROL_EXCHANGE, topic) for topic in topics], exclusive=True)
 
 
 def get_worker_control_queue(worker: str, instance_id: str) -> QueueDeclaration:
-    """Return the control queue of one life of a worker."""
+    """Return the control queue of one worker instance."""
     return get_control_queue(f"{worker}.{instance_id}", "rollcall", "whole")
 
 
 def get_event_queue(consumer: str, *topics: str) -> QueueDeclaration:
-    """Return a watcher's own queue of events; bounded, so that a dead watcher cannot fill the broker's disk."""
+    """Return a subscriber's exclusive event queue. It is bounded, so a hung subscriber cannot fill the broker's disk."""
     return QueueDeclaration(
         f"events.{consumer}", [(EVENTS_EXCHANGE, topic) for topic in topics], exclusive=True, max_length=100_000
     )
 
 
 def get_ingest_queue(source: str) -> QueueDeclaration:
-    """Return the queue of a source. When it is full it refuses its own events, and no others."""
+    """Return the queue of an event source. When it is full, only the events of this source are rejected."""
     return QueueDeclaration(
         f"ingest.{source}",
         [(INGEST_EXCHANGE, source)],
@@ -107,7 +112,7 @@ def get_ingest_queue(source: str) -> QueueDeclaration:
 
 
 def get_subscription_queue(project: str, subscription: str) -> QueueDeclaration:
-    """Return the queue of a subscription. When it is full, further events wait in the store."""
+    """Return the queue of a subscription. When it is full, further events wait in the database."""
     name = f"watch.{project}.{subscription}"
     return QueueDeclaration(
         name, [(EVENTS_EXCHANGE, name)], max_length=10_000, max_bytes=64 * 1024 * 1024, rejects_when_full=True

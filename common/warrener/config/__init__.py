@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""Settings of Warrener's services and clients: definitions, presets, loading and runtime overrides."""

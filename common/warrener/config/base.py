@@ -1,8 +1,6 @@
-"""Every program: the folders of this deployment, and the addresses of its parts.
+"""The settings that all services share, the field types for settings, and the presets.
 
-Settings that are texts with a meaning: lists, names, paths and periods.
-
-Presets: settings that suit deployments of a size. The environment goes before them.
+A preset is a set of defaults for an installation of a certain size. Environment variables override it.
 """
 
 from __future__ import annotations
@@ -25,14 +23,14 @@ Preset = Literal["laptop", "lab", "fleet"]
 
 PRESETS: Mapping[Preset, Mapping[str, str]] = MappingProxyType(
     {
-        # one host, one person: the defaults
+        # One user on one host. This preset uses the plain defaults.
         "laptop": {},
-        # some hosts that a group shares
+        # A few hosts that a group shares.
         "lab": {
-            "lease": "1m",  # a restart of the broker or of a switch stops no task
+            "lease": "1m",  # Tasks survive a restart of the broker or of a network switch.
             "keep_runs": "90d",
         },
-        # hundreds of hosts, several schedulers
+        # Hundreds of hosts and several schedulers.
         "fleet": {
             "lease": "1m",
             "keep_runs": "30d",
@@ -44,7 +42,7 @@ PRESETS: Mapping[Preset, Mapping[str, str]] = MappingProxyType(
         },
     }
 )
-"""The differences of each preset to the defaults, in the form of the environment."""
+"""The values that each preset changes, written as they would be in environment variables."""
 
 
 def _parse_comma_list(value: object) -> object:
@@ -64,21 +62,21 @@ def _parse_size(value: object) -> object:
 
 
 ByteSize = Annotated[int, BeforeValidator(_parse_size)]
-"""A size such as `50GB`, in bytes."""
+"""A size in bytes, which may be written with a unit, such as `50GB`."""
 
 CommaList = Annotated[tuple[str, ...], BeforeValidator(_parse_comma_list)]
-"""Texts, separated by commas."""
+"""A list of strings, written with commas between them."""
 
 OptionalName = Annotated[str, AfterValidator(_validate_name)]
-"""A name, or nothing."""
+"""A valid name or an empty string."""
 
 OptionalPath = Annotated[Path | None, BeforeValidator(lambda value: value or None)]
-"""A path. An empty variable is like none; it does not mean the current folder."""
+"""A path or `None`. An empty variable counts as unset, not as the current directory."""
 
 ACCEPTS_FOREVER = BeforeValidator(lambda value: None if value == "forever" else value)
 
 Retention = Annotated[PositiveDuration | None, ACCEPTS_FOREVER]
-"""How long something is kept; None, written `forever`, has no end."""
+"""A retention period. `None`, written as `forever`, means that the data is never deleted."""
 
 
 def _get_default_host() -> str:
@@ -87,47 +85,58 @@ def _get_default_host() -> str:
 
 
 class CommonSettings(BaseModel):
-    """Every program: the folders of this deployment, and the addresses of its parts."""
+    """Settings for all services: the installation's directories and the addresses of its components."""
 
     model_config = ConfigDict(frozen=True, extra="ignore", validate_default=True, defer_build=True)
 
     preset: Preset = "laptop"
-    """The size of this deployment, which chooses defaults: `laptop`, `lab` or `fleet`; `warrener settings
-    --preset NAME` shows what each changes."""
-    state: Path = Field(default_factory=lambda: Path.home() / ".local/state/warrener")
-    """The folder of everything that this deployment keeps on this host; settings below may move parts of it."""
-    broker: str = "memory://"
-    """`amqp://user:password@host:port/vhost`, or `memory://` within one process.
+    """The size of the installation, which selects default values: `laptop`, `lab` or `fleet`.
 
-    A cluster: `amqp://user:password@one,two,three/vhost?queues=quorum`.
+    `warrener settings --preset NAME` shows the values that a preset changes.
+    """
+    state: Path = Field(default_factory=lambda: Path.home() / ".local/state/warrener")
+    """The directory for all of the installation's data on this host. Other settings can move parts of it elsewhere."""
+    broker: str = "memory://"
+    """The broker URL: `amqp://user:password@host:port/vhost`, or `memory://` for an in-process broker.
+
+    For a RabbitMQ cluster, use `amqp://user:password@one,two,three/vhost?queues=quorum`.
     """
     broker_login: str = ""
-    """`user:password` for the broker that gossip names."""
+    """The credentials, as `user:password`, for a broker whose address is discovered through gossip."""
     store: str = ""
-    """`postgresql://user:password@host:port/database` or `sqlite:///path`; empty: `<state>/warrener.db`."""
-    store_login: str = ""
-    """`user:password` for the database that gossip names."""
-    gossip: str = "static://"
-    """`serf://[key@]host:port`: the RPC address of a Serf agent beside this program; `static://`: no gossip.
+    """The database URL: `postgresql://user:password@host:port/database` or `sqlite:///path`.
 
-    `agent:///folder`: the agent that `warrener serve agent` runs on this host; it logs its folder.
+    The default is the SQLite file `<state>/warrener.db`.
+    """
+    store_login: str = ""
+    """The credentials, as `user:password`, for a database whose address is discovered through gossip."""
+    gossip: str = "static://"
+    """The RPC address of the local Serf agent, as `serf://[key@]host:port`, or `static://` to disable gossip.
+
+    Use `agent:///directory` for the agent that `warrener serve agent` runs on this host. It logs its directory.
     """
     join: str = ""
-    """`host[:port]` of a member: broker, store and gateway, where not set, are then asked of gossip.
+    """The `host[:port]` of a gossip member to join.
 
-    It also runs an agent, as `WARRENER_AGENT` does (default `0.0.0.0`), with this member as a seed.
+    The addresses of the broker, the database and the gateway are then discovered through gossip unless they are set.
+    This also starts a Serf agent as `WARRENER_AGENT` does, by default on `0.0.0.0`, with this member as a seed.
     """
     keys: OptionalPath = None
-    """The folder of the deployment's keys; default `<state>/keys`."""
+    """The directory that contains the installation's keys. The default is `<state>/keys`."""
     host: str = Field(default_factory=_get_default_host, min_length=1, max_length=255)
-    """This host's name, as shown to people."""
+    """The name under which this host is shown to users."""
     log: Literal["debug", "info", "warning", "error"] = "info"
-    """The least level of a program's log, on its standard error."""
+    """The minimum level of log messages. Services log to standard error."""
     health: str = ""
-    """The address of a program's health: `unix:/path`, `http://host:port`, or `off`. Default: the socket
-    `<state>/health/<name>.sock`. It shows no secret, and needs no token."""
+    """The address of the service's health endpoint: `unix:/path`, `http://host:port` or `off`.
+
+    The default is the socket `<state>/health/<name>.sock`. The endpoint exposes no secrets and requires no token.
+    """
     stop_timeout: PositiveDuration = timedelta(seconds=20)
-    """How long a program may take to stop after SIGTERM. Longer: more work ends by itself; an upgrade takes as long."""
+    """How long a service may take to stop after SIGTERM.
+
+    A longer timeout allows more running work to finish, but makes upgrades slower.
+    """
 
     @field_validator("state", mode="before")
     @classmethod

@@ -1,6 +1,7 @@
-"""Settings that can change while programs run.
+"""Settings that can be changed while services are running.
 
-The configuration of the deployment goes before each program's own settings. All programs of a process share it.
+Values from the installation-wide configuration override each service's local settings. All services in one process
+share these overrides.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ DYNAMIC_SETTINGS = frozenset(
         "honour_load", "load_from", "load_full", "memory_from", "memory_full", "site_lost_after",
     }
 )  # fmt: skip
-"""The names of these settings."""
+"""The names of the settings that can be changed at run time."""
 
 S = TypeVar("S", bound=CommonSettings)
 
@@ -26,7 +27,7 @@ _overrides: dict[str, str] = {}
 
 
 def set_overrides(values: Mapping[str, str]) -> bool:
-    """Let these configured values hold, in place of all earlier ones; return whether anything changes."""
+    """Replace all overrides with the given values, and return whether anything changed."""
     overrides = {name: value for name, value in values.items() if name in DYNAMIC_SETTINGS}
     if overrides == _overrides:
         return False
@@ -36,12 +37,16 @@ def set_overrides(values: Mapping[str, str]) -> bool:
 
 
 def get_effective_settings(settings: S) -> S:
-    """Return the present settings. Ask again at every use, because an old answer may be outdated."""
+    """Return the settings with the current overrides applied. Do not keep the result, because overrides can change."""
     return apply_overrides(settings, _overrides)
 
 
 def apply_overrides(settings: S, values: Mapping[str, str]) -> S:
-    """Return the settings with these values in place of their own; raises ValidationError."""
+    """Return the settings with the given values applied.
+
+    Raises:
+        ValidationError: If a value is invalid.
+    """
     return _apply_overrides_cached(settings, tuple(sorted(values.items()))) if values else settings
 
 

@@ -1,4 +1,4 @@
-"""Settings as people read them: their groups, meanings and values."""
+"""The groups, descriptions and formatted values of settings, for the CLI and the documentation."""
 
 from __future__ import annotations
 
@@ -35,18 +35,18 @@ SETTING_GROUPS: Mapping[str, type[CommonSettings]] = MappingProxyType(
         for group in (CommonSettings, *reversed(Settings.__bases__))
     }
 )
-"""The groups of settings, by name."""
+"""The settings classes, by group name."""
 
 
 def list_setting_names(group: type[CommonSettings]) -> list[str]:
-    """Return the settings that a group adds to those that all programs have."""
+    """Return the names of a group's own settings, without those that it inherits from `CommonSettings`."""
     common = () if group is CommonSettings else CommonSettings.model_fields
     return [name for name in group.model_fields if name not in common]
 
 
 @cache
 def get_descriptions() -> Mapping[str, str]:
-    """Return the text below each field in the source, on one line."""
+    """Return the docstring of each setting, read from the source code and joined into one line."""
     return {
         name: description
         for group in SETTING_GROUPS.values()
@@ -66,12 +66,12 @@ def _parse_field_docstrings(group: type[CommonSettings]) -> dict[str, str]:
 
 
 def format_default(name: str) -> str:
-    """Return the default of a setting, for people."""
+    """Format the default value of a setting for display."""
     return _COMPUTED_DEFAULTS.get(name) or format_value(name, Settings.model_fields[name].default)
 
 
 def format_value(name: str, value: Any) -> str:
-    """Write a value in the form of the environment, without any secret."""
+    """Format a value as it would be written in an environment variable, with secrets redacted."""
     if value in (None, "", (), PydanticUndefined):
         return "forever" if name in _RETENTION_SETTINGS else ""
     if name in _SECRET_SETTINGS:

@@ -1,7 +1,7 @@
-"""Settings from files: `WARRENER_<SETTING>_FILE` names a file whose one line is the setting.
+"""Reading settings from files: `WARRENER_<SETTING>_FILE` names a file that contains the value on a single line.
 
-Such files are for secrets: every process of the same user can read the environment. Containers get their secrets this
-way too.
+Use such files for secrets, because any process of the same user can read another's environment variables. Container
+engines also provide secrets as files.
 """
 
 from __future__ import annotations
@@ -14,16 +14,22 @@ from warrener.core.errors import InvalidSettingsError
 
 FILE_SUFFIX = "_FILE"
 MOUNTED_SECRETS_DIR = Path("/run/secrets")
-"""The folder in which container engines mount secrets, open to all (0444): a container has no other users."""
+"""The directory in which container engines mount secrets.
+
+Its files are world-readable (0444), which is acceptable because a container has no other users.
+"""
 _MAX_FILE_BYTES = 64 * 1024
 
 
 def read_setting_files(environ: Mapping[str, str], variables: Iterable[str]) -> dict[str, str]:
-    """Return the content of the files, by variable without the suffix.
+    """Read the file named by each `<variable>_FILE`, and return the contents by variable name.
 
-    Raises InvalidSettings, which names each wrong one.
+    A world-readable file is rejected. A group-readable file is accepted, because container orchestrators grant access
+    to secrets by group.
 
-    A file that others can read is refused. Its group may read it, because orchestrators hand out secrets by group.
+    Raises:
+        InvalidSettingsError: If a file is invalid, or if both forms of a variable are set. The message names every
+            affected variable.
     """
     found, problems = {}, []
     for variable in variables:
@@ -40,12 +46,16 @@ def read_setting_files(environ: Mapping[str, str], variables: Iterable[str]) -> 
 
 
 def is_mounted_secret(path: Path) -> bool:
-    """Tell whether a file is a mounted secret of a container engine."""
+    """Return whether a file is a secret mounted by a container engine."""
     return path.absolute().is_relative_to(MOUNTED_SECRETS_DIR)
 
 
 def is_readable_by_others(path: Path) -> bool:
-    """Tell whether others than the owner may read a file of secrets; raises OSError."""
+    """Return whether a file's permissions give access to anyone but its owner. Mounted secrets are exempt.
+
+    Raises:
+        OSError: If the file's permissions cannot be read.
+    """
     return bool(stat.S_IMODE(path.stat().st_mode) & 0o077) and not is_mounted_secret(path)
 
 

@@ -1,19 +1,10 @@
-"""Workers: their name, their slots, and how much of the host they leave to others.
+"""The settings of Warrener's services, grouped into one class per component.
 
-The site of a worker: its folders, and its sources of files.
+Settings are read from the environment once, in `main()`. They are immutable, and are passed to the code that needs
+them. No other part of the library reads the environment.
 
-Settings: read once, in main(), from the environment; frozen, and passed down.
-
-Every field is the variable `WARRENER_<FIELD>`, or the content of the file that `WARRENER_<FIELD>_FILE` names. Nothing
-else in the library reads the environment. The settings stand in groups, a file each.
-
-Schedulers: leases, shards, and how long old rows stay in the store.
-
-Alerts: their receivers, their ways, and their delays.
-
-The gateway, and its address for clients.
-
-The Serf agent that a program may run beside itself.
+Each field is set by the variable `WARRENER_<FIELD>`, or by the content of the file that `WARRENER_<FIELD>_FILE` names.
+The docstrings of the classes and fields are shown to users by the CLI and in the settings reference.
 """
 
 from __future__ import annotations
@@ -43,77 +34,116 @@ _SSH_DIR_URL = re.compile(r"ssh://([A-Za-z0-9._-]+@)?[A-Za-z0-9._-]+(:(?P<port>[
 
 
 class WorkerSettings(CommonSettings):
-    """Workers: their name, their slots, and how much of the host they leave to others."""
+    """Settings for workers: their names, their capacity, and how much of the host they leave to other processes."""
 
     worker: OptionalName = ""
-    """This worker's name; default `<kind>-<host>`. Two live workers must not share one, unless their jobs run on
-    another host or in a batch system: then one works, and the other one stands by."""
+    """The worker's name. The default is `<kind>-<host>`.
+
+    Two running workers may share a name only if their jobs run on another host or in a batch system. One of them is
+    then active, and the other is a standby.
+    """
     slots: int = Field(default_factory=lambda: max(2, os.cpu_count() or 2), ge=1, le=100_000)
-    """The slots of a worker: so many tasks run at a time. More: better use of idle waiting; too many: the host
-    swaps."""
+    """The number of slots, which determines how many tasks the worker runs concurrently.
+
+    More slots use the host better when tasks spend their time waiting, but too many make the host swap.
+    """
     target: OptionalName = ""
-    """The name of the target that this worker of jobs has: it takes the jobs that name it (`target: hpc`), and no
-    others. Default: those that name none."""
+    """The target that this job worker serves.
+
+    The worker runs only jobs that specify this target, such as `target: hpc`. By default, it runs the jobs that specify
+    no target.
+    """
     account: OptionalName = ""
-    """The account that this worker has at a target whose owners have accounts of their own. It takes the jobs of that
-    account alone, and logs in as that user unless `WARRENER_JOBS_AT` names another."""
+    """The account that this worker uses on a target where each owner has a separate account.
+
+    The worker runs only that account's jobs. It logs in as that user, unless `WARRENER_JOBS_AT` specifies another.
+    """
     jobs_at: str = ""
-    """Where the jobs of this worker run, if not on its host: `ssh://hpc.example.org/scratch/warrener`, a host and a
-    folder there; `ssh://ada@hpc.example.org:2222/…` with a user and a port."""
+    """The SSH host and directory in which this worker runs its jobs, such as `ssh://hpc.example.org/scratch/warrener`.
+
+    To specify a user and a port, write `ssh://ada@hpc.example.org:2222/…`. By default, jobs run on the worker's host.
+    """
     jobs_python: str = "python3"
-    """The Python 3.11 or newer of that host, by its name or path."""
+    """The name or path of Python 3.11 or newer on the host given by `WARRENER_JOBS_AT`."""
     other_sites: CommaList = ()
-    """The ways of this worker of jobs to sites whose folders it does not share, separated by commas:
-    `east=ssh://warrener@gw.example.org/var/lib/warrener/site`. Jobs of runs there get their files that way."""
+    """The SSH URLs through which this job worker reaches sites whose file system it does not share.
+
+    Separate them with commas, and write each as `east=ssh://warrener@gw.example.org/var/lib/warrener/site`. Jobs whose
+    run is at one of these sites transfer their files over that connection.
+    """
     other_sites_python: str = "python3"
-    """The Python 3.11 or newer of those hosts, by its name or path."""
+    """The name or path of Python 3.11 or newer on the hosts given by `WARRENER_OTHER_SITES`."""
     batch_system: Literal["", "slurm"] = ""
-    """The batch system that runs the jobs of this worker: `slurm`; default this host. Its `slots` say how many jobs may
-    wait or run there."""
+    """The batch system that runs this worker's jobs: `slurm`, or none by default.
+
+    With a batch system, `WARRENER_SLOTS` limits how many jobs may be queued or running there.
+    """
     batch_options: str = ""
-    """Further options of each submission there, as on a command line: `--partition=long --account=chemistry`."""
+    """Additional command-line options for every batch submission, such as `--partition=long --account=chemistry`."""
     orphan_after: PositiveDuration | Literal["never"] = timedelta(days=7)
-    """How long jobs on another host or in a batch system go on while no worker looks after them; with `never`
-    they go on to their own end. Longer: they outlive longer failures; forgotten ones cost as much more."""
+    """How long jobs on another host or in a batch system keep running while no worker monitors them.
+
+    With `never`, they run to completion. With a longer time, jobs survive longer outages, but abandoned jobs waste more
+    resources.
+    """
     software: CommaList = (
         "apptainer", "docker", "gcc", "git", "mpirun", "nvidia-smi", "podman", "python3", "R", "sbatch", "ssh",
     )  # fmt: skip
-    """Programs, separated by commas, that a worker looks for on its PATH and among the modules of MODULEPATH;
-    `warrener workers NAME` shows those that it has."""
-    labels: CommaList = ()
-    """Labels of a worker's host, separated by commas: `ssd`, `rack=a3`. Tasks can require them."""
-    build: str = Field(default="", max_length=100)
-    """The build of this worker's own code, such as a commit. Tasks can require it."""
-    dedicated: CommaList = ()
-    """The only tasks that this worker does, separated by commas: `class=urgent`, `owner=ada`, `project=nisar`."""
-    cpus: int = Field(default=0, ge=0, le=100_000)
-    """The cores that the jobs of this worker may ask for together; 0: those of its host. More: jobs share cores."""
-    memory: Annotated[int, BeforeValidator(lambda size: parse_size(str(size))), Field(le=2**59)] = 0
-    """The memory that the jobs of this worker may ask for together; 0: that of its host. More: the host may swap."""
-    gpus: CommaList = ()
-    """The GPUs that this worker gives to its jobs, by number or UUID, separated by commas; default: all of them."""
-    honour_load: bool = True
-    """Whether a worker keeps slots empty while its host is busy with other things, or short of memory."""
-    load_from: float = Field(default=3.0, ge=0.5, le=1000)
-    """From how many runnable threads per core, besides its own tasks, a worker keeps slots empty. Larger: other
-    programs there are slower. Too small: the worker yields to the broker and the database beside it."""
-    load_full: float = Field(default=8.0, ge=0.5, le=1000)
-    """At how many runnable threads per core, besides its own tasks, a worker begins no more tasks. Larger: more of the
-    host is used, and all programs there are slower."""
-    memory_from: float = Field(default=0.08, ge=0, le=1)
-    """Below which share of free memory (of at most 32 GiB) a worker keeps slots empty; 0: never.
+    """A comma-separated list of programs that the worker searches for on its PATH and among the modules in MODULEPATH.
 
-    Larger: less danger that the host runs out of memory; more slots stay empty.
+    `warrener workers NAME` shows the programs that it found.
+    """
+    labels: CommaList = ()
+    """A comma-separated list of labels for the worker's host, such as `ssd` or `rack=a3`. Tasks can require labels."""
+    build: str = Field(default="", max_length=100)
+    """The version of the worker's own code, such as a commit hash. Tasks can require a specific build."""
+    dedicated: CommaList = ()
+    """Restricts the worker to the tasks of certain classes, owners or projects.
+
+    Separate the entries with commas, and write each as `class=urgent`, `owner=ada` or `project=nisar`.
+    """
+    cpus: int = Field(default=0, ge=0, le=100_000)
+    """The total number of cores that this worker's jobs may request, or 0 for all cores of the host.
+
+    If the value exceeds the host's number of cores, jobs share cores.
+    """
+    memory: Annotated[int, BeforeValidator(lambda size: parse_size(str(size))), Field(le=2**59)] = 0
+    """The total memory that this worker's jobs may request, or 0 for all memory of the host.
+
+    If the value exceeds the host's memory, the host may swap.
+    """
+    gpus: CommaList = ()
+    """A comma-separated list of the GPUs, by index or UUID, that this worker assigns to jobs. The default is all GPUs.
+    """
+    honour_load: bool = True
+    """Whether the worker leaves slots unused while its host is busy with other processes or is low on memory."""
+    load_from: float = Field(default=3.0, ge=0.5, le=1000)
+    """The load at which the worker starts to leave slots unused, in runnable threads per core excluding its own tasks.
+
+    A higher value slows down the other processes on the host. If the value is too low, the load of a broker or a
+    database on the same host throttles the worker.
+    """
+    load_full: float = Field(default=8.0, ge=0.5, le=1000)
+    """The load at which the worker stops starting tasks, in runnable threads per core excluding its own tasks.
+
+    A higher value uses more of the host, but slows down all processes on it.
+    """
+    memory_from: float = Field(default=0.08, ge=0, le=1)
+    """The fraction of free memory below which the worker starts to leave slots unused, or 0 to disable this.
+
+    The fraction refers to the host's memory or to 32 GiB, whichever is less. A higher value lowers the risk of running
+    out of memory, but leaves more slots unused.
     """
     memory_full: float = Field(default=0.03, ge=0, le=1)
-    """Below which share of free memory (of at most 32 GiB) a worker begins no more tasks.
+    """The fraction of free memory below which the worker stops starting tasks.
 
-    Larger: less danger that the host runs out of memory; more slots stay empty.
+    The fraction refers to the host's memory or to 32 GiB, whichever is less. A higher value lowers the risk of running
+    out of memory, but leaves more slots unused.
     """
 
     @property
     def site_urls(self) -> dict[str, str]:
-        """The URLs of the other sites, by their names."""
+        """The SSH URLs of the other sites, by site name."""
         return dict(entry.split("=", 1) for entry in self.other_sites)
 
     @field_validator("other_sites")
@@ -172,7 +202,7 @@ class WorkerSettings(CommonSettings):
     @field_validator("batch_options")
     @classmethod
     def _validate_batch_options(cls, text: str) -> str:
-        args = shlex.split(text)  # a ValueError says what is wrong with it
+        args = shlex.split(text)  # This raises a descriptive ValueError if the quoting is invalid.
         if args and not args[0].startswith("-"):
             raise ValueError(f"{args[0]!r} is no option: write them as on a command line, such as --partition=long")
         return text
@@ -197,60 +227,83 @@ def _validate_ssh_key_reference(text: str) -> str:
 
 
 class SiteSettings(CommonSettings):
-    """The site of a worker: its folders, and its sources of files."""
+    """Settings for a worker's site: its directories and the locations from which it may stage files."""
 
     site: OptionalName = "local"
-    """The name of the place whose file system this worker shares."""
+    """The name of the worker's site. All workers of a site share a file system."""
     site_root: OptionalPath = None
-    """The folder of the site on this host; default `<state>/site`."""
+    """The site's root directory on this host. The default is `<state>/site`."""
     stage_roots: Annotated[tuple[Path, ...], BeforeValidator(_parse_stage_roots)] = ()
-    """Folders, separated by colons, outside the site that `file:` sources and destinations may lie in.
+    """A colon-separated list of directories outside the site that `file:` sources and destinations may refer to.
 
-    `ro:/data` is only read. Default: none; for `warrener up` the folder that it was started in.
+    Write `ro:/data` for read-only access. The default is none, except that `warrener up` allows the directory in which
+    it was started.
     """
     stage_hosts: CommaList = ()
-    """Hosts (`host` or `host:port`), separated by commas, with private addresses that staging may fetch from."""
+    """A comma-separated list of hosts with private addresses, as `host` or `host:port`, that staging may fetch from."""
     stage_sftp: CommaList = ()
-    """Folders on SSH hosts, separated by commas, that `sftp:` and `scp:` sources and destinations may lie in:
-    `data.example.org/archive`, or `ro:data.example.org/archive` for one that is only read. Default: none."""
-    stage_direct: CommaList = ()
-    """SSH hosts, separated by commas, that may fetch large files directly from one another. Each file adds a throw-away
-    key to `~/.ssh/authorized_keys` of its source; `host/path` names another file of keys. Default: none."""
-    ssh: OptionalPath = None
-    """The folder of this worker's SSH files, as OpenSSH writes them: `known_hosts`, `id_ed25519` or other keys, and
-    `config` if users or ports differ. Default `<state>/ssh`."""
-    ssh_key: Annotated[str, AfterValidator(_validate_ssh_key_reference)] = ""
-    """The private key of this worker's logins, in place of those among its SSH files: `secret://hpc/key` is the file
-    `hpc/key` among its secrets. No workflow can name a secret in a folder."""
-    env_builder: Literal["auto", "uv", "pip"] = "auto"
-    """The builder of environments; `auto`: uv if it is there, otherwise `python -m venv` and pip, which is slower."""
-    secrets: OptionalPath = None
-    """The folder of secrets, a file each; `secret://name` reads it at launch. Default `<state>/secrets`."""
-    frameworks: OptionalPath = None
-    """The file with the frameworks that `warrener serve frameworks` and `warrener up` serve. Default: none."""
-    cgroup: str = Field(default="", max_length=1_000, pattern=r"^[A-Za-z0-9_@:./-]*$")
-    """The control group, such as `/warrener`, below which each job gets one of its own. It holds the job to its
-    `resources`. Unset: the group that systemd leaves to this worker (`Delegate=yes`, `DelegateSubgroup=programs`), or
-    none."""
-    keep_logs: PositiveDuration = timedelta(days=1)
-    """How long a site keeps the whole of a job's log where it is longer than the MiB in the store.
+    """A comma-separated list of directories on SSH hosts that `sftp:` and `scp:` sources and destinations may refer to.
 
-    `warrener logs RUN TASK --whole` reads it. Of one job 64 MiB are kept, of all 2 GiB at most.
-    Longer: more disk.
+    Write `data.example.org/archive`, or `ro:data.example.org/archive` for read-only access. The default is none.
+    """
+    stage_direct: CommaList = ()
+    """A comma-separated list of SSH hosts that may copy large files directly from one another.
+
+    Each transfer adds a single-use key to `~/.ssh/authorized_keys` on the source host. Write `host/path` to use a
+    different authorized keys file. The default is none.
+    """
+    ssh: OptionalPath = None
+    """The directory that contains the worker's SSH files in OpenSSH format.
+
+    These are `known_hosts`, private keys such as `id_ed25519`, and `config` if hosts need different users or ports. The
+    default is `<state>/ssh`.
+    """
+    ssh_key: Annotated[str, AfterValidator(_validate_ssh_key_reference)] = ""
+    """The private key for the worker's SSH logins, used instead of the keys in its SSH directory.
+
+    For example, `secret://hpc/key` is the file `hpc/key` in the secrets directory. Workflows cannot refer to secrets in
+    a subdirectory.
+    """
+    env_builder: Literal["auto", "uv", "pip"] = "auto"
+    """The tool that builds Python environments.
+
+    `auto` uses uv if it is installed, and otherwise `python -m venv` and pip, which is slower.
+    """
+    secrets: OptionalPath = None
+    """The directory of secrets, with one file per secret.
+
+    A reference such as `secret://name` is resolved when the job is launched. The default is `<state>/secrets`.
+    """
+    frameworks: OptionalPath = None
+    """The file that configures the external job systems for `warrener serve frameworks` and `warrener up`.
+
+    The default is none.
+    """
+    cgroup: str = Field(default="", max_length=1_000, pattern=r"^[A-Za-z0-9_@:./-]*$")
+    """The cgroup, such as `/warrener`, under which each job gets its own cgroup to enforce its `resources`.
+
+    By default, the worker uses the cgroup that systemd delegates to it (`Delegate=yes`, `DelegateSubgroup=programs`),
+    if there is one.
+    """
+    keep_logs: PositiveDuration = timedelta(days=1)
+    """How long a site keeps the full log of a job whose log exceeds the 1 MiB stored in the database.
+
+    `warrener logs RUN TASK --whole` reads the full log. A site keeps at most 64 MiB per job and 2 GiB in total. A
+    longer period uses more disk space.
     """
     keep_folders: PositiveDuration | None = None
-    """How long a site keeps the folder of a run that is over, and an environment that no run uses any more.
+    """How long a site keeps the directories of finished runs, and environments that no run uses any longer.
 
-    Unset: 30 days at least, and then until less than a tenth of its disk, or 10 GB, is free. `warrener clean` removes
-    them sooner. Longer: more disk; a run can be retried for as long.
+    By default, they are kept for at least 30 days, and after that until the free disk space falls below 10% or 10 GB.
+    `warrener clean` removes them earlier. A longer period uses more disk space, but runs can be retried for longer.
     """
 
     keep_inputs: ByteSize | None = None
-    """The room at a site for files that came from elsewhere with a `sha256`, such as `50GB`.
+    """The size of a site's cache for downloaded files that have a `sha256`, such as `50GB`.
 
-    Another run that wants the same file gets a copy, and nothing travels. Unset: none are kept. Larger: more disk.
-    For the cache on a host of jobs behind SSH, and for that of guests, unset means 10 GB.
-    It is read when a worker starts, because it belongs to the disk of one site.
+    Another run that needs the same file gets a local copy instead of transferring it again. By default, no files are
+    cached, except that the caches on SSH job hosts and for cross-site jobs hold 10 GB. This setting is read only when a
+    worker starts, because it depends on the disk of one site.
     """
 
     @property
@@ -271,21 +324,30 @@ class SiteSettings(CommonSettings):
 
 
 class AgentSettings(CommonSettings):
-    """The Serf agent that a program may run beside itself."""
+    """Settings for the Serf agent that a service can run itself."""
 
     agent: str = ""
-    """`address[:port]` (port 7946): run a Serf agent within this program, which gossips there.
+    """The `address[:port]` on which this service runs its own Serf agent. The default port is 7946.
 
-    It takes the place of `WARRENER_GOSSIP`. An address of this host, a name of it, or `0.0.0.0`.
+    The address is an IP address or a name of this host, or `0.0.0.0`. This setting replaces `WARRENER_GOSSIP`.
     """
     agent_advertise: str = ""
-    """`address[:port]` that other hosts reach the agent at, where it differs (NAT, several networks)."""
+    """The `address[:port]` at which other hosts reach the agent, if it differs because of NAT or multiple networks."""
     agent_profile: Literal["lan", "wan", "local"] = "lan"
-    """How patient Serf is: `lan` finds a failed host in about 7 s, `wan` in 30 s and more, and gossips less."""
+    """Serf's timing profile.
+
+    `lan` detects a failed host in about 7 s. `wan` takes 30 s or more, and sends less traffic.
+    """
     seeds: CommaList = ()
-    """`host[:port]`, separated by commas: members that the agent joins; two or three are enough for any pool."""
+    """A comma-separated list of gossip members, as `host[:port]`, that the agent joins.
+
+    Two or three are enough for a cluster of any size.
+    """
     gossip_key: OptionalPath = None
-    """The file of the key that encrypts gossip, the same on every host; default `<keys>/gossip.key`."""
+    """The file with the key that encrypts gossip.
+
+    It must be the same on every host. The default is `<keys>/gossip.key`.
+    """
 
     @property
     def gossip_key_file(self) -> Path:
@@ -297,55 +359,80 @@ class AgentSettings(CommonSettings):
 
 
 class AlertSettings(CommonSettings):
-    """Alerts: their receivers, their ways, and their delays."""
+    """Settings for alerts: their recipients, delivery channels and thresholds."""
 
     mail_servers: CommaList = ()
-    """The mail servers for alerts, separated by commas, tried in turn: `smtp://user@host:587` (STARTTLS) or
-    `smtps://user@host:465` (TLS from the beginning); `plain://127.0.0.1:25` for a relay on this host."""
+    """A comma-separated list of SMTP servers for alerts, which are tried in order.
+
+    Use `smtp://user@host:587` for STARTTLS, `smtps://user@host:465` for implicit TLS, or `plain://127.0.0.1:25` for a
+    relay on this host.
+    """
     mail_secret: OptionalPath = None
-    """The file with the password for the mail servers; only its owner may be able to read it."""
+    """The file that contains the password for the SMTP servers. It must be readable only by its owner."""
     mail_ca: OptionalPath = None
-    """The certificates, in PEM, of authorities for the mail servers and the webhooks; default: the system's."""
+    """A PEM file of CA certificates for verifying SMTP servers and webhooks. The default is the system's trust store.
+    """
     mail_from: str = ""
-    """The sender of alert mails; default `warrener@<host>`."""
+    """The sender address of alert emails. The default is `warrener@<host>`."""
     mail_to: CommaList = ()
-    """Addresses, separated by commas, that get every alert; with WARRENER_ALERT_ROUTES those that no route takes."""
+    """A comma-separated list of email addresses that receive every alert.
+
+    If `WARRENER_ALERT_ROUTES` is set, they receive only the alerts that match no route.
+    """
     webhook: str = ""
-    """Where alerts are also posted as JSON: `https://…`; this gets the same alerts as WARRENER_MAIL_TO."""
+    """An `https://` URL to which alerts are also posted as JSON. It receives the same alerts as `WARRENER_MAIL_TO`."""
     webhook_secret: OptionalPath = None
-    """The file with the key that signs what is posted to webhooks; only its owner may be able to read it."""
+    """The file that contains the key for signing webhook requests. It must be readable only by its owner."""
     alert_routes: OptionalPath = None
-    """The YAML file that says who gets which alerts, and when not; docs/alerts.md explains it."""
+    """The YAML file that routes alerts to recipients and defines quiet hours. See docs/alerts.md."""
     alert_window: PositiveDuration = timedelta(minutes=5)
-    """How long alerts are gathered into one mail after a first one. Longer: fewer mails, which tell later."""
+    """How long further alerts are grouped into one email after a first email was sent.
+
+    A longer window means fewer emails, but later ones.
+    """
     alert_backlog: int = Field(default=50_000, ge=1, le=1_000_000_000)
-    """How many tasks may be ready, and runs wait to be taken up, before an alert. More: busy hours alarm nobody; a real
-    jam is told later."""
+    """The number of ready tasks and of runs waiting for a scheduler above which an alert is raised.
+
+    A higher value avoids false alarms at busy times, but reports a real backlog later.
+    """
     alert_stuck: PositiveDuration = timedelta(days=1)
-    """How long all tasks of a run may stand still before an alert. Longer: a stuck run is told later."""
+    """How long none of a run's tasks may make progress before an alert reports the run as stuck."""
 
 
 class GatewaySettings(CommonSettings):
-    """The gateway, and its address for clients."""
+    """Settings for the gateway and for the clients that connect to it."""
 
     listen: str = ""
-    """Where the gateway listens: `unix:/path` (default `<state>/gateway.sock`) or `http://host:port`."""
-    gateway: str = ""
-    """Where clients find the gateway, and workers of jobs fetch code; default: where it listens."""
-    token: str = ""
-    """The bearer token of the gateway, 32 characters or more; TCP is refused without one.
+    """The address on which the gateway listens: `unix:/path` or `http://host:port`.
 
-    The gateway takes each of several, separated by commas; clients send the first.
+    The default is the socket `<state>/gateway.sock`.
+    """
+    gateway: str = ""
+    """The gateway address to which clients connect, and from which job workers download code.
+
+    The default is the value of `WARRENER_LISTEN`.
+    """
+    token: str = ""
+    """The gateway's bearer token, which must have at least 32 characters. A token is required for TCP.
+
+    If several tokens are separated by commas, the gateway accepts all of them, and clients send the first.
     """
     trust_network: bool = False
-    """Whether `listen` may be an address that other hosts can reach, where the token travels in the clear. Only for a
-    network of containers, or behind a proxy with TLS."""
+    """Whether the gateway may listen on an address that other hosts can reach, although the token is sent unencrypted.
+
+    Enable this only on a container network or behind a TLS proxy.
+    """
     backlog: int = Field(default=20_000, ge=1, le=1_000_000_000)
-    """How many runs may be accepted and not yet taken up by a scheduler; beyond this the gateway answers 429. More:
-    longer outages of schedulers are bridged, and the last runs wait longer."""
+    """The maximum number of accepted runs that no scheduler has started yet. Beyond it, the gateway responds with 429.
+
+    A higher value bridges longer scheduler outages, but the last runs in the backlog wait longer.
+    """
     workers_most: int = Field(default=5_000, ge=1, le=1_000_000)
-    """How many workers schedulers and the gateway know at a time. More: more memory, and longer rounds. Further ones
-    get no work, and an alert tells of them: any program that may write to the broker can invent workers."""
+    """The maximum number of workers that schedulers and the gateway track.
+
+    Additional workers receive no work and raise an alert. The limit exists because any process that can publish to the
+    broker can announce fake workers. A higher value needs more memory and makes scheduler ticks longer.
+    """
 
     @property
     def listen_url(self) -> str:
@@ -357,38 +444,55 @@ class GatewaySettings(CommonSettings):
 
 
 class SchedulerSettings(CommonSettings):
-    """Schedulers: leases, shards, and how long old rows stay in the store."""
+    """Settings for schedulers: shards, leases and data retention."""
 
     shards: int = Field(default=64, ge=1, le=1024)
-    """Fixed when the deployment is made. More: finer spreading over schedulers, more queues."""
-    shard_lease: PositiveDuration = timedelta(seconds=6)
-    """How long a silent scheduler keeps its shards. Longer: outlives longer pauses; its runs wait as long.
+    """The number of shards, which is fixed when the installation is created.
 
-    Read at the start: a scheduler that expects less than another allows itself would take its shards from it.
+    More shards spread runs more evenly over the schedulers, but need more queues.
+    """
+    shard_lease: PositiveDuration = timedelta(seconds=6)
+    """How long an unresponsive scheduler keeps its shards.
+
+    With a longer lease, a scheduler survives longer pauses, but the runs of a dead scheduler wait longer. This setting
+    is read only at startup, because a scheduler with a shorter lease would take over the shards of one that relies on a
+    longer lease.
     """
     lease: LeaseDuration = timedelta(seconds=30)
-    """How long an attempt may go without a heartbeat, unless its task says otherwise.
+    """How long an attempt may run without a heartbeat, unless its task sets a different lease.
 
-    Longer: attempts outlive longer outages; the work of a dead worker waits as long.
-
-    Read at the start: schedulers and workers must reckon with the same lease, or work that runs is taken for lost.
+    With a longer lease, attempts survive longer outages, but the work of a dead worker is requeued later. This setting
+    is read only at startup, because running work would be considered lost if schedulers and workers used different
+    leases.
     """
     order_timeout: PositiveDuration = timedelta(seconds=60)
-    """How long an order may lie unclaimed before it is sent again. Longer: fewer are sent twice; a lost one waits."""
+    """How long a dispatch may remain unclaimed before it is sent again.
+
+    A longer timeout causes fewer duplicates, but delays a task whose dispatch was lost.
+    """
     site_lost_after: PositiveDuration = timedelta(minutes=15)
-    """How long all workers of a site may be silent before `on_site_lost` applies. Longer: outlives longer repairs."""
+    """How long all workers of a site may be unresponsive before `on_site_lost` applies.
+
+    A longer time allows runs to survive longer outages of a site.
+    """
     elastic: OptionalPath = None
-    """The file of rules by which `warrener serve elastic` starts and stops workers."""
+    """The file of autoscaling rules by which `warrener serve elastic` starts and stops workers."""
     keep_runs: Retention = None
-    """How long finished runs stay in the store, with their keys, or `forever`. Longer: a larger database."""
+    """How long finished runs and their idempotency keys stay in the database, or `forever`.
+
+    A longer period makes the database larger.
+    """
     old_runs: Literal["archive", "purge"] = "archive"
-    """Whether finished runs then go into files of the archive, or away."""
+    """Whether finished runs are moved to archive files or deleted after `WARRENER_KEEP_RUNS`."""
     archive: OptionalPath = None
-    """The folder of the archive, on each scheduler's host; default `<state>/archive`."""
+    """The archive directory on each scheduler's host. The default is `<state>/archive`."""
     keep_archive: Retention = None
-    """How long a file of the archive is kept after the last run came into it, or `forever`. Longer: more disk."""
+    """How long an archive file is kept after the last run was added to it, or `forever`.
+
+    A longer period uses more disk space.
+    """
     keep_evidence: PositiveDuration = timedelta(days=90)
-    """How long parked messages are kept, and reports that were not applied. Longer: a larger database."""
+    """How long dead letters and stale reports are kept. A longer period makes the database larger."""
 
     @field_validator("order_timeout")
     @classmethod
@@ -428,7 +532,7 @@ _NON_SETTING_VARIABLES = frozenset(
         "RESUME",
     )
 )
-"""Our variables that are no settings: for tests, for logs, and for jobs and isolated functions."""
+"""`WARRENER_` variables that are not settings. They are used by tests, logs, jobs and isolated functions."""
 
 
 def _format_problem_suffix(message: str) -> str:
@@ -436,13 +540,17 @@ def _format_problem_suffix(message: str) -> str:
 
 
 class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, GatewaySettings, AgentSettings):
-    """The settings of a program. A part that needs one group of settings takes that group."""
+    """All settings of a service. A component that needs only one group of settings accepts that group's class."""
 
     @classmethod
     def read(cls, **overrides: Any) -> Self:
-        """Read the environment and the files that it names; `given` values win.
+        """Read the settings from the environment and from the files that it names.
 
-        Raises InvalidSettings, which names each wrong variable.
+        Args:
+            **overrides: Values, by field name, that take precedence over the environment.
+
+        Raises:
+            InvalidSettingsError: If a variable is unknown or invalid. The message names every such variable.
         """
         cls._reject_unknown_variables(os.environ)
         variables = {f"{_PREFIX}{name.upper()}": name for name in cls.model_fields if name not in overrides}
@@ -461,7 +569,7 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
 
     @classmethod
     def _reject_unknown_variables(cls, environ: Mapping[str, str]) -> None:
-        """Raise InvalidSettings for unknown variables of our prefix: a misspelt one must not be ignored."""
+        """Raise `InvalidSettingsError` for unknown `WARRENER_` variables, so that a typo is not silently ignored."""
         settings = {f"{_PREFIX}{name.upper()}" for name in cls.model_fields}
         known = settings | {name + FILE_SUFFIX for name in settings} | _NON_SETTING_VARIABLES
         unknown = sorted(name for name in environ if name.startswith(_PREFIX) and name not in known)

@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""Basic types and helpers used throughout Warrener: IDs, errors, state machines, clocks and input validation."""

@@ -1,4 +1,4 @@
-"""Patience with parts that are away: each pause is longer than the last, and no two programs pause alike."""
+"""Exponential backoff with jitter, so that services do not all retry an unavailable dependency at the same time."""
 
 from __future__ import annotations
 
@@ -7,15 +7,18 @@ from random import Random, SystemRandom
 
 
 def compute_backoff_s(tries: int, rng: Random, *, initial_s: float, max_s: float) -> float:
-    """Return how long to wait after this many failures (from 1): doubled each time, spread by a quarter."""
+    """Return the delay in seconds after `tries` failures, counting from 1.
+
+    The delay doubles with each failure up to `max_s`, and then gets a random jitter of up to 25% in either direction.
+    """
     return float(min(initial_s * 2 ** min(tries - 1, 30), max_s) * rng.uniform(0.75, 1.25))
 
 
 class Backoff:
-    """The pauses between the tries of one task.
+    """Exponential backoff for one retry loop.
 
-    They begin anew with a short one after a try that lasted longer than the longest pause: it worked for a while, or
-    such tries are rare enough.
+    The delay is reset to `initial_s` after a try that lasted longer than `max_s`. Such a try either worked for a while,
+    or is slow enough that retrying it soon does no harm.
     """
 
     def __init__(self, rng: Random | None = None, *, initial_s: float = 0.5, max_s: float = 2.0) -> None:
@@ -23,7 +26,7 @@ class Backoff:
         self._tries, self._last_wait_ended_s = 0, 0.0
 
     async def wait(self) -> None:
-        """Wait for the next pause."""
+        """Sleep until the next retry is due."""
         loop = asyncio.get_running_loop()
         if loop.time() - self._last_wait_ended_s > self._max_s:
             self._tries = 0

@@ -1,6 +1,6 @@
-"""Time, passed in: a steady wall clock, and a clock that counts suspended time.
+"""Injectable clocks, each with a wall time and an uptime that includes time spent suspended.
 
-Sleeping and time-outs use the event loop, so that the simulation can run on virtual time.
+Sleeps and timeouts use the event loop instead of these clocks, so that the simulation can run on virtual time.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ from warrener.core.errors import StoreUnavailableError
 log = structlog.get_logger(__name__)
 
 MAX_CLOCK_SKEW = timedelta(seconds=2)
-"""How far two clocks may be apart without a warning."""
+"""The largest difference between two clocks that does not cause a warning."""
 _SYNC_INTERVAL_S = 15.0
 
 
 class Clock(Protocol):
-    """A clock, as programs use it."""
+    """The interface through which services read the time."""
 
     def now(self) -> datetime:
-        """Return the time of day, aware, in UTC; it never goes back while the program runs."""
+        """Return the current time as a timezone-aware UTC datetime. It never decreases while the process runs."""
         ...
 
     def uptime_s(self) -> float:
-        """Return seconds since the machine's boot, suspended time included: leases count on this clock."""
+        """Return the seconds since the machine booted, including time spent suspended. Leases use this clock."""
         ...
 
 
 class SystemClock:
-    """The machine's clocks.
+    """A `Clock` backed by the operating system's clocks.
 
-    The wall clock is read once and carried on by the monotonic one: a step of the machine's clock does not move
-    leases and timers of a running program.
+    The wall clock is read once and then advanced by the monotonic clock. A jump of the system time therefore does not
+    affect the leases and timers of a running process.
     """
 
     def __init__(self) -> None:
@@ -54,30 +54,30 @@ class SystemClock:
 
 
 class DatabaseSyncedClock:
-    """The clock of a deployment: set by the database's clock, and carried on by the program's own.
+    """A `Clock` that follows the database server's time by adding an offset to the local clock.
 
-    So moments of several programs can be compared, whatever the clocks of their hosts say. `now` jumps only in
-    `follow`.
+    Timestamps from different services are then comparable, even if the clocks of their hosts disagree. The value of
+    `now` jumps only when `sync` adjusts the offset.
     """
 
     def __init__(self, local_clock: Clock, read_database_time: Callable[[], Awaitable[datetime]]) -> None:
-        """`ask` reads the database's clock."""
+        """Create a clock whose offset is zero until `sync` compares it with `read_database_time`."""
         self._local_clock, self._read_database_time = local_clock, read_database_time
         self.offset = timedelta()
-        """How far it is ahead of the program's own clock."""
+        """How far this clock is ahead of the local clock."""
 
     def now(self) -> datetime:
         return self._local_clock.now() + self.offset
 
     def local_now(self) -> datetime:
-        """Return the program's own time, which never jumps: for durations, not for moments that others read."""
+        """Return the local time, which never jumps. Use it for durations, not for timestamps that others read."""
         return self._local_clock.now()
 
     def uptime_s(self) -> float:
         return self._local_clock.uptime_s()
 
     async def measure_lag(self) -> timedelta:
-        """Return how far this clock is behind the database's; zero if the time for asking explains the difference."""
+        """Return how far this clock is behind the database's, or zero if the difference is within the round trip."""
         requested_at = self.now()
         database_time = await self._read_database_time()
         answered_at = self.now()
@@ -88,7 +88,7 @@ class DatabaseSyncedClock:
         )
 
     async def sync(self) -> timedelta:
-        """Set the clock by the database's if they are apart; return the difference."""
+        """Adjust the offset if the lag has reached `MAX_CLOCK_SKEW` in either direction, and return the adjustment."""
         lag = await self.measure_lag()
         if abs(lag) < MAX_CLOCK_SKEW:
             return timedelta()
@@ -96,7 +96,7 @@ class DatabaseSyncedClock:
         return lag
 
     async def sync_with_retry(self) -> None:
-        """Follow the database's clock as soon as the database answers."""
+        """Synchronize with the database's clock, retrying until the database is available."""
         backoff = Backoff()
         while True:
             try:
@@ -111,7 +111,7 @@ class DatabaseSyncedClock:
             return
 
     async def sync_forever(self) -> None:
-        """Follow the database's clock for ever."""
+        """Synchronize with the database's clock periodically, until cancelled."""
         while True:
             await asyncio.sleep(_SYNC_INTERVAL_S)
             await self.sync_with_retry()

@@ -1,4 +1,4 @@
-"""Objects with connections are closed at the end of `async with`."""
+"""A protocol for objects whose connections are closed at the end of an `async with` block."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from typing import Protocol, Self
 
 
 class AsyncCloseable(Protocol):
-    """An object for `async with`; it connects at its first use."""
+    """An async context manager that connects on first use and closes its connections on exit."""
 
     async def close(self) -> None:
-        """Close the connections. Closing twice does nothing."""
+        """Close all connections. Calling this method again has no effect."""
         ...
 
     async def __aenter__(self) -> Self:

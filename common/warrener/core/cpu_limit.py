@@ -1,8 +1,9 @@
 """Limits on measured CPU time, for work whose cost depends on a user's input.
 
-Cost estimates (`Effort`) reject most expensive inputs, and do so in the same way on every host. A `CpuLimit` is the
-backstop for what they miss. Like `asyncio.timeout`, it applies to everything that runs inside its `with` block, so it
-also covers code that forgets to count its cost. The code that parses and evaluates templates polls `get_cpu_limit_error`.
+Cost estimates (`EvaluationBudget`) reject most expensive inputs, and do so in the same way on every host. A `CpuLimit`
+is the backstop for inputs that the estimates miss. Like `asyncio.timeout`, it applies to everything that runs inside
+its `with` block, so it also covers code that forgets to count its cost. The code that parses and evaluates templates
+polls `get_cpu_limit_error`.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ CpuClock = Callable[[], float]
 """Returns the CPU seconds that the calling thread has used. Tests and the simulation inject their own."""
 
 MAX_STEP_S = 1.0
-"""The CPU time after which a step that other users wait for is interrupted."""
+"""The CPU time after which a step is interrupted, because other users' work is waiting behind it."""
 
 LONG_S = 0.35
-"""The CPU time at once after which an owner's work is paused for the same time, so that other users can catch up."""
+"""The uninterrupted CPU time after which an owner's work is paused for as long, so that other users can catch up."""
 
 _POLLS_PER_READING = 8
-"""Reading the clock is a system call, which costs as much as a simple template."""
+"""The clock is not read on every poll, because that system call costs as much as evaluating a simple template."""
 _OLDEST_GENERATION = 2
 _MESSAGE = (
     f"it was stopped at the CPU time limit of {MAX_STEP_S:g} s, because other runs wait for it; simplify the"
@@ -52,7 +53,7 @@ def _record_collection(phase: str, info: dict[str, int]) -> None:
 
 
 def get_thread_cpu_s() -> float:
-    """Return the CPU seconds of the calling thread, without full garbage collections.
+    """Return the CPU seconds used by the calling thread, excluding full garbage collections.
 
     A full collection of a large heap can take a second, and the step that happens to trigger it is not at fault.
     """
@@ -62,7 +63,7 @@ def get_thread_cpu_s() -> float:
 
 
 def stopped_cpu_clock() -> float:
-    """Return 0: with this clock, no limit is ever reached."""
+    """Return 0, so that a limit that uses this clock is never reached."""
     return 0.0
 
 
@@ -94,7 +95,7 @@ class CpuLimit:
         return self._clock() - self._started_s
 
     def exempt(self, seconds: float) -> None:
-        """Do not count time that was spent inside the block on behalf of something else."""
+        """Exclude time that was spent inside the block on unrelated work from the measured CPU time."""
         self._started_s += seconds
 
     def poll(self) -> str | None:

@@ -1,8 +1,9 @@
-"""The logins in URLs, kept from those who must not read them.
+"""Helpers that hide the credentials in URLs and validate references to secrets.
 
-The store's driver accepts `/`, `?` and `#` in a password, where `urlsplit` and all other clients see the host end.
+The database driver accepts `/`, `?` and `#` in a password, whereas `urlsplit` and all other clients treat these
+characters as the end of the host. Database URLs therefore need their own patterns.
 
-References to secrets: `secret://NAME` stands for the content of a file of a worker, which alone reads it.
+A secret reference, `secret://NAME`, stands for the content of a file on a worker. Only that worker reads the file.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ URL_PASSWORD_REGEX = r"""
       | (?(store) (?:(?!://|\?\w{1,40}=)[^\s@"])+ | (?!) ) )
     @ (?:[^\s/@"']*+@)*
 """
-"""The password of a URL in a text, as a verbose pattern.
+"""A verbose regular expression that matches the password of a URL inside a longer text.
 
-Digits and a `/` behind the colon are a port and a path, but not to the store's driver, unless parameters follow.
+Digits and a `/` after the colon normally mean a port and a path. The database driver reads them as part of a password
+unless query parameters follow.
 """
 
 _URL_PASSWORD_PATTERN = re.compile(URL_PASSWORD_REGEX, re.VERBOSE)
@@ -37,10 +39,10 @@ _DATABASE_USERINFO_PATTERN = re.compile(
 
 
 def strip_credentials(url: str) -> str:
-    """Return the server and the path of a URL, for other programs; empty if it names no server that can be read."""
+    """Return a URL without credentials or query, for other services, or an empty string if it has no valid host."""
     try:
         parts = urlsplit(_DATABASE_USERINFO_PATTERN.sub(r"\1", url))
-        if not parts.hostname or parts.port == 0:  # what follows the colon of a mistyped login raises as a port
+        if not parts.hostname or parts.port == 0:  # `port` raises ValueError if mistyped credentials end up there.
             return ""
     except ValueError:
         return ""
@@ -48,13 +50,16 @@ def strip_credentials(url: str) -> str:
 
 
 def has_unescaped_at_sign(database_url: str) -> bool:
-    """Return whether the driver would take the end of a store's password for its host, because of an `@` in it."""
+    """Return whether an `@` in the password would make the database driver read the rest of it as the host."""
     userinfo = _DATABASE_USERINFO_PATTERN.match(database_url)
     return userinfo is not None and userinfo["rest"] is not None
 
 
 def redact_url(url: str) -> str:
-    """Return a URL for people, with `***` for its password or for Serf's key. In doubt, more is hidden."""
+    """Return a URL for display, with its password or Serf key replaced by `***`.
+
+    If the URL is ambiguous, this function hides too much rather than too little.
+    """
     scheme, _, rest = url.partition("://")
     userinfo, _, address = rest.rpartition("@")
     user, has_password, _ = userinfo.partition(":")
@@ -64,7 +69,7 @@ def redact_url(url: str) -> str:
 
 
 def redact_passwords(text: str) -> str:
-    """Return a text with `***` for the password of every URL in it."""
+    """Replace the password of every URL in a text with `***`."""
     return _URL_PASSWORD_PATTERN.sub(r"\1:***@", text)
 
 
@@ -74,7 +79,7 @@ SECRET_NAME_RULE: Final = "a name has 1 to 64 letters, digits, '.', '_', '-', an
 
 
 def is_secret_reference(text: str) -> bool:
-    """Tell whether a text names a secret, and is nothing else."""
+    """Return whether the entire text is a reference of the form `secret://NAME`."""
     return (
         text.startswith(SECRET_PREFIX) and SECRET_NAME_PATTERN.fullmatch(text.removeprefix(SECRET_PREFIX)) is not None
     )

@@ -1,31 +1,32 @@
-"""Every deliberate error of Warrener, sorted by what the caller may do about it.
+"""The exceptions that Warrener raises, grouped by how the caller should react.
 
     WarrenerError
-    ├── Refused                  the input is wrong: change it, repeating is useless
-    │   ├── InvalidWorkflow      a definition or its parameters; carries every problem found, not the first
-    │   ├── InvalidMessage       a message that cannot be read; it is parked
-    │   ├── Forged               a message whose signature or token does not hold; it is parked
-    │   ├── InvalidSettings      a setting; names the variable
-    │   ├── StoreRefused         the database does not take this value or this duplicate
-    │   ├── NotFound             a run, task, worker or parked message that does not exist
-    │   └── Conflict             the state of the thing does not allow what was asked
-    ├── Unavailable              something is away: repeat later, nothing accepted is lost
-    │   ├── Overloaded           more is asked for than can be taken now: nothing was done, repeat more slowly
-    │   ├── BrokerUnavailable
-    │   │   ├── Unroutable       no queue takes the message: declare one, then repeat
-    │   │   ├── QueueFull        the queue holds as much as it may: nothing was kept, repeat more slowly
-    │   │   └── BrokerBlocked    the broker is out of memory or disk: it takes messages again when it has room
-    │   ├── StoreUnavailable
-    │   ├── GossipUnavailable
-    │   └── GatewayUnavailable
-    ├── ClientClosedError        a client was used after it had been closed
-    ├── Fenced                   somebody else owns the shard, or keeps the jobs, by now: stop at once, write nothing
-    ├── Undone                   what a change was built on could not be written; nothing of it was written either
-    ├── IllegalMove              a move that the table of states does not have; nothing was changed
-    └── TaskFailed               the work itself failed; carries the cause that retry rules look at
+    ├── InvalidRequestError             the input is wrong; correct it before retrying
+    │   ├── InvalidWorkflowError        a definition or its parameters are invalid; lists all problems found
+    │   ├── InvalidMessageError         a message cannot be parsed; it becomes a dead letter
+    │   ├── ForgedMessageError          a message has an invalid signature or token; it becomes a dead letter
+    │   ├── InvalidSettingsError        a setting is invalid; names the environment variable
+    │   ├── StoreRejectedError          the database rejected a value or a duplicate key
+    │   ├── NotFoundError               the run, task, worker or dead letter does not exist
+    │   └── ConflictError               the object's current state does not allow the request
+    ├── UnavailableError                a component is down; retry later, no accepted work is lost
+    │   ├── OverloadedError             too many requests; nothing was done, so retry at a lower rate
+    │   ├── BrokerUnavailableError
+    │   │   ├── UnroutableError         no queue is bound to the routing key; declare one, then retry
+    │   │   ├── QueueFullError          the queue is full and the message was not stored; retry at a lower rate
+    │   │   └── BrokerBlockedError      the broker accepts no messages until it has enough memory and disk again
+    │   ├── StoreUnavailableError
+    │   ├── MembershipUnavailableError
+    │   └── GatewayUnavailableError
+    ├── ClientClosedError               a client was used after it had been closed
+    ├── FencedError                     another process took over the shard or the jobs; stop and write nothing
+    ├── DependentWriteError             a change was not written because an earlier change that it needs failed
+    ├── IllegalTransitionError          the transition table does not allow the state change; nothing was changed
+    └── TaskFailedError                 the task's own work failed; carries the cause that retry rules match
+        └── TargetDownError             the service that the task needs is down; no retry is used up
 
-A message says what is wrong, where, and what to do next. Foreign exceptions are translated where they enter and
-kept as the cause.
+An error message states what went wrong, where, and what to do next. Exceptions from libraries are converted where they
+enter Warrener's code, and are chained as the cause.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from enum import StrEnum
 
 
 class WarrenerError(Exception):
-    """The root of all errors that Warrener raises on purpose."""
+    """The base class of all exceptions that Warrener raises deliberately."""
 
 
 class ClientClosedError(WarrenerError, RuntimeError):
@@ -46,13 +47,14 @@ class ClientClosedError(WarrenerError, RuntimeError):
 
 
 class InvalidRequestError(WarrenerError):
-    """The input is wrong; repeating it unchanged is useless."""
+    """The input is invalid, so retrying the same request will not help."""
 
 
 class InvalidWorkflowError(InvalidRequestError):
-    """A workflow definition, or the parameters of a run, cannot be accepted.
+    """A workflow definition or the parameters of a run are invalid.
 
-    `problems` has a sentence for each fault, with its place (file:line where known).
+    Attributes:
+        problems: One message per problem, each with its location (`file:line` if known).
     """
 
     def __init__(self, problems: Sequence[str]) -> None:
@@ -61,37 +63,38 @@ class InvalidWorkflowError(InvalidRequestError):
 
 
 class InvalidMessageError(InvalidRequestError):
-    """A message cannot be read: malformed, of an unknown kind, or of a newer version."""
+    """A message cannot be parsed because it is malformed, of an unknown kind, or of a newer version."""
 
 
 class ForgedMessageError(InvalidRequestError):
-    """A message lacks the proof that it needs; its sender has no right to send it."""
+    """A message lacks a valid signature or token, so its sender is not authorized to send it."""
 
 
 class InvalidSettingsError(InvalidRequestError):
-    """A setting is missing or wrong; the error names its variable."""
+    """A setting is missing or invalid. The message names its environment variable."""
 
 
 class StoreRejectedError(InvalidRequestError):
-    """The database does not take a value (a duplicate key, a number out of range); the transaction was undone."""
+    """The database rejected a value, such as a duplicate key or a number out of range, and rolled back."""
 
 
 class NotFoundError(InvalidRequestError):
-    """The gateway does not have what the request names."""
+    """The object that the request refers to does not exist."""
 
 
 class ConflictError(InvalidRequestError):
-    """The state of the run, the task or the worker does not allow this request."""
+    """The current state of the run, task or worker does not allow this request."""
 
 
 class UnavailableError(WarrenerError):
-    """A part of the system is away; repeat later."""
+    """A component of the system is temporarily unavailable. Retry later."""
 
 
 class OverloadedError(UnavailableError):
-    """More is asked for than can be taken now.
+    """The system is overloaded and did not process the request.
 
-    The request had no effect; repeat it after `retry_after_s`, and more slowly.
+    Attributes:
+        retry_after_s: The seconds to wait before retrying. The caller should also lower its request rate.
     """
 
     def __init__(self, message: str, *, retry_after_s: float) -> None:
@@ -100,72 +103,76 @@ class OverloadedError(UnavailableError):
 
 
 class BrokerUnavailableError(UnavailableError):
-    """The broker cannot be reached, or did not confirm in time (the message may still have arrived)."""
+    """The broker is unreachable or did not confirm a message in time. The message may still have arrived."""
 
 
 class UnroutableError(BrokerUnavailableError):
-    """The broker has no queue for this routing key; it did not keep the message."""
+    """No queue is bound to the routing key, so the broker discarded the message."""
 
 
 class QueueFullError(BrokerUnavailableError):
-    """A queue that must not grow holds as much as it may; the broker did not keep the message."""
+    """A bounded queue is full, so the broker rejected the message."""
 
 
 class BrokerBlockedError(BrokerUnavailableError):
-    """The broker takes no messages because it is short of memory or disk; consuming goes on meanwhile.
+    """The broker blocks publishers because it is low on memory or disk space. Consumers are not affected.
 
-    A message that was on its way before may arrive afterwards.
+    A message that was already in transit may still arrive later.
     """
 
 
 class StoreUnavailableError(UnavailableError):
-    """The database cannot be reached; the transaction did not commit, as far as can be known."""
+    """The database is unreachable. As far as the client can determine, the transaction did not commit."""
 
 
 class MembershipUnavailableError(UnavailableError):
-    """The Serf agent cannot be reached, or refused the key."""
+    """The Serf agent is unreachable or rejected the authentication key."""
 
 
 class GatewayUnavailableError(UnavailableError):
-    """The gateway cannot be reached."""
+    """The gateway is unreachable."""
 
 
 class FencedError(WarrenerError):
-    """A write carried an epoch of a shard, or a token of a keeper, that is no longer the newest; it had no effect."""
+    """A write was rejected because its shard epoch, or the fencing token of an active worker, is outdated."""
 
 
 class DependentWriteError(WarrenerError):
-    """An earlier change could not be written, and this one was built on it: neither was written."""
+    """A change was not written because it depends on an earlier change that could not be written."""
 
 
 class IllegalTransitionError(WarrenerError):
-    """The table of states has no such move."""
+    """The transition table does not allow this transition from the current state."""
 
 
 class FailureCause(StrEnum):
-    """The reason why an attempt failed; retry rules choose by it."""
+    """The reason why an attempt failed. Retry rules match on this value."""
 
-    EXIT = "exit"  # the command ended with another code than 0, or by a signal
-    ERROR = "error"  # the function raised, or the command could not be started
-    OOM = "oom"  # the kernel ended it for want of memory, by the kernel's own count
-    TIMEOUT = "timeout"  # it exceeded its timeout
-    STAGE = "stage"  # a source is missing or corrupt, a checksum differs, a disk is full
-    ENV = "env"  # the environment cannot be built
-    TEMPLATE = "template"  # a template met outputs that it cannot use
-    BEFORE = "before"  # the command before the main one failed
-    AFTER = "after"  # the command after the main one failed
-    LOST = "lost"  # its worker died or stopped answering
-    TARGET_DOWN = "target_down"  # its target refused, timed out or broke: it counts for the circuit, and costs no retry
-    POISON = "poison"  # three lives of workers ended while they did it: it is not tried again by itself
-    REFUSED = "refused"  # the worker must not or cannot do this (unknown function, path outside its roots)
-    CANCELLED = "cancelled"  # stopped on request
+    EXIT = "exit"  # The command exited with a non-zero code or was killed by a signal.
+    ERROR = "error"  # The function raised an exception, or the command could not be started.
+    OOM = "oom"  # The kernel's counters show that it killed the job for lack of memory.
+    TIMEOUT = "timeout"  # The attempt exceeded its timeout.
+    STAGE = "stage"  # A source is missing or corrupt, a checksum does not match, or a disk is full.
+    ENV = "env"  # The environment could not be built.
+    TEMPLATE = "template"  # A template could not be rendered with the outputs of other tasks.
+    BEFORE = "before"  # The job's `before` command failed.
+    AFTER = "after"  # The job's `after` command failed.
+    LOST = "lost"  # The worker died or stopped responding.
+    # The target rejected the attempt, timed out or failed. This counts for the circuit breaker and uses up no retry.
+    TARGET_DOWN = "target_down"
+    POISON = "poison"  # Three worker instances died while running the task. It is not retried automatically.
+    # The worker rejected the task, for example for an unknown function or a path outside its allowed directories.
+    REFUSED = "refused"
+    CANCELLED = "cancelled"  # The attempt was stopped on request.
 
 
 class TaskFailedError(WarrenerError):
-    """The work failed.
+    """A task's own work failed. The message is shown to users.
 
-    Retry rules look at `cause`, people read the message. `blames_host`: the host is at fault, and the work could
-    succeed on another one.
+    Attributes:
+        cause: The category of the failure, which retry rules match.
+        exit_code: The exit code of the command, if there is one.
+        blames_host: Whether the host is at fault, so that the task could succeed on another host.
     """
 
     def __init__(
@@ -178,7 +185,7 @@ class TaskFailedError(WarrenerError):
 
 
 def explain_connection_error(text: str) -> str:
-    """Return the meaning of a system's or library's words for a failed connection; other text stays as it is."""
+    """Translate a connection error from the system or a library into plain language. Other text is unchanged."""
     for fragment, explanation in _CONNECTION_ERROR_EXPLANATIONS:
         if fragment in text:
             return explanation
@@ -207,12 +214,15 @@ _CONNECTION_ERROR_EXPLANATIONS = (
 
 
 def describe_error(error: BaseException) -> str:
-    """Return the text of an error, or its name if it has none."""
+    """Return an exception's message, or its class name if the message is empty."""
     return str(error) or type(error).__name__
 
 
 class TargetDownError(TaskFailedError):
-    """The service behind a task cannot be used now. The task waits for its circuit, and spends no retry."""
+    """The service that a task needs is unavailable.
+
+    The task waits until the service's circuit breaker closes, and does not use up a retry.
+    """
 
     def __init__(self, message: str) -> None:
         super().__init__(FailureCause.TARGET_DOWN, message)

@@ -1,14 +1,11 @@
-"""The bounds of values from other programs: numbers, texts, lists and mappings that travel.
+"""Bounded pydantic field types for values that arrive from other processes.
 
-A single value must not fill the memory of a scheduler, nor be too large for a sum or a column. So every field of
-`messages.py` and `views.py` has bounds: one of these types, a pattern, or numbers of its own.
+A single value must not exhaust a scheduler's memory, or overflow a sum or a database column. Every field in
+`warrener.messages` and `warrener.api` is therefore bounded by one of these types, by a pattern, or by its own limits.
 
-A moment that every part can keep: aware, in UTC, and far enough from both ends of the calendar.
-
-`0001-01-01T00:00:00+14:00` is a date that Python reads, and there is no such moment in UTC. A database, a list or a sum
-with a duration would fail on such a value later, when it is too late to refuse it.
-
-Addresses of mail.
+Timestamps must be timezone-aware, are converted to UTC, and must not be close to either end of the calendar. For
+example, Python parses `0001-01-01T00:00:00+14:00`, but cannot represent that time in UTC. Storing or listing such a
+value, or adding a duration to it, would fail later, when it is too late to reject the input.
 """
 
 from __future__ import annotations
@@ -23,27 +20,27 @@ from pydantic import AfterValidator, AwareDatetime, BeforeValidator, Field, Vali
 from pydantic_core import PydanticCustomError
 
 MAX_INT32 = 2**31 - 1
-"""The largest number of a column of whole numbers."""
+"""The largest value of an integer column."""
 
 Count = Annotated[int, Field(ge=0, le=MAX_INT32)]
-"""A count."""
+"""A non-negative integer that fits in an integer column."""
 SequenceNumber = Annotated[int, Field(ge=0, le=2**63 - 1)]
-"""A number that counts up for as long as a program lives, or a table."""
+"""A counter that increases throughout the lifetime of a process or a table."""
 Int64 = Annotated[int, Field(ge=-(2**63), le=2**63 - 1)]
-"""Any whole number in the store: an odd one must not make an answer fail."""
+"""Any integer that the database can hold. An unusual stored value must not make an API response fail."""
 ExitCode = Annotated[int, Field(ge=-MAX_INT32, le=MAX_INT32)]
 """The exit code of a process."""
 MAX_DURATION_S = 1e9
 Seconds = Annotated[float, Field(ge=0, le=MAX_DURATION_S, allow_inf_nan=False)]
-"""A length of time, of at most thirty years."""
+"""A duration in seconds, up to about thirty years."""
 CpuLoad = Annotated[float, Field(ge=0, le=1e6, allow_inf_nan=False)]
-"""Runnable threads per core."""
+"""The number of runnable threads per core."""
 
 MAX_SHORT_STRING_LENGTH = 255
 ShortString = Annotated[str, Field(max_length=MAX_SHORT_STRING_LENGTH)]
-"""A name that others gave: of a host, a lane, a member."""
+"""A name chosen elsewhere, such as that of a host, a task queue or a Serf member."""
 LongString = Annotated[str, Field(max_length=64 * 1024 * 1024)]
-"""A text that this deployment kept itself, such as a definition or a log."""
+"""A long text that this installation stored itself, such as a workflow definition or a log."""
 
 _MAX_MESSAGE_LENGTH = 1_000
 
@@ -55,19 +52,22 @@ def _truncate_message(value: Any) -> Any:
 
 
 MessageText = Annotated[str, Field(max_length=_MAX_MESSAGE_LENGTH), BeforeValidator(_truncate_message)]
-"""A text for people. A longer one is cut, and never refused."""
+"""A human-readable message. Text that is too long is truncated instead of rejected."""
 
 
 def sanitize_for_storage(text: str) -> str:
-    """Replace NUL, which programs print and PostgreSQL does not keep, and half characters, which no store keeps."""
+    """Replace NUL characters and lone surrogates.
+
+    Programs sometimes print NUL, which PostgreSQL cannot store. Neither database can store lone surrogates.
+    """
     return text.replace("\0", "\N{REPLACEMENT CHARACTER}").encode(errors="replace").decode()
 
 
 SanitizeForStorage = AfterValidator(sanitize_for_storage)
-"""Of every text of a message that is stored as it is."""
+"""A validator for every text field of a message that is stored verbatim."""
 
 MAX_RESPONSE_ITEMS = 100_000
-"""The most items of an answer of this deployment's own."""
+"""The maximum number of items in a response that this installation produces itself."""
 
 
 MIN_DATETIME = datetime(2, 1, 1, tzinfo=UTC)
@@ -75,7 +75,11 @@ MAX_DATETIME = datetime(9998, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC)
 
 
 def to_utc(timestamp: datetime) -> datetime:
-    """Return an aware moment in UTC; raises ValueError near the ends of the calendar."""
+    """Convert a timezone-aware datetime to UTC.
+
+    Raises:
+        ValueError: If the result is outside the range from `MIN_DATETIME` to `MAX_DATETIME`.
+    """
     try:
         found = timestamp.astimezone(UTC)
     except OverflowError:
@@ -99,17 +103,17 @@ def _validate_datetime(value: Any, handler: Any) -> datetime:
 
 
 UtcDatetime = Annotated[AwareDatetime, WrapValidator(_validate_datetime)]
-"""The type of every moment in a message, a request or an answer."""
+"""The type of every timestamp in a message, a request or a response."""
 
 
 _EMAIL_PATTERN = re.compile(r"[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252}[A-Za-z0-9])?")
 
 
 def validate_email_address(text: str) -> str:
-    """Return an address of mail; raises ValueError."""
+    """Return the email address if it is valid, and raise `ValueError` otherwise."""
     try:
         if _EMAIL_PATTERN.fullmatch(text):
             return Address(addr_spec=text).addr_spec
-    except (MessageError, IndexError, ValueError):  # any error of the library that writes mails
+    except (MessageError, IndexError, ValueError):  # The `email` package can raise any of these.
         pass
     raise ValueError(f"{text[:80]!r} is no address of mail; write one as ada@example.org")

@@ -1,8 +1,11 @@
-"""Identities: short, sortable by time, and with the shard inside.
+"""IDs and names of runs, tasks, attempts, workers and projects.
 
-A run's id is 80 bits in 16 characters of Crockford's base 32 (https://www.crockford.com/base32.html), lower case:
-42 bits of milliseconds since 1970, 10 bits of shard, 28 bits of chance. A task is a run and a number within it; an
-attempt is a task and a number from 1.
+A run ID is short, sorts by creation time, and contains the run's shard. It has 80 bits: 42 bits of milliseconds since
+1970, 10 bits for the shard, and 28 random bits. They are written as 16 lowercase characters of Crockford's base 32
+(https://www.crockford.com/base32.html).
+
+A task is identified by its run and its number within the run. An attempt is identified by its task and an attempt
+number that starts at 1.
 """
 
 from __future__ import annotations
@@ -15,16 +18,16 @@ from typing import NamedTuple, NewType
 
 RunId = NewType("RunId", str)
 WorkerName = NewType("WorkerName", str)
-"""A worker's name, unique in the deployment: `[a-z0-9-]{1,64}`."""
+"""A worker's name, which is unique within the installation and matches `[a-z0-9-]{1,64}`."""
 InstanceId = NewType("InstanceId", str)
-"""One life of a worker process; a later one of the same worker sorts behind it."""
+"""The ID of one start of a worker process. Later instances of the same worker sort after earlier ones."""
 
 ProjectName = NewType("ProjectName", str)
-"""A project's name, as `is_project_name` has it."""
+"""A project's name, as validated by `is_project_name`."""
 DEFAULT_PROJECT = ProjectName("default")
 
 ITEM_NAME_PATTERN = r"[^/\[]+\[[^\]]*\]"
-"""The pattern of an item's name, `map[key]`. Its key may have any letter but the closing bracket."""
+"""The pattern of a map item's name, `map[key]`. The key may contain any character except a closing bracket."""
 
 MAX_SHARDS = 1024
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
@@ -38,7 +41,7 @@ _RUN_ID_PATTERN = re.compile(f"[{_ALPHABET}]{{16}}")
 
 
 class RunKey(NamedTuple):
-    """An idempotency key: it stands for one run of an owner within a project."""
+    """An idempotency key, which identifies one run of an owner within a project."""
 
     owner: str
     key: str
@@ -46,7 +49,7 @@ class RunKey(NamedTuple):
 
 
 class TaskRef(NamedTuple):
-    """A task: its run, and its number within the run (from 0, in the order of the definition)."""
+    """A reference to a task: its run and its number within the run, counted from 0 in definition order."""
 
     run: RunId
     n: int
@@ -56,7 +59,7 @@ class TaskRef(NamedTuple):
 
 
 class AttemptRef(NamedTuple):
-    """One try of a task."""
+    """A reference to one attempt of a task."""
 
     run: RunId
     n: int
@@ -68,7 +71,7 @@ class AttemptRef(NamedTuple):
 
     @property
     def file_name(self) -> str:
-        """The name of every file and folder that is kept of it alone."""
+        """The name used for files and directories that belong only to this attempt."""
         return f"{self.run}-{self.n}-{self.attempt}"
 
     def __str__(self) -> str:
@@ -76,56 +79,59 @@ class AttemptRef(NamedTuple):
 
 
 NO_ATTEMPT = AttemptRef(RunId("0" * 16), 0, 1)
-"""Its token proves a life of a worker that has not been granted any."""
+"""A placeholder attempt. Its claim token authenticates a worker instance that has not been granted an attempt."""
 
 
 def new_run_id(now: datetime, shard: int, rng: Random) -> RunId:
-    """Make an id for a run of this shard."""
+    """Generate an ID for a new run in the given shard."""
     milliseconds = int(now.timestamp() * 1000)
     number = (milliseconds << _SHARD_BITS | shard) << _RANDOM_BITS | rng.getrandbits(_RANDOM_BITS)
     return RunId(_encode_base32(number))
 
 
 def new_instance_id(now: datetime, rng: Random) -> InstanceId:
-    """Make an id for a worker's new life: 42 bits of milliseconds since 1970, 38 bits of chance."""
+    """Generate the ID of a new worker instance from 42 bits of milliseconds since 1970 and 38 random bits."""
     number = int(now.timestamp() * 1000) << _INSTANCE_RANDOM_BITS | rng.getrandbits(_INSTANCE_RANDOM_BITS)
     return InstanceId(_encode_base32(number))
 
 
 def get_run_shard(run: str) -> int:
-    """Return the shard that a run's id carries."""
-    # The shard's 10 bits lie above 28 bits of chance: within the characters 9 to 7 counted from the right.
+    """Return the shard that is encoded in a run ID."""
+    # The 10 shard bits are above the 28 random bits, which puts them in the 8th to 6th characters from the right.
     high = _DIGIT_VALUES[run[-8]] << 10 | _DIGIT_VALUES[run[-7]] << 5 | _DIGIT_VALUES[run[-6]]
     return high >> 3 & MAX_SHARDS - 1
 
 
 def choose_shard(run_key: RunKey, shards: int) -> int:
-    """Choose the shard of a new run: the same key always gives the same shard."""
+    """Return the shard for a new run. The same idempotency key always maps to the same shard."""
     project_prefix = "" if run_key.project == DEFAULT_PROJECT else f"{run_key.project}\0"
     digest = hashlib.blake2b(f"{project_prefix}{run_key.owner}\0{run_key.key}".encode(), digest_size=8).digest()
     return int.from_bytes(digest) % shards
 
 
 def new_token(rng: Random) -> str:
-    """Make a random name of 80 bits: message ids, boot ids, idempotency keys."""
+    """Generate a random 80-bit token, for use as a message ID, an instance ID or an idempotency key."""
     return _encode_base32(rng.getrandbits(80))
 
 
 def _encode_base32(number: int) -> str:
-    """Write 80 bits in 16 characters."""
+    """Encode an 80-bit number as 16 characters."""
     return "".join([_DIGIT_PAIRS[number >> shift & 1023] for shift in range(70, -1, -10)])
 
 
 def is_valid_name(text: str) -> bool:
-    """Tell whether a text may name a worker, a site or an app: it travels in routing keys and file names."""
+    """Return whether a text is a valid worker, site or app name. These appear in routing keys and file names."""
     return _NAME_PATTERN.fullmatch(text) is not None
 
 
 def is_run_id(text: str) -> bool:
-    """Tell whether a text is the id of a run."""
+    """Return whether a text has the format of a run ID."""
     return _RUN_ID_PATTERN.fullmatch(text) is not None
 
 
 def is_project_name(text: str) -> bool:
-    """Tell whether a text may name a project: a name, but no run's id, because folders of both lie side by side."""
+    """Return whether a text is a valid project name.
+
+    A project name must not look like a run ID, because project directories and run directories share a parent.
+    """
     return is_valid_name(text) and not is_run_id(text)

@@ -1,4 +1,4 @@
-"""JSON: its type, and its form without blanks for sending and keeping."""
+"""A type alias for JSON values, and compact JSON encoders for messages and storage."""
 
 from __future__ import annotations
 
@@ -6,10 +6,16 @@ import json
 from typing import Any
 
 Json = Any
-"""A JSON value; outputs, parameters and arguments are nothing else."""
+"""A JSON value. All outputs, parameters and arguments are JSON values."""
 
 dump_json = json.JSONEncoder(separators=(",", ":")).encode
-"""Write a value as JSON; raises like `json.dumps`, which would make a new encoder for each value."""
+"""Serialize a value as compact JSON.
+
+This raises the same exceptions as `json.dumps`, but does not create a new encoder for every call.
+"""
 
 dump_json_unicode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
-"""Write a value as JSON with the letters of every script as they are: `compact` has six characters for each of most."""
+"""Serialize a value as compact JSON without escaping non-ASCII characters.
+
+`dump_json` writes most of these characters as six-character escape sequences.
+"""

@@ -1,4 +1,4 @@
-"""The kinds of tasks, and their properties."""
+"""Task kinds and the constants that describe them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from enum import StrEnum
 
 
 class TaskKind(StrEnum):
-    """The kinds of tasks. The first four have workers of their own; the scheduler sees to the others."""
+    """The kind of a task. Workers run the first four kinds, and the scheduler handles the others itself."""
 
     ENV = "env"
     STAGE = "stage"
@@ -15,11 +15,11 @@ class TaskKind(StrEnum):
     CALL = "call"
     SWITCH = "switch"
     WORKFLOW = "workflow"
-    APPROVE = "approve"  # a person answers, and nothing else happens
+    APPROVE = "approve"  # The task only waits for a person's decision.
 
 
 WORKERLESS_KINDS = frozenset({TaskKind.SWITCH, TaskKind.WORKFLOW, TaskKind.APPROVE})
-"""The kinds whose tasks no worker does."""
+"""The kinds of tasks that run without a worker."""
 
 MAP_GROUP_SUFFIX = "[]"
 """The items of a map `m` with `max_parallel` form the implicit group `m[]`. The map itself only bounds how many items
@@ -30,13 +30,16 @@ SERVICE_BY_KIND: Mapping[str, str] = {
     TaskKind.STAGE: "data_staging",
     TaskKind.JOB: "job_submission",
 }
-"""The program of each kind, for `warrener serve`; users' own programs serve calls."""
+"""The name of the service for each kind, as passed to `warrener serve`. Users' own workers run `call` tasks."""
 
 SITE_BOUND_KINDS = frozenset({TaskKind.ENV, TaskKind.STAGE, TaskKind.JOB})
-"""The kinds whose tasks of one run must share a file system."""
+"""The kinds of tasks that must share a file system within a run."""
 
 MAX_OUTPUT_BYTES = 64 * 1024
-"""The largest output of a task, as JSON; larger data is staged."""
+"""The maximum size of a task's output as JSON. Larger data must be staged as files."""
 
 REGISTRATION_ATTRIBUTE = "__warrener__"
-"""The attribute of a function of a user's own worker: its name in workflows, and the function itself."""
+"""The attribute set on a function registered with a `Worker`.
+
+It holds the function's name in workflows and the function itself.
+"""

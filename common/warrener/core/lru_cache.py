@@ -1,4 +1,4 @@
-"""The last texts that were read, with their results. The length of the texts bounds them, and not their number."""
+"""A least-recently-used cache that is bounded by the total length of its keys instead of their number."""
 
 from __future__ import annotations
 
@@ -11,16 +11,21 @@ T = TypeVar("T")
 
 
 class LruCache(Generic[T]):
-    """The results of `make` for the last texts; safe to use from several threads."""
+    """A thread-safe cache of the results of `compute` for the most recently used strings."""
 
     def __init__(self, compute: Callable[[str], T], *, capacity_chars: int) -> None:
-        """`characters`: of all texts together; their results take many times as much memory."""
+        """Create an empty cache.
+
+        Args:
+            compute: The function whose results are cached.
+            capacity_chars: The maximum total length of the cached keys. The results need many times as much memory.
+        """
         self._compute, self._free_chars = compute, capacity_chars
         self._entries: OrderedDict[str, T] = OrderedDict()
         self._lock = Lock()
 
     def __call__(self, text: str) -> T:
-        """Return the result for a text; an exception of `make` is raised each time."""
+        """Return the result of `compute` for a string. Exceptions propagate and are not cached."""
         with self._lock:
             if text in self._entries:
                 self._entries.move_to_end(text)

@@ -1,6 +1,6 @@
-"""How Warrener runs the shell scripts that users and administrators write.
+"""POSIX helpers that build the commands for users' and administrators' shell scripts, and normalize paths.
 
-The one spelling of a path, which is used wherever paths are compared.
+Use `normalize_path` wherever paths are compared.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ def build_script_command(script: str) -> list[str]:
 
 
 def add_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
-    """Let the default command of a script also work on a host without bash.
+    """Wrap the default command of a script so that it also works on a host without bash.
 
-    The choice is made when the command starts, because only the host that runs it knows which shells it has.
+    The shell is chosen when the command starts, because only the host that runs it knows which shells it has.
 
     Args:
         argv: Any command. Only the default command of `build_script_command` is changed.

@@ -1,8 +1,7 @@
-"""A run: one execution of a workflow.
+"""The state machine of a run, which is one execution of a workflow.
 
-One table has its moves, and its end follows from its tasks.
-
-Every change of a run's state is a row of `RUN_TRANSITIONS`; `apply_run_transition` applies one. `scripts/draw-states` draws the table.
+Every change of a run's state is a row of `RUN_TRANSITIONS`, and `apply_run_transition` applies it. The final state of a
+run is derived from the states of its tasks. `scripts/draw-states` draws the table as a diagram.
 """
 
 from __future__ import annotations
@@ -17,40 +16,40 @@ from warrener.core.task_states import TaskState
 class RunState(StrEnum):
     """The state of a run."""
 
-    ACCEPTED = "accepted"  # it waits for admission, or no scheduler has written all of its tasks yet
+    ACCEPTED = "accepted"  # The run awaits admission, or a scheduler has not yet created all of its tasks.
     RUNNING = "running"
-    CANCELLING = "cancelling"  # wanted gone; some attempt is still out
+    CANCELLING = "cancelling"  # Cancellation was requested, but an attempt is still in flight.
     SUCCEEDED = "succeeded"
     FAILED = "failed"
     CANCELLED = "cancelled"
 
 
 class RunTransition(StrEnum):
-    """The moves of runs."""
+    """An event that changes the state of a run."""
 
-    EXPAND = "expand"  # all of its tasks are written
-    CANCEL = "cancel"  # a person wants it gone
+    EXPAND = "expand"  # All of the run's tasks have been created.
+    CANCEL = "cancel"  # A user requested cancellation.
     SUCCEED = "succeed"
-    FAIL = "fail"  # a task failed, or the run cannot be planned
-    CONFIRM_CANCEL = "confirm_cancel"  # none of its tasks goes on, and some were cancelled
-    REOPEN = "reopen"  # a person retries the run
-    REPLAN = "replan"  # the same for a run that ended before it had tasks
-    QUEUE = "queue"  # a person restarts the run, and it has to pass admission first
+    FAIL = "fail"  # A task failed, or the run cannot be planned.
+    CONFIRM_CANCEL = "confirm_cancel"  # All tasks have finished, and some of them were cancelled.
+    REOPEN = "reopen"  # A user retries the run.
+    REPLAN = "replan"  # A user retries a run that ended before it had any tasks.
+    QUEUE = "queue"  # A user restarts the run, and it must pass admission first.
 
 
 S, M = RunState, RunTransition
 
 RUN_TRANSITIONS: dict[tuple[RunState, RunTransition], RunState] = {
     (S.ACCEPTED, M.EXPAND): S.RUNNING,
-    (S.ACCEPTED, M.SUCCEED): S.SUCCEEDED,  # a queued restart returns to its previous end
-    (S.ACCEPTED, M.FAIL): S.FAILED,  # it cannot be planned
-    (S.ACCEPTED, M.CONFIRM_CANCEL): S.CANCELLED,  # it has no tasks yet
+    (S.ACCEPTED, M.SUCCEED): S.SUCCEEDED,  # A queued restart returns to its previous final state.
+    (S.ACCEPTED, M.FAIL): S.FAILED,  # The run cannot be planned.
+    (S.ACCEPTED, M.CONFIRM_CANCEL): S.CANCELLED,  # The run has no tasks yet.
     (S.RUNNING, M.CANCEL): S.CANCELLING,
     (S.RUNNING, M.SUCCEED): S.SUCCEEDED,
     (S.RUNNING, M.FAIL): S.FAILED,
     (S.RUNNING, M.CONFIRM_CANCEL): S.CANCELLED,
-    (S.CANCELLING, M.CANCEL): S.CANCELLING,  # some of its tasks are left to be cancelled
-    (S.CANCELLING, M.SUCCEED): S.SUCCEEDED,  # it was done before
+    (S.CANCELLING, M.CANCEL): S.CANCELLING,  # Some tasks still have to be cancelled.
+    (S.CANCELLING, M.SUCCEED): S.SUCCEEDED,  # The run finished before the cancellation took effect.
     (S.CANCELLING, M.FAIL): S.FAILED,
     (S.CANCELLING, M.CONFIRM_CANCEL): S.CANCELLED,
     (S.SUCCEEDED, M.REOPEN): S.RUNNING,
@@ -64,17 +63,24 @@ RUN_TRANSITIONS: dict[tuple[RunState, RunTransition], RunState] = {
 }
 
 FINAL_RUN_STATES = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED})
-"""Where a run ends. Only a person's wish leaves these."""
+"""The states of a finished run. Only a user's command moves a run out of them."""
 
 COUNTS_AS_FAILED = frozenset({TaskState.FAILED, TaskState.EXPIRED})
-"""The causes of a failed run, unless they are excused. A task behind them, `upstream_failed`, is none of its own."""
+"""The task states that fail a run, unless the failure is allowed or handled.
+
+`upstream_failed` is not included, because it is only the consequence of another task's failure.
+"""
 COUNTS_AS_CANCELLED = frozenset({TaskState.CANCELLED})
 HALTED_PREFIX = "halted:"
-"""Stands before the rule `on_failure` of a run once it was applied; a retry gives the rule back."""
+"""The prefix added to a run's `on_failure` rule after the rule was applied. Retrying the run removes the prefix."""
 
 
 def apply_run_transition(state: RunState, transition: RunTransition) -> RunState:
-    """Return the state after a move; raises IllegalMove, without any change, if the table has no such row."""
+    """Return the state of a run after a transition.
+
+    Raises:
+        IllegalTransitionError: If `RUN_TRANSITIONS` does not allow the transition from this state.
+    """
     try:
         return RUN_TRANSITIONS[state, transition]
     except KeyError:
@@ -82,9 +88,14 @@ def apply_run_transition(state: RunState, transition: RunTransition) -> RunState
 
 
 def choose_final_transition(*, failed: int, cancelled: int, outcome: str | None = None) -> RunTransition:
-    """Return the end of a run by the number of its failed and cancelled tasks.
+    """Return the transition that finishes a run.
 
-    A failure outweighs a cancelled task, because a person must look at it. `outcome`: what one task has decided.
+    A failure takes precedence over a cancellation, because a failure needs a user's attention.
+
+    Args:
+        failed: The number of failed tasks.
+        cancelled: The number of cancelled tasks.
+        outcome: The final state, if a task has set the run's result explicitly. It overrides both counts.
     """
     if outcome is not None:
         return RunTransition.SUCCEED if outcome == RunState.SUCCEEDED else RunTransition.FAIL
@@ -94,7 +105,7 @@ def choose_final_transition(*, failed: int, cancelled: int, outcome: str | None 
 
 
 class InterimRunResult(NamedTuple):
-    """How a run went before its closing tasks, which read these fields as `run.state` and so on."""
+    """The result of a run before its `finally` tasks start. They read these fields as `run.state` and so on."""
 
     state: str
     failed: int
@@ -103,7 +114,7 @@ class InterimRunResult(NamedTuple):
 
 
 def compute_interim_result(*, failed: int, cancelled: int, outcome: str | None) -> InterimRunResult:
-    """Return how a run would end now. `outcome`: what `abort_on` has decided."""
+    """Return the result that a run would have if it ended now. `outcome` is the state set by `abort_on`, if any."""
     state = apply_run_transition(
         RunState.RUNNING, choose_final_transition(failed=failed, cancelled=cancelled, outcome=outcome)
     )
@@ -111,5 +122,8 @@ def compute_interim_result(*, failed: int, cancelled: int, outcome: str | None) 
 
 
 def parse_site_name(location: str | None) -> str:
-    """Return the site of a run's place: `north` for `north~k7f2`, which names a folder of that site."""
+    """Return the site name from a run's location.
+
+    For example, the location `north~k7f2` identifies one directory of the site `north`.
+    """
     return (location or "").partition("~")[0]

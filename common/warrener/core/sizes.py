@@ -1,4 +1,4 @@
-"""Sizes as people read and write them: `48.2 kB`, `100GB`, `2GiB`."""
+"""Parsing and formatting of human-readable sizes, such as `48.2 kB`, `100GB` and `2GiB`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _UNITS = " kmgtp"
 
 
 def format_size(size_bytes: int) -> str:
-    """Spell a size for people: `48.2 kB`."""
+    """Format a size in decimal units, such as `48.2 kB`."""
     size, units = float(size_bytes), iter(("kB", "MB", "GB", "TB"))
     if size < 1000:  # noqa: PLR2004
         return f"{size_bytes} B"
@@ -20,13 +20,17 @@ def format_size(size_bytes: int) -> str:
 
 
 def format_binary_size(size_bytes: int) -> str:
-    """Spell a size in the units of memory: `1.5 GiB`."""
+    """Format a size in binary units, such as `1.5 GiB`, as is usual for memory."""
     power = min(5, max(1, (size_bytes.bit_length() - 1) // 10))
     return f"{size_bytes / 1024**power:.4g} {' KMGTP'[power]}iB"
 
 
 def parse_size(text: str) -> int:
-    """Read a size as people write it, in bytes; raises ValueError, saying how to write one."""
+    """Parse a human-readable size and return it in bytes.
+
+    Raises:
+        ValueError: If the text is not a size. The message shows valid examples.
+    """
     found = _SIZE_PATTERN.fullmatch(text.strip())
     if found is None:
         raise ValueError(f"{text[:40]!r} is no size; write 500MB, 10GB, 2TB, or 10GiB")

@@ -1,11 +1,20 @@
-"""Lanes: the queues of orders. Workers share those of their kind, or of their apps, and each has one of its own.
+"""Functions that build and parse the names of task queues and ready queues.
 
-`job`, `stage` and `env` are lanes of kinds. `job.hpc` is the lane of jobs for the target `hpc`, `call.plots` that of
-the app `plots`, and `worker.w1` that of one worker. Where owners have accounts of their own, `job.hpc--ada` has the
-jobs for the account `ada`.
+A task queue carries dispatches to workers. Workers share the queue of their task kind or of their apps, and each worker
+also has a queue of its own:
 
-Ready tasks with the same limits stand in a line of their own: `licence@job` has the jobs with the limit `licence`.
-So do those that name a site, `job/west`, and those with a profile, `job?p9` (`warrener.scheduling.scheduling_key`).
+* `job`, `stage` and `env` are the queues of those task kinds.
+* `job.hpc` holds the jobs for the target `hpc`.
+* `job.hpc--ada` holds the jobs for the account `ada`, if owners have their own accounts on that target.
+* `call.plots` holds the function calls of the app `plots`.
+* `worker.w1` holds the dispatches for the worker `w1`.
+
+Before they are dispatched, ready tasks wait in a ready queue in the scheduler. Each task queue has one ready queue for
+each combination of limits, site and scheduling key (see `warrener.scheduling.scheduling_key`):
+
+* `licence@job` holds the jobs that are subject to the limit `licence`.
+* `job/west` holds the jobs that must run at the site `west`.
+* `job?p9` holds the jobs with the scheduling key `p9`.
 """
 
 from __future__ import annotations
@@ -20,74 +29,74 @@ from warrener.core.kinds import SITE_BOUND_KINDS, TaskKind
 TaskQueue = NewType("TaskQueue", str)
 
 LOCAL_TARGET = "here"
-"""The name of the target of jobs that name none."""
+"""The target of jobs that do not specify one."""
 
 ACCOUNT_SEPARATOR = "--"
-"""Stands between a target and an account there. No target has it in its name, so no job can name an account."""
+"""Separates a target name from an account name. Target names cannot contain it, so a job cannot choose an account."""
 
 _APP_PREFIX, _WORKER_PREFIX = "call.", "worker."
 SITE_BOUND_QUEUES = frozenset(TaskQueue(kind.value) for kind in SITE_BOUND_KINDS)
-"""The lanes whose tasks of one run must share a file system, unless they name a site."""
+"""The task queues whose tasks must share a file system within a run, unless they specify a site."""
 
 
 def get_kind_queues(kind: TaskKind, apps: Iterable[str] = ()) -> tuple[TaskQueue, ...]:
-    """Return the lanes that a worker of a kind shares with others.
+    """Return the task queues that a worker of the given kind shares with other workers.
 
-    One of calls has a lane for each app, and one of jobs may have one for each target that jobs name.
+    A function worker has one queue per app. For a job worker, `apps` may list targets, each of which has its own queue.
     """
     named = tuple(dict.fromkeys(TaskQueue(f"{kind}.{app}") for app in apps))
     return named if named or kind is TaskKind.CALL else (TaskQueue(kind.value),)
 
 
 def get_app_queue(app: str) -> TaskQueue:
-    """Return the lane of an app's functions."""
+    """Return the task queue for an app's function calls."""
     return TaskQueue(f"{_APP_PREFIX}{app}")
 
 
 def get_job_queue(target: str | None) -> TaskQueue:
-    """Return the lane of jobs for a target; None, or `here`: any worker of jobs."""
+    """Return the task queue for a target's jobs. `None` and `here` both select the default job queue."""
     return TaskQueue(TaskKind.JOB.value if target in (None, LOCAL_TARGET) else f"{TaskKind.JOB}.{target}")
 
 
 def qualify_with_account(target: str, account: str) -> str:
-    """Return the name under which the jobs of an account at a target are served; without one, that of the target."""
+    """Return the name under which an account's jobs are queued for a target, or the target's name without one."""
     return f"{target}{ACCOUNT_SEPARATOR}{account}" if account else target
 
 
 def is_target_name(text: str) -> bool:
-    """Tell whether a text may name a target."""
+    """Return whether a text is a valid target name."""
     return is_valid_name(text) and ACCOUNT_SEPARATOR not in text
 
 
 def get_queue_target(task_queue: str) -> str | None:
-    """Return the target whose jobs have this lane; None for every other lane."""
+    """Return the target of a job queue, or `None` if the queue is not a job queue."""
     kind, _, target = task_queue.partition(".")
     return (target.partition(ACCOUNT_SEPARATOR)[0] or LOCAL_TARGET) if kind == TaskKind.JOB.value else None
 
 
 def get_queue_targets(task_queues: Iterable[str]) -> list[str]:
-    """Return the targets whose jobs have these lanes."""
+    """Return the targets of all job queues among the given task queues."""
     return [target for task_queue in task_queues if (target := get_queue_target(task_queue)) is not None]
 
 
 def get_worker_queue(name: str) -> TaskQueue:
-    """Return the lane of one worker alone."""
+    """Return the task queue that only the named worker consumes."""
     return TaskQueue(f"{_WORKER_PREFIX}{name}")
 
 
-@lru_cache(maxsize=4096)  # asked twice for every call
+@lru_cache(maxsize=4096)  # This function is called twice for every `call` task.
 def get_queue_app(task_queue: str) -> str | None:
-    """Return the app whose lane this is; None for every other lane."""
+    """Return the app of a function call queue, or `None` for any other queue."""
     return task_queue.removeprefix(_APP_PREFIX) if task_queue.startswith(_APP_PREFIX) else None
 
 
 def is_worker_queue(task_queue: str) -> bool:
-    """Tell whether a lane belongs to one worker alone."""
+    """Return whether a task queue belongs to a single worker."""
     return task_queue.startswith(_WORKER_PREFIX)
 
 
 def build_ready_queue_name(task_queue: TaskQueue, limits: str, site: str = "", scheduling_key: str = "") -> TaskQueue:
-    """Return the line of a lane in which tasks with these limits, this site and this profile stand while ready."""
+    """Return the name of the ready queue for tasks with the given task queue, limits, site and scheduling key."""
     task_queue = TaskQueue(f"{task_queue}/{site}") if site else task_queue
     task_queue = TaskQueue(f"{task_queue}?{scheduling_key}") if scheduling_key else task_queue
     return TaskQueue(f"{limits}@{task_queue}") if limits else task_queue
@@ -95,21 +104,21 @@ def build_ready_queue_name(task_queue: TaskQueue, limits: str, site: str = "", s
 
 @lru_cache(maxsize=4096)
 def parse_task_queue(ready_queue: TaskQueue) -> TaskQueue:
-    """Return the lane of a line."""
+    """Return the task queue that a ready queue belongs to."""
     return TaskQueue(ready_queue.rpartition("@")[2].partition("?")[0].partition("/")[0])
 
 
 @lru_cache(maxsize=4096)
 def parse_queue_site(ready_queue: str) -> str:
-    """Return the site that all tasks in a line name; empty for none."""
+    """Return the site that the tasks of a ready queue require, or an empty string if there is none."""
     return ready_queue.rpartition("@")[2].partition("?")[0].partition("/")[2]
 
 
 def parse_queue_limits(ready_queue: str) -> str:
-    """Return the limits of all tasks in a line; empty for none."""
+    """Return the limits that apply to the tasks of a ready queue, or an empty string if there are none."""
     return ready_queue.rpartition("@")[0]
 
 
 def parse_queue_scheduling_key(ready_queue: str) -> str:
-    """Return the profile of all tasks in a line; empty for plain ones."""
+    """Return the scheduling key of a ready queue, or an empty string if its tasks have no special constraints."""
     return ready_queue.partition("?")[2]

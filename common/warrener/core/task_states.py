@@ -1,7 +1,8 @@
-"""The moves of a task: one table, no I/O.
+"""The state machine of a task, defined as one table and free of I/O.
 
-Every change of a task's state is a row of `MOVES`. `move` is the only way to apply one. The store then writes it under
-a guard on the state it came from. `scripts/draw-states` draws the table.
+Every change of a task's state is a row of `TRANSITIONS`, and `apply_transition` is the only way to apply one. The
+database update that follows is conditional on the task still being in its previous state. `scripts/draw-states` draws
+the table as a diagram.
 """
 
 from __future__ import annotations
@@ -14,44 +15,44 @@ from warrener.core.errors import IllegalTransitionError
 class TaskState(StrEnum):
     """The state of a task."""
 
-    WAITING = "waiting"  # for its needs, or for its retry time
-    READY = "ready"  # for its turn and a free slot
-    DISPATCHED = "ordered"  # an order is out; no worker holds the attempt yet
-    RUNNING = "running"  # one worker holds the attempt under a lease
-    UNREACHABLE = "unreachable"  # the holder is thought dead; its lease has not run out
-    CANCELLING = "cancelling"  # wanted gone; the holder has not confirmed
-    DEFERRED = "deferred"  # others work for it, such as its items; it holds no slot
+    WAITING = "waiting"  # The task waits for its dependencies or for its retry delay.
+    READY = "ready"  # The task waits for its turn and for a free slot.
+    DISPATCHED = "ordered"  # A dispatch was sent, but no worker has claimed the attempt yet.
+    RUNNING = "running"  # A worker holds a lease on the attempt.
+    UNREACHABLE = "unreachable"  # The worker is presumed dead, but its lease has not expired.
+    CANCELLING = "cancelling"  # Cancellation was requested, but the worker has not confirmed it.
+    DEFERRED = "deferred"  # The task waits for other work, such as its map items, and holds no slot.
     SUCCEEDED = "succeeded"
     FAILED = "failed"
     CANCELLED = "cancelled"
-    EXPIRED = "expired"  # its grace passed before a worker started it
-    SKIPPED = "skipped"  # the run went another way
-    UPSTREAM_FAILED = "upstream_failed"  # one of its needs did not succeed
+    EXPIRED = "expired"  # No worker started the task before its start timeout.
+    SKIPPED = "skipped"  # The run took another branch.
+    UPSTREAM_FAILED = "upstream_failed"  # One of the task's dependencies did not succeed.
 
 
 class Transition(StrEnum):
-    """The moves of tasks."""
+    """An event that changes the state of a task."""
 
-    NEEDS_MET = "needs_met"  # its needs have ended as it wants, and its time has come
-    DISPATCH = "order"  # the scheduler sends an order; a new attempt begins
-    GRANT = "grant"  # the owner gives the attempt to one worker
-    LOSE_CONTACT = "lose"  # the holder has fallen silent, or gossip says that it failed
-    REGAIN_CONTACT = "find"  # the holder came back in time
-    REQUEUE = "place_anew"  # no worker claimed it in time, or its lease ran out
-    RETRY = "retry"  # the attempt failed, and the task has tries left
-    REPEAT = "repeat"  # another attempt follows after a wait, and costs no retry
+    NEEDS_MET = "needs_met"  # The dependencies ended in the required states, and the start time has come.
+    DISPATCH = "order"  # The scheduler sends a dispatch, which starts a new attempt.
+    GRANT = "grant"  # The shard leader grants the attempt to one worker.
+    LOSE_CONTACT = "lose"  # The worker stopped sending heartbeats, or gossip reports that it failed.
+    REGAIN_CONTACT = "find"  # The worker responded again before the lease expired.
+    REQUEUE = "place_anew"  # No worker claimed the attempt in time, or its lease expired.
+    RETRY = "retry"  # The attempt failed, and the task has retries left.
+    REPEAT = "repeat"  # Another attempt follows after a delay, without using up a retry.
     SUCCEED = "succeed"
-    HOLD = "hold"  # its run is paused, or it begins anew
-    DEFER = "defer"  # others begin to work for it
-    UNDEFER = "undefer"  # what it was deferred for has come
-    RESOLVE = "decide"  # a task that needs no worker is done
+    HOLD = "hold"  # The run is paused, or the task is restarted.
+    DEFER = "defer"  # The task starts to wait for other work.
+    UNDEFER = "undefer"  # The event that the deferred task was waiting for has occurred.
+    RESOLVE = "decide"  # A task that needs no worker has completed.
     FAIL = "fail"
-    CANCEL = "cancel"  # a person wants it gone
-    CONFIRM_CANCEL = "confirm_cancel"  # the holder stopped it, or cannot hold it any longer
+    CANCEL = "cancel"  # A user requested cancellation.
+    CONFIRM_CANCEL = "confirm_cancel"  # The worker stopped the attempt, or can no longer hold it.
     EXPIRE = "expire"
-    SKIP = "skip"  # the run goes another way
+    SKIP = "skip"  # The run takes another branch.
     UPSTREAM_FAIL = "upstream_fail"
-    REOPEN = "reopen"  # a person retries the run
+    REOPEN = "reopen"  # A user retries the run.
 
 
 TAKEN_OUT = "the new workflow does not have it"
@@ -59,12 +60,12 @@ TAKEN_OUT = "the new workflow does not have it"
 
 
 class SkipReason(StrEnum):
-    """The reasons why a task was skipped."""
+    """The reason why a task was skipped."""
 
-    WHEN = "when"  # its condition does not hold
-    CASE = "case"  # its switch has chosen another case
-    NEED = "need"  # a task that it needs came to another end
-    REQUESTED = "asked"  # a person skipped it
+    WHEN = "when"  # Its `when` condition is false.
+    CASE = "case"  # Its switch selected another case.
+    NEED = "need"  # A dependency ended in a state other than the required one.
+    REQUESTED = "asked"  # A user skipped it.
 
 
 S, M = TaskState, Transition
@@ -77,25 +78,25 @@ TRANSITIONS: dict[tuple[TaskState, Transition], TaskState] = {
     (S.WAITING, M.DEFER): S.DEFERRED,
     (S.WAITING, M.SKIP): S.SKIPPED,
     (S.WAITING, M.UPSTREAM_FAIL): S.UPSTREAM_FAILED,
-    (S.WAITING, M.FAIL): S.FAILED,  # its template met outputs it cannot use
+    (S.WAITING, M.FAIL): S.FAILED,  # A template cannot be rendered with the outputs of other tasks.
     (S.READY, M.DISPATCH): S.DISPATCHED,
-    (S.READY, M.CANCEL): S.CANCELLED,  # no worker holds it: there is no confirmation to wait for
+    (S.READY, M.CANCEL): S.CANCELLED,  # No worker holds the task, so no confirmation is needed.
     (S.READY, M.EXPIRE): S.EXPIRED,
     (S.READY, M.HOLD): S.WAITING,
-    (S.READY, M.FAIL): S.FAILED,  # its templates cannot be filled in for the next attempt
+    (S.READY, M.FAIL): S.FAILED,  # The templates cannot be rendered for the next attempt.
     (S.DISPATCHED, M.GRANT): S.RUNNING,
     (S.DISPATCHED, M.REQUEUE): S.READY,
     (S.DISPATCHED, M.RETRY): S.WAITING,
     (S.DISPATCHED, M.REPEAT): S.WAITING,
-    (S.DISPATCHED, M.SUCCEED): S.SUCCEEDED,  # a direct call
+    (S.DISPATCHED, M.SUCCEED): S.SUCCEEDED,  # A direct call runs without a claim.
     (S.DISPATCHED, M.FAIL): S.FAILED,
-    (S.DISPATCHED, M.EXPIRE): S.EXPIRED,  # no worker claimed it within its grace
+    (S.DISPATCHED, M.EXPIRE): S.EXPIRED,  # No worker claimed the attempt before the start timeout.
     (S.DISPATCHED, M.CANCEL): S.CANCELLING,
     (S.RUNNING, M.LOSE_CONTACT): S.UNREACHABLE,
     (S.RUNNING, M.REQUEUE): S.READY,
     (S.RUNNING, M.RETRY): S.WAITING,
     (S.RUNNING, M.REPEAT): S.WAITING,
-    (S.RUNNING, M.DEFER): S.DEFERRED,  # its program has left its end to an answer
+    (S.RUNNING, M.DEFER): S.DEFERRED,  # The task's code deferred its result to an external response.
     (S.RUNNING, M.SUCCEED): S.SUCCEEDED,
     (S.RUNNING, M.FAIL): S.FAILED,
     (S.RUNNING, M.CANCEL): S.CANCELLING,
@@ -113,30 +114,39 @@ TRANSITIONS: dict[tuple[TaskState, Transition], TaskState] = {
     (S.DEFERRED, M.FAIL): S.FAILED,
     (S.DEFERRED, M.RETRY): S.WAITING,
     (S.DEFERRED, M.CANCEL): S.CANCELLED,
-    (S.CANCELLING, M.SUCCEED): S.SUCCEEDED,  # it was done before the kill
-    (S.CANCELLING, M.DEFER): S.DEFERRED,  # it has launched a job, which has to be killed
+    (S.CANCELLING, M.SUCCEED): S.SUCCEEDED,  # The attempt finished before it could be killed.
+    (S.CANCELLING, M.DEFER): S.DEFERRED,  # The attempt launched an external job, which must be killed.
     (S.CANCELLING, M.CONFIRM_CANCEL): S.CANCELLED,
     (S.FAILED, M.REOPEN): S.WAITING,
     (S.CANCELLED, M.REOPEN): S.WAITING,
     (S.EXPIRED, M.REOPEN): S.WAITING,
     (S.UPSTREAM_FAILED, M.REOPEN): S.WAITING,
-    (S.SUCCEEDED, M.REOPEN): S.WAITING,  # because it follows another one that is reopened
+    (S.SUCCEEDED, M.REOPEN): S.WAITING,  # An upstream task is being reopened.
     (S.SKIPPED, M.REOPEN): S.WAITING,
 }
 
 FINAL_TASK_STATES = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED, S.EXPIRED, S.SKIPPED, S.UPSTREAM_FAILED})
-"""Where a task ends. Only `reopen` leaves these, on a retry, rerun or skip; a message never does."""
+"""The states of a finished task.
+
+Only `REOPEN` leaves these states, when a user retries, reruns or skips a task. A message never does.
+"""
 
 IN_FLIGHT_STATES = frozenset({S.DISPATCHED, S.RUNNING, S.UNREACHABLE, S.CANCELLING})
-"""The states in which an attempt is out: as an order on its way, or with its worker."""
+"""The states in which an attempt is in flight: its dispatch is on its way, or a worker holds it."""
 
 LEASED_STATES = frozenset({S.RUNNING, S.UNREACHABLE})
-"""The states in which a worker holds the attempt under a lease (a cancelling one may be held too: look at its
-holder)."""
+"""The states in which a worker holds a lease on the attempt.
+
+A cancelling task may be leased too. Check whether its row names a worker.
+"""
 
 
 def apply_transition(state: TaskState, transition: Transition) -> TaskState:
-    """Return the state after a move; raises IllegalMove, without any change, if the table has no such row."""
+    """Return the state of a task after a transition.
+
+    Raises:
+        IllegalTransitionError: If `TRANSITIONS` does not allow the transition from this state.
+    """
     try:
         return TRANSITIONS[state, transition]
     except KeyError:
@@ -144,5 +154,5 @@ def apply_transition(state: TaskState, transition: Transition) -> TaskState:
 
 
 def can_transition(state: TaskState, transition: Transition) -> bool:
-    """Tell whether the table has this move."""
+    """Return whether `TRANSITIONS` allows the transition from this state."""
     return (state, transition) in TRANSITIONS

@@ -1,6 +1,6 @@
-"""Time zones, and moments as people write them in one.
+"""Time zone lookup, and parsing and formatting of dates and times.
 
-The zones are those of the package `tzdata`, never the host's: all programs of one release agree on them.
+Zones always come from the `tzdata` package and never from the host, so all services of one release agree on them.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from warrener.core.validation import format_name, suggest_name
 
 TZ_VERSION: str = tzdata.IANA_VERSION
 SUPPORTED_YEARS = range(1900, 2200)
-"""The years that schedules know."""
+"""The years that schedules support."""
 SECOND, DAY = timedelta(seconds=1), timedelta(days=1)
 
 _DATETIME_PATTERN = re.compile(
@@ -28,13 +28,17 @@ _DATETIME_PATTERN = re.compile(
 
 @cache
 def list_timezone_names() -> frozenset[str]:
-    """Return the names of all zones."""
+    """Return the names of all time zones."""
     return frozenset(files(tzdata).joinpath("zones").read_text(encoding="ascii").split())
 
 
 @cache
 def get_timezone(name: str) -> ZoneInfo:
-    """Return a zone by its name; raises ValueError, which names the nearest one."""
+    """Return the time zone with the given name.
+
+    Raises:
+        ValueError: If there is no such zone. The message suggests the most similar name.
+    """
     if name not in list_timezone_names():
         city = name.rpartition("/")[2][:3].lower()
         similar = sorted(
@@ -51,15 +55,16 @@ def get_timezone(name: str) -> ZoneInfo:
 
 
 def get_utc_candidates(wall_time: datetime, zone: ZoneInfo) -> tuple[datetime, datetime]:
-    """Return a wall time in UTC, by the offsets before and after a change of clocks (PEP 495).
+    """Convert a local time to UTC twice, using the offsets before and after a clock change (PEP 495).
 
-    Both are the same as a rule. For a repeated time the first is the earlier one, for a missing time the later one.
+    The two results are usually equal. The first is the earlier one if the local time occurs twice, and the later one if
+    the clock change skips the local time.
     """
     return wall_time.replace(tzinfo=zone).astimezone(UTC), wall_time.replace(tzinfo=zone, fold=1).astimezone(UTC)
 
 
 def resolve_wall_time(wall_time: datetime, zone: ZoneInfo) -> datetime:
-    """Return when the clocks of a zone first show a wall time, or jump over it."""
+    """Return the UTC time at which the clocks of a zone first reach or skip the given local time."""
     first, second = get_utc_candidates(wall_time, zone)
     if first <= second:
         return first
@@ -71,14 +76,21 @@ def resolve_wall_time(wall_time: datetime, zone: ZoneInfo) -> datetime:
 
 
 def get_start_of_day(day: date, zone: ZoneInfo) -> datetime:
-    """Return the first instant of a day."""
+    """Return the UTC time at which a day starts in the given zone."""
     return resolve_wall_time(datetime.combine(day, time()), zone)
 
 
 def parse_datetime(text: str, zone: ZoneInfo, *, is_end: bool = False) -> datetime:
-    """Read a date or a moment, which is a wall time unless it has an offset; raises ValueError.
+    """Parse an ISO 8601 date or datetime and return it in UTC.
 
-    A date means the beginning of that day, and with `is_end` its end.
+    Args:
+        text: The date or datetime.
+        zone: The time zone in which a value without a UTC offset is interpreted.
+        is_end: Whether a date without a time means the end of that day instead of its start.
+
+    Raises:
+        ValueError: If the text is malformed, is outside `SUPPORTED_YEARS`, or is a local time that a clock change skips
+            or repeats.
     """
     match = _DATETIME_PATTERN.fullmatch(text)
     try:
@@ -101,5 +113,5 @@ def parse_datetime(text: str, zone: ZoneInfo, *, is_end: bool = False) -> dateti
 
 
 def format_timestamp(timestamp: datetime) -> str:
-    """Write a moment in UTC, to the second: `2026-12-01T10:00:00Z`."""
+    """Format a timestamp in UTC with a precision of seconds, such as `2026-12-01T10:00:00Z`."""
     return f"{timestamp.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"

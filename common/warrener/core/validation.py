@@ -1,4 +1,4 @@
-"""Problems in the input of people: each with its place, in plain words, with the nearest known word."""
+"""Readable error messages for user input, each with a location and, for a misspelled name, a suggestion."""
 
 from __future__ import annotations
 
@@ -15,16 +15,17 @@ from pydantic import BaseModel, ValidationError
 
 Json = Any
 JsonPath = tuple[str | int, ...]
-"""The place of a value in JSON: the keys and positions that lead to it."""
+"""The location of a value in a JSON document, as the keys and list indexes that lead to it."""
 
 MAX_DEPTH = 64
+"""The maximum nesting depth of a definition or a parameter."""
 _MAX_LIST_HINT_LENGTH = 40
 _MAX_LISTED_FIELDS = 12
 _STAGE_ITEMS_INDEX = 3
-"""The deepest nesting of a definition or a parameter."""
+"""The position of `items` in a path of the form `("tasks", name, "stage", "items", ...)`."""
 _MAX_LISTED_PROBLEMS = 50
 MAX_PROBLEMS = 200
-"""After this many problems the others are not examined closely, because good explanations take time."""
+"""Problems beyond this number are not examined in detail, because a good explanation is expensive to compute."""
 MAX_SUGGESTION_CANDIDATES = 300
 _MAX_SUGGESTIONS = 20
 _SCHEME_PATTERN = re.compile(r"[a-z][a-z0-9+.-]*:")
@@ -32,18 +33,20 @@ _SCHEME_PATTERN = re.compile(r"[a-z][a-z0-9+.-]*:")
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One fault, with its place."""
+    """One validation error and its location."""
 
     path: JsonPath
     message: str
     unknown_name: str = ""
-    """The possible misspelling. `sentences` looks for the nearest of the `known` words; to do so here would cost too
-    much."""
+    """A name that may be misspelled.
+
+    `format_problems` searches `known_names` for the closest match. Searching for every problem would be too slow.
+    """
     known_names: Iterable[object] = field(default=(), repr=False, compare=False)
 
 
 def format_path(path: Iterable[object]) -> str:
-    """Write a place as people do: `tasks.plot.job.argv[2]`."""
+    """Format a path in the usual notation, such as `tasks.plot.job.argv[2]`."""
     text = ""
     for segment in path:
         text += (
@@ -53,7 +56,7 @@ def format_path(path: Iterable[object]) -> str:
 
 
 def to_source_path(path: JsonPath) -> JsonPath:
-    """Turn a place in a section into its place in the workflow: `stage` is the list of its items."""
+    """Convert a path in a task spec to the path in the workflow source, where `stage` is directly a list of items."""
     is_item = (
         len(path) > _STAGE_ITEMS_INDEX and path[0] == "tasks" and path[2 : _STAGE_ITEMS_INDEX + 1] == ("stage", "items")
     )
@@ -61,14 +64,14 @@ def to_source_path(path: JsonPath) -> JsonPath:
 
 
 def format_location(path: JsonPath) -> str:
-    """Write the place of a problem, for definitions without lines."""
+    """Format the location of a problem for a definition that has no line numbers."""
     return format_path(path) or "the workflow"
 
 
 def format_problems(
     problems: Iterable[Problem], locate: typing.Callable[[JsonPath], str] = format_location
 ) -> list[str]:
-    """Write a bounded number of problems as sentences, without repetitions."""
+    """Format problems as messages, removing duplicates and truncating a long list."""
     unique = {f"{locate(to_source_path(problem.path))}: {problem.message}": problem for problem in problems}
     messages = [
         f"{message}{suggest_name(problem.unknown_name, problem.known_names) if problem.unknown_name and n < _MAX_SUGGESTIONS else ''}"
@@ -82,7 +85,7 @@ def format_problems(
 
 
 def sort_problems(problems: Iterable[Problem], definition: Json) -> list[Problem]:
-    """Sort problems by their places in the input."""
+    """Sort problems by their position in the input."""
     key_positions: dict[int, dict[object, int]] = {}
 
     def get_position(problem: Problem) -> list[int]:
@@ -104,21 +107,21 @@ def sort_problems(problems: Iterable[Problem], definition: Json) -> list[Problem
 
 
 def suggest_name(unknown: object, known_names: Iterable[object]) -> str:
-    """Return `; did you mean 'x'?` if one of the known words is near, otherwise an empty text."""
+    """Return `; did you mean 'x'?` if a known name is similar to the unknown one, or else an empty string."""
     candidates = [str(name) for _, name in zip(range(MAX_SUGGESTION_CANDIDATES), known_names, strict=False)]
     matches = difflib.get_close_matches(str(unknown)[:40], candidates, n=1, cutoff=0.6)
     return f"; did you mean '{format_name(matches[0])}'?" if matches else ""
 
 
 def format_name(name: object) -> str:
-    """Return a name for use in a sentence: bounded, and without signs that steer a terminal."""
+    """Return a name for use in a message, truncated and without terminal control characters."""
     text = str(name)
     cleaned = "".join(char if char.isprintable() else "�" for char in text[:60])
     return cleaned if len(text) <= len(cleaned) else f"{cleaned}…"
 
 
 def describe_value(value: Json) -> str:
-    """Show a value within a sentence: its type, and its beginning."""
+    """Describe a value for use in a message, giving its type and the start of its content."""
     if value is None:
         return "nothing (null)"
     if isinstance(value, bool):
@@ -131,7 +134,10 @@ def describe_value(value: Json) -> str:
 
 
 def find_non_json(value: Any, path: JsonPath = ()) -> Iterator[Problem]:
-    """Yield values that cannot travel or be stored: no JSON, too deep, or text that no database takes."""
+    """Yield a problem for each nested value that cannot be sent or stored.
+
+    This covers values that are not JSON, values that are nested too deeply, and text that a database would reject.
+    """
     pending: list[tuple[Any, JsonPath]] = [(value, path)]
     while pending:
         item, item_path = pending.pop()
@@ -169,7 +175,7 @@ def _find_unstorable_text(text: str, path: JsonPath) -> Iterator[Problem]:
         yield Problem(path, "text contains half a character (a lone surrogate)")
 
 
-# ── pydantic's findings in plain words ──────────────────────────────────────────────────────────────────────
+# Conversion of pydantic's validation errors to readable messages.
 
 _EXPECTED_TYPES = {
     "string_type": "text",
@@ -236,17 +242,17 @@ _FOREIGN_FIELD_HINTS = {
     "name": "a name stands before its colon: workflow: NAME, tasks: {NAME: …}",
     "id": "a name stands before its colon: workflow: NAME, tasks: {NAME: …}",
 }
-"""Words of other systems, and our words for them."""
+"""Field names from other workflow systems, each with a hint about Warrener's equivalent."""
 
 
 def convert_validation_error(
     error: ValidationError, model: type[BaseModel], path: JsonPath
 ) -> Iterator[tuple[Problem, Json]]:
-    """Yield pydantic's findings in plain words, each with the faulty value."""
+    """Convert pydantic's errors to readable problems, and yield each problem with the invalid value."""
     for detail in error.errors(include_url=False)[:MAX_PROBLEMS]:
         location = tuple(step for step in detail["loc"] if step != "[key]")
         if detail["type"] == "too_short" and detail["input"]:
-            continue  # the items have problems of their own
+            continue  # The invalid items are reported separately.
         if detail["type"] == "extra_forbidden":
             foreign_hint = None if "resources" in location[:-1] else _FOREIGN_FIELD_HINTS.get(str(location[-1]))
             known = _list_model_fields(model, location[:-1])
@@ -269,8 +275,8 @@ def _format_missing_field(name: str) -> str:
     return f"the field '{name}' is missing"
 
 
-def format_error_detail(detail: Mapping[str, Any]) -> str:  # noqa: C901, PLR0911 - one sentence for each sort of fault
-    """Return a finding of pydantic in our own words."""
+def format_error_detail(detail: Mapping[str, Any]) -> str:  # noqa: C901, PLR0911 - one branch per error type
+    """Return a readable message for one pydantic error."""
     kind, value, context = detail["type"], detail["input"], detail.get("ctx", {})
     if kind in _EXPECTED_TYPES:
         quotes = " (put it in quotes)" if kind == "string_type" and isinstance(value, (int, float)) else ""
@@ -325,7 +331,7 @@ _PATTERN_DESCRIPTIONS = {
     r"^[0-9a-hjkmnp-tv-z]{16}$": "the id of a run has 16 letters and digits",
     r"^[A-Za-z_][A-Za-z0-9_]{0,254}$": "a variable's name has letters, digits and _, and begins with no digit",
 }
-"""The sentence of each pattern of a field, for people."""
+"""A human-readable description of each regular expression that validates a field."""
 
 
 def _get_length_unit(kind: str) -> str:
@@ -337,17 +343,17 @@ def _parse_choices(expected: str) -> list[str]:
 
 
 def _format_known_fields(fields: Sequence[str]) -> str:
-    """List the fields that there are, if they are few."""
+    """Return a hint that lists the valid fields, or an empty string unless the list is short."""
     return f"; there are {', '.join(fields)}" if 1 < len(fields) <= _MAX_LISTED_FIELDS else ""
 
 
 def _list_model_fields(model: type[BaseModel], location: tuple[str | int, ...]) -> list[str]:
-    """List the fields of the model at a place within a model."""
+    """Return the field names of the nested model at the given location."""
     annotation: Any = model
     for step in location:
         if isinstance(step, int):
             continue
-        if typing.get_origin(annotation) is dict:  # the step is a name that people choose
+        if typing.get_origin(annotation) is dict:  # This step is a key chosen by the user, not a field name.
             annotation = typing.get_args(annotation)[1]
             continue
         fields = found.model_fields if (found := _find_model(annotation)) else {}

@@ -1,22 +1,25 @@
-"""Messages: each has a versioned kind, and is checked on entry.
+"""The messages that Warrener's services exchange through the broker.
 
-A body is JSON. Its kind travels twice: in the AMQP property `type`, for routing, and as `kind` in the body, which
-decides. A reader ignores fields it does not know. After the first release, a change that an old reader must not
-ignore gets a new number. `decode` is the only way in, `encode` the only way out.
+A message body is JSON, has a versioned kind, and is validated when it is received. The kind is sent twice: in the AMQP
+property `type`, which is used for routing, and in the body's `kind` field, which is authoritative. Receivers ignore
+unknown fields. After the first release, a change that older receivers must not ignore requires a new version number.
+All bodies are written by `encode` and read by `decode`.
 
-Batches are the rule: one message carries many submissions, orders, claims, answers or reports.
+Most messages are batches that carry many submissions, dispatches, claims, replies or reports.
 
-Proof instead of belief: submissions carry an HMAC of the body, orders an Ed25519 signature of the body, reports and
-heartbeats the claim token of each attempt that they speak of.
+Messages are authenticated. Submissions carry an HMAC of the body, and dispatches carry an Ed25519 signature of the
+body. Reports and heartbeats carry the claim token of each attempt that they mention.
 
-wire.py         reading and writing a body
-topology.py     exchanges, queues and routing keys
-keys.py         keys, signatures and tokens
-submissions.py  clients ↔ schedulers
-orders.py       schedulers → workers
-reports.py      workers → schedulers; with logs.py and heartbeats.py
-run_ends.py     workers that clean a site ask schedulers
-hints.py        between all programs
-events.py       schedulers → watchers; any program → admins
-kinds.py        all of them
+    base.py         base classes, field types, encoding and decoding
+    topology.py     exchanges, queues and routing keys
+    signing.py      keys, signatures and claim tokens
+    submissions.py  submissions from clients, and the schedulers' replies
+    dispatches.py   dispatches and replies from schedulers to workers
+    reports.py      claims, reports and logs from workers
+    heartbeats.py   worker heartbeats
+    usage.py        resource usage and progress of attempts
+    sensors.py      sensor checks and their results
+    control.py      advisory messages between services, and run completion requests
+    events.py       state change events and alerts
+    registry.py     all message types, by kind
 """

@@ -1,4 +1,4 @@
-"""How a body is written and read: the base of every message, and the ids, names and tokens in them."""
+"""The base classes and field types of all messages, and the functions that encode and decode message bodies."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ KeyText = Annotated[str, StringConstraints(min_length=1, max_length=200, pattern
 TagText = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x20\x7f,]{1,64}$")]
 NoteText = Annotated[str, StringConstraints(max_length=1_000), SanitizeForStorage]
 MAX_TAGS = 20
-"""The most tags of a run."""
+"""The maximum number of tags on a run."""
 DigestText = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 Token = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{32}$")]
 MAX_NAMED_ITEMS = 10_000
-"""The most workers, lanes, sites or members that one message names."""
+"""The maximum number of workers, task queues, sites or gossip members in one message."""
 MAX_REPLY_ITEMS = 10_000
-"""The most grants, or refusals, receipts and so on, of one answer."""
+"""The maximum length of each list in a reply, such as its grants, rejections or receipts."""
 MAX_HELD_ATTEMPTS = 5_000
-"""The most attempts that one heartbeat lists; a worker that holds more sends several."""
+"""The maximum number of attempts in one heartbeat. A worker that holds more attempts sends several heartbeats."""
 
 
 def _validate_project_name(name: str) -> str:
@@ -41,30 +41,30 @@ ProjectText = Annotated[NameText, AfterValidator(_validate_project_name)]
 
 
 class MessageModel(BaseModel):
-    """A part of a message: frozen, tolerant of fields it does not know."""
+    """The base class of messages and their parts. Instances are immutable, and unknown fields are ignored."""
 
     model_config = ConfigDict(frozen=True, extra="ignore", protected_namespaces=(), defer_build=True)
 
 
 class MessageBody(MessageModel):
-    """A whole message body.
+    """The base class of complete message bodies.
 
-    Its field `kind` has the default `<name>/<version>`.
+    Each subclass defines a `kind` field with a default of the form `<name>/<version>`.
 
-    The other fields here are the envelope. They are filled in where they are known, and this version relies on none.
-    Workers and gossip do not know the deployment's time, and gossip has no room for the id of a key.
+    The fields defined here form the envelope. Senders fill them in where they can, but this version does not rely on
+    any of them. Workers and gossip do not know the installation's time, and gossip messages are too small for a key ID.
     """
 
     KIND: ClassVar[str]
     MAX_BYTES: ClassVar[int] = MAX_BODY_BYTES
-    """A longer one is refused before it is read."""
+    """The maximum size of the body. A larger body is rejected without being parsed."""
 
     to: ShortString = ""
-    """The receiving lane or worker."""
+    """The task queue or worker to which the message is addressed."""
     expires_at: UtcDatetime | None = None
-    """After this moment the message has no effect."""
+    """The time after which the message has no effect."""
     kid: Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{0,32}$")] = ""
-    """The id of the key that signed it."""
+    """The ID of the key that signed the message."""
     project: NameText = DEFAULT_PROJECT
 
     @classmethod
@@ -73,7 +73,7 @@ class MessageBody(MessageModel):
 
 
 class AttemptModel(MessageModel):
-    """The base of every part about one attempt."""
+    """The base class of message parts that refer to one attempt."""
 
     run: RunIdText
     n: Count
@@ -92,15 +92,22 @@ B = TypeVar("B", bound=MessageBody)
 
 
 def encode(body: MessageBody) -> bytes:
-    """Write a body; fields with their default are left out, except its kind."""
+    """Serialize a message body as JSON. Fields that have their default value are omitted, except for `kind`."""
     fields = body.model_dump_json(exclude_defaults=True).encode()[1:]
     return b'{"kind":"%s"%s%s' % (body.KIND.encode(), b"" if fields == b"}" else b",", fields)
 
 
 def decode(kind: str, raw: bytes, *expected: type[B]) -> B:
-    """Read and check a body of one of the expected types.
+    """Parse and validate a message body.
 
-    Raises InvalidMessage with the fault: another kind, a newer version of a known kind, or a malformed body.
+    Args:
+        kind: The message kind, from the AMQP property `type`.
+        raw: The JSON body.
+        *expected: The message types that the caller accepts.
+
+    Raises:
+        InvalidMessageError: If the kind is unexpected or is a newer version of a known kind, or if the body is too
+            large or malformed.
     """
     for body in expected:
         if kind == body.KIND:

@@ -1,6 +1,7 @@
-"""Hints between programs: soon repeated, and never the truth.
+"""Messages on the control exchange.
 
-Which runs are over: workers that clean a site ask, schedulers answer.
+Most of them are advisory: they are repeated frequently and are never authoritative. The module also defines the request
+with which a worker that cleans up its site checks which runs have finished, and the scheduler's response.
 """
 
 from __future__ import annotations
@@ -14,33 +15,36 @@ from warrener.core.ids import MAX_SHARDS
 from warrener.messages.base import MAX_NAMED_ITEMS, MessageBody, MessageModel, NameText, RunIdText, WorkerNameText
 
 DEMAND_TTL_S = 15.0
-"""How long a scheduler's demand counts: it repeats it every five seconds."""
+"""How long a `SchedulerDemand` message remains valid. Schedulers send one every five seconds."""
 Tag = Annotated[str, StringConstraints(max_length=512)]
-"""A name or a value of a member's tags."""
+"""The name or the value of a Serf member's tag."""
 _MAX_TAG_BYTES = 512
-"""Serf spreads no more bytes of a member's tags together."""
+"""Serf's limit on the total size of a member's tags."""
 
 
 class WakeupMessage(MessageBody):
-    """The store has news for the owners of these shards: a run, an intent.
+    """A notification to the leaders of these shards that the database has new work, such as a run or a run command.
 
-    This is a hint; schedulers look by themselves too.
+    The message is only a hint, because schedulers also poll the database.
     """
 
     MAX_BYTES = 64 * 1024
     kind: Literal["wake/1"] = "wake/1"
     shards: list[Annotated[int, Field(ge=0, le=MAX_SHARDS - 1)]] = Field(max_length=MAX_SHARDS)
     dispatch: bool = False
-    """Whether the news is from the dispatcher, or for it."""
+    """Whether the new work is from or for the event processor."""
 
 
 _Amount = Annotated[int, Field(ge=0, le=2**50)]
 ResourceVector = Annotated[list[_Amount], Field(min_length=4, max_length=4)]
-"""Slots, thousandths of a core, mebibytes of memory, and GPUs."""
+"""A list of four amounts: slots, millicores, memory in MiB, and GPUs."""
 
 
 class ReservationHint(MessageModel):
-    """A reservation: its task starts within so many seconds, if that is known, and leaves `spare` room to others."""
+    """A reservation of a worker's resources for one task.
+
+    The task is expected to start in `within_s` seconds, if that is known. Other tasks may use the resources in `spare`.
+    """
 
     run: RunIdText
     n: Count
@@ -49,30 +53,33 @@ class ReservationHint(MessageModel):
 
 
 class QueueDemand(MessageModel):
-    """A scheduler's demand for one lane: its slots in flight, and those of its ready tasks that are not blocked."""
+    """One scheduler's demand on a task queue: its slots in flight and the slots of its unblocked ready tasks."""
 
     in_flight: Count
     ready: Count
     queued: Count = 0
-    """The slots that the ready tasks need together; of a very long line the first few thousand."""
+    """The total slots that the ready tasks need. Only the first few thousand tasks of a long ready queue count."""
     sites: dict[NameText, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
-    """By site: how many of the slots in `queued` must be there."""
+    """The number of slots in `queued` that are pinned to each site."""
     heaviest: int = Field(default=1, ge=1, le=MAX_INT32)
-    """The most slots that one of its tasks takes, in flight or ready."""
+    """The largest number of slots that a single in-flight or ready task needs."""
     oldest_s: Seconds = 0.0
     """How long the oldest ready task has waited."""
     mean_s: Seconds = 0.0
-    """How long its tasks run, on average of late; 0 if unknown."""
+    """The average duration of the queue's recent tasks, or 0 if it is unknown."""
     weight: float = Field(default=0.0, ge=0, le=1e12, allow_inf_nan=False)
-    """The sum of the weights of the owners or projects with such tasks; 0 without fair shares."""
+    """The total fair-share weight of the owners or projects that have such tasks, or 0 if fair share is disabled."""
     in_reserve: Count = 0
-    """How many of the slots in flight are reserved for the classes that fill them."""
+    """The number of in-flight slots that are reserved for the task classes that use them."""
     idle_since: UtcDatetime | None = None
-    """Beside a strict reserve: since when it has had ready tasks, and none in flight but in reserved slots."""
+    """The time since which the scheduler has had ready tasks, but no tasks in flight outside reserved slots.
+
+    This field applies only to a queue with a strict reserve.
+    """
     next_slots: Count = 0
-    """While it is idle: the most slots that its next task may take."""
+    """The maximum number of slots that the scheduler's next task may need, while `idle_since` is set."""
     method: ShortString = ""
-    """How its tasks were placed when that was last needed: `greedy`, `flow` or `search`."""
+    """The placement algorithm that was last used for the queue's tasks: `greedy`, `flow` or `search`."""
 
     @property
     def total(self) -> int:
@@ -80,47 +87,45 @@ class QueueDemand(MessageModel):
 
     @property
     def unreserved_in_flight(self) -> int:
-        """How many of the slots in flight are not reserved ones; never below zero, whatever was said."""
+        """The number of in-flight slots that are not reserved. It is never negative, even for inconsistent input."""
         return max(0, self.in_flight - self.in_reserve)
 
     def count_pinned_to_other_sites(self, site: str) -> int:
-        """Return how many of the slots in `queued` cannot be at a site."""
+        """Return how many of the slots in `queued` are pinned to sites other than the given one."""
         return sum(slots for pinned_site, slots in self.sites.items() if pinned_site != site)
 
 
 class SchedulerDemand(MessageBody):
-    """A scheduler tells its demand for each lane.
+    """A scheduler's demand on each task queue. The message is advisory and is repeated frequently.
 
-    This is a hint, soon repeated.
-
-    By demand schedulers share the slots of a lane, workers of several kinds divide theirs, and `elastic` starts and
-    stops workers.
+    Schedulers use it to divide a queue's slots among themselves, multi-kind workers use it to divide their slots among
+    kinds, and the autoscaler uses it to start and stop workers.
     """
 
     MAX_BYTES = 512 * 1024
     kind: Literal["demand/1"] = "demand/1"
     scheduler: NameText
     lanes: dict[ShortString, QueueDemand] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
-    """By lane; a missing lane has no demand."""
+    """The demand by task queue. A queue that is not listed has no demand."""
     used: dict[WorkerNameText, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
-    """By worker: the slots that its tasks take or have reserved."""
+    """The number of slots that this scheduler's tasks use or have reserved on each worker."""
     slots: dict[ShortString, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
-    """By lane: the slots of the workers that this scheduler hears."""
+    """The total slots of the workers from which this scheduler receives heartbeats, by task queue."""
     resources: dict[WorkerNameText, ResourceVector] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
-    """By worker: the resources that its jobs take, without their slots."""
+    """The resources, other than slots, that this scheduler's jobs use on each worker."""
     reserved: dict[WorkerNameText, ReservationHint] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     speeds: dict[WorkerNameText, Annotated[float, Field(ge=0.1, le=10, allow_inf_nan=False)]] = Field(
         default_factory=dict, max_length=MAX_NAMED_ITEMS
     )
-    """By worker: the speed of its host, if that is not 1."""
+    """The relative speed of each worker's host. Workers with a speed of 1 are omitted."""
 
 
 class AutoscalerStatus(MessageBody):
-    """The word of an `elastic` program about one pool: its decision, its reason, its last action.
+    """An autoscaler's status for one worker pool: its decision, the reason, and its last action.
 
-    It is sent about once a second. Its return tells the program that it still has the turn.
-
-    Several programs may have a rule for the same pool: `acting` is only the one that holds its turn.
+    The message is sent about once per second. Receiving its own message confirms to the autoscaler that it still holds
+    the pool's lock. Several autoscalers may have a rule for the same pool, and `acting` is true only for the one that
+    holds the lock.
     """
 
     MAX_BYTES = 64 * 1024
@@ -129,7 +134,7 @@ class AutoscalerStatus(MessageBody):
     host: ShortString
     pool: NameText
     turn: str = Field(max_length=400)
-    """The name of the turn: of all programs with the same one, only one acts."""
+    """The name of the pool's lock. Of all autoscalers that use the same lock, only one acts."""
     acting: bool = False
     lanes: list[ShortString] = Field(default_factory=list, max_length=100)
     site: ShortString = ""
@@ -138,13 +143,13 @@ class AutoscalerStatus(MessageBody):
     wanted: Count
     running: Count
     leaving: Count = 0
-    """Workers that take no more orders, and end with their last attempt."""
+    """The number of draining workers, which accept no more dispatches and exit after their last attempt."""
     why: MessageText = ""
     action: MessageText = ""
-    """The last action."""
+    """The autoscaler's most recent action."""
     action_at: UtcDatetime | None = None
     trouble: MessageText = ""
-    """Why workers cannot be counted, started or stopped; empty when they can."""
+    """The error that prevents the autoscaler from counting, starting or stopping workers, or an empty string."""
 
 
 def _validate_tag_size(tags: dict[str, str]) -> dict[str, str]:
@@ -154,7 +159,7 @@ def _validate_tag_size(tags: dict[str, str]) -> dict[str, str]:
 
 
 class MemberInfo(MessageModel):
-    """One member, as gossip sees it."""
+    """The status of one gossip member."""
 
     name: ShortString
     status: Literal["alive", "leaving", "left", "failed"]
@@ -163,7 +168,7 @@ class MemberInfo(MessageModel):
 
 
 class MembershipUpdate(MessageBody):
-    """Members, as gossip sees them. `full`: these are all members, not only those that changed."""
+    """The status of gossip members. If `full` is true, it lists all members, and otherwise only those that changed."""
 
     MAX_BYTES = 512 * 1024
     kind: Literal["members/1"] = "members/1"
@@ -172,17 +177,20 @@ class MembershipUpdate(MessageBody):
 
 
 class RunCompletion(MessageModel):
-    """Whether a run is over."""
+    """The completion status of one run."""
 
     run: RunIdText
     over_s: Seconds | None = None
-    """How long it has been over; None while it is not."""
+    """The seconds since the run finished, or `None` if it has not finished."""
     retriable: bool = False
-    """Whether it may still be retried."""
+    """Whether the run can still be retried."""
 
 
 class RunCompletionRequest(MessageBody):
-    """A worker that cleans its site asks which of these runs are over. The answer goes to the topic `ends.<token>`."""
+    """A request for the completion status of runs, sent by a worker that is cleaning up its site.
+
+    The response is published to the topic `ends.<token>`.
+    """
 
     kind: Literal["ask-ends/1"] = "ask-ends/1"
     runs: list[RunIdText] = Field(max_length=1_000)
@@ -190,9 +198,9 @@ class RunCompletionRequest(MessageBody):
 
 
 class RunCompletionResponse(MessageBody):
-    """The answer: one item for each run that the store still has. Signed as orders are."""
+    """The completion status of each requested run that is still in the database. It is signed like a dispatch."""
 
     kind: Literal["ends/1"] = "ends/1"
     token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
-    """The token of the question, so that an old answer cannot stand for this one."""
+    """The token from the request, which prevents an old response from being replayed."""
     ends: list[RunCompletion] = Field(default_factory=list, max_length=1_000)

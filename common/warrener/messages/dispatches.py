@@ -1,4 +1,4 @@
-"""From schedulers to workers: orders, and the answers to claims, reports and heartbeats."""
+"""Messages from schedulers to workers: dispatches, and replies to claims, reports and heartbeats."""
 
 from __future__ import annotations
 
@@ -25,23 +25,26 @@ from warrener.messages.base import (
 from warrener.scheduling.progress import MAX_PROGRESS_LINE_LENGTH
 
 DIRECT_DISPATCH_TTL = timedelta(hours=1)
-"""How long after it was issued a direct order may start without a claim."""
+"""How long after it was issued a direct dispatch may start without a claim."""
 
 MAX_STALE_RANGES = 1_000
 
 
 class RunSite(MessageModel):
-    """The site with the folder of a run, for a job that is a guest at another one."""
+    """The site that holds a run's directory. It is sent to a job that runs at a different site."""
 
     name: NameText
     folder: str = Field(default="", pattern=r"^[0-9a-z]{0,32}$")
-    """The end of the id of the site's folder, if that is known."""
+    """The suffix of the ID of the site's directory, if it is known."""
     patience_s: Seconds | None = None
-    """The attempt is lost once that site was out of reach for so long; None: it waits."""
+    """How long the site may be unreachable before the attempt counts as lost. `None` means to wait indefinitely."""
 
 
 class CodePackageAddress(MessageModel):
-    """The signed address of a job's code: `GET /packs/DIGEST/pieces/N?until_s=…&signature=…` at any gateway."""
+    """The parameters of the signed URL from which a worker downloads a job's code package.
+
+    Any gateway serves `GET /packs/DIGEST/pieces/N?until_s=…&signature=…`.
+    """
 
     pieces: int = Field(ge=1, le=1_000)
     until_s: int = Field(ge=0, le=2**53)
@@ -49,16 +52,19 @@ class CodePackageAddress(MessageModel):
 
 
 class Dispatch(AttemptModel):
-    """One task to do. `body` is the rendered section of its kind (see `warrener.workflow.planning.definition`).
+    """An instruction to a worker to run one attempt of a task.
 
-    `token` is set for direct calls only: the proof for (attempt, app). A claimed attempt gets its token by the grant.
+    `body` is the rendered task spec for the task's kind (see `warrener.workflow.planning.definition`).
+
+    `token` is set only for direct calls, and is derived from the attempt and the app. A claimed attempt receives its
+    token in the grant.
     """
 
     task_name: ShortString
     workflow: ShortString
     task_kind: TaskKind
     project: NameText = DEFAULT_PROJECT
-    """The project of its run: a part of the path of the run's folder."""
+    """The run's project, which is part of the path of the run directory."""
     body: dict[str, Json]
     priority: int = Field(default=4, ge=0, le=9)
     timeout_s: Seconds | None = None
@@ -67,48 +73,65 @@ class Dispatch(AttemptModel):
     on_lost: Literal["retry", "hold", "fail"] = "retry"
     token: Token | None = None
     isolated: bool = False
-    """Whether the call runs in a process of its own, because workers died or fell silent with it."""
+    """Whether the call must run in a separate process, because workers died or hung while running it."""
     progress: str = Field(default="", max_length=MAX_PROGRESS_LINE_LENGTH)
-    """How far the attempt before was, by its own words: a line as `warrener.scheduling.progress` reads it."""
+    """The last progress that the previous attempt reported, as a line that `warrener.scheduling.progress` parses."""
     first_attempt: int = Field(default=1, ge=1, le=2**31 - 1)
     """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
     iteration: int = Field(default=1, ge=1, le=MAX_INT32)
     """The iteration of a job or stage task with `repeat`. It builds on earlier iterations, not on earlier attempts."""
     stale_outputs: list[tuple[Count, Count, Count]] = Field(default=[], max_length=MAX_STALE_RANGES)
-    """Tasks of the run whose output files are removed before this one starts: the numbers of the first and the last
-    task of a range, and their last stale attempt."""
+    """The tasks of the run whose output files must be removed before this task starts.
+
+    Each tuple holds the first and last task number of a range, and the last stale attempt of those tasks.
+    """
     code_at: CodePackageAddress | None = None
-    """Set for a job with `code`, if the store has that pack."""
+    """The download address for a job with `code`, if the database contains that code package."""
     run_site: RunSite | None = None
-    """No scheduler writes it: the worker keeps that of the grant here."""
+    """The run's site, which the worker copies here from the grant. Schedulers never set this field."""
     gpus: list[ShortString] | None = Field(default=None, max_length=1_000)
-    """No scheduler writes it: the devices that the worker has given it, if the worker has any."""
+    """The GPUs that the worker assigned to the attempt, if it has any. Schedulers never set this field."""
 
 
 class DispatchBatch(MessageBody):
-    """A bundle of orders, all claimed or all direct. The signature of the whole body is in the header `signature`."""
+    """A batch of dispatches, which either all require a claim or are all direct.
+
+    The header `signature` contains the signature of the entire body.
+    """
 
     kind: Literal["orders/1"] = "orders/1"
     issued_at: UtcDatetime
     orders: list[Dispatch] = Field(min_length=1, max_length=1_000)
     claim: bool = True
-    """Whether each must be claimed before it starts. A redelivered order is claimed in any case."""
+    """Whether each attempt must be claimed before it starts. A redelivered dispatch must always be claimed."""
     home: int | None = Field(default=None, ge=0, le=MAX_SHARDS - 1)
-    """The shard whose queue takes the reports of direct calls: one of the sender's, the same in all that it sends, so
-    that reports of many bundles travel together. Without it: the shard of the first order."""
+    """The shard whose queue receives the reports of direct calls.
+
+    A scheduler names the same one of its shards in all batches, so that workers can combine the reports of many batches
+    in one message. The default is the shard of the first dispatch.
+    """
 
 
 class ClaimGrant(AttemptModel):
-    """The attempt is yours. `seq` is the number of the claim: the lease counts from the sending of that claim."""
+    """A reply that grants a claimed attempt to the worker.
+
+    `seq` is the sequence number of the claim message. The lease starts at the time when that message was sent.
+    """
 
     token: Token
     seq: SequenceNumber
     run_site: RunSite | None = None
-    """Set if the attempt is a guest. A run has no site before its first grant, so an order cannot say it."""
+    """The run's site, if the attempt runs at a different site.
+
+    The dispatch cannot carry this value, because a run has no site before its first grant.
+    """
 
 
 class ClaimRejection(AttemptModel):
-    """The attempt is not yours: drop the order, or, with `back`, give it back for another worker."""
+    """A reply that rejects a claim.
+
+    The worker discards the dispatch or, if `back` is true, returns it to the queue for another worker.
+    """
 
     reason: MessageText
     seq: SequenceNumber
@@ -116,36 +139,40 @@ class ClaimRejection(AttemptModel):
 
 
 class ReportReceipt(AttemptModel):
-    """The report of a claimed attempt is committed; forget it. `applied` is false for late and strange ones."""
+    """A confirmation that the report of a claimed attempt is committed, so the worker can delete the report.
+
+    `applied` is false if the report was late or did not come from the attempt's worker.
+    """
 
     applied: bool
 
 
 class StopCommand(AttemptModel):
-    """Stop this attempt: it is cancelled, or no longer yours."""
+    """An instruction to stop an attempt, because it was cancelled or no longer belongs to this worker."""
 
     reason: Literal["cancelled", "not yours"]
 
 
 class LeaseExtension(MessageModel):
-    """The answer to one heartbeat: these attempts' leases begin anew at the sending of heartbeat `seq`."""
+    """The reply to a heartbeat. The leases of these attempts restart at the time when heartbeat `seq` was sent."""
 
     seq: SequenceNumber
     attempts: list[AttemptModel] = Field(max_length=MAX_HELD_ATTEMPTS)
 
 
 class SlotLimit(MessageModel):
-    """How many of its slots a worker may fill from now on; None: all of them. Running attempts go on."""
+    """The number of slots that a worker may use from now on, or `None` for all. Running attempts continue."""
 
     slots: int | None = Field(default=None, ge=0, le=100_000)
     reason: MessageText = ""
 
 
 class SchedulerReply(MessageBody):
-    """An owner's answers to one worker.
+    """A shard leader's replies to one worker.
 
-    `boot` names the life of the worker it is meant for; other lives ignore grants, refusals and extensions, but heed
-    receipts (a spool outlives its boot) and stops.
+    `boot` is the ID of the worker instance to which the message is addressed. Other instances of that worker ignore the
+    grants, rejections and lease extensions. They still process stop commands, and also receipts, because the report
+    spool survives a restart.
     """
 
     kind: Literal["answers/1"] = "answers/1"
@@ -156,15 +183,19 @@ class SchedulerReply(MessageBody):
     stops: list[StopCommand] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     extensions: list[LeaseExtension] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     limit: SlotLimit | None = None
-    """Set if the worker should obey another limit: it is drained, or its host is in the penalty box."""
+    """A new slot limit, sent when the worker is drained or its host is restricted after failures."""
     heard: SequenceNumber | None = None
-    """The number of the last heartbeat that the sender heard of the worker: no stranger can know it."""
+    """The sequence number of the last heartbeat that the sender received from the worker. An outsider cannot know it.
+    """
     proof: Token | None = None
-    """The token of `NO_ATTEMPT` for a life that has asked for a proof."""
+    """The claim token of `NO_ATTEMPT`, sent to a worker instance that requested a proof of its identity."""
 
 
 class DuplicateWorkerNotice(MessageBody):
-    """This life of a worker has the name of another living worker, and must end. Signed as orders are."""
+    """An instruction to a worker instance to exit because another running worker has the same name.
+
+    It is signed like a dispatch.
+    """
 
     kind: Literal["nametaken/1"] = "nametaken/1"
     worker: WorkerNameText

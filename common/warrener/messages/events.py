@@ -1,4 +1,4 @@
-"""Events for watchers, and alerts for admins."""
+"""State change events for subscribers, and alerts for administrators."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from warrener.messages.usage import ProgressSnapshot, ResourceUsage
 from warrener.scheduling.alerts import Alert, Severity
 
 _SUGGESTED_COMMAND_PATTERN = re.compile(r"warrener(?: [A-Za-z0-9_./:=@,'-]+){1,8}")
-"""The commands that alerts may tell admins to type: any program may have written the alert."""
+"""The commands that an alert may suggest to administrators. They are restricted because any process can send alerts."""
 _ALERT_FIELDS = ("subject", "text", "severity", "site", "owner", "cause", "excerpt", "project")
 
 
 class StateChangeEvent(MessageModel):
-    """A change of a run, or of a task if `n` is set."""
+    """A state change of a run or, if `n` is set, of a task."""
 
     run: RunIdText
     owner: ShortString
@@ -33,25 +33,29 @@ class StateChangeEvent(MessageModel):
     at: UtcDatetime
     message: MessageText = ""
     cause: ShortString | None = None
-    """Why a task or its attempt ended badly, such as `exit` or `oom`. Of a skip: `when`, `case`, `need` or `asked`."""
+    """Why the task or its attempt did not succeed, such as `exit` or `oom`.
+
+    For a skipped task, the value is `when`, `case`, `need` or `asked`.
+    """
     exit_code: ExitCode | None = None
     """The exit code of a failed attempt."""
     parent: RunIdText | None = None
-    """In events of a run within another one: that run."""
+    """The ID of the parent run, if the event belongs to a child run."""
     parent_n: Count | None = None
-    """The number of the task of `parent` that the run works for."""
+    """The number of the task in the parent run that started this child run."""
     paused: bool = False
-    """In events of a run: whether it is paused. A pause and its end have an event each."""
+    """Whether the run is paused, in events of a run. Pausing and resuming each produce an event."""
     used: ResourceUsage | None = None
-    """The resources that the attempt has used, at its end."""
+    """The resources that the attempt used. This field is set when the attempt ends."""
     progress: ProgressSnapshot | None = None
-    """How far the attempt is, each time that it says so."""
+    """The attempt's progress. An event is sent each time the attempt reports progress."""
 
 
 class EventBatch(MessageBody):
-    """Events of runs or tasks, by the routing keys `runs` and `tasks`.
+    """A batch of run events or task events, published with the routing key `runs` or `tasks`.
 
-    One may come twice, or after a later one: the latest `at` stands. A retry, rerun or skip opens an end again.
+    Events may be duplicated or arrive out of order, and the event with the latest `at` is the current one. A final
+    state can be followed by further events after a retry, rerun or skip.
     """
 
     kind: Literal["events/1"] = "events/1"
@@ -59,9 +63,9 @@ class EventBatch(MessageBody):
 
 
 class AlertMessage(MessageBody):
-    """An alert, or its end, from a program without a store.
+    """A message that raises or resolves an alert, sent by a service without database access.
 
-    It goes to the queue `alerts`. The gossip program takes it into the store, once for each message id.
+    It is published to the `alerts` queue. The gossip service stores it in the database, once per message ID.
     """
 
     MAX_BYTES = 256 * 1024
@@ -70,7 +74,7 @@ class AlertMessage(MessageBody):
     subject: str = Field(min_length=1, max_length=1_000)
     text: str = Field(max_length=4_000)
     severity: Severity | None = None
-    """The default is the severity of the kind."""
+    """The severity, or `None` for the default severity of the alert's kind."""
     site: str = Field(default="", max_length=200)
     owner: str = Field(default="", max_length=200)
     project: NameText = DEFAULT_PROJECT
@@ -82,12 +86,12 @@ class AlertMessage(MessageBody):
 
     @classmethod
     def from_alert(cls, alert: Alert, at: datetime) -> AlertMessage:
-        """Write an alert as a message."""
+        """Create a message from an alert."""
         fields = {name: getattr(alert, name) for name in _ALERT_FIELDS}
         return cls(alert_kind=alert.kind, at=at, look=alert.suggested_command, over=alert.resolved, **fields)
 
     def to_alert(self) -> Alert:
-        """Return the alert. Its lines are clean and bounded, and only known commands are passed on."""
+        """Convert the message to an alert, with its text sanitized and truncated, and without an unsafe command."""
         fields = {name: getattr(self, name) for name in _ALERT_FIELDS}
         command = self.look if _SUGGESTED_COMMAND_PATTERN.fullmatch(self.look) else ""
         return Alert(kind=self.alert_kind, suggested_command=command, resolved=self.over, **fields)

@@ -1,4 +1,4 @@
-"""Heartbeats of workers, and the roll call that asks for them."""
+"""Worker heartbeats, and the message with which a scheduler requests them."""
 
 from __future__ import annotations
 
@@ -32,40 +32,43 @@ MAX_DEDICATIONS = 16
 MAX_CACHED_ENTRIES = 200
 MAX_STANDBY_HOSTS = 100
 MAX_ENDED_INSTANCES = 100
-"""The most earlier lives that one heartbeat names."""
+"""The maximum number of earlier worker instances in one heartbeat."""
 HEARTBEAT_TTL = timedelta(seconds=35)
-"""How long a heartbeat counts: a worker that is silent for longer gets no orders."""
+"""How long a heartbeat remains valid. A worker that sends none for longer receives no dispatches."""
 HEARTBEAT_OVERDUE_AFTER = timedelta(seconds=15)
-"""The longest silence of a living worker: it sends a heartbeat every ten seconds, or more often."""
+"""The longest expected gap between the heartbeats of a healthy worker, which sends one at least every ten seconds."""
 
 
 class HeartbeatRequest(MessageBody):
-    """A scheduler asks every worker for a heartbeat now, and the workers in `describe` for their attributes too."""
+    """A scheduler's request that every worker send a heartbeat immediately.
+
+    The workers listed in `describe` include their host attributes.
+    """
 
     kind: Literal["rollcall/1"] = "rollcall/1"
     describe: list[WorkerNameText] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
 
 
 class HeldAttempt(AttemptModel):
-    """An attempt that a worker holds, with its proof."""
+    """An attempt that a worker holds, with its claim token."""
 
     token: Token
     boot: InstanceIdText | None = None
-    """The earlier life that it was granted to, if it was one."""
+    """The ID of the worker instance to which the attempt was granted, if that was an earlier instance."""
     progress: ProgressReport | None = None
 
 
 class EndedInstance(AttemptModel):
-    """A life of a worker that is over, proved by the token of an attempt that it was granted."""
+    """A worker instance that has exited, authenticated by the claim token of an attempt that it was granted."""
 
     boot: InstanceIdText
     token: Token
     planned: bool = False
-    """Whether the life ended as planned: its end is then no death."""
+    """Whether the instance shut down cleanly. A clean shutdown does not count as a crash."""
 
 
 class HostAttributes(MessageModel):
-    """The attributes of a worker's host, by the word of the worker."""
+    """The hardware and software of a worker's host, as reported by the worker."""
 
     cores: Count = 0
     memory_mib: int = Field(default=0, ge=0, le=2**40)
@@ -73,41 +76,44 @@ class HostAttributes(MessageModel):
     platform: str = Field(default="", max_length=200)
     python: str = Field(default="", max_length=50)
     software: list[Annotated[str, StringConstraints(max_length=100)]] = Field(default_factory=list, max_length=500)
-    """Programs that were looked for and found."""
+    """The programs from `WARRENER_SOFTWARE` that were found on the host."""
     labels: dict[ShortString, ShortString] = Field(default_factory=dict, max_length=100)
     targets: list[ShortString] = Field(default_factory=list, max_length=100)
-    """Where its jobs can run."""
+    """The targets on which the worker can run jobs."""
     gpu_model: ShortString = ""
     gpu_memory_mib: int = Field(default=0, ge=0, le=2**40)
-    """That of its smallest GPU."""
+    """The memory of the host's smallest GPU."""
     disk_mib: int = Field(default=0, ge=0, le=2**44)
-    """The size of the file system of its site."""
+    """The size of the file system that holds the worker's site."""
     warrener: str = Field(default="", max_length=50)
     build: ShortString = ""
 
     @property
     def digest(self) -> str:
-        """Return 40 bits of a hash: equal attributes have equal ones."""
+        """A 40-bit hash of the attributes. Equal attributes have equal digests."""
         text = json.dumps(self.model_dump(), sort_keys=True).encode()
         return base64.b32encode(hashlib.blake2b(text, digest_size=5).digest()).decode().lower()
 
 
 def get_worker_resources(attributes: HostAttributes | None, *, is_remote: bool) -> ResourceVector:
-    """Return the resources of a worker without its slots. Nobody counts those of a cluster, or of another host."""
+    """Return a worker's resources other than slots. Those of a cluster or a remote host count as unlimited."""
     if is_remote or attributes is None or not attributes.cores:
         return UNLIMITED_RESOURCES
     return ResourceVector(0, attributes.cores * 1000, attributes.memory_mib, attributes.gpus)
 
 
 class LostQueue(MessageModel):
-    """A lane whose queue was deleted: earlier orders in it are gone, unless they were begun."""
+    """A task queue that was deleted from the broker. Earlier dispatches in it are lost unless they had started."""
 
     lane: ShortString
     ago_s: float = Field(ge=0, le=86_400, allow_inf_nan=False)
 
 
 class Heartbeat(MessageBody):
-    """A worker is alive, and holds these attempts. Every scheduler hears it, and answers for its own shards."""
+    """A worker's periodic message that it is alive and holds the listed attempts.
+
+    Every scheduler receives it, and replies for the attempts in its own shards.
+    """
 
     MAX_BYTES = 512 * 1024
     kind: Literal["heartbeat/1"] = "heartbeat/1"
@@ -119,51 +125,53 @@ class Heartbeat(MessageBody):
     site: NameText
     host: Annotated[ShortString, SanitizeForStorage]
     member: ShortString | None = None
-    """The Serf member beside it, if there is one."""
+    """The name of the Serf member on the worker's host, if there is one."""
     slots: int = Field(ge=0, le=100_000)
     free: int = Field(ge=0, le=100_000)
     load: CpuLoad = 0.0
     withheld: int = Field(default=0, ge=0, le=100_000)
-    """How many slots the worker keeps empty because its host is loaded, or short of memory."""
+    """The number of slots that the worker leaves unused because its host is overloaded or low on memory."""
     limit: int | None = Field(default=None, ge=0, le=100_000)
-    """The limit that the worker obeys."""
+    """The slot limit that the worker currently applies."""
     state: Literal["up", "draining", "leaving"] = "up"
-    """`leaving` is the last heartbeat of a worker that stops as planned."""
+    """The worker's state. `leaving` marks the last heartbeat of a worker that shuts down cleanly."""
     attempts: list[HeldAttempt] = Field(default_factory=list, max_length=MAX_HELD_ATTEMPTS)
     unlisted: int = Field(default=0, ge=0, le=1_000_000)
-    """How many more attempts it holds: other heartbeats list them."""
+    """The number of further attempts that the worker holds, which are listed in other heartbeats."""
     ended: list[EndedInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
-    """Lives of this worker that are over. Their attempts have stopped, unless `attempts` lists them."""
+    """Earlier instances of this worker that have exited. Their attempts have stopped, except those in `attempts`."""
     digest: str = Field(default="", max_length=32)
-    """The digest of its attributes: a program that knows another digest asks for them, by `rollcall/1` with
-    `describe`."""
+    """The digest of the host attributes.
+
+    A receiver that has a different digest requests the attributes by listing the worker in `HeartbeatRequest.describe`.
+    """
     attributes: HostAttributes | None = None
-    """The attributes are in the first heartbeat of a life, and in the answer to a question."""
+    """The host attributes. They are included in an instance's first heartbeat, and on request."""
     folder: str = Field(default="", pattern=r"^[0-9a-z]{0,32}$")
-    """The id of its site's folder: workers with the same id share its files."""
+    """The ID of the site's directory. Workers with the same ID share a file system."""
     isolates: bool = False
-    """Whether it can perform a call in a process of its own."""
+    """Whether the worker can run a function call in a separate process."""
     outlives: bool = False
-    """Whether its jobs go on without it, and without a lease, as in a batch system."""
+    """Whether the worker's jobs keep running without the worker and without a lease, as in a batch system."""
     unproved: bool = False
-    """Whether this life asks for a proof, which later ones show when it is over."""
+    """Whether this instance requests a token with which later instances can prove that it has exited."""
     beside: list[ShortString] = Field(default_factory=list, max_length=MAX_STANDBY_HOSTS)
-    """The hosts of workers with the same name that stand by."""
+    """The hosts of the standby workers that share this worker's name."""
     lost: list[LostQueue] = Field(default_factory=list, max_length=100)
-    """Lanes of this worker whose queue was missing when it took orders from them."""
+    """The task queues that were missing from the broker when this worker tried to consume from them."""
     dedicated: list[Dedication] = Field(default_factory=list, max_length=MAX_DEDICATIONS)
-    """The only classes, owners or projects whose tasks it does; it then takes orders from its own lane alone."""
+    """The classes, owners or projects to which the worker is restricted. Such a worker consumes only its own queue."""
     disk_free_mib: int | None = Field(default=None, ge=0, le=2**44)
     cached: dict[CacheKey, Annotated[int, Field(ge=0, le=3_600_000)]] = Field(
         default_factory=dict, max_length=MAX_CACHED_ENTRIES
     )
-    """The environments or staged files at its site, each with the milliseconds that getting it again would take."""
+    """The environments or staged files cached at the site, each with the milliseconds needed to get it again."""
 
     @property
     def attempt_count(self) -> int:
-        """How many attempts the worker holds."""
+        """The total number of attempts that the worker holds."""
         return len(self.attempts) + self.unlisted
 
     def to_summary(self) -> Heartbeat:
-        """Return the facts about the worker alone: the lists of each worker may have thousands of items."""
+        """Return a copy without the host attributes and the lists that can hold thousands of items."""
         return self.model_copy(update={"attempts": [], "ended": [], "lost": [], "attributes": None})

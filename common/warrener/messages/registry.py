@@ -1,4 +1,7 @@
-"""Every kind of message that travels by the broker, for its documentation. Those of gossip are defined elsewhere."""
+"""A registry of all message types that are sent through the broker, used to generate their documentation.
+
+Gossip messages are defined elsewhere.
+"""
 
 from warrener.messages import control, dispatches, events, heartbeats, reports, sensors, submissions
 from warrener.messages.base import MessageBody

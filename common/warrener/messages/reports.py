@@ -1,6 +1,6 @@
-"""From workers to schedulers: claims, and reports of attempts that ended.
+"""Messages from workers to schedulers: claims, reports of finished attempts, and log chunks.
 
-Logs of attempts: pieces for the store, and whole logs on demand.
+The module also defines the request and the response with which a gateway reads a full log from a worker.
 """
 
 from __future__ import annotations
@@ -25,17 +25,23 @@ from warrener.messages.base import (
 from warrener.messages.usage import ProgressReport, ResourceUsage
 
 MAX_REPORT_BATCH_SIZE = 500
-"""The most claims, or reports, of one message."""
+"""The maximum number of claims or reports in one message."""
 
 
 class Claim(AttemptModel):
-    """May I have this attempt? `token` is that of a direct order that took long or came again."""
+    """A worker's request to run an attempt.
+
+    `token` is set if the attempt came in a direct dispatch that was delayed or redelivered.
+    """
 
     token: Token | None = None
 
 
 class ClaimBatch(MessageBody):
-    """Claims of one worker, to the shard of the first. `seq` counts this boot's claims messages."""
+    """A batch of claims from one worker, sent to the shard of the first claim.
+
+    `seq` numbers the claim messages of one worker instance.
+    """
 
     kind: Literal["claims/1"] = "claims/1"
     worker: WorkerNameText
@@ -46,7 +52,7 @@ class ClaimBatch(MessageBody):
 
 
 class AttemptOutcome(StrEnum):
-    """How an attempt ended, by the word of its worker."""
+    """The outcome of an attempt, as reported by its worker."""
 
     SUCCEEDED = "succeeded"
     FAILED = "failed"
@@ -54,7 +60,10 @@ class AttemptOutcome(StrEnum):
 
 
 class AttemptReport(AttemptModel):
-    """How one attempt ended. `token` is the claim token, or the direct order's token if it was never claimed."""
+    """The result of one attempt.
+
+    `token` is the claim token, or the token from the direct dispatch if the attempt was never claimed.
+    """
 
     token: Token
     outcome: AttemptOutcome
@@ -64,17 +73,18 @@ class AttemptReport(AttemptModel):
     exit_code: ExitCode | None = None
     seconds: Seconds = 0.0
     blames_host: bool = False
-    """Whether the worker blames its host for a failure: the disk is full, no process can be started."""
+    """Whether the host caused the failure, for example because its disk is full or it cannot start processes."""
     used: ResourceUsage | None = None
     progress: ProgressReport | None = None
     begun: bool = True
-    """False: the grant came too late to begin, so the attempt had no effect."""
+    """Whether the attempt started. It is false if the grant arrived too late, so that the attempt had no effect."""
 
 
 class ReportBatch(MessageBody):
-    """Reports of one worker, to the shard of the first or the home that their orders named.
+    """A batch of reports from one worker.
 
-    `boot` is the life in which these attempts ran.
+    It is sent to the `home` shard of the dispatches, or else to the shard of the first report. `boot` is the ID of the
+    worker instance that ran the attempts.
     """
 
     kind: Literal["reports/1"] = "reports/1"
@@ -84,15 +94,14 @@ class ReportBatch(MessageBody):
 
 
 MAX_LOG_CHUNK_CHARS = 64 * 1024
-"""Characters in the longest piece of a log."""
+"""The maximum number of characters in a log chunk."""
 
 
 class LogChunk(AttemptModel):
-    """A piece of an attempt's log, at an offset (in characters) of its stream.
+    """A chunk of an attempt's log. Late and duplicate chunks are harmless.
 
-    A late or doubled piece does no harm.
-
-    `token` is that of the report. `at` is the offset in both streams together, in the order in which they were read.
+    `offset` is the position in the chunk's own stream, in characters. `at` is the position in both streams combined, in
+    the order in which they were read. `token` is the same token as in the attempt's report.
     """
 
     token: Token
@@ -103,7 +112,7 @@ class LogChunk(AttemptModel):
 
 
 class LogBatch(MessageBody):
-    """Pieces of logs from one worker. They go to the queue of the reports of their attempts, before these."""
+    """A batch of log chunks from one worker. It is sent to the same queue as the attempts' reports, ahead of them."""
 
     kind: Literal["logs/1"] = "logs/1"
     worker: WorkerNameText
@@ -112,16 +121,16 @@ class LogBatch(MessageBody):
 
 
 class FullLogChunk(MessageModel):
-    """A piece of one stream."""
+    """A chunk of one output stream in a full log."""
 
     stream: Literal["stdout", "stderr"]
     text: str = Field(max_length=MAX_LOG_CHUNK_CHARS)
 
 
 class FullLogRequest(MessageBody, AttemptModel):
-    """A gateway asks a worker for the whole log of an attempt, page by page.
+    """A gateway's request to a worker for one page of an attempt's full log.
 
-    The answer goes to the topic `whole.<token>`.
+    The response is published to the topic `whole.<token>`.
     """
 
     kind: Literal["ask-whole-log/1"] = "ask-whole-log/1"
@@ -131,11 +140,10 @@ class FullLogRequest(MessageBody, AttemptModel):
 
 
 class FullLogPage(MessageBody):
-    """A page of a whole log.
+    """One page of an attempt's full log.
 
-    `next` is where the following one starts; None after the last one.
-
-    `kept` is false if the site has no more of this log than the store.
+    `next` is the start of the following page, or `None` on the last page. `kept` is false if the site has no more of
+    this log than the database has.
     """
 
     kind: Literal["whole-log/1"] = "whole-log/1"

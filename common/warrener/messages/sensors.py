@@ -1,4 +1,7 @@
-"""Looks: the dispatcher asks a worker for a file, a URL, or the job of a framework. They take no slot."""
+"""Sensor checks, with which the event processor has a worker poll a file, a URL or an external job.
+
+A sensor check does not occupy a slot.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +15,16 @@ from warrener.messages.base import InstanceIdText, MessageBody, MessageModel
 
 MAX_SENSOR_CHECKS = 10
 SENSOR_CHECK_TIMEOUT_S = 20.0
-"""A look that takes longer counts as a fault of its target."""
+"""The timeout of a sensor check. Exceeding it counts as a failure of the checked target."""
 _Location = Annotated[str, Field(max_length=2_000)]
 
 
 class SensorCheck(MessageModel):
-    """One look. `at` is a place, or the id of a job, which `end` kills first; `job` is as it was launched."""
+    """One sensor check.
+
+    `at` is the location of a file, a URL, or the ID of an external job. A check of type `end` kills the job first.
+    `job` is the job as it was launched.
+    """
 
     what: Literal["file", "http", "job", "end"]
     at: _Location
@@ -27,10 +34,11 @@ class SensorCheck(MessageModel):
 
 
 class SensorResult(MessageModel):
-    """The result of a look.
+    """The result of a sensor check.
 
-    A place is `there` or `absent`, and its `mark` changes when it does. A job is `running`, has `succeeded` or
-    `failed`, or is `absent`. `down`: the target cannot be asked now. `refused`: this worker must not ask it.
+    A file or URL is `there` or `absent`, and its `mark` changes whenever it is modified. An external job is `running`,
+    `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `refused` means that
+    this worker is not allowed to access it.
     """
 
     state: Literal["there", "absent", "running", "succeeded", "failed", "down", "refused"]
@@ -40,7 +48,10 @@ class SensorResult(MessageModel):
 
 
 class SensorCheckRequest(MessageBody):
-    """Looks for one life of a worker, straight into its control queue. Signed as orders are."""
+    """A batch of sensor checks, sent directly to the control queue of one worker instance.
+
+    It is signed like a dispatch.
+    """
 
     kind: Literal["ask-looks/1"] = "ask-looks/1"
     boot: InstanceIdText
@@ -49,7 +60,7 @@ class SensorCheckRequest(MessageBody):
 
 
 class SensorCheckResponse(MessageBody):
-    """The answer, in the order of the looks, under `look.<worker>.<token>`."""
+    """The results of sensor checks, in request order. They are published to the topic `look.<worker>.<token>`."""
 
     kind: Literal["sightings/1"] = "sightings/1"
     sightings: list[SensorResult] = Field(max_length=MAX_SENSOR_CHECKS)

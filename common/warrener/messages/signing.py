@@ -1,16 +1,17 @@
-"""Proof instead of belief: for submissions, for orders, and for the holders of attempts.
+"""The keys, signatures and tokens that authenticate submissions, dispatches and the workers that hold attempts.
 
-* Submissions carry HMAC-SHA256 of the body under the submit key, in the header `signature` (hex).
-* Orders carry an Ed25519 signature (RFC 8032) of the body, in the same header. Workers have the public key only.
-* A claim token is the first 128 bits of HMAC-SHA256(claim key, incarnation, attempt, worker, boot), in hex, never
-  stored: each owner of the shard derives it again. A direct call's order carries the token of (attempt, app). The
-  incarnation is a number that grows whenever a backup is brought back, and is left out until then.
+* A submission carries an HMAC-SHA256 of its body, computed with the submit key, as hex in the header `signature`.
+* A dispatch carries an Ed25519 signature (RFC 8032) of its body in the same header. Workers have only the public key.
+* A claim token is the first 128 bits, in hex, of HMAC-SHA256(claim key, incarnation, attempt, worker, instance ID). It
+  is never stored, because any leader of the shard can derive it again. The dispatch of a direct call carries a token
+  derived from the attempt and the app instead. The incarnation is a number that increases whenever a backup is
+  restored. It is omitted until the first restore.
+* A gossip broadcast starts with an Ed25519 signature (see `encode_signed`), because every member of the gossip pool can
+  broadcast but only some are trusted.
 
-The keys of a deployment are files of one folder, mode 0600: `submit.key`, `claims.key`, `orders.key`, `orders.pub`, and
-`gossip.key`, which encrypts the words of Serf's agents. A worker host needs `orders.pub`, and `gossip.key` if an agent
-runs there, a submitting client `submit.key` alone.
-
-Messages to the whole gossip pool, with a proof: every member can speak there, but only some may be believed.
+An installation's keys are files with mode 0600 in one directory: `submit.key`, `claims.key`, `orders.key`,
+`orders.pub`, and `gossip.key`, which encrypts the traffic between Serf agents. A worker host needs `orders.pub`, and
+also `gossip.key` if it runs an agent. A client that submits through the broker needs only `submit.key`.
 """
 
 from __future__ import annotations
@@ -36,15 +37,15 @@ from warrener.fs.safe_io import read_text_limited
 from warrener.messages.base import MessageBody, decode, encode
 
 MAX_KEY_FILE_BYTES = 4096
-"""A key file holds 64 hexadecimal digits."""
+"""The read limit for a key file. A valid file contains only 64 hexadecimal digits."""
 
 SIGNATURE_HEADER = "signature"
 _TOKEN_CACHE_SIZE = 10_000
-"""How many tokens are kept: an attempt is asked for its own when it is ordered, at each heartbeat, and at its end."""
+"""The number of cached tokens. An attempt's token is needed at dispatch, at every heartbeat, and at its end."""
 
 
 class SubmitKey:
-    """The submit key: clients that may submit share it with the schedulers."""
+    """The secret that signs submissions. It is shared by the schedulers and the clients that may submit."""
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
@@ -53,7 +54,7 @@ class SubmitKey:
         return hmac.new(self._secret, body, hashlib.sha256).hexdigest()
 
     def verify(self, body: bytes, signature: str) -> None:
-        """Raise Forged unless the signature is of this body and key."""
+        """Raise `ForgedMessageError` unless the signature matches this body and key."""
         if not hmac.compare_digest(self.sign(body).encode(), signature.encode()):
             raise ForgedMessageError(
                 "a submission whose signature does not fit: was it signed with this deployment's submit.key?"
@@ -61,7 +62,7 @@ class SubmitKey:
 
 
 class ClaimKey:
-    """Held by schedulers; derives the tokens."""
+    """The secret from which claim tokens are derived. Only schedulers have it."""
 
     def __init__(self, secret: bytes, incarnation: int = 0) -> None:
         self._secret = secret
@@ -70,7 +71,7 @@ class ClaimKey:
         self.direct_token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_direct_token)
 
     def for_incarnation(self, incarnation: int) -> ClaimKey:
-        """Return the key of another incarnation."""
+        """Return a key with the same secret for a different incarnation."""
         return ClaimKey(self._secret, incarnation)
 
     def _derive_claim_token(self, ref: AttemptRef, worker: WorkerName, instance_id: InstanceId) -> str:
@@ -86,18 +87,18 @@ class ClaimKey:
 
 
 def is_same_token(first: str, second: str) -> bool:
-    """Compare in constant time."""
+    """Return whether two tokens are equal, comparing them in constant time."""
     return hmac.compare_digest(first.encode(), second.encode())
 
 
 class DispatchSigner:
-    """Held by schedulers."""
+    """The private key with which schedulers sign dispatches."""
 
     def __init__(self, private: Ed25519PrivateKey) -> None:
         self._private = private
         public = private.public_key().public_bytes_raw()
         self.kid = hashlib.blake2b(public, digest_size=8).hexdigest()
-        """Names the key for programs with several."""
+        """The key ID, with which a receiver that has several keys can select the right one."""
 
     def sign(self, body: bytes) -> str:
         return self._private.sign(body).hex()
@@ -107,13 +108,13 @@ class DispatchSigner:
 
 
 class DispatchVerifier:
-    """Held by workers."""
+    """The public key with which workers verify dispatches."""
 
     def __init__(self, public: Ed25519PublicKey) -> None:
         self._public = public
 
     def verify(self, body: bytes, signature: str) -> None:
-        """Raise Forged unless a scheduler of this deployment signed this body."""
+        """Raise `ForgedMessageError` unless a scheduler of this installation signed the body."""
         try:
             self._public.verify(bytes.fromhex(signature), body)
         except (InvalidSignature, ValueError):
@@ -124,7 +125,7 @@ class DispatchVerifier:
 
 @dataclass(frozen=True, slots=True)
 class SchedulerKeys:
-    """All keys of a scheduler. `past`: the claim keys of earlier incarnations."""
+    """All keys that a scheduler needs. `previous_claim_keys` holds the claim keys of earlier incarnations."""
 
     submit: SubmitKey
     claims: ClaimKey
@@ -132,13 +133,13 @@ class SchedulerKeys:
     previous_claim_keys: tuple[ClaimKey, ...] = ()
 
     def for_incarnations(self, incarnations: Iterable[int]) -> SchedulerKeys:
-        """Return the keys of a deployment after backups were brought back, by the numbers of its incarnations."""
+        """Return the keys to use after backups were restored, given the installation's incarnation numbers in order."""
         *previous, claims = self.claims, *(self.claims.for_incarnation(number) for number in incarnations)
         return replace(self, claims=claims, previous_claim_keys=tuple(previous))
 
 
 def create_keys(directory: Path) -> None:
-    """Write the keys of a new deployment; existing keys stay as they are."""
+    """Generate the key files of a new installation. Existing files are not overwritten."""
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     private = Ed25519PrivateKey.generate()
     _write_if_missing(directory / "submit.key", secrets.token_hex(32).encode())
@@ -146,34 +147,38 @@ def create_keys(directory: Path) -> None:
     _write_if_missing(directory / "gossip.key", secrets.token_hex(32).encode())
     _write_if_missing(directory / "orders.key", private.private_bytes_raw().hex().encode())
     signer = _load_signer(directory)
-    public = signer._private.public_key().public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)  # noqa: SLF001 - same module
+    # the class is defined in this module
+    public = signer._private.public_key().public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)  # noqa: SLF001
     _write_if_missing(directory / "orders.pub", public.hex().encode())
 
 
 def read_keys(directory: Path) -> SchedulerKeys:
-    """Read the keys of a scheduler; raises InvalidSettings with the file and what to do."""
+    """Read a scheduler's keys. A missing or invalid file raises `InvalidSettingsError` with advice on fixing it."""
     return SchedulerKeys(
         read_submit_key(directory), ClaimKey(_read_secret(directory / "claims.key")), _load_signer(directory)
     )
 
 
 def read_submit_key(directory: Path) -> SubmitKey:
-    """Read the key of a client that submits; raises InvalidSettings."""
+    """Read the key that signs submissions. A missing or invalid file raises `InvalidSettingsError`."""
     return SubmitKey(_read_secret(directory / "submit.key"))
 
 
 def read_verifier(directory: Path) -> DispatchVerifier:
-    """Read the key of a worker; raises InvalidSettings."""
+    """Read the public key that verifies dispatches. A missing or invalid file raises `InvalidSettingsError`."""
     return DispatchVerifier(Ed25519PublicKey.from_public_bytes(_read_hex(directory / "orders.pub")))
 
 
 def read_signer(directory: Path) -> DispatchSigner:
-    """Read the key that signs orders and the deployment's addresses; raises InvalidSettings."""
+    """Read the private key that signs dispatches and the installation's advertised addresses.
+
+    A missing or invalid file raises `InvalidSettingsError`.
+    """
     return _load_signer(directory)
 
 
 def read_gossip_key(path: Path) -> bytes:
-    """Read the key of a Serf agent; raises InvalidSettings."""
+    """Read the key that encrypts gossip. A missing or invalid file raises `InvalidSettingsError`."""
     return _read_secret(path)
 
 
@@ -182,7 +187,7 @@ def _load_signer(directory: Path) -> DispatchSigner:
 
 
 def _write_if_missing(path: Path, content: bytes) -> None:
-    """Create a file as a whole, or leave an existing one: two programs may do this at the same time."""
+    """Create a file atomically unless it already exists. Two processes may safely do this at the same time."""
     temp_path = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
     descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "wb") as file:
@@ -214,7 +219,7 @@ def _read_hex(path: Path) -> bytes:
         ) from None
     except (OSError, ValueError) as error:
         raise InvalidSettingsError(f"cannot read the key {path}: {error}") from error
-    if len(content) != 32:  # noqa: PLR2004 - Ed25519 keys and our secrets alike
+    if len(content) != 32:  # noqa: PLR2004 - the length of Ed25519 keys and of our own secrets
         raise InvalidSettingsError(f"the key {path} has {len(content)} bytes; it should have 32")
     return content
 
@@ -223,13 +228,21 @@ B = TypeVar("B", bound=MessageBody)
 
 
 def encode_signed(body: MessageBody, signer: DispatchSigner) -> bytes:
-    """Write a body behind its signature. The body names its kind, so that it passes for no other message."""
+    """Serialize a body and prefix it with its signature.
+
+    The signed body includes its kind, so it cannot be passed off as another type of message.
+    """
     raw = encode(body)
     return signer.sign(raw).encode() + b"\n" + raw
 
 
 def decode_signed(payload: bytes, verifier: DispatchVerifier, expected: type[B]) -> B:
-    """Read such a message; raises Forged or InvalidMessage."""
+    """Verify and parse a payload that was created by `encode_signed`.
+
+    Raises:
+        ForgedMessageError: If the signature is invalid.
+        InvalidMessageError: If the body is not a valid message of the expected type.
+    """
     signature, _, raw = payload.partition(b"\n")
     try:
         verifier.verify(raw, signature.decode())

@@ -1,4 +1,4 @@
-"""Between clients and schedulers: submissions, and how they are answered."""
+"""Messages between clients and schedulers: submissions, their replies, and cancellations."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from warrener.messages.base import (
 )
 
 MAX_RUNS_PER_MESSAGE = 10_000
-"""The most runs in one message."""
+"""The maximum number of runs in one message."""
 
 
 class RunSubmission(MessageModel):
-    """One run asked for. The same `owner` and `key` always give the same run."""
+    """A request for one run. Requests with the same owner and `key` always resolve to the same run."""
 
     key: KeyText
     params: dict[str, Json] = Field(default_factory=dict)
@@ -35,16 +35,19 @@ class RunSubmission(MessageModel):
     tags: list[TagText] = Field(default_factory=list, max_length=MAX_TAGS)
     note: NoteText = ""
     task_class: NameText | None = None
-    """The class of all its tasks."""
+    """The task class for all tasks of the run."""
     not_before: UtcDatetime | None = None
     expires: UtcDatetime | None = None
-    """It is cancelled if none of its tasks has started by then."""
+    """The time at which the run is cancelled if none of its tasks has started."""
     project: ProjectText | None = None
-    """The project of this run, if it is not that of the message."""
+    """The run's project, if it differs from the project of the message."""
 
 
 class SubmitMessage(MessageBody):
-    """Runs of one workflow. Answered by `accepted/1` on `reply_to` after the commit, if that is set."""
+    """A submission of one or more runs of a workflow.
+
+    If the AMQP property `reply_to` is set, the scheduler sends an `accepted/1` reply there after the commit.
+    """
 
     kind: Literal["submit/1"] = "submit/1"
     owner: NameText
@@ -54,9 +57,10 @@ class SubmitMessage(MessageBody):
 
 
 class SubmissionResult(MessageModel):
-    """The answer to one request: a run (new, or the one of an earlier request with this key), or the problems.
+    """The result for one requested run: its ID, or the problems that caused its rejection.
 
-    So a client may also repeat a request to learn the state of its run.
+    If the key was used before, the result describes the existing run. A client can therefore repeat a request to get
+    the state of its run.
     """
 
     key: ShortString
@@ -67,14 +71,14 @@ class SubmissionResult(MessageModel):
 
 
 class SubmitReply(MessageBody):
-    """The answer to `submit/1`, in the order of its runs; sent after the commit."""
+    """The reply to `submit/1`, with one result per run in request order. It is sent after the commit."""
 
     kind: Literal["accepted/1"] = "accepted/1"
     results: list[SubmissionResult] = Field(max_length=MAX_RUNS_PER_MESSAGE)
 
 
 class CancelRunsMessage(MessageBody):
-    """Runs that are to be cancelled. It needs the same key and authority as a submission."""
+    """A request to cancel runs. It requires the same key and permissions as a submission."""
 
     kind: Literal["cancel/1"] = "cancel/1"
     owner: NameText

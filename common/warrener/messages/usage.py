@@ -1,4 +1,4 @@
-"""The usage and the progress of an attempt: parts of reports, heartbeats, events and answers."""
+"""Models for the resource usage and progress of an attempt, used in reports, heartbeats, events and API responses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ProgressFraction = Annotated[float, Field(ge=0, le=1, allow_inf_nan=False)]
 
 
 class RequestedResources(MessageModel):
-    """The resources that an attempt asked for."""
+    """The resources that an attempt requested."""
 
     cpus: Annotated[float, Field(ge=0, le=MAX_INT32, allow_inf_nan=False)] | None = None
     memory_bytes: SequenceNumber | None = None
@@ -25,32 +25,32 @@ class RequestedResources(MessageModel):
 
 
 class ResourceUsage(MessageModel):
-    """The resources that an attempt used with all of its processes, beside those that it asked for."""
+    """The resources that all processes of an attempt used, together with the resources that it requested."""
 
     memory_bytes: SequenceNumber | None = None
-    """The most memory at a time."""
+    """The peak memory usage."""
     cpu_s: Seconds | None = None
     read_bytes: SequenceNumber | None = None
-    """From disks."""
+    """The number of bytes read from disk."""
     written_bytes: SequenceNumber | None = None
     asked: RequestedResources = RequestedResources()
 
 
 class ProgressReport(MessageModel):
-    """How far an attempt is: a share from 0 to 1, if it knows one, and its words."""
+    """The progress of an attempt: the completed fraction from 0 to 1, if it is known, and a status message."""
 
     share: ProgressFraction | None = None
     words: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH), SanitizeForStorage] = ""
     left_s: Seconds | None = None
-    """How long it will still take at its pace so far, counted from the sending."""
+    """The estimated remaining time at the rate so far, counted from when the report was sent."""
     waits: bool = False
-    """Whether the words say what it waits for: its target, say, or its files."""
+    """Whether the status message describes something that the attempt is waiting for, such as its target or files."""
     down: bool = False
-    """Whether it waits for a target that is out of reach."""
+    """Whether the attempt is waiting for an unreachable target."""
 
 
 class ProgressSnapshot(MessageModel):
-    """How far an attempt was at a moment, and when it will probably end."""
+    """The progress of an attempt at one point in time, and its estimated end time."""
 
     share: ProgressFraction | None = None
     words: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH)] = ""
@@ -60,7 +60,7 @@ class ProgressSnapshot(MessageModel):
 
 
 def parse_progress(text: str | None) -> ProgressSnapshot | None:
-    """Read a progress as the store keeps it; None for a damaged one, and without one."""
+    """Parse progress as stored in the database. Return `None` if the value is missing or corrupt."""
     try:
         return None if text is None else ProgressSnapshot.model_validate_json(text)
     except ValidationError:
@@ -68,7 +68,7 @@ def parse_progress(text: str | None) -> ProgressSnapshot | None:
 
 
 def parse_usage(text: str | None) -> ResourceUsage | None:
-    """Read the resources that an attempt has used, as the store keeps them; None for damaged ones, and without any."""
+    """Parse resource usage as stored in the database. Return `None` if the value is missing or corrupt."""
     try:
         return None if text is None else ResourceUsage.model_validate_json(text)
     except ValidationError:

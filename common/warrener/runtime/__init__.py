@@ -1,1 +1,1 @@
-"""The running of every program: signals, logs, health, its parts."""
+"""Infrastructure that every service uses: signal handling, logging, health checks and supervision of components."""
