@@ -63,18 +63,19 @@ __all__ = [
 _EXPORT_MODULES = {
     "AsyncClient": "warrener.client.async_client",
     "Client": "warrener.client.sync_client",
-    "RunAsked": "warrener.api.runs",
-    "Submissions": "warrener.relay.submissions",
+    "RunRequest": "warrener.api.runs",
+    "TransactionalSubmitter": "warrener.relay.submissions",
     "Task": "warrener.workflow.builder",
     "Worker": "warrener.worker.functions.worker",
     "Workflow": "warrener.workflow.builder",
     **dict.fromkeys(("last_progress", "progress"), "warrener.worker.functions.progress"),
     **dict.fromkeys(
         (
-            "Conflict", "GatewayUnavailable", "InvalidSettings", "InvalidWorkflow", "NotFound", "Overloaded", "Refused",
-            "TargetDown", "TaskFailed", "Unavailable", "WarrenerError", "ClientClosedError",
+            "ClientClosedError", "ConflictError", "GatewayUnavailableError", "InvalidRequestError",
+            "InvalidSettingsError", "InvalidWorkflowError", "NotFoundError", "OverloadedError", "TargetDownError",
+            "TaskFailedError", "UnavailableError", "WarrenerError",
         ),
-        "warrener.errors",
+        "warrener.core.errors",
     ),
 }  # fmt: skip
 

@@ -207,7 +207,7 @@ _get_task_change_values = attrgetter(
 
 def _build_task_getter(columns: Iterable[str]) -> Callable[[Any], tuple[Any, ...]]:
     """Return what reads the columns of a task; `lane` has its whole line."""
-    return attrgetter(*("line" if name == "lane" else name for name in columns))
+    return attrgetter(*("ready_queue" if name == "lane" else name for name in columns))
 
 
 _get_spec_values = attrgetter(*_SPEC_COLUMNS)
@@ -239,8 +239,9 @@ def _build_dead_letter_values(row: DeadLetterRow) -> tuple[Any, ...]:
     )  # fmt: skip
 
 
-_ALERT_COLUMNS = ("episode", *(field.name for field in fields(Alert)), "at")
-_get_alert_values = attrgetter(*_ALERT_COLUMNS[:-1])
+_ALERT_FIELDS = tuple(field.name for field in fields(Alert))
+_ALERT_COLUMNS = ("episode", *_ALERT_FIELDS, "at")
+_get_alert_values = attrgetter("incident", *_ALERT_FIELDS)
 
 
 def _build_alert_values(entry: tuple[Alert, datetime]) -> tuple[Any, ...]:
@@ -310,43 +311,43 @@ _EDITS = (
             _REVISION_COLUMNS,
         ),
     ),
-    _TableEdit("cut", "delete", needs, ("run", "upstream", "n"), tuple),
-    _build_insert_edit("edges", needs, tuple, upsert=True),
-    _TableEdit("old_items", "delete", items, ("run", "n", "first"), tuple),
+    _TableEdit("removed_needs", "delete", needs, ("run", "upstream", "n"), tuple),
+    _build_insert_edit("revised_needs", needs, tuple, upsert=True),
+    _TableEdit("removed_items", "delete", items, ("run", "n", "first"), tuple),
     _build_insert_edit("new_items", items, upsert=True),
     _build_insert_edit("new_maps", maps, upsert=True),
     _TableEdit("maps", "update", maps, ("run", "n", *_MAP_CHANGES), attrgetter("run", "n", *_MAP_CHANGES), guards=2),
     _build_insert_edit("attempts", attempts),
     _build_insert_edit("usage", usage, upsert=True),
-    _build_insert_edit("marks", run_annotations, tuple),
-    _build_insert_edit("posted", outbox, _build_outbox_values),
-    _TableEdit("sent", "delete", outbox, ("message_id",), lambda one: (one,)),
-    _build_insert_edit("handled", inbox, tuple),
-    _build_insert_edit("wanted", run_commands, lambda one: (get_run_shard(one.run), *one, None)),
-    _build_insert_edit("interventions", audit_entries),
-    _TableEdit("done", "delete", run_commands, ("id",), lambda one: (one,)),
-    _TableEdit("deferred", "update", run_commands, ("id", "deferred"), tuple, guards=1),
+    _build_insert_edit("annotations", run_annotations, tuple),
+    _build_insert_edit("outbox_messages", outbox, _build_outbox_values),
+    _TableEdit("sent_message_ids", "delete", outbox, ("message_id",), lambda one: (one,)),
+    _build_insert_edit("handled_messages", inbox, tuple),
+    _build_insert_edit("forwarded_commands", run_commands, lambda one: (get_run_shard(one.run), *one, None)),
+    _build_insert_edit("audit_entries", audit_entries),
+    _TableEdit("done_commands", "delete", run_commands, ("id",), lambda one: (one,)),
+    _TableEdit("deferred_commands", "update", run_commands, ("id", "deferred"), tuple, guards=1),
     _build_insert_edit("logs", logs, upsert=True, only_if_longer="text"),
-    _build_insert_edit("strays", stale_reports),
-    _build_insert_edit("parked", dead_letters, _build_dead_letter_values, ignore_conflicts=True),
+    _build_insert_edit("stale_reports", stale_reports),
+    _build_insert_edit("dead_letters", dead_letters, _build_dead_letter_values, ignore_conflicts=True),
     _TableEdit("alerts", "insert", alerts, _ALERT_COLUMNS, _build_alert_values),
-    _build_insert_edit("deaths", worker_crashes, ignore_conflicts=True),
-    _TableEdit("returned", "delete", worker_crashes, ("boot",), lambda one: (one,)),
-    _TableEdit("pardoned", "delete", worker_crashes, ("run",), lambda one: (one,)),
-    _build_insert_edit("penalties", quarantines, upsert=True),
-    _TableEdit("cleared", "delete", quarantines, ("host",), lambda one: (one,)),
-    _build_insert_edit("kept", retained_limits, tuple, upsert=True),
-    _TableEdit("given_back", "delete", retained_limits, ("run", "n", "name"), tuple),
-    _TableEdit("lapsed", "delete", holds, ("id", "until"), attrgetter("id", "until")),
-    _build_insert_edit("charges", share_usage, tuple, upsert=True),
+    _build_insert_edit("worker_crashes", worker_crashes, ignore_conflicts=True),
+    _TableEdit("revived_workers", "delete", worker_crashes, ("boot",), lambda one: (one,)),
+    _TableEdit("cleared_crash_counts", "delete", worker_crashes, ("run",), lambda one: (one,)),
+    _build_insert_edit("quarantines", quarantines, upsert=True),
+    _TableEdit("cleared_quarantines", "delete", quarantines, ("host",), lambda one: (one,)),
+    _build_insert_edit("retained_limits", retained_limits, tuple, upsert=True),
+    _TableEdit("released_limits", "delete", retained_limits, ("run", "n", "name"), tuple),
+    _TableEdit("expired_holds", "delete", holds, ("id", "until"), attrgetter("id", "until")),
+    _build_insert_edit("share_usage", share_usage, tuple, upsert=True),
     _TableEdit("schedules", "update", schedules, _SCHEDULE_COLUMNS, attrgetter(*_SCHEDULE_COLUMNS), guards=1),
     _TableEdit("backfills", "update", backfills, _BACKFILL_COLUMNS, attrgetter(*_BACKFILL_COLUMNS), guards=1),
-    _build_insert_edit("fires", occurrences, tuple, upsert=True),
-    _build_insert_edit("stirred", schedule_refreshes, tuple),
-    _TableEdit("heeded", "delete", schedule_refreshes, ("id",), lambda one: (one,)),
-    _build_insert_edit("memos", inbox_items),
+    _build_insert_edit("occurrences", occurrences, tuple, upsert=True),
+    _build_insert_edit("schedule_refreshes", schedule_refreshes, tuple),
+    _TableEdit("done_refreshes", "delete", schedule_refreshes, ("id",), lambda one: (one,)),
+    _build_insert_edit("inbox_items", inbox_items),
     _build_insert_edit("wakeups", wakeups),
-    _TableEdit("woken", "delete", wakeups, ("id",), lambda one: (one,)),
+    _TableEdit("done_wakeups", "delete", wakeups, ("id",), lambda one: (one,)),
 )
 TABLE_LOCK_ORDER = tuple(dict.fromkeys(["shards", *(part.table.name for part in _EDITS)]))
 """The tables in the order in which a scheduler locks them. A program that needs several tables for itself locks them in

@@ -506,8 +506,8 @@ limit_allocations = Table(
     Column("size", Integer, nullable=False),  # how much of the limit its attempts may take
     Column("used", Integer, nullable=False),  # how much they took when the row was written
     Column("wanted", Integer, nullable=False),  # how much more its waiting tasks would have taken
-    Column("heaviest", Integer, nullable=False),  # how much the heaviest of them takes
-    Column("looks", Integer, nullable=False),  # how often it was too small for that, in a row
+    Column("max_weight", Integer, nullable=False),  # how much the heaviest of them takes
+    Column("starved_rounds", Integer, nullable=False),  # how often it was too small for that, in a row
     PrimaryKeyConstraint("name", "scheduler"),
 )
 
@@ -515,8 +515,8 @@ quarantines = Table(
     "penalties",
     metadata,
     Column("host", Text, nullable=False),
-    Column("strikes", Integer, nullable=False),
-    Column("quarantines", Integer, nullable=False),
+    Column("failure_count", Integer, nullable=False),
+    Column("quarantine_count", Integer, nullable=False),
     Column("until", Timestamp),
     Column("reason", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
@@ -648,9 +648,9 @@ alerts = Table(
     Column("owner", Text, nullable=False),
     Column("text", Text, nullable=False),
     Column("cause", Text, nullable=False),
-    Column("look", Text, nullable=False),
+    Column("suggested_command", Text, nullable=False),
     Column("excerpt", Text, nullable=False),
-    Column("over", Boolean, nullable=False),  # this row is the recovery of an earlier one
+    Column("resolved", Boolean, nullable=False),  # this row is the recovery of an earlier one
     Column("at", Timestamp, nullable=False),
     # From here on it is the desk's, which every gossip program runs.
     Column("sorted_at", Timestamp),  # when it was given to letters, or found to be told already
@@ -858,7 +858,7 @@ journal = Table(
     Column("id", SmallInteger, primary_key=True, autoincrement=False),  # its one row is the lock
     Column("offset", BigInteger, nullable=False),
 )
-inbox_items = _build_table_from_row("memos", events.InboxItemRow, 1)
+inbox_items = _build_table_from_row("inbox_items", events.InboxItemRow, 1)
 wakeups = _build_table_from_row("wakeups", events.WakeupRow, 1)
 entries = _build_table_from_row("entries", events.JournalEntryRow, 1, "topic offset", "key topic offset", "due_at")
 datasets = _build_table_from_row("datasets", events.DatasetRow, 1, "due_at")
@@ -868,12 +868,12 @@ versions = _build_table_from_row(
 reads = _build_table_from_row("reads", events.DatasetReadRow, 2, "offset")
 links = _build_table_from_row("links", events.TopicLinkRow, 3, "topic role")
 consumers = _build_table_from_row("consumers", events.ConsumerRow, 1, "due_at")
-deliveries = _build_table_from_row("uptakes", events.DeliveryRow, 2, "consumer outcome offset", "key", "offset")
-pending_batches = _build_table_from_row("gatherings", events.PendingBatchRow, 2, "consumer due_at")
+deliveries = _build_table_from_row("deliveries", events.DeliveryRow, 2, "consumer outcome offset", "key", "offset")
+pending_batches = _build_table_from_row("pending_batches", events.PendingBatchRow, 2, "consumer due_at")
 waits = _build_table_from_row("waits", events.WaitRow, 1, "run", "due_at")
 interests = _build_table_from_row("interests", events.WaitInterestRow, 3, "wait")
-inherited_urgencies = _build_table_from_row("loans", events.InheritedUrgencyRow, 1)
+inherited_urgencies = _build_table_from_row("inherited_urgencies", events.InheritedUrgencyRow, 1)
 results = _build_table_from_row("results", events.CacheEntryRow, 1, "root", "due_at")
-cache_stats = _build_table_from_row("tallies", events.CacheStatsRow, 1)
+cache_stats = _build_table_from_row("cache_stats", events.CacheStatsRow, 1)
 circuits = _build_table_from_row("circuits", Circuit, 1)
 subscriptions = _build_table_from_row("subscriptions", events.SubscriptionRow, 1)

@@ -154,7 +154,7 @@ class InboxHandler:
 
 log = structlog.get_logger(__name__)
 
-_BATCH_SIZES = {"memos": 500, "waits": 300, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
+_BATCH_SIZES = {"inbox_items": 500, "waits": 300, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
 _QUARANTINE_DURATION = _SENSOR_RESULT_TTL = timedelta(minutes=1)
 _BUSY_RUN_PENALTY, _MAX_EXCLUDED = timedelta(seconds=5), 200
 _RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
@@ -209,10 +209,10 @@ class EventProcessor:
                 raise
             except Exception as error:  # noqa: BLE001 - a damaged row must not stop the others
                 await self._isolate_failure(table, error)
-        if "memos" in due_times and due_times["memos"] <= now:
+        if "inbox_items" in due_times and due_times["inbox_items"] <= now:
             due_times = await self._store.read(lambda tx: tx.events.get_next_due_times())
             if not self._is_behind:  # nearly every tick writes a memo, and an urgent one calls
-                due_times["memos"] = now + _INBOX_BATCH_DELAY
+                due_times["inbox_items"] = now + _INBOX_BATCH_DELAY
         return min(due_times.values(), default=None)
 
     async def handle_sensor_results(self, results: Mapping[str, tuple[SensorRequest, SensorResult]]) -> None:
@@ -248,7 +248,7 @@ class EventProcessor:
     def _process_table(self, table: str, journal: EventJournal) -> None:
         rows, limit = journal.rows, self._batch_sizes[table]
         match table:
-            case "memos":
+            case "inbox_items":
                 items, is_last_page = rows.list_inbox_items(limit)
                 self._is_behind = True
                 self._is_behind = not (InboxHandler(journal, items).handle_all() and is_last_page)
@@ -327,7 +327,7 @@ class EventProcessor:
 def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None, journal: EventJournal) -> None:
     """Get the first row of a table, or the consumer that had the last turn, out of the way, and tell the admins."""
     rows, message, name, excerpt = journal.rows, f"the dispatcher cannot work with it: {error_text}", table, ""
-    for item in rows.list_inbox_items(1)[0] if table == "memos" else ():
+    for item in rows.list_inbox_items(1)[0] if table == "inbox_items" else ():
         rows.inbox_items.delete([item.id])
         name, excerpt = f"the memo {item.about} {item.subject}", item.body
     for wait in rows.waits.list_due(journal.now, 1) if table == "waits" else ():

@@ -16,13 +16,8 @@ from warrener.db.rows.runs import RunRow
 from warrener.scheduling.partitions import validate_partition_path
 from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, parse_window
 from warrener.workflow.spec.data import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
-from warrener.workflow.templates.compiler import (
-    TEMPLATE_OPEN,
-    Template,
-    compile_expression,
-    compile_template,
-    evaluate_condition,
-)
+from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflow.templates.compiler import Template, compile_expression, compile_template, evaluate_condition
 from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, to_text
 from warrener.workflow.templates.time_filters import to_zoned_time
 

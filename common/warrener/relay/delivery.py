@@ -155,7 +155,7 @@ def _parse_submission(body: str, signature: str, key: SubmitKey) -> SubmitMessag
     try:
         return SubmitMessage.model_validate_json(body)
     except ValidationError:
-        raise InvalidMessageError("its body is no submit/1; write it by warrener.Submissions") from None
+        raise InvalidMessageError("its body is no submit/1; write it by warrener.TransactionalSubmitter") from None
 
 
 async def _submit(

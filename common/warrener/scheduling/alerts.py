@@ -4,7 +4,7 @@
 
 A program with a store writes an alert in the transaction of its cause (`Changes.alerts`, in a scheduler `tick.alert`).
 A program without a store sends it as `alert/1` (`warrener.runtime.messaging`). Raising an open alert again only changes
-a count, so no program has to remember its alerts. An alert with `over=True` ends the episode; without an episode it has
+a count, so no program has to remember its alerts. An alert with `resolved=True` ends the episode; without an episode it has
 no effect.
 
 A new kind is a line of `AlertKind` and one of `RULES`, and nothing else.
@@ -45,7 +45,7 @@ class Severity(StrEnum):
 
 
 class AlertKind(StrEnum):
-    """The kinds of alerts. The recovery of each is the same kind with `over=True`."""
+    """The kinds of alerts. The recovery of each is the same kind with `resolved=True`."""
 
     MEMBER_FAILED = "member-failed"  # gossip: a host died or cannot be reached; over: it is back, or out of the pool
     MEMBER_LEFT = "member-left"  # gossip: a host left as planned; over: it joined again
@@ -181,7 +181,7 @@ class Alert:
         set_field(
             self, "severity", Severity(self.severity) if self.severity else get_alert_kind_info(self.kind).severity
         )
-        for name in ("text", "cause", "look"):
+        for name in ("text", "cause", "suggested_command"):
             set_field(self, name, redact_secrets(to_single_line(getattr(self, name), MAX_LINE_LENGTH)))
         for name in ("site", "owner", "project"):
             set_field(self, name, to_single_line(getattr(self, name), MAX_SUBJECT_LENGTH))

@@ -24,13 +24,12 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from io import StringIO
 from itertools import islice
 from pathlib import Path
-from pathlib import Path as FilePath
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import yaml
 
@@ -41,15 +40,7 @@ from warrener.fs.confined import ConfinedDirectory, UnreadableFileError
 from warrener.fs.safe_io import read_text_limited
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.spec.workflow import get_size_error
-from warrener.workflow.templates.compiler import TEMPLATE_OPEN
-
-if TYPE_CHECKING:
-    import yaml
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from warrener.core.json_utils import Json
-
+from warrener.workflow.templates import TEMPLATE_OPEN
 
 ITEM_FILE_FIELDS = ("lines", "json_lines")
 """The fields of `for_each` that name a file."""
@@ -208,7 +199,7 @@ _STRING_TAGS = {"!", "tag:yaml.org,2002:str"}
 
 
 def load_workflow(
-    path_or_text: FilePath | str,
+    path_or_text: Path | str,
     source: str | None = None,
     check: Callable[[WorkflowDefinition], Iterable[Problem]] = lambda _: (),
     overrides: Mapping[str, Json] | None = None,
@@ -218,7 +209,7 @@ def load_workflow(
     Raises InvalidWorkflow with all problems as `source:line: where: what`; `source` defaults to the path as
     given. `check` may find problems of a workflow that is right by itself. `top` replaces fields at its top.
     """
-    if isinstance(path_or_text, FilePath):
+    if isinstance(path_or_text, Path):
         name = source or str(path_or_text)
         text = read_source_file(path_or_text, name)
     else:
@@ -229,7 +220,7 @@ def load_workflow(
     if not isinstance(value, dict):
         raise InvalidWorkflowError([f"{name}:1: a workflow is a mapping with workflow: and tasks:"])
     locate = build_locator(name, lines)
-    if isinstance(path_or_text, FilePath):
+    if isinstance(path_or_text, Path):
         problems: list[Problem] = []
         directory = ConfinedDirectory(path_or_text.parent)
         value = inline_files(value, directory, lambda other: parse_yaml(directory.read(other), other)[0], problems)
@@ -241,7 +232,7 @@ def load_workflow(
     return definition
 
 
-def read_source_file(path: FilePath, name: str) -> str:
+def read_source_file(path: Path, name: str) -> str:
     """Return the text of a file; raises InvalidWorkflow."""
     try:
         return read_text_limited(path)

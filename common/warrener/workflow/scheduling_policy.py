@@ -41,7 +41,7 @@ from warrener.workflow.planning.plan import RunContext, RunPlan, TaskPlan, add_l
 from warrener.workflow.spec.base import SpecModel, validate_model
 from warrener.workflow.spec.policy import QueueOrder
 from warrener.workflow.spec.task import ClassName, LimitList
-from warrener.workflow.templates.compiler import TEMPLATE_OPEN
+from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.requirements import parse_requirement
 
 MAX_POLICY_BYTES = 1024 * 1024
@@ -386,7 +386,7 @@ def _get_class_overrides(
     )
     task_queue = add_limits(task.task_queue, [*_merge_class_limits(task, fields), *quota])
     text = policy.model_dump_json(exclude_defaults=True)
-    return {"lane": task_queue, "priority": priority, "policy": policy, "policy_text": text}
+    return {"task_queue": task_queue, "priority": priority, "policy": policy, "policy_json": text}
 
 
 def _merge_class_limits(task: TaskPlan, fields: TaskClassSpec) -> Iterator[LimitUse]:

@@ -72,8 +72,9 @@ from warrener.workflow.planning.target_settings import (
     validate_total_time,
 )
 from warrener.workflow.spec.base import NameRule, SpecModel, validate_model, validate_name
-from warrener.workflow.spec.kinds import APPLICATION_NAME_REGEX, TEMPLATE_OPEN, ResourcesSpec, validate_batch_option
+from warrener.workflow.spec.kinds import APPLICATION_NAME_REGEX, ResourcesSpec, validate_batch_option
 from warrener.workflow.spec.policy import TaskPolicy
+from warrener.workflow.templates import TEMPLATE_OPEN
 
 MAX_TARGETS_FILE_BYTES = 256 * 1024
 """The longest targets file, as JSON."""

@@ -112,10 +112,10 @@ def _top(
 
 
 for _part in (
-    submit, runs, tasks, run_control, run_control, tasks, init, submit, submit, import_,
+    submit, runs, tasks, run_control, init, import_,
     deploy, schedules, backfills, datasets, consumers, events, cache, circuits, subscriptions, provenance,
-    serve, workers, workers, limits,
-    policy, targets, discover, config, config, health, autoscaler, dead_letters, alerts, archive, backup, clean, doctor,
+    serve, workers, limits,
+    policy, targets, discover, config, health, autoscaler, dead_letters, alerts, archive, backup, clean, doctor,
     emails, relay,
 ):  # fmt: skip
     _part.register(app)

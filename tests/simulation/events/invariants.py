@@ -21,25 +21,28 @@ _MET = {
         AND conditions ->> '$[0].key' NOT IN (SELECT key FROM results WHERE output IS NULL)""",
 }
 _FORBIDDEN_ROWS = {
-    **{f"{table} are left": table for table in ("memos", "wakeups", "interests", "loans", "gatherings")},
+    **{
+        f"{table} are left": table
+        for table in ("inbox_items", "wakeups", "interests", "inherited_urgencies", "pending_batches")
+    },
     "a wait is open": "waits WHERE is_open",
     "a key has a leader": "results WHERE output IS NULL",
     "a run goes on": "runs WHERE finished_at IS NULL",
     "an announcement is undecided": """versions v JOIN links l ON l.topic = v.topic AND role = 'consumes'
         WHERE (l.name NOT LIKE '%latest' OR v.partition = '0') AND (l.name, v.offset) NOT IN
-        (SELECT consumer, offset FROM uptakes WHERE run IN (SELECT id FROM runs) OR outcome = 'superseded'
+        (SELECT consumer, offset FROM deliveries WHERE run IN (SELECT id FROM runs) OR outcome = 'superseded'
         OR (outcome = 'withdrawn' AND v.state = 'retracted'))""",
-    "the newest announcement has no run": """uptakes WHERE run IS NULL
+    "the newest announcement has no run": """deliveries WHERE run IS NULL
         AND offset = (SELECT max(offset) FROM versions WHERE topic LIKE '%made' AND partition = '0')""",
-    "a debounce has not waited for the silence": f"""uptakes u JOIN runs r ON r.id = u.run
+    "a debounce has not waited for the silence": f"""deliveries u JOIN runs r ON r.id = u.run
         WHERE r.workflow = 'calm' AND r.accepted_at < u.at + {DEBOUNCE_S}e6""",
-    "a debounce has dropped the last announcement": """uptakes WHERE outcome = 'superseded'
+    "a debounce has dropped the last announcement": """deliveries WHERE outcome = 'superseded'
         AND offset = (SELECT max(offset) FROM versions WHERE topic LIKE '%drafts')""",
     "a run has taken a retracted version": """reads r JOIN versions v USING (offset)
         JOIN entries e ON e.topic = v.topic AND e.key = v.partition
         WHERE v.state = 'retracted' AND e.offset > v.offset AND e.offset <= r.since""",
     "a triggered run has no announcement": """runs WHERE workflow IN ('each', 'batch', 'latest', 'calm')
-        AND id NOT IN (SELECT run FROM uptakes WHERE run NOT NULL)""",
+        AND id NOT IN (SELECT run FROM deliveries WHERE run NOT NULL)""",
 }
 _CACHE_LOOKUPS = "SELECT ticket, coalesce(progress ->> '$[0].counted', conditions ->> '$[0].counted') FROM waits"
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
@@ -89,14 +92,14 @@ class EventInvariantChecker:
     def _get_actual_and_expected(self) -> dict[str, tuple[object, object]]:
         """Return pairs of what there is, and what there should be."""
         counted = Counter(filter(None, self._cache_lookups.values()))
-        outcomes = "SELECT outcome FROM uptakes WHERE consumer = 'source:/' || ?"
+        outcomes = "SELECT outcome FROM deliveries WHERE consumer = 'source:/' || ?"
         return {
             "outcomes of events": ({source: self._query_sorted(outcomes, source) for source in OUTCOMES}, OUTCOMES),
             "signals": (self._query_sorted("SELECT key FROM entries WHERE topic LIKE '%/bell'"), ["0", "1"]),
             "versions of raw": (self._query_sorted("SELECT partition FROM versions WHERE topic LIKE '%/raw'"), RAW),
             "runs of each": (len(self._query("SELECT id FROM runs WHERE workflow = 'each'")), len(RAW)),
             "asked, returned, waited, executed": (
-                self._query("SELECT total(asked), total(returned), total(waited), total(executed) FROM tallies")[0],
+                self._query("SELECT total(asked), total(returned), total(waited), total(executed) FROM cache_stats")[0],
                 (counted.total(), counted["returned"], counted["waited"], counted["executed"]),
             ),
         }

@@ -98,7 +98,7 @@ def test_a_damaged_row_of_the_dispatcher_stops_no_other() -> None:
     for damage in (
         "UPDATE consumers SET rule = '[', due_at = 0",
         f"UPDATE waits SET conditions = '[' WHERE run = '{bad}'",
-        "INSERT INTO memos VALUES (99, 'wait', '', '[', 0)",
+        "INSERT INTO inbox_items VALUES (99, 'wait', '', '[', 0)",
     ):
         events_harness.transact(lambda tx, damage=damage: tx._connection.exec_driver_sql(damage))
     events_harness.client.announce("a")

@@ -42,7 +42,7 @@ from warrener.db.tables import (
 )
 from warrener.scheduling.alerts import Alert, Severity
 
-_ALERT_FIELDS = ("kind", "subject", "text", "severity", "site", "owner", "cause", "look", "excerpt", "over", "project")
+_ALERT_FIELDS = tuple(field.name for field in fields(Alert))
 _SEVERITIES = frozenset(Severity)
 _ALERT_ROW_FIELDS = (
     "id", "at", "episode", "sorted_at", "repeats", "over_at", "over_text", "acked_at", "acked_by", "note",
@@ -57,12 +57,12 @@ class SqlAlertQueries:
 
     def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
-        fields = {name: getattr(alert, name) for name in (*_ALERT_FIELDS, "episode")}
-        row = {**fields, "severity": str(alert.severity), "at": at, "message_id": message_id}
+        fields = {name: getattr(alert, name) for name in _ALERT_FIELDS}
+        row = {**fields, "episode": alert.incident, "severity": str(alert.severity), "at": at, "message_id": message_id}
         self._connection.execute(insert(alerts).values(row).on_conflict_do_nothing(index_elements=["message_id"]))
 
     def list(self, criteria: AlertFilter) -> Sequence[AlertRow]:
-        query = select(alerts).where(alerts.c.over == false())
+        query = select(alerts).where(alerts.c.resolved == false())
         if criteria.open:
             query = query.where(alerts.c.over_at.is_(None), alerts.c.acked_at.is_(None))
         if criteria.kinds:
@@ -113,7 +113,7 @@ class SqlAlertQueries:
         return {row.episode: _to_alert_row(row) for row in found}
 
     def list_unresolved(self, kind: str, limit: int, after: int = 0) -> Sequence[AlertRow]:
-        query = select(alerts).where(alerts.c.kind == kind, alerts.c.over == false(), alerts.c.over_at.is_(None))
+        query = select(alerts).where(alerts.c.kind == kind, alerts.c.resolved == false(), alerts.c.over_at.is_(None))
         query = query.where(alerts.c.id > after)
         return [_to_alert_row(row) for row in self._connection.execute(query.order_by(alerts.c.id).limit(limit))]
 

@@ -37,7 +37,10 @@ class SqlHostRestrictionQueries:
 
     def list_quarantines(self) -> Sequence[HostQuarantine]:
         rows = self._connection.execute(_PENALTIES)
-        return [HostQuarantine(row.host, row.strikes, row.quarantines, row.until, row.reason, row.at) for row in rows]
+        return [
+            HostQuarantine(row.host, row.failure_count, row.quarantine_count, row.until, row.reason, row.at)
+            for row in rows
+        ]
 
     def list_worker_crashes(self, shards: Collection[int]) -> Sequence[WorkerCrashRow]:
         rows = self._connection.execute(

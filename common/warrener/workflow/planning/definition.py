@@ -75,7 +75,8 @@ from warrener.workflow.spec.secrets import extract_secrets, validate_secret_para
 from warrener.workflow.spec.task import TaskSpec, apply_inheritance, get_limit_family
 from warrener.workflow.spec.template_checks import find_constant_date_formats, find_unrendered_templates
 from warrener.workflow.spec.triggers import find_self_loops, parse_trigger
-from warrener.workflow.templates.compiler import RUN_FIELDS, TEMPLATE_OPEN, TemplateReferences
+from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflow.templates.compiler import RUN_FIELDS, TemplateReferences
 from warrener.workflow.templates.filters import EvaluationBudget, TemplateError, check_cpu_limit
 
 T = TypeVar("T")

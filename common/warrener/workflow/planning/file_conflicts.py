@@ -20,8 +20,8 @@ from warrener.core.posix import normalize_path
 from warrener.core.validation import Problem, has_scheme
 from warrener.scheduling.joins import ON_CASE, ON_SUCCEEDED, JoinMode
 from warrener.workflow.planning.graph import Reachability, TaskEdges, are_mutually_exclusive
-from warrener.workflow.spec.kinds import TEMPLATE_OPEN
 from warrener.workflow.spec.task import TaskSpec
+from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import compile_template
 
 _MAX_SEARCH_STEPS = 200_000

@@ -13,7 +13,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from warrener.core.json_utils import Json
 from warrener.core.validation import JsonPath, Problem, convert_validation_error
-from warrener.workflow.spec.kinds import TEMPLATE_OPEN
+from warrener.workflow.templates import TEMPLATE_OPEN
 
 UNSUPPORTED_FIELDS = {
     "workflow": ("target",),

@@ -22,7 +22,8 @@ from warrener.scheduling.joins import ON_CASE, ON_EACH
 from warrener.scheduling.maps import MAX_MAP_ITEMS
 from warrener.scheduling.retries import Duration
 from warrener.workflow.spec.base import SpecModel, reject_unsupported_fields, validate_model
-from warrener.workflow.spec.kinds import TEMPLATE_OPEN, UNRENDERED_CONTEXT, RelativePath
+from warrener.workflow.spec.kinds import UNRENDERED_CONTEXT, RelativePath
+from warrener.workflow.templates import TEMPLATE_OPEN
 
 _PATH_ADAPTER = TypeAdapter(RelativePath)
 _PERCENT_PATTERN = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")

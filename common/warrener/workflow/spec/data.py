@@ -21,7 +21,8 @@ from warrener.scheduling.partitions import RequiredQuality, validate_partition_p
 from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, parse_window
 from warrener.workflow.spec.base import SpecModel, ensure_list
-from warrener.workflow.templates.compiler import TEMPLATE_OPEN, Template, compile_expression, compile_template
+from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflow.templates.compiler import Template, compile_expression, compile_template
 
 SELF_WORKFLOW = "self"
 EVENT_RETENTION = timedelta(days=30)

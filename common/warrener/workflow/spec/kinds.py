@@ -36,6 +36,7 @@ from warrener.core.validation import format_name, has_scheme, suggest_name
 from warrener.messages.base import DigestText
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
+from warrener.workflow.templates import TEMPLATE_OPEN
 
 MIN_RESOURCE_BYTES: Final = 1024**2
 """Less memory or disk than this is a forgotten unit."""
@@ -142,9 +143,6 @@ class ResourcesSpec(BaseModel):
 
 UNRENDERED_CONTEXT = {"unrendered": True}
 """The validation context of a section whose templates are not rendered."""
-
-TEMPLATE_OPEN = "{{"
-"""The beginning of a template."""
 
 LITERAL_FIELDS = {
     TaskKind.ENV: {"lock"},

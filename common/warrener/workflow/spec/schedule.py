@@ -66,13 +66,8 @@ from warrener.workflow.spec.base import SpecModel, ensure_list, validate_model
 from warrener.workflow.spec.params import ParamSpec, validate_param_value
 from warrener.workflow.spec.secrets import validate_secret_params
 from warrener.workflow.spec.triggers import find_data_references
-from warrener.workflow.templates.compiler import (
-    TEMPLATE_OPEN,
-    TemplateReferences,
-    compile_template,
-    iter_strings,
-    render_value,
-)
+from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflow.templates.compiler import TemplateReferences, compile_template, iter_strings, render_value
 from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
 from warrener.workflow.templates.time_filters import to_zoned_time
 

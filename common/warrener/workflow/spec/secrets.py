@@ -16,7 +16,8 @@ from warrener.core.credentials import SECRET_NAME_RULE, SECRET_PREFIX, is_secret
 from warrener.core.json_utils import Json
 from warrener.core.validation import JsonPath, Problem
 from warrener.workflow.spec.params import ParamSpec
-from warrener.workflow.templates.compiler import TEMPLATE_OPEN, iter_strings
+from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflow.templates.compiler import iter_strings
 
 _SINGLE_PARAM_PATTERN = re.compile(r"""\{\{\s*params(?:\.(\w+)|\[\s*(?:'([\w-]+)'|"([\w-]+)")\s*\])\s*\}\}""")
 _SECRET_SYNTAX_HINT = 'write the literal secret://NAME, or "{{ params.NAME }}" for a parameter of type secret'

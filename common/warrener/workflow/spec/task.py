@@ -55,7 +55,8 @@ from warrener.workflow.spec.policy import (
     StartTimeoutBase,
     TaskPolicy,
 )
-from warrener.workflow.templates.compiler import TEMPLATE_OPEN, compile_template
+from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflow.templates.compiler import compile_template
 
 
 def _parse_limits(value: Json) -> tuple[LimitUse, ...]:

@@ -50,7 +50,6 @@ from warrener.workflow.spec.control_flow import (
 from warrener.workflow.spec.data import apply_data_settings, parse_task_data
 from warrener.workflow.spec.external import EXTERNAL_FIELD, convert_to_call
 from warrener.workflow.spec.kinds import KIND_SPECS, UNRENDERED_CONTEXT, ResourcesSpec
-from warrener.workflow.spec.kinds import TEMPLATE_OPEN as KINDS_TEMPLATE_OPEN
 from warrener.workflow.spec.params import parse_params
 from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.spec.task import (
@@ -62,7 +61,7 @@ from warrener.workflow.spec.task import (
     merge_defaults,
     should_retry_whole_run,
 )
-from warrener.workflow.templates.compiler import TEMPLATE_OPEN
+from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.filters import check_cpu_limit
 
 _NON_TEMPLATE_FIELDS = {"function", "once", "manager", "lock", "time", "program", "target", "options"}
@@ -170,9 +169,7 @@ class KindSpecParser:
                 problem
                 for problem, value in convert_validation_error(error, KIND_SPECS[kind], path)
                 if not (
-                    isinstance(value, str)
-                    and KINDS_TEMPLATE_OPEN in value
-                    and problem.path[-1] not in _NON_TEMPLATE_FIELDS
+                    isinstance(value, str) and TEMPLATE_OPEN in value and problem.path[-1] not in _NON_TEMPLATE_FIELDS
                 )
             ]
             self.problems.extend(found)

@@ -19,16 +19,11 @@ from warrener.core.validation import JsonPath, Problem, format_name
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflow.spec.data import CONDITION_TEMPLATE_FIELDS
 from warrener.workflow.spec.kinds import KIND_SPECS, LITERAL_FIELDS
-from warrener.workflow.templates.compiler import (
-    TEMPLATE_OPEN,
-    compile_expression,
-    compile_template,
-    find_template,
-    iter_strings,
-)
+from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflow.templates.compiler import compile_expression, compile_template, find_template, iter_strings
 from warrener.workflow.templates.filters import TemplateError
 
-FieldTree = Mapping[str, "Places | str"]
+FieldTree = Mapping[str, "FieldTree | str"]
 """A tree of field names, in which lists are transparent. A leaf applies to everything below it."""
 _RENDERED = "rendered"
 """The values are templates or expressions. The keys of mappings never are."""

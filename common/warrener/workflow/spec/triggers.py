@@ -31,8 +31,8 @@ from warrener.workflow.spec.data import (
     TopicName,
     validate_to_dict,
 )
+from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import (
-    TEMPLATE_OPEN,
     Template,
     TemplateReferences,
     compile_expression,

@@ -35,6 +35,7 @@ from warrener.core.validation import (
     format_path,
     suggest_name,
 )
+from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.evaluator import NODE_EVALUATORS, TESTS, evaluate, validate_constant
 from warrener.workflow.templates.filters import (
     FILTERS,
@@ -50,7 +51,6 @@ if TYPE_CHECKING:
     from warrener.core.json_utils import Json
 
 
-TEMPLATE_OPEN = "{{"
 _MAX_EXCERPT_LENGTH = 60
 # NUL never occurs in a definition: neither blocks nor comments exist, `${#list}` in a command is only text.
 _JINJA_ENVIRONMENT = Environment(

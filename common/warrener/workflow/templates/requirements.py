@@ -20,7 +20,8 @@ from warrener.core.sizes import parse_size
 from warrener.core.validation import format_name, suggest_name
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.retries import parse_duration
-from warrener.workflow.templates.compiler import TEMPLATE_OPEN, parse_template
+from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflow.templates.compiler import parse_template
 
 MAX_REQUIREMENT_LENGTH = 300
 _NUMBER, _TEXT, _BOOLEAN, _LIST, _VERSION, _ANY = "a number", "text", "true or false", "a list", "a version", ""

@@ -25,11 +25,6 @@ _SETTINGS_EPILOG = """\
 """
 
 
-def register_settings_command(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command("settings", epilog=_SETTINGS_EPILOG, rich_help_panel="Programs")(show_settings)
-
-
 def show_settings(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="One setting, such as lease.")] = "",
     *,
@@ -172,6 +167,7 @@ SettingArgument = Annotated[str, typer.Argument(metavar="NAME", help="A setting,
 
 def register(app: typer.Typer) -> None:
     """Add the commands."""
+    app.command("settings", epilog=_SETTINGS_EPILOG, rich_help_panel="Programs")(show_settings)
     app.add_typer(config, name="config", rich_help_panel="Programs")
 
 

@@ -16,8 +16,8 @@ TEMPLATES = {
     "files": "the same work for each of many files",
     "calls": "functions of your own Python program",
 }
-"""The templates, each a folder of `first_workflows`."""
-_TEMPLATES_DIR = Path(__file__).parents[1] / "first_workflows"
+"""The templates, each a folder of `templates`."""
+_TEMPLATES_DIR = Path(__file__).parents[1] / "templates"
 _EPILOG = """\
 [bold]Examples[/bold]
   warrener init              # lists the templates

@@ -96,7 +96,7 @@ def _print_relayed(relayed: RelayResult, *, json_wanted: bool) -> None:
     from warrener_services.cli.formatting.terminal import format_json, print_line, print_stderr
 
     if json_wanted:
-        print_line(format_json(relayed._asdict()))
+        print_line(format_json({"row": relayed.row_id, "runs": relayed.runs, "problem": relayed.problem}))
     elif relayed.problem:
         print_stderr(f"Row {relayed.row_id} is set aside until --again: {relayed.problem}")
     else:

@@ -75,6 +75,9 @@ def register(app: typer.Typer) -> None:
     app.command(rich_help_panel=_PANEL)(approve)
     app.command(epilog=_PAUSE_EPILOG, rich_help_panel=_PANEL)(pause)
     app.command(rich_help_panel=_PANEL)(resume)
+    app.command(epilog=_CHANGE_EPILOG, rich_help_panel=_REVISIONS_PANEL)(change)
+    app.command(epilog=_ADD_EPILOG, rich_help_panel=_REVISIONS_PANEL)(add)
+    app.command(epilog=_RESCUE_EPILOG, rich_help_panel=_REVISIONS_PANEL)(rescue)
 
 
 def rerun(
@@ -253,13 +256,6 @@ _RESCUE_EPILOG = """\
 Tasks that have changed in the file since then run again, and so does all that follows them. Files in the folder of the
 run stay there; if the new run needs them, use [bold]warrener rerun RUN --with FILE[/bold].
 """
-
-
-def register_revision_commands(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_CHANGE_EPILOG, rich_help_panel=_REVISIONS_PANEL)(change)
-    app.command(epilog=_ADD_EPILOG, rich_help_panel=_REVISIONS_PANEL)(add)
-    app.command(epilog=_RESCUE_EPILOG, rich_help_panel=_REVISIONS_PANEL)(rescue)
 
 
 def change(

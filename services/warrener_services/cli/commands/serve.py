@@ -17,7 +17,7 @@ _PANEL = "Programs"
 
 
 class Service(StrEnum):
-    """The programs of a fleet."""
+    """The services that `warrener serve` runs. Except for `WORKER`, each member is named after its package."""
 
     SCHEDULER = "scheduler"
     ENV_SETUP = "env_setup"
@@ -122,9 +122,9 @@ def serve(
         raise typer.Exit(_serve_multi_kind_worker(kinds, app or [], settle, settings, name))
     if kinds is not None or app or settle is not None:
         raise InvalidSettingsError(f"--kinds, --app and --settle are for `warrener serve worker`, not for {service}")
-    module = import_module(f"warrener_services.{service}.__main__")
+    module = import_module(f"warrener_services.{service.name.lower()}.__main__")
     if service is Service.AGENT:
-        settings = module.prepared(settings)
+        settings = module.prepare_settings(settings)
     raise typer.Exit(run_service(module.run, name=name, settings=settings))
 
 

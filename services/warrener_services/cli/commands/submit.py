@@ -68,8 +68,10 @@ PriorityOption = Annotated[int | None, typer.Option(min=0, max=9, help="9 goes f
 
 
 def register(app: typer.Typer) -> None:
-    """Add the command."""
+    """Add the commands."""
     app.command(epilog=_EPILOG, rich_help_panel="Runs")(submit)
+    app.command(epilog=_VALIDATE_EPILOG, rich_help_panel="Runs")(validate)
+    app.command(epilog=_PLAN_EPILOG, rich_help_panel="Runs")(plan)
 
 
 def submit(
@@ -192,11 +194,6 @@ They are unknown for a task that is paused, or lacks a worker or a limit.
 """
 
 
-def register_plan_command(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command(epilog=_PLAN_EPILOG, rich_help_panel="Runs")(plan)
-
-
 def plan(
     file: Annotated[str, typer.Argument(metavar="FILE", help="The workflow (YAML); - reads it from stdin.")],
     *,
@@ -259,11 +256,6 @@ _VALIDATE_EPILOG = """\
 
 The exit code is 2 when something is wrong.
 """
-
-
-def register_validate_command(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command(epilog=_VALIDATE_EPILOG, rich_help_panel="Runs")(validate)
 
 
 def validate(

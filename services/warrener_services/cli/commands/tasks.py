@@ -28,6 +28,7 @@ def register(app: typer.Typer) -> None:
     """Add the commands."""
     app.command(epilog=_TASKS_EPILOG, rich_help_panel="Runs")(tasks)
     app.command(epilog=_GROUPS_EPILOG, rich_help_panel="Runs")(groups)
+    app.command(epilog=_LOGS_EPILOG, rich_help_panel="Runs")(logs)
 
 
 def tasks(
@@ -97,11 +98,6 @@ _LOGS_EPILOG = """\
 What the task wrote to stdout goes to stdout, what it wrote to stderr to stderr. Control characters are left out.
 Of a long log the first and the newest half MiB are kept; --whole asks the site of the job for the rest.
 """
-
-
-def register_logs_command(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command(epilog=_LOGS_EPILOG, rich_help_panel="Runs")(logs)
 
 
 def logs(

@@ -43,8 +43,10 @@ _RIGHT_ALIGNED = ("SLOTS", "FREE", "LOAD")
 
 
 def register(app: typer.Typer) -> None:
-    """Add the command."""
+    """Add the commands."""
     app.command(epilog=_WORKERS_EPILOG, rich_help_panel="Programs")(workers)
+    app.command(epilog=_DRAIN_EPILOG, rich_help_panel=_PANEL)(drain)
+    app.command(rich_help_panel=_PANEL)(undrain)
 
 
 def workers(
@@ -296,12 +298,6 @@ _DRAIN_EPILOG = """\
 It gets no more work, and running attempts go on to their end. The drain outlasts restarts.
 Before --from, nothing begins there that would probably still run then.
 """
-
-
-def register_drain_commands(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_DRAIN_EPILOG, rich_help_panel=_PANEL)(drain)
-    app.command(rich_help_panel=_PANEL)(undrain)
 
 
 def drain(

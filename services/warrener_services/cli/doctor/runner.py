@@ -10,7 +10,6 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from concurrent.futures import Future
-from dataclasses import asdict
 from threading import Thread
 from typing import Any, TypeVar
 
@@ -129,7 +128,8 @@ def _build_error_finding(name: str, error: Exception) -> Finding:
 
 
 def _print_json(finding: Finding) -> None:
-    print_line(json.dumps(asdict(finding)))
+    fields = {"about": finding.subject, "health": finding.status, "says": finding.message, "do": finding.remedy}
+    print_line(json.dumps(fields))
 
 
 def _print_text(finding: Finding) -> None:

@@ -23,9 +23,8 @@ router = APIRouter(tags=["circuits"])
 @router.get("/circuits", summary="List circuits")
 async def list_circuits(gateway: GatewayDep) -> list[CircuitView]:
     """List those that are open, or have had faults; all others are closed."""
-    return [
-        CircuitView(**row._asdict()) for row in await gateway.read(lambda tx: tx.events.circuits.find(MAX_PAGE_SIZE))
-    ]
+    rows = await gateway.read(lambda tx: tx.events.circuits.find(MAX_PAGE_SIZE))
+    return [CircuitView(**row._asdict(), try_at=row.next_try_at) for row in rows]
 
 
 @router.post("/circuits/{name}/{what}", summary="Open or close a circuit")

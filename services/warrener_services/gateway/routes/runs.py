@@ -233,7 +233,11 @@ async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationVie
 
         def explain(task: TaskRow) -> str:
             needs, attempts = [by_n[n] for n in upstream.get(task.n, ())], tx.tasks.list_attempts(task.ref)
-            details: dict[str, Any] = {"deaths": crash_counts[task.n], "limits": limits, "says": progress.get(task.n)}
+            details: dict[str, Any] = {
+                "crash_count": crash_counts[task.n],
+                "limits": limits,
+                "progress": progress.get(task.n),
+            }
             return explain_task_state(
                 task, row, needs, attempts, explainer.workers, now, context=context, explainer=explainer, **details
             )

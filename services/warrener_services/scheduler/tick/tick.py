@@ -359,7 +359,16 @@ class Tick:
         for entry in (*changes.new_maps, *changes.maps):
             if entry.is_open:
                 self.state.maps.add(ActiveMap(entry))
-        for name in ("new_items", "old_items", "attempts", "alerts", "wanted", "interventions", "pardoned", "memos"):
+        for name in (
+            "new_items",
+            "removed_items",
+            "attempts",
+            "alerts",
+            "forwarded_commands",
+            "audit_entries",
+            "cleared_crash_counts",
+            "inbox_items",
+        ):
             getattr(self.changes, name).extend(getattr(changes, name))
 
     def list_cancellable_tasks(self, run: RunRow, stored: Sequence[TaskRow], limit: int) -> list[TaskRow]:

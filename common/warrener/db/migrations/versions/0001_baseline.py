@@ -408,16 +408,16 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("size", sa.Integer, nullable=False),
         sa.Column("used", sa.Integer, nullable=False),
         sa.Column("wanted", sa.Integer, nullable=False),
-        sa.Column("heaviest", sa.Integer, nullable=False),
-        sa.Column("looks", sa.Integer, nullable=False),
+        sa.Column("max_weight", sa.Integer, nullable=False),
+        sa.Column("starved_rounds", sa.Integer, nullable=False),
         sa.PrimaryKeyConstraint("name", "scheduler"),
     )
 
     op.create_table(
         "penalties",
         sa.Column("host", sa.Text, nullable=False),
-        sa.Column("strikes", sa.Integer, nullable=False),
-        sa.Column("quarantines", sa.Integer, nullable=False),
+        sa.Column("failure_count", sa.Integer, nullable=False),
+        sa.Column("quarantine_count", sa.Integer, nullable=False),
         sa.Column("until", sa.BigInteger),
         sa.Column("reason", sa.Text, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
@@ -546,9 +546,9 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("owner", sa.Text, nullable=False),
         sa.Column("text", sa.Text, nullable=False),
         sa.Column("cause", sa.Text, nullable=False),
-        sa.Column("look", sa.Text, nullable=False),
+        sa.Column("suggested_command", sa.Text, nullable=False),
         sa.Column("excerpt", sa.Text, nullable=False),
-        sa.Column("over", sa.Boolean, nullable=False),
+        sa.Column("resolved", sa.Boolean, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
         sa.Column("sorted_at", sa.BigInteger),
         sa.Column("repeats", sa.Integer, nullable=False, server_default=sa.text("0")),
@@ -711,7 +711,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
 
     op.create_table(
-        "memos",
+        "inbox_items",
         sa.Column("id", _SERIAL, nullable=False, autoincrement=True),
         sa.Column("about", sa.Text, nullable=False),
         sa.Column("subject", sa.Text, nullable=False),
@@ -823,7 +823,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     _create_partial_index("consumers_due_at", "consumers", ["due_at"], '"due_at" IS NOT NULL')
 
     op.create_table(
-        "uptakes",
+        "deliveries",
         sa.Column("consumer", sa.Text, nullable=False),
         sa.Column("offset", sa.BigInteger, nullable=False),
         sa.Column("outcome", sa.Text, nullable=False),
@@ -833,12 +833,12 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("run", sa.Text),
         sa.PrimaryKeyConstraint("consumer", "offset"),
     )
-    op.create_index("uptakes_consumer_outcome_offset", "uptakes", ["consumer", "outcome", "offset"])
-    _create_partial_index("uptakes_key", "uptakes", ["key"], '"key" IS NOT NULL')
-    op.create_index("uptakes_offset", "uptakes", ["offset"])
+    op.create_index("deliveries_consumer_outcome_offset", "deliveries", ["consumer", "outcome", "offset"])
+    _create_partial_index("deliveries_key", "deliveries", ["key"], '"key" IS NOT NULL')
+    op.create_index("deliveries_offset", "deliveries", ["offset"])
 
     op.create_table(
-        "gatherings",
+        "pending_batches",
         sa.Column("consumer", sa.Text, nullable=False),
         sa.Column("key", sa.Text, nullable=False),
         sa.Column("offsets", sa.Text, nullable=False),
@@ -848,7 +848,9 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("superseded", sa.Text, nullable=False),
         sa.PrimaryKeyConstraint("consumer", "key"),
     )
-    _create_partial_index("gatherings_consumer_due_at", "gatherings", ["consumer", "due_at"], '"due_at" IS NOT NULL')
+    _create_partial_index(
+        "pending_batches_consumer_due_at", "pending_batches", ["consumer", "due_at"], '"due_at" IS NOT NULL'
+    )
 
     op.create_table(
         "waits",
@@ -885,7 +887,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     op.create_index("interests_wait", "interests", ["wait"])
 
     op.create_table(
-        "loans",
+        "inherited_urgencies",
         sa.Column("borrower", sa.Text, nullable=False),
         sa.Column("priority", sa.BigInteger, nullable=False),
         sa.Column("deadline_at", sa.BigInteger, nullable=False),
@@ -914,7 +916,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     op.create_index("results_root", "results", ["root"])
 
     op.create_table(
-        "tallies",
+        "cache_stats",
         sa.Column("project", sa.Text, nullable=False),
         sa.Column("asked", sa.BigInteger, nullable=False),
         sa.Column("returned", sa.BigInteger, nullable=False),
@@ -933,7 +935,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("reason", sa.Text, nullable=False),
         sa.Column("faults", sa.BigInteger, nullable=False),
         sa.Column("opened_at", sa.BigInteger),
-        sa.Column("try_at", sa.BigInteger),
+        sa.Column("next_try_at", sa.BigInteger),
         sa.Column("probes", sa.BigInteger, nullable=False),
         sa.Column("prober", sa.BigInteger),
         sa.PrimaryKeyConstraint("name"),

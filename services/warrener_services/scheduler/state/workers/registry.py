@@ -31,7 +31,9 @@ DEFAULT_MAX_WORKERS = 5_000
 """The default for the number of workers that are known at a time."""
 
 _REQUEST_INTERVAL, _REQUEST_BATCH_SIZE = timedelta(seconds=5), 500
-_get_capabilities = attrgetter("boot", "site", "state", "whole", "withheld", "is_described", "digest", "speed")
+_get_capabilities = attrgetter(
+    "instance_id", "site", "state", "total_slots", "withheld", "has_attributes", "digest", "speed"
+)
 _OPEN_HOSTS_TTL = timedelta(seconds=1)
 
 
