@@ -1,10 +1,7 @@
-"""Workflows and executions of other systems become workflows of ours.
+"""Importers that convert workflows and execution traces from other systems to Warrener workflows.
 
-wfformat.py   executions in WfFormat: their tasks last as long as they did
-dagman/       workflows of HTCondor's DAGMan
-oozie/        workflows of Apache Oozie
-verdicts.py   what became of each line of such a file
-folder.py     the files of a workflow, all below one folder
-names.py      names that are valid here
-stand_ins.py  jobs that stand for others, and words for their shells
+base.py      the per-line import report, name conversion, placeholder jobs and shell quoting
+wfformat.py  WfFormat execution traces, replayed with the recorded task durations
+dagman/      HTCondor DAGMan workflows
+oozie/       Apache Oozie workflows, coordinators and bundles
 """

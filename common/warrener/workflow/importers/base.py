@@ -1,8 +1,8 @@
-"""Verdicts: each line of another system's file was carried over, or why not; and the problems of the file.
+"""Code shared by the importers.
 
-Names of other systems become names that are valid here, without collisions.
-
-Jobs that stand for others, and words for their shells.
+`ImportReport` records whether each line of the source files was translated, the reasons if it was not, and the errors
+in the files. The functions convert foreign names to valid and unique Warrener names, build placeholder jobs, and quote
+shell arguments.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from warrener.fs.confined import SourceLocation
 
 
 class ImportStatus(StrEnum):
-    """Whether a line was carried over, from the best answer to the worst."""
+    """How completely a source line was translated, ordered from best to worst."""
 
     SUPPORTED = "yes"
-    IGNORED = "left out"  # nothing in the run's work depends on it
+    IGNORED = "left out"  # The line does not affect the work that the run performs.
     PARTIAL = "partly"
     UNSUPPORTED = "no"
 
@@ -33,14 +33,14 @@ class ImportStatus(StrEnum):
 _STATUS_SEVERITY = {answer: n for n, answer in enumerate(ImportStatus)}
 _MAX_REASONS = 3
 MAX_IMPORT_LINES = 2_000_000
-"""How many statements an import reads, in all files together."""
+"""The maximum number of statements in all files of one import."""
 _MAX_PROBLEMS = 5_000
-"""After so many problems an import ends; only the first ones are shown anyway."""
+"""An import is aborted after this many problems. Only the first few are displayed anyway."""
 
 
 @dataclass(slots=True)
 class LineResult:
-    """The answer for one line, with its reasons."""
+    """The import status of one source line, with the reasons for it."""
 
     line: SourceLocation
     text: str
@@ -49,7 +49,7 @@ class LineResult:
 
     @property
     def excerpt(self) -> str:
-        """The beginning of the line, for people."""
+        """The beginning of the line, for display."""
         return format_name(" ".join(self.text[:200].split()))
 
     def __str__(self) -> str:
@@ -58,21 +58,22 @@ class LineResult:
 
 
 class ImportReport:
-    """Collects the verdicts and the problems of one import. A line of which nobody complains is carried over."""
+    """Collects the line statuses and the problems of one import. A line counts as supported by default."""
 
     def __init__(self) -> None:
         self._lines: dict[SourceLocation, LineResult] = {}
         self._problems: list[Problem] = []
 
     def __iter__(self) -> Iterator[LineResult]:
-        """Go through the verdicts by line, and file by file in the order in which these were read."""
+        """Iterate over the results file by file, in the order the files were read, and then by line number."""
         files = {line.file: n for n, line in enumerate(reversed(self._lines))}
         return iter(sorted(self._lines.values(), key=lambda result: (-files[result.line.file], result.line.number)))
 
     def add_line(self, line: SourceLocation, text: str) -> None:
-        """Note a line; it is carried over unless `judge` says otherwise.
+        """Register a source line. It counts as supported unless `set_status` changes its status.
 
-        Raises InvalidWorkflow if there are too many.
+        Raises:
+            InvalidWorkflowError: If the import has more than `MAX_IMPORT_LINES` lines.
         """
         if line not in self._lines:
             if len(self._lines) >= MAX_IMPORT_LINES:
@@ -82,7 +83,10 @@ class ImportReport:
             self._lines[line] = LineResult(line, text)
 
     def set_status(self, line: SourceLocation, status: ImportStatus, reason: str) -> None:
-        """Say what is lost of a line. The worst answer stands; a line that serves many tasks says each reason once."""
+        """Record that a line was not fully translated, and why.
+
+        The worst status wins. Each reason is recorded only once, even if the line applies to many tasks.
+        """
         result = self._lines.setdefault(line, LineResult(line, ""))
         if _STATUS_SEVERITY[status] > _STATUS_SEVERITY[result.status]:
             result.status = status
@@ -92,50 +96,50 @@ class ImportReport:
     def add_problem(
         self, line: SourceLocation, message: str, unknown_name: str = "", known_names: Iterable[object] = ()
     ) -> None:
-        """Note a problem. `word` may be a misspelling of one of the `known` words."""
+        """Record an error. If `unknown_name` resembles one of `known_names`, the message suggests that name."""
         self._problems.append(Problem((str(line),), message, unknown_name, known_names))
         if len(self._problems) >= _MAX_PROBLEMS:
             self.raise_for_problems()
 
     @property
     def has_problems(self) -> bool:
-        """Tell whether something is wrong."""
+        """Whether any problem has been recorded."""
         return bool(self._problems)
 
     def raise_for_problems(self) -> None:
-        """Raise InvalidWorkflow with all problems, if there are any."""
+        """Raise `InvalidWorkflowError` with all recorded problems, if there are any."""
         if self._problems:
             raise InvalidWorkflowError(format_problems(self._problems, lambda path: str(path[0])))
 
 
 @dataclass(frozen=True, slots=True)
 class ImportResult:
-    """A translated workflow of another system, with what became of its lines."""
+    """A workflow translated from another system, with the import report for its source lines."""
 
     definition: dict[str, Json]
     report: ImportReport
     counts: dict[str, int]
-    """How much there is of what, for people."""
+    """The number of imported elements of each type, for display."""
     bundle: tuple[dict[str, Json], ...] = ()
-    """All definitions, if the file is a set of them; `definition` is the first."""
+    """All definitions, if the file contains several workflows. `definition` is then the first of them."""
 
 
 _MAX_NAME_LENGTH = 120
 
 
 def sanitize_workflow_name(name: str, fallback: str) -> str:
-    """Return a valid name of a workflow that is as near as possible; `otherwise` if nothing of it is left."""
+    """Convert `name` to a valid workflow name, or return `fallback` if it contains no usable characters."""
     return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")[:64].strip("-") or fallback
 
 
 def make_unique_name(preferred: str, taken: Container[str], separator: str = "-") -> str:
-    """Return a name that is not taken: the wanted one, or one with a number after the sign."""
+    """Return `preferred` if it is not taken. Otherwise, append the separator and the first free number."""
     numbered = (f"{preferred[:56].strip('-')}{separator}{number}" for number in count(2))
     return next(name for name in chain([preferred], numbered) if name not in taken)
 
 
 def build_task_names(ids: Iterable[str]) -> dict[str, str]:
-    """Turn the ids into different names of tasks; a valid id stays as it is."""
+    """Map source IDs to valid and unique task names. An ID that is already a valid name is kept."""
     preferred = {
         source_id: re.sub(r"[^A-Za-z0-9_-]+", "-", source_id)[:_MAX_NAME_LENGTH].strip("-_") or "task"
         for source_id in ids
@@ -155,19 +159,19 @@ def build_task_names(ids: Iterable[str]) -> dict[str, str]:
 
 
 NOOP_JOB: dict[str, Json] = {"argv": ["true"]}
-"""The job of a task without work."""
+"""The job for a task that has nothing to do."""
 
 
 def build_failing_job(message: str) -> dict[str, Json]:
-    """Return a job that fails, and says why: it stands for one that could not be carried over."""
+    """Return a job that prints `message` and fails. It replaces a job that could not be translated."""
     return {"shell": f"{POSIX_SHEBANG}echo {quote_shell_argument(message)} >&2\nexit 1\n"}
 
 
 def quote_shell_argument(text: str) -> str:
-    """Write a text as one word of a shell's script."""
+    """Quote a string as a single argument in a shell script."""
     return escape_template_braces(shlex.quote(text))
 
 
 def escape_template_braces(script: str) -> str:
-    """Keep quoted braces apart that would begin a template, or a statement of one."""
+    """Break up `{{` and `{%` in quoted shell text, so that they are not parsed as template syntax."""
     return re.sub(r"\{(?=[{%])", "{''", script)

@@ -1,8 +1,8 @@
-"""Executions in WfFormat become workflows whose tasks last as long as they did.
+"""Converts a WfFormat execution trace to a workflow that replays the recorded task durations.
 
-WfFormat is the JSON of the WfCommons project (https://wfcommons.org/format, version 1.5): `workflow.specification` has
-the needs of tasks, `workflow.execution` their run times. Commands and files are ignored: a task of the replay waits, in
-a worker of the app `replay` or as a process.
+WfFormat is the JSON format of the WfCommons project (https://wfcommons.org/format, version 1.5).
+`workflow.specification` holds the dependencies of the tasks, and `workflow.execution` holds their run times. Commands
+and files are ignored. Each replayed task only sleeps, either in a worker of the `replay` app or as a job.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _REPLAY_FUNCTION = "replay.wait"
 
 @dataclass(frozen=True, slots=True)
 class RecordedTask:
-    """A task as it ran: its run time and its needs."""
+    """A recorded task, with its duration and dependencies."""
 
     id: str
     duration_s: float
@@ -47,13 +47,13 @@ class RecordedTask:
 
 @dataclass(frozen=True, slots=True)
 class RecordedExecution:
-    """A workflow as it ran; its tasks are in the order of the document, and their needs have no circles."""
+    """A recorded workflow execution. The tasks are in document order, and their dependencies have no cycles."""
 
     name: str
     tasks: tuple[RecordedTask, ...]
 
 
-# ── the document ────────────────────────────────────────────────────────────────────────────────────────────
+# ── Parsing the document ────────────────────────────────────────────────────────────────────────────────────
 
 
 class _WfFormatModel(BaseModel):
@@ -90,7 +90,11 @@ class _Document(_WfFormatModel):
 
 
 def parse_execution(text: str, source: str) -> RecordedExecution:
-    """Read a document; raises InvalidWorkflow with all its problems, each beginning with the `source`."""
+    """Parse a WfFormat document.
+
+    Raises:
+        InvalidWorkflowError: If the document is invalid. The error lists all problems, each prefixed with `source`.
+    """
 
     def locate(path: JsonPath) -> str:
         return f"{source}: {format_path(path)}" if path else source
@@ -112,7 +116,8 @@ def _parse_document(text: str, problems: list[Problem]) -> _Document | None:
     except json.JSONDecodeError as error:
         problems.append(Problem((), f"is no JSON: line {error.lineno}, column {error.colno}: {error.msg}"))
         return None
-    except (ValueError, RecursionError):  # a number of thousands of digits, thousands of brackets
+    # The text has a number with thousands of digits, or thousands of nested brackets.
+    except (ValueError, RecursionError):
         problems.append(Problem((), "is no JSON that can be read: a number is too long, or it is nested too deep"))
         return None
     if not isinstance(value, dict):
@@ -131,7 +136,7 @@ def _parse_document(text: str, problems: list[Problem]) -> _Document | None:
 
 
 def _build_tasks(workflow: _Workflow, problems: list[Problem]) -> tuple[RecordedTask, ...]:
-    """Join the specification and the execution of each task. Either of two tasks may name the need between them."""
+    """Merge the specification and the execution record of each task. Either end of an edge may declare it."""
     specified = workflow.specification.tasks
     seconds = {task.id: task.seconds for task in workflow.execution.tasks if task.seconds is not None}
     needs: dict[str, dict[str, None]] = {task.id: dict.fromkeys(task.parents) for task in specified}
@@ -174,16 +179,19 @@ def _describe_cycle(execution: RecordedExecution) -> str:
     return format_cycle([format_name(execution.tasks[n].id) for n in cycle])
 
 
-# ── the workflow ────────────────────────────────────────────────────────────────────────────────────────────
+# ── Building the workflow ───────────────────────────────────────────────────────────────────────────────────
 
 
 def build_replay_workflow(
     execution: RecordedExecution, *, time_scale: float = 1.0, real: bool = False, name: str | None = None
 ) -> Workflow:
-    """Build the workflow that replays an execution, its run times multiplied by `time_scale`.
+    """Build a workflow that replays an execution. Recorded names are kept where they are valid.
 
-    Its tasks are calls of `replay.wait`, or, if `real`, jobs that sleep. Names are those of the execution, as far as
-    they are valid here.
+    Args:
+        execution: The recorded execution.
+        time_scale: The factor by which all durations are multiplied.
+        real: If true, the tasks are jobs that run `sleep`. Otherwise they are calls of `replay.wait`.
+        name: The workflow name. By default it is derived from the name of the execution.
     """
     names = build_task_names(task.id for task in execution.tasks)
     scaled = "" if time_scale == 1 else f", its run times times {time_scale:g}"

@@ -1,15 +1,9 @@
-"""Workflows of HTCondor's DAGMan (https://htcondor.readthedocs.io), with all files that they name.
+"""The importer for HTCondor DAGMan workflows (https://htcondor.readthedocs.io) and the files they reference.
 
-statements.py   lines become statements
-commands.py     the words of each command
-dag.py          what one file says
-reading.py      a file, and those that it includes, splices and starts
-graph.py        splices put in: nodes that know one another
-description.py  submit descriptions, with conditions.py, macros.py and words.py
-jobs.py         the command of a node, and its scripts
-sub_dags.py     a node that runs another DAG, and its scripts
-priorities.py   any numbers become our ten levels
-translation.py  the definition
-rescue.py       what was done before
-importing.py    all of it together
+models.py              splits a DAG file into statements, and models the parsed file
+parser.py              parses DAG commands, and follows includes, splices and sub-DAGs
+graph.py               flattens splices into one graph, and handles rescue files
+submit_description.py  parses submit descriptions, including macros and conditionals
+jobs.py                builds the shell commands for a node, its scripts and its sub-DAG
+translator.py          builds the workflow definition; `import_dag` is the entry point
 """

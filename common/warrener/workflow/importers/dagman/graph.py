@@ -1,9 +1,9 @@
-"""The graph of a DAG: its splices are put in, and its nodes know one another by number.
+"""Flattens a DAG and its splices into one graph, in which nodes refer to each other by index.
 
-A splice has no beginning and no end of its own: what goes before it goes before each of its nodes without a parent, and
-what follows it follows each of its nodes without a child.
+A splice has no start node or end node of its own. A parent of the splice becomes a parent of each of its root nodes,
+and a child of the splice becomes a child of each of its leaf nodes.
 
-Rescue files of DAGMan: the nodes that are done, and the retries that are left.
+This module also reads and writes DAGMan rescue files, which list the finished nodes and the remaining retries.
 """
 
 from __future__ import annotations
@@ -31,38 +31,42 @@ from warrener.workflow.spec.workflow import MAX_TASKS
 
 MAX_EDGES = 2_000_000
 JOIN_NODE_THRESHOLD = 10_000
-"""A line that makes more edges than this gets a join: a task without work between its parents and its children."""
+"""If one line would create more edges than this, a no-op join task is inserted between its parents and children."""
 
 
 @dataclass(slots=True)
 class GraphNode:
-    """A node in its place. `name` and `scope` begin with the splices that it came by, as in `outer+inner+`."""
+    """A node of the flattened graph. `name` and `scope` start with the enclosing splices, as in `outer+inner+`."""
 
     name: str
     scope: str
     node: DagNode
     dag: Dag
     needs: dict[int, SourceLocation | None] = field(default_factory=dict)
-    """By the number of a parent: the line of a weak edge, None for others."""
+    """Maps the index of each parent to the source line of the edge if the edge is weak, and otherwise to None."""
     has_children: bool = False
-    """Other nodes follow it."""
+    """Whether other nodes depend on this node."""
     rescued: bool = False
-    """A rescue file says that it is done."""
+    """Whether a rescue file marks the node as done."""
     remaining_retries: tuple[SourceLocation, RetryRule] | None = None
-    """The retries that a rescue file leaves it."""
+    """The remaining retries according to a rescue file."""
 
     @property
     def done(self) -> bool:
-        """Tell whether nothing of it is left to do."""
+        """Whether the node is marked as done, in the DAG or in a rescue file."""
         return self.rescued or self.node.done or self.dag.get_option(self.node, "DONE", bool) is not None
 
     @property
     def sub_dag(self) -> Dag | None:
-        """The DAG that it runs; None if its task is a job."""
+        """The DAG that the node runs, or None if the node becomes a job."""
         return None if self.node.noop else self.node.dag
 
     def get_initial_macro(self, name: str) -> str | None:
-        """Return the value of a macro at the first line of the node's description; raises ValueError if too long."""
+        """Return the value that a macro has before the first line of the node's submit description.
+
+        Raises:
+            ValueError: If the expanded value is too long.
+        """
         built_in = self.name if name in ("job", "dag_node_name") else BUILT_IN_MACROS.get(name)
         variable = self.dag.get_variable(self.node, name)
         return (
@@ -70,7 +74,7 @@ class GraphNode:
         )
 
     def override_options(self, options: dict[str, NodeOption]) -> None:
-        """Apply commands of an outer DAG to this node only: its own DAG may be spliced in several times."""
+        """Apply commands from an outer DAG to this node only, because its own DAG may be spliced in several times."""
         global_options = {
             key: option for key, option in self.dag.node_options.get(ALL_NODES, {}).items() if key not in options
         }
@@ -78,26 +82,26 @@ class GraphNode:
         self.dag = replace(self.dag, node_options={ALL_NODES: global_options, self.node.name: node_options})
 
     def get_retries(self) -> tuple[SourceLocation, RetryRule] | None:
-        """Return how often it is tried again, with the line that says so."""
+        """Return the line that sets the node's retry rule, and the rule."""
         return self.remaining_retries or self.dag.get_option(self.node, "RETRY", RetryRule)
 
 
 @dataclass(slots=True)
 class DagGraph:
-    """All nodes of a DAG, those of its splices included."""
+    """All nodes of a DAG, including the nodes of its splices."""
 
     nodes: list[GraphNode] = field(default_factory=list)
     limits: dict[str, tuple[SourceLocation, int]] = field(default_factory=dict)
-    """MAXJOBS by category, as `qualify_category` names it."""
+    """The MAXJOBS limits, keyed by the category name that `qualify_category` returns."""
 
 
 def qualify_category(scope: str, name: str) -> str:
-    """Return the whole name of a category: one that begins with + is the same in all splices."""
+    """Return the qualified name of a category. A name that starts with `+` is global across splices."""
     return name if name.startswith("+") else f"{scope}{name}"
 
 
 def build_graph(dag: Dag, report: ImportReport) -> DagGraph:
-    """Put the splices of a DAG in; what is wrong becomes a problem."""
+    """Flatten a DAG and its splices into one graph. Errors are added to `report`."""
     builder = _GraphBuilder(report)
     try:
         builder.add_dag(dag, "")
@@ -114,12 +118,12 @@ def build_graph(dag: Dag, report: ImportReport) -> DagGraph:
 
 
 class _GraphTooLargeError(Exception):
-    """The graph has more nodes, splices or edges than a workflow may have."""
+    """The graph exceeds the maximum number of nodes, splices or edges."""
 
 
 @dataclass(slots=True)
 class _Subgraph:
-    """The nodes that a splice brought, by number: those without a parent, those without a child, and its pins."""
+    """The node indexes of a splice: its root nodes (`first`), its leaf nodes (`last`) and its pins."""
 
     first: list[int]
     last: list[int]
@@ -127,7 +131,7 @@ class _Subgraph:
 
 
 class _GraphBuilder:
-    """Places the nodes of a DAG and of all its splices."""
+    """Adds the nodes of a DAG and of all its splices to one graph."""
 
     def __init__(self, report: ImportReport) -> None:
         self.graph = DagGraph()
@@ -137,7 +141,7 @@ class _GraphBuilder:
         self._spliced_nodes: dict[str, GraphNode] = {}
 
     def add_dag(self, dag: Dag, scope: str) -> _Subgraph:
-        """Add the nodes of a DAG under the names of the splices that lead to it."""
+        """Add the nodes of a DAG. `scope` is the name prefix that the enclosing splices contribute."""
         first_index = len(self.graph.nodes)
         self._splice_count += 1
         if first_index + len(dag.nodes) > MAX_TASKS or self._splice_count > MAX_TASKS:
@@ -185,7 +189,7 @@ class _GraphBuilder:
             pins,
         )
 
-    # ── edges ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Edges ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _add_edge(self, edge: DagEdge, dag: Dag, parts: dict[str, _Subgraph]) -> None:
         sides = []
@@ -203,11 +207,11 @@ class _GraphBuilder:
     def _add_dependencies(
         self, parents: list[int], children: list[int], line: SourceLocation, *, weak: bool = False
     ) -> None:
-        """Let the children follow the parents; a strong edge wins over a weak one."""
+        """Make each child depend on each parent. A strong edge overrides a weak edge between the same nodes."""
         if len(parents) * len(children) > JOIN_NODE_THRESHOLD and min(len(parents), len(children)) > 1:
             join_node = [len(self.graph.nodes)]
             dag = self.graph.nodes[parents[0]].dag
-            name = f"+join {join_node[0]}"  # no node can have this name
+            name = f"+join {join_node[0]}"  # User-defined node names cannot contain "+".
             self.graph.nodes.append(GraphNode(name, "", DagNode(name, NodeType.JOIN, line, "", noop=True), dag))
             self._add_dependencies(parents, join_node, line, weak=weak)
             self._add_dependencies(join_node, children, line)
@@ -226,7 +230,7 @@ class _GraphBuilder:
     def _connect_splices(
         self, line: SourceLocation, names: tuple[str, str], dag: Dag, parts: dict[str, _Subgraph]
     ) -> None:
-        """Let each PIN_IN of the second splice follow the PIN_OUT of the first that has the same number."""
+        """Make each PIN_IN node of the second splice depend on the first splice's PIN_OUT with the same number."""
         for name in names:
             if name not in dag.splices:
                 self._report.add_problem(line, f"there is no splice '{format_name(name)}'", name, dag.splices)
@@ -245,10 +249,10 @@ class _GraphBuilder:
         for number, parents in out.items():
             self._add_dependencies(parents, into[number], line)
 
-    # ── the rest ────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Node options and limits ─────────────────────────────────────────────────────────────────────────────────
 
     def _validate_node_names(self, dag: Dag, scope: str) -> None:
-        """Report commands that name unknown nodes, and apply those that name a node of a splice as `splice+node`."""
+        """Report commands that refer to unknown nodes, and apply commands that refer to a `splice+node`."""
         for name, options in dag.node_options.items():
             if name in dag.nodes or name == ALL_NODES:
                 continue
@@ -271,13 +275,13 @@ class _GraphBuilder:
                         self._report.add_problem(line, f"'{format_name(name)}' is no node", name, dag.nodes)
 
     def _add_limits(self, dag: Dag, scope: str) -> None:
-        """Take the limits of categories; those of outer DAGs come later, and win."""
+        """Add the category limits of a DAG. Outer DAGs are processed later, so their limits take precedence."""
         for name, limit in dag.limits.items():
             self.graph.limits[qualify_category(scope, name)] = limit
 
 
 def apply_rescue(graph: DagGraph, text: str, file: str, report: ImportReport) -> None:
-    """Mark the nodes that a rescue file calls done; what is wrong with it becomes a problem."""
+    """Apply the DONE and RETRY lines of a rescue file to the graph. Errors are added to `report`."""
     nodes = {node.name: node for node in graph.nodes}
     rescue_dag = Dag(file)
     for sequence, statement in enumerate(parse_statements(text, file, report)):
@@ -308,7 +312,7 @@ def _apply_rescue_option(node: GraphNode, command: str, option: NodeOption) -> N
 
 
 def format_rescue_file(dag: str, nodes: Mapping[str, int], done: Collection[str], failed: Collection[str] = ()) -> str:
-    """Write a rescue file for a DAG: `nodes` has the names of all nodes, each with the retries that are left."""
+    """Return the text of a rescue file. `nodes` maps the name of every node to its remaining retries."""
     lines = [
         "# Rescue DAG file, created after running", f"#   the {dag} DAG file", "# Rescue DAG version: 2.0.1 (partial)",
         "#", f"# Total number of Nodes: {len(nodes)}", f"# Nodes premarked DONE: {len(done)}",

@@ -1,10 +1,10 @@
-"""A node's description and scripts become commands for a shell, in the folder where DAGMan would run them.
+"""Builds the shell commands for a node's job and scripts. They run in the directory that DAGMan would use.
 
-A node that runs a sub-DAG. With scripts it is a small workflow of its own: `pre`, `dag` and `post`.
-
-DAGMan retries a whole node, while a retry here resumes a workflow at its failed tasks. However, a task that has been
-cleaned up runs again, with everything after it. So the workflow has a cleanup task without work for its first step.
-Then both scripts run in each try, a failed sub-DAG resumes, and one that its POST script rejected starts from scratch.
+A sub-DAG node with scripts becomes a small workflow with the tasks `pre`, `dag` and `post`. DAGMan retries the whole
+node, whereas a Warrener retry resumes a sub-workflow at its failed tasks. However, a task that has been cleaned up runs
+again, together with all downstream tasks, so the workflow has a no-op cleanup task for its first step. As a result,
+both scripts run on every attempt, a failed sub-DAG resumes, and a sub-DAG that its POST script rejected starts from
+scratch.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ from warrener.workflow.importers.dagman.submit_description import (
 T = TypeVar("T")
 
 DAG_DIR_ENV_VAR = "DAG_FOLDER"
-"""The variable with the folder of the DAG, and `params.folder` its value."""
+"""The environment variable that holds the DAG's directory. Its value comes from `params.folder`."""
 
 DAG_DIR_ENV: dict[str, Json] = {DAG_DIR_ENV_VAR: "{{ params.folder }}"}
 FINAL_ENV: dict[str, Json] = {
     "DAG_STATUS": "{{ 3 if run.aborted else 4 if run.cancelled else 2 if run.failed else 0 }}",
     "DAG_FAILED_COUNT": "{{ run.failed }}",
 }
-"""How the run went, in DAGMan's numbers, for the FINAL node."""
+"""The status of the run in DAGMan's numeric codes, for the FINAL node."""
 _UNSUPPORTED_SCRIPT_MACROS = frozenset({
     "$NODE_COUNT", "$QUEUED_COUNT", "$DONE_COUNT", "$FUTILE_COUNT", "$JOB_COUNT", "$JOB_ABORT_COUNT", "$SUCCESS",
     "$EXIT_CODES", "$EXIT_CODE_COUNTS",
@@ -51,20 +51,20 @@ _UNSUPPORTED_SCRIPT_MACROS = frozenset({
 _SUPPORTED_UNIVERSES = {"", "vanilla", "local", "scheduler", "5", "7", "12"}
 _SIZE_PATTERN = re.compile(r"([0-9]{1,15})\s*(?:([kmgt])i?)?b?", re.IGNORECASE)
 _SIZE_RESOURCES = {"request_memory": ("memory", "M"), "request_disk": ("disk", "K")}
-"""Our names of sizes, and the unit of each if none is written."""
+"""Maps each size request to the Warrener resource name and to the default unit."""
 _COUNT_RESOURCES = {"request_cpus": "cpus", "request_gpus": "gpus"}
 
 
 @dataclass(frozen=True, slots=True)
 class JobBuilder:
-    """Writes the job of one node."""
+    """Builds the job of one node."""
 
     graph_node: GraphNode
     description: SubmitDescription
     report: ImportReport
 
     def find_unsupported_universe(self) -> tuple[SourceLocation, str] | None:
-        """Return why the job cannot run here, and the line that says so; None if it can."""
+        """Return the source line and the reason if the job's universe is not supported, and otherwise None."""
         universe, line = self._get_value("universe"), self._get_location("universe")
         if universe.lower() == "standard":
             self.report.set_status(
@@ -75,7 +75,7 @@ class JobBuilder:
         return None
 
     def build(self) -> dict[str, Json]:
-        """Return the section `job`. One without a program fails, as it does in HTCondor."""
+        """Return the `job` section. A job without an executable fails, as it does in HTCondor."""
         node = self.graph_node.node
         executable = self._get_value("executable")
         if not executable:
@@ -96,7 +96,7 @@ class JobBuilder:
         return job
 
     def _get_location(self, name: str) -> SourceLocation:
-        """Return the line that sets a command: in the description, or else in VARS, where APPEND wins."""
+        """Return the line that sets a submit command. The description overrides VARS, except for VARS APPEND."""
         variable = self.graph_node.dag.get_option(self.graph_node.node, f"VARS {name}", NodeVariable)
         own = self.description.values.get(name)
         if variable and (variable[1].appended or own is None):
@@ -104,7 +104,7 @@ class JobBuilder:
         return own[0] if own else self.graph_node.node.line
 
     def _get_value(self, name: str) -> str:
-        """Return a value with its macros put in; empty if there is none."""
+        """Return the value of a submit command with its macros expanded, or an empty string if it is not set."""
         try:
             text = self._lookup_macro(name)
             if text is None:
@@ -121,7 +121,7 @@ class JobBuilder:
         return _resolve_status_macros(value.strip(), self.graph_node, line, self.report)
 
     def _lookup_macro(self, name: str) -> str | None:
-        """Return the last definition of a macro. The order is: built-in, VARS, the description, VARS with APPEND."""
+        """Return the last definition of a macro, in the order: built-in, VARS, submit description, VARS APPEND."""
         value = self.description.get_macro(name, self.graph_node.get_initial_macro)
         variable = self.graph_node.dag.get_variable(self.graph_node.node, name)
         return expand_self_references(name, variable.value, value) if variable and variable.appended else value
@@ -134,7 +134,7 @@ class JobBuilder:
             return parse("")
 
     def _build_environment(self) -> tuple[dict[str, Json], list[str]]:
-        """Return the variables for `env`, and the commands for those that only a shell can set."""
+        """Return the variables for `env`, and `export` commands for the variables that only a shell can set."""
         env: dict[str, Json] = {}
         exports = []
         for name, value in self._parse_value(
@@ -142,7 +142,7 @@ class JobBuilder:
         ).items():
             if is_constant(value) and "{" not in value and not value.startswith("secret:"):
                 env[name] = value
-            else:  # a template or a secret of ours, if it stood in `env`
+            else:  # In `env`, this value could be mistaken for a template or a secret reference.
                 exports.append(f"export {name}={quote_with_placeholders(value)}")
         return env, exports
 
@@ -174,7 +174,7 @@ class JobBuilder:
 
 
 def build_script(script: NodeScript, graph_node: GraphNode, line: SourceLocation, report: ImportReport) -> str:
-    """Return the shell's script for a PRE or POST script."""
+    """Return the shell script that runs a PRE or POST script."""
     retries = graph_node.get_retries()
     has_pre = graph_node.dag.get_option(graph_node.node, "PRE", NodeScript) is not None
     known = {
@@ -211,7 +211,7 @@ def build_script(script: NodeScript, graph_node: GraphNode, line: SourceLocation
 
 
 def _resolve_status_macros(text: str, graph_node: GraphNode, line: SourceLocation, report: ImportReport) -> str:
-    """Return a text with what its node knows of the run: before the FINAL node, all seems well."""
+    """Replace the DAG status placeholders with 0, unless the node is the FINAL node, which gets the real values."""
     if graph_node.node.node_type is NodeType.FINAL or (
         submit_description.STATUS_PLACEHOLDER not in text and submit_description.FAILED_PLACEHOLDER not in text
     ):
@@ -223,24 +223,24 @@ def _resolve_status_macros(text: str, graph_node: GraphNode, line: SourceLocatio
 
 
 def to_shell_exit_code(code: int) -> int:
-    """Return an exit code as shells have it; DAGMan calls the end by signal 9 -9."""
+    """Convert a DAGMan exit code to the shell convention. DAGMan reports termination by signal N as -N."""
     return 128 - code if code < 0 else code
 
 
 def _build_preamble(directory: str) -> str:
-    """Return the first lines of a script. They choose /bin/sh, because the scripts handle exit codes themselves."""
+    """Return the first lines of a script. They select /bin/sh, because the scripts handle exit codes themselves."""
     return f"{POSIX_SHEBANG}cd {_quote_dag_path(directory)} || exit"
 
 
 def _quote_dag_path(path: str) -> str:
-    """Write a path relative to the folder of the DAG for a shell."""
+    """Quote a path for the shell. A relative path is resolved against the DAG's directory."""
     if path.startswith("/"):
         return quote_with_placeholders(path)
     return f'"${DAG_DIR_ENV_VAR}"' if path in ("", ".") else f'"${DAG_DIR_ENV_VAR}"/{quote_with_placeholders(path)}'
 
 
 def _quote_executable(executable: str, submit_dir: str, directory: str) -> str:
-    """Write a program for a shell: a relative one lies where the job is submitted from, not where it works."""
+    """Quote an executable for the shell. A relative path starts at the submit directory, not the working directory."""
     if executable.startswith("/"):
         return quote_with_placeholders(executable)
     if submit_dir != directory:
@@ -253,34 +253,34 @@ _NO_EXIT_CODE_REASON = "the node of a sub-DAG has no exit code here"
 
 
 def build_sub_workflow_task(workflow: str) -> dict[str, Json]:
-    """Return the work of a task that runs one of `workflows`."""
+    """Return the task fields that run the given entry of `workflows`."""
     return {"workflow": workflow, "params": {"folder": "{{ params.folder }}"}}
 
 
 def wrap_with_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Json]:
-    """Return a definition that runs a workflow between the parts `before` and `after` of its node."""
+    """Return a definition that runs a sub-workflow between the node's `before` and `after` scripts."""
     tasks: dict[str, Json] = {}
     if before := parts.get("before"):
         tasks["pre"] = {"job": {"shell": before["shell"], "env": dict(DAG_DIR_ENV)}}
         if "skip_exit" in before:
             tasks["pre"]["abort_on"] = {"exit": before["skip_exit"], "as": "succeeded"}
     tasks["dag"] = build_sub_workflow_task(workflow)
-    if before:  # DAGMan keeps the finished nodes of a failed sub-DAG although its PRE script runs again
+    if before:  # DAGMan keeps the finished nodes of a failed sub-DAG, even though its PRE script runs again.
         tasks["dag"] = {"needs": ["pre"], "retry": {"child": "always_resume"}, **build_sub_workflow_task(workflow)}
     if after := parts.get("after"):
         job = {"shell": after["shell"], "env": DAG_DIR_ENV | _RETURN_ENV}
-        # A cleanup task waits only for direct dependants, so `post` names `pre` too.
+        # A cleanup task waits only for direct dependents, so `post` must also depend on `pre`.
         needs = [*(["pre"] if before else []), {"task": "dag", "on": "done"}]
         tasks["post"] = {"needs": needs, "recovers": True, "job": job}
     first = next(iter(tasks))
     tasks["anew"] = {"description": f"Lets a retry begin with {first}", "cleanup": {"of": first}, "job": dict(NOOP_JOB)}
-    if not before:  # a failed sub-DAG is retried in any case, and must keep its finished nodes
+    if not before:  # A failed sub-DAG is retried in any case, and must keep its finished nodes.
         tasks["anew"]["when"] = "tasks.dag.state == 'succeeded'"
     return {"tasks": tasks}
 
 
 def report_sub_dag_limits(graph_node: GraphNode, report: ImportReport) -> None:
-    """Say what is lost of the lines about a node because it runs a sub-DAG."""
+    """Report the node options that cannot be fully translated because the node runs a sub-DAG."""
     dag, node = graph_node.dag, graph_node.node
     if abort := dag.get_option(node, "ABORT", AbortRule):
         if 0 in (abort[1].exit, abort[1].return_code):

@@ -1,6 +1,7 @@
-r"""A DAG file as statements: its lines, joined where they end with `\`, and the descriptions between `{` and `}`.
+r"""The statements of a DAG file, and the model of a parsed file with its includes.
 
-One DAG file, with the files that it includes: its nodes, and what is said of them.
+A statement is one logical line. Lines that end with `\` are joined, and an inline submit description between `{` and
+`}` belongs to the statement that opens it.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from warrener.fs.confined import SourceLocation
 from warrener.workflow.importers.base import ImportReport
 
 DescriptionBlock = tuple[tuple[SourceLocation, str], ...]
-"""The lines of a submit description, each with its place."""
+"""The lines of a submit description, each with its source location."""
 
 _NODE_COMMANDS = {"JOB", "FINAL", "SERVICE", "PROVISIONER"}
 _QUOTE_PATTERN = re.compile("[\"']")
@@ -29,16 +30,16 @@ _ASSIGNMENT_PATTERN = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """One command: its name in capitals with `_` for `-`, and the text behind it."""
+    """One DAG command. `command` is its name in upper case with `-` replaced by `_`, and `text` is the rest."""
 
     line: SourceLocation
     command: str
     text: str
     block: DescriptionBlock | None = None
-    """The description that follows in braces."""
+    """The inline submit description that follows in braces, if any."""
 
     def split_tokens(self) -> list[str]:
-        """Return the words of the text, without their quotes; raises ValueError if a quote is not closed."""
+        """Split the text into unquoted tokens. Raise `ValueError` if a quote is not closed."""
         if not _QUOTE_PATTERN.search(self.text):
             return self.text.split()
         try:
@@ -48,13 +49,13 @@ class Statement:
 
 
 def split_first_token(text: str) -> tuple[str, str]:
-    """Return the first word of a text and what follows it."""
+    """Return the first token of `text` and the remainder."""
     token, *rest = text.split(maxsplit=1) or [""]
     return token, rest[0] if rest else ""
 
 
 def parse_assignments(text: str) -> list[tuple[str, str]]:
-    """Read `name="value" other="value"`; raises ValueError."""
+    """Parse `name="value" other="value"` into pairs. Raise `ValueError` on a syntax error."""
     found, offset = [], 0
     text = text.strip()
     while offset < len(text):
@@ -69,13 +70,13 @@ def parse_assignments(text: str) -> list[tuple[str, str]]:
 
 
 def enumerate_lines(text: str, file: str) -> Iterator[tuple[SourceLocation, str]]:
-    """Yield the lines of a text without the spaces around them."""
+    """Yield each line with its location, stripped of surrounding whitespace."""
     for number, line in enumerate(text.split("\n"), 1):
         yield SourceLocation(file, number), line.strip()
 
 
 def join_continued_lines(lines: Iterator[tuple[SourceLocation, str]]) -> Iterator[tuple[SourceLocation, str]]:
-    r"""Join lines that end with `\` to the next one, and leave out comments and empty lines."""
+    r"""Join each line that ends with `\` to the next line, and skip comments and blank lines."""
     for line, text in lines:
         if not text or text.startswith(("#", "//")):
             continue
@@ -91,7 +92,7 @@ def join_continued_lines(lines: Iterator[tuple[SourceLocation, str]]) -> Iterato
 
 
 def parse_statements(text: str, file: str, report: ImportReport) -> Iterator[Statement]:
-    """Yield the statements of a DAG file; a description that does not end becomes a problem."""
+    """Yield the statements of a DAG file. An unterminated inline description is reported as a problem."""
     lines = enumerate_lines(text, file)
     for line, statement_text in join_continued_lines(lines):
         name, rest = split_first_token(statement_text)
@@ -109,9 +110,9 @@ def parse_statements(text: str, file: str, report: ImportReport) -> Iterator[Sta
 
 
 def _find_block_terminator(rest: str) -> tuple[str, str] | None:
-    """Return what stands before an inline description, and the sign that ends it; None if there is none."""
+    """Return the name before an inline description and the description's terminator, or None if there is none."""
     tokens = rest.split(maxsplit=2)
-    if len(tokens) < 2:  # noqa: PLR2004 - a name, and the beginning of its description
+    if len(tokens) < 2:  # noqa: PLR2004 - a name and the start of its description
         return None
     if tokens[1].startswith("{"):
         return tokens[0], "}"
@@ -119,7 +120,7 @@ def _find_block_terminator(rest: str) -> tuple[str, str] | None:
 
 
 def _read_block(lines: Iterator[tuple[SourceLocation, str]], end: str) -> tuple[DescriptionBlock, str | None]:
-    """Return the lines up to the end of a description, and what stands behind it; None if it does not end."""
+    """Return the lines of an inline description, and the text after its terminator (None if that is missing)."""
     found: list[tuple[SourceLocation, str]] = []
     for line, text in lines:
         if text == end or text.startswith(f"{end} "):
@@ -135,37 +136,37 @@ _UNKNOWN_LOCATION = SourceLocation("", 1)
 
 
 class NodeType(StrEnum):
-    """The sorts of nodes."""
+    """The types of DAG nodes."""
 
     JOB = "JOB"
     SUBDAG = "SUBDAG"
     FINAL = "FINAL"
-    JOIN = "JOIN"  # our own: a point between many parents and many children
+    JOIN = "JOIN"  # Not a DAGMan type: the importer inserts it between many parents and many children.
 
 
 class NodeScript(NamedTuple):
-    """A PRE or POST script; `again` has the exit code after which it is started again, and the seconds until then."""
+    """A PRE or POST script. `defer` holds the exit code that restarts the script, and the delay in seconds."""
 
     command: str
     defer: tuple[int, int] | None
 
 
 class RetryRule(NamedTuple):
-    """`RETRY 3 UNLESS-EXIT 2`."""
+    """The arguments of a command such as `RETRY node 3 UNLESS-EXIT 2`."""
 
     times: int
     unless_exit: int | None
 
 
 class AbortRule(NamedTuple):
-    """`ABORT-DAG-ON 3 RETURN 1`."""
+    """The arguments of a command such as `ABORT-DAG-ON node 3 RETURN 1`."""
 
     exit: int
     return_code: int | None
 
 
 class NodeVariable(NamedTuple):
-    """A variable of VARS. One that is appended wins over the description's own."""
+    """A variable set by VARS. An appended variable overrides the value in the submit description."""
 
     value: str
     appended: bool
@@ -173,7 +174,7 @@ class NodeVariable(NamedTuple):
 
 @dataclass(slots=True)
 class DagNode:
-    """A node as its line says it; `source` is a submit description or a DAG file, below `folder`."""
+    """A node as declared in the DAG file. `source` is a submit description or DAG file, relative to `directory`."""
 
     name: str
     node_type: NodeType
@@ -184,11 +185,11 @@ class DagNode:
     noop: bool = False
     done: bool = False
     dag: Dag | None = None
-    """The DAG of a SUBDAG; None if its file is not there."""
+    """The DAG of a SUBDAG node, or None if its file does not exist."""
 
 
 class NodeOption(NamedTuple):
-    """Something that was said of a node, or of all: the later one counts."""
+    """An option set for one node or for ALL_NODES. The option with the higher `sequence` takes precedence."""
 
     sequence: int
     line: SourceLocation
@@ -197,7 +198,7 @@ class NodeOption(NamedTuple):
 
 @dataclass(slots=True)
 class DagEdge:
-    """A PARENT … CHILD line, by the names of nodes and splices."""
+    """A `PARENT … CHILD` line. It refers to nodes and splices by name."""
 
     line: SourceLocation
     parents: list[str]
@@ -207,7 +208,7 @@ class DagEdge:
 
 @dataclass(slots=True)
 class Splice:
-    """A DAG that is put in under a name."""
+    """A DAG that is spliced into another DAG under a name."""
 
     line: SourceLocation
     dag: Dag
@@ -215,7 +216,7 @@ class Splice:
 
 @dataclass(slots=True)
 class Dag:
-    """A DAG file that was read. Its nodes work in `folder`, relative to that of the import."""
+    """A parsed DAG file. Its nodes run in `directory`, which is relative to the import directory."""
 
     file: str
     directory: str = ""
@@ -226,16 +227,16 @@ class Dag:
     edges: list[DagEdge] = field(default_factory=list)
     connections: list[tuple[SourceLocation, str, str]] = field(default_factory=list)
     pins: dict[str, dict[int, dict[str, SourceLocation]]] = field(default_factory=lambda: {"PIN_IN": {}, "PIN_OUT": {}})
-    """By command and number: the names of the nodes."""
+    """The names of the pin nodes, by command and pin number."""
     limits: dict[str, tuple[SourceLocation, int]] = field(default_factory=dict)
-    """MAXJOBS by category."""
+    """The MAXJOBS limits, by category."""
     unsupported_nodes: dict[str, str] = field(default_factory=dict)
-    """The nodes that cannot be carried over, by name, each with the command that defines it."""
+    """Maps the name of each unsupported node to the command that declares it."""
     node_options: dict[str, dict[str, NodeOption]] = field(default_factory=dict)
-    """By node, or ALL_NODES: what commands said of it, by command. Variables have the key `VARS name`."""
+    """The options by node name (or ALL_NODES), and then by command. A variable has the key `VARS name`."""
 
     def get_option(self, node: DagNode, key: str, value_type: type[T]) -> tuple[SourceLocation, T] | None:
-        """Return what was said last of a node, by itself or by ALL_NODES, with its line."""
+        """Return the line and value of the last setting of an option, either for this node or for ALL_NODES."""
         node_option = self.node_options.get(node.name, {}).get(key)
         global_option = (
             self.node_options.get(ALL_NODES, {}).get(key) if node.node_type in (NodeType.JOB, NodeType.SUBDAG) else None
@@ -248,11 +249,11 @@ class Dag:
         return (last.line, last.value) if last and isinstance(last.value, value_type) else None
 
     def get_variable(self, node: DagNode, name: str) -> NodeVariable | None:
-        """Return a variable of a node, by its name in small letters."""
+        """Return a variable of a node. `name` must be in lower case."""
         option = self.get_option(node, f"VARS {name}", NodeVariable)
         return option[1] if option else None
 
 
 def join_path(directory: str, name: str) -> str:
-    """Return the path of a file that is named in a folder."""
+    """Return the normalized path of `name` relative to `directory`."""
     return posixpath.normpath(posixpath.join(directory, name)) if name else directory

@@ -1,6 +1,6 @@
-"""The commands of DAGMan: what the words of each mean. Each reader raises ValueError, which says what is wrong.
+"""Parses DAG files, including the files that they include, splice or run as sub-DAGs.
 
-Reads DAG files, with those that they include, splice and run as sub-DAGs.
+Each DAGMan command has a parser function, which raises `ValueError` with an explanation if the command is malformed.
 """
 
 from __future__ import annotations
@@ -41,26 +41,26 @@ IGNORED_COMMANDS = {
     "SET_JOB_ATTR": _DAGMAN_ONLY_REASON,
     "SAVE_POINT_FILE": "every run can be taken up again at any task: `warrener rerun RUN --from TASK`",
 }
-"""Commands without which the work is the same, each with the reason."""
+"""Commands that do not affect the work and are ignored, each with the reason."""
 
 UNSUPPORTED_COMMANDS = {
     "SERVICE": "there are no tasks that run beside all others",
     "PROVISIONER": "there is no task that gets resources for others",
     "TOLERANCE": "a task runs one job, so it cannot tolerate the failure of some of its jobs",
 }
-"""Commands that cannot be carried over, each with the reason."""
+"""Commands that cannot be translated, each with the reason."""
 
 UNSUPPORTED_NODE_COMMANDS = ("SERVICE", "PROVISIONER")
-"""Those of `UNSUPPORTED_COMMANDS` that define a node."""
+"""The `UNSUPPORTED_COMMANDS` that declare a node."""
 NODE_REFERENCE_COMMANDS = ("SAVE_POINT_FILE", "TOLERANCE")
-"""Those of `LEFT_OUT` and `UNSUPPORTED_COMMANDS` that name a node which another line defines."""
+"""The `IGNORED_COMMANDS` and `UNSUPPORTED_COMMANDS` that refer to a node declared on another line."""
 
 _MAX_INT = 2**31 - 1
 _SCRIPT_TYPES = ("PRE", "POST", "HOLD")
 
 
 def _parse_int(token: str, minimum: int = -_MAX_INT, maximum: int = _MAX_INT) -> int:
-    """Read a whole number; raises ValueError."""
+    """Parse an integer. Raise `ValueError` if it is malformed or out of range."""
     try:
         number = int(token[:20])
     except ValueError:
@@ -71,7 +71,7 @@ def _parse_int(token: str, minimum: int = -_MAX_INT, maximum: int = _MAX_INT) ->
 
 
 def _split_arguments(statement: Statement, usage: str, minimum: int, maximum: int | None = None) -> list[str]:
-    """Return the words of a statement if there are as many as there should be."""
+    """Return the tokens of a statement. Raise `ValueError` with the usage if their number is wrong."""
     tokens = statement.split_tokens()
     if not minimum <= len(tokens) <= (maximum or minimum):
         raise ValueError(f"write it as {usage}")
@@ -79,7 +79,7 @@ def _split_arguments(statement: Statement, usage: str, minimum: int, maximum: in
 
 
 def _parse_option(tokens: list[str], name: str, usage: str) -> int | None:
-    """Read `UNLESS-EXIT 3` or `RETURN 1` at the end of a statement."""
+    """Parse a trailing option such as `UNLESS-EXIT 3` or `RETURN 1`."""
     if not tokens:
         return None
     if len(tokens) != 2 or tokens[0].upper().replace("_", "-") != name:  # noqa: PLR2004 - the option and its number
@@ -87,11 +87,11 @@ def _parse_option(tokens: list[str], name: str, usage: str) -> int | None:
     return _parse_int(tokens[1])
 
 
-# ── nodes ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Nodes ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def parse_node(statement: Statement, directory: str) -> DagNode:
-    """Read `JOB name file [DIR folder] [NOOP] [DONE]`, and FINAL and SUBDAG, which are alike."""
+    """Parse `JOB name file [DIR directory] [NOOP] [DONE]`, or the similar FINAL and SUBDAG commands."""
     tokens, node_type = statement.split_tokens(), NodeType(statement.command)
     if node_type is NodeType.SUBDAG:
         if not tokens or tokens[0].upper() != "EXTERNAL":
@@ -118,17 +118,17 @@ def parse_node(statement: Statement, directory: str) -> DagNode:
 
 
 def parse_splice(statement: Statement, directory: str) -> tuple[str, str, str]:
-    """Read `SPLICE name file [DIR folder]`: return its name, its file and the folder where its nodes work."""
+    """Parse `SPLICE name file [DIR directory]`. Return the name, the file and the working directory of its nodes."""
     usage = "SPLICE NAME FILE [DIR FOLDER]"
     tokens = _split_arguments(statement, usage, 2, 4)
     if len(tokens) > 2:  # noqa: PLR2004 - the name and the file
-        if len(tokens) == 3 or tokens[2].upper() != "DIR":  # noqa: PLR2004 - DIR without a folder
+        if len(tokens) == 3 or tokens[2].upper() != "DIR":  # noqa: PLR2004 - DIR without a directory
             raise ValueError(f"write it as {usage}")
         directory = join_path(directory, tokens[3])
     return tokens[0], join_path(directory, tokens[1]), directory
 
 
-# ── what is said of nodes ───────────────────────────────────────────────────────────────────────────────────
+# ── Node options ────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _set_node_options(dag: Dag, statement: Statement, sequence: int, node: str, **options: object) -> None:
@@ -175,7 +175,7 @@ def _parse_done(dag: Dag, statement: Statement, sequence: int) -> None:
 
 
 def record_node_reference(dag: Dag, statement: Statement, sequence: int) -> None:
-    """Record the node that an ignored command names, so that an unknown node is still reported."""
+    """Record the node that an ignored command refers to, so that an unknown node is still reported."""
     node, _ = split_first_token(statement.text)
     if not node:
         raise ValueError("expected the name of a node")
@@ -198,14 +198,14 @@ def _parse_vars(dag: Dag, statement: Statement, sequence: int) -> str | None:
 
 
 def _parse_script(dag: Dag, statement: Statement, sequence: int) -> None:
-    """Read `SCRIPT [DEFER code seconds] [DEBUG file stream] PRE|POST|HOLD node command`."""
+    """Parse `SCRIPT [DEFER code seconds] [DEBUG file stream] PRE|POST|HOLD node command`."""
     defer, rest = None, statement.text
     while True:
         token, rest = split_first_token(rest)
         if token.upper() in _SCRIPT_TYPES:
             break
         options = rest.split(maxsplit=2)
-        if token.upper() not in ("DEFER", "DEBUG") or len(options) < 3:  # noqa: PLR2004 - two words, and the rest
+        if token.upper() not in ("DEFER", "DEBUG") or len(options) < 3:  # noqa: PLR2004 - two arguments and the rest
             raise ValueError("write it as SCRIPT PRE NODE COMMAND, or with POST or HOLD")
         if token.upper() == "DEFER":
             defer = (_parse_int(options[0]), _parse_int(options[1], 0))
@@ -216,7 +216,7 @@ def _parse_script(dag: Dag, statement: Statement, sequence: int) -> None:
     _set_node_options(dag, statement, sequence, node, **{token.upper(): NodeScript(command, defer)})
 
 
-# ── the DAG ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── DAG-level commands ──────────────────────────────────────────────────────────────────────────────────────
 
 
 def _parse_edge(dag: Dag, statement: Statement, _: int) -> None:
@@ -268,31 +268,31 @@ COMMAND_PARSERS: dict[str, Callable[[Dag, Statement, int], str | None]] = {
     "MAXJOBS": _parse_max_jobs,
     "SUBMIT_DESCRIPTION": _parse_inline_description,
 }
-"""The commands that say something of nodes or of the DAG, by their names; each returns what of it is left out."""
+"""The parsers of commands that configure nodes or the DAG. A parser returns a reason if it ignored something."""
 
 
 MAX_DEPTH = 20
-"""How deep files may include, splice and start one another."""
+"""The maximum nesting depth of includes, splices and sub-DAGs."""
 MAX_DAGS = 10_000
-"""How many DAG files an import reads, each as often as it is included."""
+"""The maximum number of DAG files that one import reads. A file counts each time it is included."""
 
 
 class DagParser:
-    """Reads the DAG files of one import, each once for each folder that its nodes work in."""
+    """Parses the DAG files of one import. Each file is parsed once per working directory."""
 
     def __init__(self, directory: ConfinedDirectory, report: ImportReport) -> None:
         self._directory = directory
         self._report = report
         self._cache: dict[tuple[str, str], Dag] = {}
         self._include_stack: list[str] = []
-        """The files that are being read: each was named by the one before it."""
+        """The files that are currently being parsed. Each file is referenced by the previous one."""
         self._sequence = 0
         self._file_count = 0
 
     def parse(self, file: str, referrer: SourceLocation, work_dir: str = "") -> Dag | None:
-        """Return the DAG of a file whose nodes work in the folder `at`; None if there is no such file.
+        """Parse a DAG file whose nodes run in `work_dir`. Return None if the file does not exist.
 
-        Mistakes become problems, at the line that `asked` for the file or at its own lines.
+        Errors are added to the report, either at the `referrer` line or at the offending line of the file.
         """
         cached = self._cache.get((file, work_dir))
         if cached and file not in self._include_stack:
@@ -308,7 +308,7 @@ class DagParser:
         return dag
 
     def _parse_file(self, dag: Dag, file: str, referrer: SourceLocation) -> bool:
-        """Add the statements of a file to a DAG; False if there is no such file."""
+        """Add the statements of a file to a DAG. Return False if the file does not exist."""
         if file in self._include_stack:
             cycle = format_cycle(
                 [format_name(name) for name in (*self._include_stack[self._include_stack.index(file) :], file)]
@@ -379,7 +379,7 @@ class DagParser:
             self._report.add_problem(line, f"{format_name(command)}: {error}")
 
     def _ignore(self, dag: Dag, statement: Statement) -> None:
-        """Give its verdict to a command that is not translated. The names in it are checked like any others."""
+        """Record the status of a command that is not translated. The node names in it are still validated."""
         command = statement.command
         if command in IGNORED_COMMANDS:
             self._report.set_status(statement.line, ImportStatus.IGNORED, IGNORED_COMMANDS[command])
@@ -408,7 +408,7 @@ class DagParser:
     def _add_splice(self, dag: Dag, line: SourceLocation, splice: tuple[str, str, str]) -> None:
         name, file, directory = splice
         self._validate_name(dag, name)
-        dag.splices[name] = Splice(line, Dag(file, directory))  # read when this file is closed
+        dag.splices[name] = Splice(line, Dag(file, directory))  # A placeholder until the current file has been parsed.
 
     def _validate_name(self, dag: Dag, name: str) -> None:
         if name.upper() in ("", ALL_NODES, "PARENT", "CHILD"):
@@ -422,7 +422,7 @@ class DagParser:
             raise ValueError(f"the name '{format_name(name)}' is taken by a {dag.unsupported_nodes[name]} node")
 
     def _parse_nested_dags(self, dag: Dag) -> None:
-        """Read the splices and sub-DAGs of a DAG."""
+        """Parse the splices and sub-DAGs of a DAG."""
         for name, splice in dag.splices.items():
             found = self.parse(splice.dag.file, splice.line, splice.dag.directory)
             if found is None:

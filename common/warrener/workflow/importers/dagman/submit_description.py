@@ -1,12 +1,10 @@
-"""A submit description as commands, in the order of its lines.
+"""Parses HTCondor submit descriptions.
 
-Macros of submit descriptions: `$(name)`, `$(name:default)`.
+This covers commands, macros (`$(name)` and `$(name:default)`), conditionals (`if`, `elif`, `else` and `endif`), and
+both the old and the new syntax for arguments and environments.
 
-Values that are known only when a job runs become marks, which `quoted` turns into what a shell puts there.
-
-`if`, `elif`, `else` and `endif` of submit descriptions.
-
-Arguments and environments of submit descriptions, in their old and their new syntax.
+A macro whose value is known only at run time expands to a placeholder character. `quote_with_placeholders` later
+replaces each placeholder with a shell expansion.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from warrener.workflow.importers.base import ImportReport, ImportStatus, escape_
 from warrener.workflow.importers.dagman.models import join_continued_lines, split_first_token
 
 MAX_VALUE_LENGTH = 64 * 1024
-"""How many characters a value may have with all its macros."""
+"""The maximum number of characters in a value after macro expansion."""
 _MAX_EXPANSION_ROUNDS = 32
 
 (
@@ -56,19 +54,20 @@ BUILT_IN_MACROS = {
     "step": "0",
     "dollar": "$",
 }
-"""The macros that are the same for every node, before its variables are set."""
+"""The predefined macros, which are the same for every node until its variables override them."""
 _PLACEHOLDER_PATTERN = re.compile("([\x01-\x07])")
 _INNERMOST_MACRO_PATTERN = re.compile(r"(?<!\$)\$\(([^()$]*)\)")
 _UNSUPPORTED_MACRO_PATTERN = re.compile(r"\$\$\([^()]{0,40}\)?|\$[A-Za-z]{1,40}\([^()]{0,40}\)?")
 
 MacroLookup = Callable[[str], str | None]
-"""Returns the value of a macro, by its name in small letters; None if there is none."""
+"""A function that takes a lower-case macro name, and returns the value or None if the macro is undefined."""
 
 
 def expand_macros(text: str, lookup: MacroLookup) -> str:
-    """Put in the values of macros, from the inside out; raises ValueError if that does not end.
+    """Expand the macros in `text`, innermost first. As in HTCondor, an undefined macro expands to an empty string.
 
-    Macros without a value are empty, as HTCondor has them.
+    Raises:
+        ValueError: If the macros are circular or the result is too long.
     """
     for _ in range(_MAX_EXPANSION_ROUNDS):
         if "$(" not in text:
@@ -92,15 +91,15 @@ def expand_macros(text: str, lookup: MacroLookup) -> str:
 
 
 def expand_self_references(name: str, text: str, previous: str | None) -> str:
-    """Replace the references of a macro to itself, as HTCondor does when the macro is defined.
+    """Replace a macro's references to itself, as HTCondor does when the macro is defined.
 
     Args:
         name: The name of the macro, in lower case.
-        text: Its new value. References to other macros stay, and are expanded when the value is used.
-        previous: Its value before this definition, or None if it had none.
+        text: The new value. References to other macros are kept, and are expanded when the value is used.
+        previous: The value before this definition, or None if the macro was undefined.
 
     Raises:
-        ValueError: The value becomes too long.
+        ValueError: If the value becomes too long.
     """
     size = len(text)
 
@@ -118,18 +117,18 @@ def expand_self_references(name: str, text: str, previous: str | None) -> str:
 
 
 def find_unsupported_macro(text: str) -> str:
-    """Return the first macro that only HTCondor can fill in; empty if there is none."""
+    """Return the first macro that only HTCondor can expand, or an empty string if there is none."""
     found = _UNSUPPORTED_MACRO_PATTERN.search(text)
     return format_name(found[0]) if found else ""
 
 
 def is_constant(text: str) -> bool:
-    """Tell whether a text has no values that are known at run time only."""
+    """Return whether `text` is free of placeholders for run-time values."""
     return not _PLACEHOLDER_PATTERN.search(text)
 
 
 def quote_with_placeholders(text: str) -> str:
-    """Write a text as one word of a shell's script."""
+    """Quote a string as a single shell argument, and replace its placeholders with shell expansions."""
     parts = [
         _PLACEHOLDER_EXPANSIONS.get(part) or shlex.quote(part) for part in _PLACEHOLDER_PATTERN.split(text) if part
     ]
@@ -141,16 +140,21 @@ _BOOLEANS = {"true": True, "yes": True, "false": False, "no": False}
 
 
 class ConditionalStack:
-    """Tells which lines of a description count."""
+    """Tracks nested conditionals to determine which lines of a submit description are active."""
 
     def __init__(self) -> None:
         self.is_active = True
-        """Whether the lines that follow count."""
+        """Whether the following lines are active."""
         self._stack: list[tuple[bool, bool]] = []
-        """For each open `if`: whether it counts itself, and whether one of its branches did."""
+        """For each open `if`: whether its enclosing block is active, and whether one of its branches was taken."""
 
     def handle_keyword(self, keyword: str, condition: str, lookup: MacroLookup) -> None:
-        """Take one of the WORDS; raises ValueError, and no line of the branch counts then."""
+        """Process one of the `CONDITIONAL_KEYWORDS`.
+
+        Raises:
+            ValueError: If there is no matching `if`, or if the condition cannot be evaluated. A branch with such a
+                condition is inactive.
+        """
         if keyword == "if":
             self._stack.append((self.is_active, False))
         elif not self._stack:
@@ -167,7 +171,7 @@ class ConditionalStack:
 
 
 def _evaluate_condition(condition: str, lookup: MacroLookup) -> bool:
-    """Read `defined NAME`, a number or true and false, each perhaps after `!`; raises ValueError for anything else."""
+    """Evaluate `defined NAME`, a number or a boolean, optionally negated with `!`. Otherwise raise `ValueError`."""
     bare = condition.lstrip("! \t")
     is_negated = condition[: len(condition) - len(bare)].count("!") % 2 == 1
     keyword, _, name = bare.partition(" ")
@@ -222,19 +226,19 @@ _UNSUPPORTED_COMMANDS = {
     "periodic_remove": (ImportStatus.UNSUPPORTED, "write timeout into the task"),
     "success_exit_code": (ImportStatus.UNSUPPORTED, "only the exit code 0 is a success"),
 }
-"""Commands of which something is lost, with what is left."""
+"""Commands that cannot be fully translated, each with its status and an explanation."""
 
 
 @dataclass(slots=True)
 class SubmitDescription:
-    """The commands of one job: its values by name in small letters, each with its line."""
+    """The submit commands of one job. `values` maps each lower-case name to its source line and value."""
 
     values: dict[str, tuple[SourceLocation, str]] = field(default_factory=dict)
     has_conditionals: bool = False
-    """It says `if`, so it may be another one for each node."""
+    """Whether the description contains `if`, in which case it may differ from node to node."""
 
     def get_macro(self, name: str, fallback: MacroLookup) -> str | None:
-        """Return the value of a macro after the lines read so far; `before` gives the values before the first line."""
+        """Return the value of a macro after the lines parsed so far. `fallback` supplies the initial values."""
         entry = self.values.get(name)
         return expand_self_references(name, entry[1], fallback(name)) if entry else fallback(name)
 
@@ -242,9 +246,10 @@ class SubmitDescription:
 def parse_submit_description(
     lines: Iterable[tuple[SourceLocation, str]], lookup: MacroLookup, report: ImportReport
 ) -> SubmitDescription:
-    """Read a description; says of each line what is lost. Commands after the first `queue` are for other jobs.
+    """Parse a submit description, and record in `report` each line that cannot be fully translated.
 
-    `preload_keys` knows the variables that are there before its first line.
+    Commands after the first `queue` belong to other jobs and are not translated. `lookup` supplies the macros that are
+    defined before the first line.
     """
     description, conditionals = SubmitDescription(), ConditionalStack()
     queued = False
@@ -296,7 +301,7 @@ def _parse_assignment(description: SubmitDescription, line: SourceLocation, text
             report.set_status(line, ImportStatus.IGNORED, _IGNORED_COMMANDS[name])
         elif name in _UNSUPPORTED_COMMANDS and value.strip().lower() not in ("", "false", "0"):
             report.set_status(line, *_UNSUPPORTED_COMMANDS[name])
-        try:  # a first definition keeps its references to itself: their value depends on the node
+        try:  # The first definition keeps its self-references, because their value depends on the node.
             if name in description.values:
                 value = expand_self_references(name, value, description.values[name][1])
         except ValueError as error:
@@ -309,16 +314,16 @@ _ARGUMENT_TOKEN_PATTERN = re.compile(r"'(?:[^']|'')*'|\s+|[^\s']+|'")
 
 
 def parse_arguments(text: str) -> list[str]:
-    """Split the arguments of a job; raises ValueError.
+    """Split the `arguments` value of a job. Raise `ValueError` if a quote is not closed.
 
-    Text in double quotes is the new syntax, in which single quotes keep spaces together.
+    A value in double quotes uses the new syntax, in which single quotes enclose an argument that contains spaces.
     """
     inner = _strip_double_quotes(text)
     return [token.replace('\\"', '"') for token in text.split()] if inner is None else _split_new_syntax(inner)
 
 
 def parse_environment(text: str) -> dict[str, str]:
-    """Read `"A=1 B='two words'"` or `A=1;B=2`; raises ValueError."""
+    """Parse `"A=1 B='two words'"` or `A=1;B=2`. Raise `ValueError` on a syntax error."""
     inner = _strip_double_quotes(text)
     found = {}
     for pair in text.split(";") if inner is None else _split_new_syntax(inner):
@@ -331,7 +336,7 @@ def parse_environment(text: str) -> dict[str, str]:
 
 
 def _strip_double_quotes(text: str) -> str | None:
-    """Return what stands between double quotes, where two mean one; None for the old syntax."""
+    """Return the text inside double quotes, with doubled quotes unescaped, or None for the old syntax."""
     if len(text) < 2 or not (text.startswith('"') and text.endswith('"')):  # noqa: PLR2004 - two quotes
         return None
     return text[1:-1].replace('""', '"')

@@ -1,8 +1,7 @@
-"""The graph of a DAG becomes a definition.
+"""Translates a DAG file to a workflow definition, with an import status for each line.
 
-A DAG file becomes a definition, with a verdict for each line.
-
-DAGMan's priorities are any whole numbers, ours go from 0 to 9: their order is kept.
+DAGMan priorities are arbitrary integers, whereas Warrener priorities range from 0 to 9. The translation preserves their
+order.
 """
 
 from __future__ import annotations
@@ -56,9 +55,10 @@ PRIORITY_LEVELS = 10
 
 
 def map_priorities(priorities: Iterable[int]) -> dict[int, int]:
-    """Return the level of each priority; only more than ten different ones share levels.
+    """Map DAGMan priorities to Warrener priority levels.
 
-    DAGMan's usual priority 0 becomes ours if there is room on both sides.
+    Priorities share a level only if there are more than ten distinct values. DAGMan's default priority 0 maps to
+    Warrener's default if there are enough levels on both sides.
     """
     ranked = sorted({*priorities})
     if len(ranked) > PRIORITY_LEVELS:
@@ -81,30 +81,31 @@ class DagTranslator:
     directory: ConfinedDirectory
     report: ImportReport
     workflows: dict[str, Json] = field(default_factory=dict)
-    """The definitions of sub-DAGs, and of their nodes with scripts, by name."""
+    """The definitions of the sub-DAGs and of the wrappers for sub-DAG nodes with scripts, by name."""
     _bytes_left: int = MAX_WORKFLOW_BYTES
     _lines_left: int = 5 * MAX_IMPORT_LINES
     _names: dict[int, str] = field(default_factory=dict)
-    """The names of sub-DAGs, by the identities of their DAGs."""
+    """The workflow name of each translated sub-DAG, keyed by the `id()` of its `Dag`."""
     _lines: dict[tuple[str, int], DescriptionBlock | None] = field(default_factory=dict)
     _descriptions: dict[tuple[str, int], SubmitDescription] = field(default_factory=dict)
 
     def translate(self, graph: DagGraph) -> dict[str, Json]:
-        """Return the definition of a graph without its name."""
+        """Return the workflow definition for a graph, without the workflow name."""
         return self._add_directory_param(_TaskBuilder(self, graph).build_definition())
 
     def translate_sub_dag(self, dag: Dag) -> str:
-        """Return the name of a sub-DAG among `workflows`; each DAG is translated once."""
+        """Return the name of a sub-DAG in `workflows`, and translate the sub-DAG on first use."""
         if id(dag) not in self._names:
             definition = _TaskBuilder(self, build_graph(dag, self.report)).build_definition()
             for task in definition["tasks"].values():
                 if task.get("group") not in definition.get("groups", {}):
-                    task.pop("group", None)  # its categories are its own, even if the outer DAG bounds the same name
+                    # Categories are local to the sub-DAG, even if the outer DAG limits one with the same name.
+                    task.pop("group", None)
             self._names[id(dag)] = self.add_workflow(PurePosixPath(dag.file).stem, definition)
         return self._names[id(dag)]
 
     def add_workflow(self, preferred_name: str, definition: dict[str, Json]) -> str:
-        """Add a definition to `workflows` and return its name; raises InvalidWorkflow if there are too many."""
+        """Add a definition to `workflows` and return its name. Raise `InvalidWorkflowError` if there are too many."""
         if len(self.workflows) >= MAX_SUB_WORKFLOWS:
             message = f"its sub-DAGs, and their nodes with scripts, make more than {MAX_SUB_WORKFLOWS} workflows"
             raise InvalidWorkflowError([f"{message}: put some of them in with SPLICE"])
@@ -117,7 +118,7 @@ class DagTranslator:
         return {"params": {"folder": directory}, **definition}
 
     def charge_script_bytes(self, *scripts: str) -> None:
-        """Count what was written; raises InvalidWorkflow once it is more than a workflow may have."""
+        """Count the size of generated scripts. Raise `InvalidWorkflowError` if the workflow becomes too large."""
         self._bytes_left -= sum(map(len, scripts))
         if self._bytes_left < 0:
             raise InvalidWorkflowError(
@@ -125,7 +126,10 @@ class DagTranslator:
             )
 
     def get_description(self, graph_node: GraphNode) -> SubmitDescription | None:
-        """Return the description of a node's job; None if there is none. It is read once, unless it says `if`."""
+        """Return the submit description of a node, or None if it has none.
+
+        Each description is parsed only once, unless it contains conditionals.
+        """
         node = graph_node.node
         block = node.block or graph_node.dag.descriptions.get(node.source)
         key = (join_path(node.directory, node.source), id(block))
@@ -158,16 +162,16 @@ class DagTranslator:
 
 
 class _TaskBuilder:
-    """Writes the tasks of one graph."""
+    """Builds the tasks of one graph."""
 
     def __init__(self, translator: DagTranslator, graph: DagGraph) -> None:
         self._translator, self._graph = translator, graph
         self._report = translator.report
         self._names = build_task_names(node.name for node in graph.nodes)
         self._has_work = any(node.node.node_type is not NodeType.FINAL for node in graph.nodes)
-        """False if the FINAL node is the only one. It is then an ordinary task: `finally` needs a task before it."""
+        """False if the FINAL node is the only node. It then becomes a normal task, as `finally` needs another task."""
         self._unsupported_nodes: set[str] = set()
-        """The nodes whose jobs could not be carried over."""
+        """The names of the nodes whose jobs could not be translated."""
         self._levels = map_priorities(self._collect_priorities())
         self._groups = build_task_names(
             dict.fromkeys(category[1] for node in graph.nodes if (category := _get_category(node)))
@@ -183,7 +187,7 @@ class _TaskBuilder:
             definition["finally"] = [self._names[final.name]]
         return {**definition, "tasks": tasks}
 
-    # ── one task ────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Individual tasks ────────────────────────────────────────────────────────────────────────────────────────
 
     def _build_task(self, graph_node: GraphNode) -> dict[str, Json]:
         name, node = self._names[graph_node.name], graph_node.node
@@ -212,7 +216,7 @@ class _TaskBuilder:
         return needs
 
     def _add_policy(self, graph_node: GraphNode, task: dict[str, Json]) -> None:
-        """Add the priority, the group, the retries and the exit code that ends the run."""
+        """Add the task's priority, group and retries, and the exit code that aborts the run."""
         level = self._levels.get(_get_priority(graph_node)[1], DEFAULT_PRIORITY)
         if level != DEFAULT_PRIORITY:
             task["priority"] = level
@@ -233,7 +237,7 @@ class _TaskBuilder:
     def _add_retry(
         self, line: SourceLocation, retries: RetryRule, graph_node: GraphNode, task: dict[str, Json]
     ) -> None:
-        """Add the retries: DAGMan tries a node again whichever of its parts failed, so `on` names the scripts."""
+        """Add the retry policy. DAGMan retries a node if any of its parts fails, so `on` includes the scripts."""
         count = min(retries.times, MAX_RETRIES)
         if count < retries.times:
             self._report.set_status(line, ImportStatus.PARTIAL, f"a task is tried again at most {MAX_RETRIES} times")
@@ -252,7 +256,7 @@ class _TaskBuilder:
         task["retry"] = count if len(retry) == 1 else retry
 
     def _build_scripts(self, graph_node: GraphNode) -> dict[str, Json]:
-        """Return the scripts of a node, as the parts `before` and `after` of a job."""
+        """Return the scripts of a node as the `before` and `after` fields of a job."""
         parts: dict[str, Json] = {}
         skip = graph_node.dag.get_option(graph_node.node, "PRE_SKIP", int)
         for key, hook in _SCRIPT_HOOKS.items():
@@ -276,7 +280,7 @@ class _TaskBuilder:
         return parts
 
     def _build_sub_dag(self, graph_node: GraphNode, dag: Dag) -> dict[str, Json]:
-        """Return the work of a node that runs a sub-DAG, with its scripts."""
+        """Return the task fields for a node that runs a sub-DAG, including its scripts."""
         report_sub_dag_limits(graph_node, self._report)
         name = self._translator.translate_sub_dag(dag)
         if parts := self._build_scripts(graph_node):
@@ -285,7 +289,7 @@ class _TaskBuilder:
         return build_sub_workflow_task(name)
 
     def _build_job(self, graph_node: GraphNode) -> dict[str, Json]:
-        """Return the work of a node that runs a job, with its scripts."""
+        """Return the task fields for a node that runs a job, including its scripts."""
         job = self._build_command(graph_node)
         if parts := self._build_scripts(graph_node):
             job |= {"env": DAG_DIR_ENV | job.get("env", {}), **parts}
@@ -310,15 +314,15 @@ class _TaskBuilder:
         return builder.build()
 
     def _mark_unsupported(self, graph_node: GraphNode, line: SourceLocation, reason: str) -> dict[str, Json]:
-        """Return a job that fails in place of one that could not be carried over."""
+        """Report that a node's job is unsupported, and return a failing job to replace it."""
         self._report.set_status(line, ImportStatus.UNSUPPORTED, reason)
         self._unsupported_nodes.add(graph_node.name)
         return build_failing_job(f"{graph_node.name}: {reason}")
 
-    # ── all tasks ───────────────────────────────────────────────────────────────────────────────────────────
+    # ── Graph-wide settings ─────────────────────────────────────────────────────────────────────────────────────
 
     def _collect_priorities(self) -> set[int]:
-        """Return all priorities of the nodes; more than there are levels cannot be kept apart."""
+        """Return the distinct node priorities, and report if there are more of them than priority levels."""
         entries = [(node, *_get_priority(node)) for node in self._graph.nodes]
         found = {priority for *_, priority in entries}
         if len(found) > PRIORITY_LEVELS:
@@ -329,7 +333,7 @@ class _TaskBuilder:
         return found if any(line for _, line, _ in entries) else set()
 
     def _build_groups(self) -> dict[str, Json]:
-        """Return `groups`: the limits of the categories that nodes have."""
+        """Return the `groups` section, which holds the limits of the categories that are in use."""
         limits: dict[str, Json] = {}
         for category, (line, maximum) in self._graph.limits.items():
             if category not in self._groups:
@@ -357,7 +361,7 @@ def _get_category(graph_node: GraphNode) -> tuple[SourceLocation, str] | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DagImportResult(ImportResult):
-    """A translated DAG."""
+    """The result of importing a DAG, including its flattened graph."""
 
     graph: DagGraph
 
@@ -365,9 +369,16 @@ class DagImportResult(ImportResult):
 def import_dag(
     file: str, directory: ConfinedDirectory, *, name: str | None = None, rescue: str | None = None
 ) -> DagImportResult:
-    """Translate a DAG file below a folder; raises InvalidWorkflow with all that is wrong in it and its files.
+    """Translate a DAG file to a workflow definition.
 
-    `rescue` is a rescue file of it, in the same folder.
+    Args:
+        file: The path of the DAG file, relative to `directory`.
+        directory: The directory that contains all files of the DAG.
+        name: The workflow name. By default it is derived from the file name.
+        rescue: The path of a rescue file for the DAG, relative to `directory`.
+
+    Raises:
+        InvalidWorkflowError: If the DAG or a referenced file is invalid. The error lists all problems.
     """
     report = ImportReport()
     dag = DagParser(directory, report).parse(file, directory.get_location(file))
@@ -389,7 +400,7 @@ def import_dag(
 
 
 def _count_elements(graph: DagGraph) -> dict[str, int]:
-    """Count the nodes, those that are done, the pairs of parent and child, and the retries."""
+    """Count the nodes, the finished nodes, the edges and the retries."""
     nodes = [node for node in graph.nodes if node.node.node_type is not NodeType.JOIN]
     return {
         "nodes": len(nodes),

@@ -1,20 +1,17 @@
-"""Workflows of Apache Oozie (https://oozie.apache.org): `workflow.xml`, with the `job.properties` beside it.
+"""The importer for Apache Oozie applications (https://oozie.apache.org): `workflow.xml` and its `job.properties`.
 
-An Oozie workflow is a token that walks from `start` along one transition after another, and no set of needs. Only a
-fork makes several of it, and only a join makes one of them again.
+An Oozie workflow is a control flow, not a dependency graph. A token moves from `start` along one transition after
+another. Only a fork splits the token, and only a join merges the tokens again.
 
-document.py     XML with the lines of its elements, and nothing that reaches beyond its text
-nodes.py        the nodes of a workflow, and the ways between them
-flow.py         which nodes the token can reach, and which join ends which fork
-gates.py        the needs of each node, made of the ways that lead to it
-expressions.py  `${…}` becomes an expression or a template of ours
-parameters.py   properties become parameters
-reading.py      the texts of an action
-programs.py     its program, as a person would type it
-actions.py      its job
-retries.py      its retries
-deadlines.py    its SLA
-translation.py  the definition
-importing.py    all of it together, with the sub-workflows
-coordinators/   coordinators and bundles, which start workflows by time and data
+document.py              parses untrusted XML, and keeps the line number of each element
+graph.py                 validates the control flow, and derives task dependencies from it
+expressions.py           translates `${…}` to Warrener expressions and templates
+properties.py            converts Oozie properties to workflow parameters
+actions.py               converts actions to jobs
+translator.py            builds the tasks, including their retries and SLA deadlines
+importer.py              imports a workflow together with its sub-workflows
+coordinator.py           imports coordinators and bundles, which start workflows by time and data availability
+coordinator_datasets.py  translates the data sets and input events of a coordinator
+coordinator_schedule.py  translates the frequency and the controls of a coordinator
+coordinator_scope.py     evaluates the properties and expressions of a coordinator
 """

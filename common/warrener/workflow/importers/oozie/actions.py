@@ -1,10 +1,7 @@
-"""The programs of actions: each becomes commands as a person would type them, in words with templates.
+"""Converts an Oozie action to a job that runs in the workflow's directory.
 
-Actions of Hadoop need its programs where the jobs run, such as `hadoop`, `hive` and `pig`.
-
-An action becomes a job: its program with its arguments, in the folder of the workflow.
-
-The texts of an action's element, as templates.
+Each action becomes the commands that a user would type, and their arguments may contain templates. Hadoop actions
+require the Hadoop command-line tools, such as `hadoop`, `hive` and `pig`, on the host where the job runs.
 """
 
 from __future__ import annotations
@@ -22,19 +19,22 @@ from warrener.workflow.importers.oozie.properties import DIRECTORY_PARAM
 
 
 class UnsupportedActionError(Exception):
-    """Nothing here does what an action does; the text says why."""
+    """An action has no equivalent in Warrener. The message gives the reason."""
 
 
 @dataclass(slots=True)
 class ActionReader:
-    """Reads the element of an action, such as `<shell>`; its texts become templates. Raises Untranslatable."""
+    """Reads the body of an action, such as `<shell>`, and translates its values to templates.
+
+    Its methods raise `UntranslatableError` if an expression cannot be translated.
+    """
 
     body: XmlElement
     resolver: NameResolver
     global_properties: Mapping[str, str] = field(default_factory=dict)
-    """The properties that `<global>` gives to all actions, as templates."""
+    """The properties that `<global>` sets for all actions, as templates."""
     used_elements: set[str] = field(default_factory=set)
-    """The names of the elements that were asked for."""
+    """The names of the child elements that have been read."""
 
     def translate(self, text: str) -> str:
         return translate_template(text, self.resolver)
@@ -50,7 +50,7 @@ class ActionReader:
         return [self.translate(text) for text in self.get_raw(name)]
 
     def require(self, name: str) -> str:
-        """Return the text of an element that must be there; raises NoProgram."""
+        """Return the text of a required element. Raise `UnsupportedActionError` if it is missing."""
         found = self.get_all(name)
         if not found:
             raise UnsupportedActionError(f"it has no <{name}>")
@@ -62,11 +62,11 @@ class ActionReader:
         return None if element is None else ActionReader(element, self.resolver)
 
     def list_properties(self) -> list[str]:
-        """Return its properties, each as `name=value`."""
+        """Return the action's properties as `name=value` strings."""
         return [f"{name}={value}" for name, value in self._get_properties().items()]
 
     def require_property(self, *names: str) -> str:
-        """Return a property that must be there under one of these names; raises NoProgram."""
+        """Return the first of the named properties that is set. Raise `UnsupportedActionError` if none is."""
         found = self._get_properties()
         for name in names:
             if name in found:
@@ -81,7 +81,7 @@ class ActionReader:
 
 
 def iter_properties(configuration: XmlElement | None) -> Iterator[tuple[str, str]]:
-    """Go through the names and values of properties."""
+    """Yield the name and value of each property in a `<configuration>` element."""
     for element in configuration.find_all("property") if configuration else ():
         name, value = element.find("name"), element.find("value")
         if name is not None:
@@ -90,34 +90,34 @@ def iter_properties(configuration: XmlElement | None) -> Iterator[tuple[str, str
 
 Argv = list[str]
 STDIN_MARKER = "\0"
-"""Stands before a last word that the program reads as its input."""
+"""Precedes a final argument that is piped to the command's standard input instead."""
 
 
 class Operand(str):
-    """A word that must not become an option: the job fails if a template makes it start with a dash."""
+    """An argument that must not be parsed as an option. The job fails if a template makes it start with a dash."""
 
     __slots__ = ()
 
 
 class RemoteArgument(str):
-    """A word that a remote shell parses again: the value of a template is escaped for that shell."""
+    """An argument that a remote shell parses again, so template values are escaped for that shell."""
 
     __slots__ = ()
 
 
 class RemoteArgumentList(str):
-    """Like `RemoteArgument`, but spaces in the value still separate words."""
+    """Like `RemoteArgument`, except that spaces in the value still separate arguments."""
 
     __slots__ = ()
 
 
 _ARGUMENT_PATTERN = re.compile(r"(?:\$\{[^}]*+\}|\S)+")
-"""A word of a line of options; an expression may have spaces."""
+"""Matches one argument in a line of options. Spaces inside an expression do not end the argument."""
 _STREAMING_PATH_OPTIONS = {
     "-input": ("mapred.input.dir", "mapreduce.input.fileinputformat.inputdir"),
     "-output": ("mapred.output.dir", "mapreduce.output.fileoutputformat.outputdir"),
 }
-"""The options of streaming for its folders, with the properties that name them."""
+"""Maps the directory options of Hadoop Streaming to the properties that provide their values."""
 
 
 def _translate_shell(action: ActionReader) -> Iterator[Argv]:
@@ -173,7 +173,7 @@ def _translate_distcp(action: ActionReader) -> Iterator[Argv]:
 
 
 def _translate_map_reduce(action: ActionReader) -> Iterator[Argv]:
-    """Streaming has a command of its own; a job that is made of classes has none."""
+    """Translate a streaming job. A map-reduce job that is defined by Java classes has no equivalent command."""
     streaming = action.get_child("streaming")
     if streaming is None:
         raise UnsupportedActionError(
@@ -217,11 +217,11 @@ def _build_option(action: ActionReader, name: str, option: str) -> Argv:
 
 
 def _split_options(action: ActionReader, name: str) -> Argv:
-    """Return the words of options that stand in one line."""
+    """Split the options in the named element into arguments, and translate each argument."""
     return [arg for line in action.get_raw(name) for arg in map(action.translate, _ARGUMENT_PATTERN.findall(line))]
 
 
-# ── files of Hadoop ──────────────────────────────────────────────────────────────────────────────────────────
+# ── Hadoop file system operations ───────────────────────────────────────────────────────────────────────────
 
 
 def _build_recursive_flag(step: XmlElement) -> Argv:
@@ -240,7 +240,7 @@ _FS_COMMANDS: Mapping[str, Callable[[XmlElement, Callable[[str], str]], Argv]] =
 
 
 def translate_fs_steps(parent: XmlElement, translate: Callable[[str], str]) -> Iterator[Argv]:
-    """Yield a command for each step of `<fs>` or `<prepare>`; `words` translates their texts."""
+    """Yield a command for each step of `<fs>` or `<prepare>`. `translate` converts attribute values to templates."""
 
     def get_operand(name: str) -> str:
         return Operand(translate(step.attributes.get(name, "")))
@@ -251,7 +251,7 @@ def translate_fs_steps(parent: XmlElement, translate: Callable[[str], str]) -> I
 
 
 def is_fs_step(element: XmlElement) -> bool:
-    """Tell whether `translate_fs_steps` has a command for an element."""
+    """Return whether `translate_fs_steps` supports an element."""
     return element.name in _FS_COMMANDS
 
 
@@ -273,11 +273,11 @@ ACTION_TRANSLATORS: Mapping[str, Callable[[ActionReader], Iterator[Argv]]] = {
     "email": _translate_email,
     "fs": _translate_fs,
 }
-"""The sorts of actions that have a program."""
+"""The translator for each supported action type."""
 
 
 def translate_action(action: ActionReader) -> list[Argv]:
-    """Return the commands of an action, in their order; raises NoProgram."""
+    """Return the commands of an action in order. Raise `UnsupportedActionError` if it cannot be translated."""
     translator = ACTION_TRANSLATORS.get(action.body.name)
     if translator is None:
         raise UnsupportedActionError(f"there is no action '{format_name(action.body.name)}' here")
@@ -291,7 +291,7 @@ _IGNORED_ELEMENTS = {
 }  # fmt: skip
 _DISTRIBUTED_FILE_ELEMENTS = ("file", "archive")
 _CAPTURING_ACTIONS = ("shell", "ssh")
-"""The actions whose output is a text of `key=value` lines."""
+"""The action types whose output consists of `key=value` lines."""
 _REJECT_OPTION_SNIPPET = (
     """case {0} in -*) printf 'the value %s would be read as an option\\n' {0} >&2; exit 1;; esac"""
 )
@@ -303,19 +303,27 @@ tr -d '\000-\011\013-\037' <"$WARRENER_OUTPUT.txt" | sed -n 's/[\\"]/\\&/g; s/^ 
 rm "$WARRENER_OUTPUT.txt"
 exit $code
 """
-"""Keeps what a program printed as its output: an object with its keys."""
+"""Shell code that converts the `key=value` lines printed by a command to a JSON object, the task's output."""
 
 
 @dataclass(frozen=True, slots=True)
 class ActionJobBuilder:
-    """Writes the job of one action. `below`: the folder of the workflow within that of the import."""
+    """Builds the job of one action. `subdir` is the workflow's directory, relative to the import directory."""
 
     reader: ActionReader
     report: ImportReport
     subdir: str
 
     def build(self, *, is_output_used: bool) -> dict[str, Json]:
-        """Return the section `job`. `is_asked`: whether others ask for its output. Raises NoProgram, Untranslatable."""
+        """Return the `job` section.
+
+        Args:
+            is_output_used: Whether other nodes read the output of this action.
+
+        Raises:
+            UnsupportedActionError: If the action has no equivalent command.
+            UntranslatableError: If one of its expressions cannot be translated.
+        """
         reader, body = self.reader, self.reader.body
         action_commands = translate_action(reader)
         prepare = body.find("prepare")
@@ -331,13 +339,13 @@ class ActionJobBuilder:
             self.report.set_status(body.line, ImportStatus.PARTIAL, message)
         script = _ScriptBuilder(self.subdir)
         if body.name == "shell":
-            script.lines.append('PATH="$PATH:."')  # as in Oozie, where the program lies beside its files
+            script.lines.append('PATH="$PATH:."')  # As in Oozie, the executable may be next to the action's files.
         script.lines += [f"export {script.quote(variable)}" for variable in exports]
         script.add_commands([*prepare_commands, *action_commands], captures=is_output_used and captures_output(body))
         return script.build_job()
 
     def _report_files(self) -> None:
-        """Files that lie in the folder of the workflow are there; Oozie brings others."""
+        """Report the files and archives that Oozie would fetch. Only the workflow's own files are available."""
         for child in self.reader.body.children:
             if child.name in _DISTRIBUTED_FILE_ELEMENTS:
                 path, _, alias = child.text.partition("#")
@@ -347,7 +355,7 @@ class ActionJobBuilder:
                     self.report.set_status(child.line, ImportStatus.PARTIAL, message)
 
     def _report_unused_elements(self) -> None:
-        """Name the elements that nothing here has read."""
+        """Report the child elements that the translation did not read."""
         known = {*self.reader.used_elements, *_DISTRIBUTED_FILE_ELEMENTS, "prepare", "capture-output"}
         for child in self.reader.body.children:
             if child.name in known or (self.reader.body.name == "fs" and is_fs_step(child)):
@@ -361,12 +369,16 @@ class ActionJobBuilder:
 
 
 def captures_output(body: XmlElement) -> bool:
-    """Tell whether an action has an output that others can ask for."""
+    """Return whether an action captures output that other nodes can read."""
     return body.name in _CAPTURING_ACTIONS and body.find("capture-output") is not None
 
 
 class _ScriptBuilder:
-    """Writes commands for a shell; words with templates are given to it as arguments, so none of them becomes code."""
+    """Builds a shell script.
+
+    Arguments that contain templates are passed to the script as positional parameters, so their values are never
+    executed as code.
+    """
 
     def __init__(self, subdir: str) -> None:
         self._arguments = {f"{{{{ params.{DIRECTORY_PARAM} }}}}": 1}

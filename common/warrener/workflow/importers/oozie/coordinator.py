@@ -1,6 +1,7 @@
-"""A coordinator becomes a definition. If one of its lines is lost, its action fails and says so: it never guesses.
+"""Imports Oozie coordinators and bundles. `import_application` accepts any Oozie application file.
 
-Any file of Oozie, by its root. A bundle becomes a workflow for each coordinator, with one label.
+A coordinator becomes a scheduled workflow. If one of its lines is unsupported, the importer does not guess: the
+`action` task fails with the reason. A bundle becomes one workflow per coordinator, and their schedules share a label.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ _COORDINATOR_ELEMENTS = ("parameters", "controls", "datasets", "input-events", "
 
 
 class CoordinatorTranslator:
-    """Translates one `<coordinator-app>`, which lies in `file`."""
+    """Translates one `<coordinator-app>` element, which was read from `file`."""
 
     def __init__(self, root: XmlElement, file: str, directory: ConfinedDirectory, scope: PropertyScope) -> None:
         self._root, self._file, self._directory, self._scope = root, file, directory, scope
@@ -84,7 +85,7 @@ class CoordinatorTranslator:
             scope.add_note(
                 events, "a run that waits for its data counts for <concurrency>, so later ones wait behind it"
             )
-        self._importer.workflows[name] = None  # keeps the name from inner workflows
+        self._importer.workflows[name] = None  # Reserve the name, so that no sub-workflow takes it.
         action: dict[str, Json] = {
             "needs": inputs.build_needs(root.find("input-logic")),
             "awaits": [{**instances.condition, **inputs.condition_defaults} for instances in inputs.searched_instances],
@@ -97,7 +98,7 @@ class CoordinatorTranslator:
         if scope.first_error:
             return {**header, "tasks": {"action": {"job": build_failing_job(scope.first_error)}}}
         tasks = {**inputs.tasks, "action": {field: value for field, value in action.items() if value}}
-        if inputs.has_choice:  # the waits that were not needed end with the action
+        if inputs.has_choice:  # When the action finishes, end the waits for the alternatives that were not needed.
             tasks["end"] = {"needs": ["action"], **END_TASK}
             tasks["fail"] = {
                 "needs": [{"task": "action", "on": "failed"}], "job": build_failing_job("the action has failed"),
@@ -106,7 +107,7 @@ class CoordinatorTranslator:
         return {**header, "params": self._grids, "tasks": tasks, "workflows": self._importer.workflows}
 
     def _parse_datasets(self, parent: XmlElement) -> Iterator[OozieDataset]:
-        """Yield the included data sets, then the coordinator's own, which win."""
+        """Yield the included data sets, and then the coordinator's own data sets, which override them."""
         scope, included = self._scope, []
         scope.filter_children(parent, "include", "dataset")
         for child in parent.find_all("include"):
@@ -184,7 +185,7 @@ class CoordinatorTranslator:
         for oozie_name, param_name in app.parameters.names.items():
             prop = known.get(oozie_name, Property(path.line, f"${{{oozie_name}}}"))
             with scope.track_element(XmlElement(path.name, {}, prop.line, path.text)):
-                # Any property but the action's own may refer to those that the action or the workflow defines.
+                # A property that the action does not set itself may refer to properties of the action or the workflow.
                 text = prop.value if oozie_name in settings else resolver.expand(scope.expand(prop.value))
                 params[param_name] = f"{{{{ ({scope.translate(text, self._translate_function)}) | string }}}}"
         for oozie_name, prop in settings.items():
@@ -210,19 +211,23 @@ class CoordinatorTranslator:
 
 
 def require_child(parent: XmlElement, name: str) -> XmlElement:
-    """Return a child that has to be there; raises Untranslatable."""
+    """Return a required child element. Raise `UntranslatableError` if it is missing."""
     if (child := parent.find(name)) is None:
         raise UntranslatableError(f"<{parent.name}> lacks its <{name}>")
     return child
 
 
 def get_properties(parent: XmlElement, part: str) -> Mapping[str, Property]:
-    """Return the properties with values in `<configuration>` or `<parameters>`."""
+    """Return the properties that have values in the `<configuration>` or `<parameters>` child named by `part`."""
     return {name: prop for child in parent.find_all(part) for name, prop in extract_properties(child).items()}
 
 
 def load_document(path: str, referrer: str, directory: ConfinedDirectory, root_tag: str) -> tuple[str, XmlElement]:
-    """Return the file at a path of Hadoop with its root, which is of this sort; raises Untranslatable."""
+    """Find the local file for a Hadoop path, and return its path and root element.
+
+    Raises:
+        UntranslatableError: If a file is unreadable, or if no candidate file has the root element `root_tag`.
+    """
     for file in iter_candidate_files(
         path, PurePosixPath(referrer).parent, directory.path.name, f"{root_tag.removesuffix('-app')}.xml"
     ):
@@ -246,7 +251,7 @@ def import_application(
     file: str, directory: ConfinedDirectory, *, name: str | None = None, given: Mapping[str, str],
     config: Mapping[str, Property] | None = None,
 ) -> ImportResult:  # fmt: skip
-    """Translate a workflow, a coordinator or a bundle. The arguments and errors are those of `import_oozie`."""
+    """Translate a workflow, a coordinator or a bundle. See `import_oozie` for the arguments and errors."""
     try:
         root = parse_xml(directory.read(file), directory.get_location(file).file)
     except UnreadableFileError as error:
@@ -273,7 +278,7 @@ def import_application(
 
 
 def _load_default_properties(root: XmlElement, file: str, directory: ConfinedDirectory) -> dict[str, Property]:
-    """Return the default values of properties: from `<parameters>`, then from the default file beside `file`."""
+    """Return the default property values. `<parameters>` overrides the defaults file next to `file`."""
     name = "coord-config-default.xml" if root.name == "coordinator-app" else "bundle-config-default.xml"
     return {**load_config(str(PurePosixPath(file).parent / name), directory), **get_properties(root, "parameters")}
 

@@ -1,6 +1,7 @@
-"""Data sets, and the instances that an event names: expressions for lists of times.
+"""Translates the data sets and input events of an Oozie coordinator.
 
-The inputs of a coordinator become tasks that wait: for done-marks if a sensor sees them, else for announcements.
+The data set instances that an event refers to become an expression that yields a list of times. Each input becomes a
+waiting task. It waits for the done flag if a file sensor can see it, and otherwise for a data set announcement.
 """
 
 from __future__ import annotations
@@ -38,35 +39,42 @@ from warrener.workflow.templates.filters import validate_date_format
 
 _URI_TIME_FIELDS = {"YEAR": "Y", "MONTH": "m", "DAY": "d", "HOUR": "H", "MINUTE": "M"}
 _MAX_SEARCHED_INSTANCES = 100
-"""How many instances `latest` looks through."""
+"""The maximum number of instances that `latest()` and `future()` search."""
 
 
 @dataclass(frozen=True, slots=True)
 class OozieDataset:
-    """A data set. `uri` is a format of the filter `date`; without a `done` mark the folder itself counts."""
+    """An Oozie data set.
+
+    `uri` is a format string for the `date` filter. If `done_flag` is empty, an instance is ready when its directory
+    exists.
+    """
 
     name: str
     grid: dict[str, Json]
     uri: str
     done_flag: str
     param: str = ""
-    """The parameter that has its grid, once an event uses it."""
+    """The workflow parameter that holds the data set's time grid. It is set when an event uses the data set."""
 
     @property
     def is_local(self) -> bool:
         return self.uri.startswith(("/", "file:"))
 
     def build_path_template(self, time: str) -> str:
-        """Return the template of the partition at a time."""
+        """Return the template for the name of the partition at the given time expression."""
         return f"{self.name}/{{{{ {time} | {OOZIE_TIME_FILTER} }}}}"
 
     def build_uri_expression(self, times: str) -> str:
-        """Return the expression of the URI at a time, or of a list of them."""
+        """Return an expression for the URI at a time, or for the URIs at a list of times."""
         return f"{times} | {build_date_filter(self.uri)}"
 
 
 class InstanceRange(NamedTuple):
-    """Instances, the newest first. `picks`: only these places among the existing ones are meant."""
+    """A range of data set instances, newest first.
+
+    If `selected` is not empty, the range refers only to these positions among the instances that exist.
+    """
 
     dataset: OozieDataset
     times: str
@@ -74,19 +82,19 @@ class InstanceRange(NamedTuple):
 
     @property
     def condition(self) -> dict[str, Json]:
-        """The wait for their announcements."""
+        """The `awaits` condition that waits for the instances to be announced."""
         minimum = {"at_least": max(max(self.selected) + 1, -min(self.selected))} if self.selected else {}
         return {"dataset": self.dataset.build_path_template("time"), "times": f"{{{{ {self.times} }}}}", **minimum}
 
 
 def parse_dataset(element: XmlElement, scope: PropertyScope) -> OozieDataset:
-    """Read a `<dataset>`; raises Untranslatable and ValueError."""
+    """Parse a `<dataset>` element. Raise `UntranslatableError` or `ValueError` if that is not possible."""
     parts = {child.name: child.text for child in scope.filter_children(element, "uri-template", "done-flag")}
     if not parts.get("uri-template"):
         raise UntranslatableError("it lacks its <uri-template>")
     placeholders = {
         name: Property(element.line, f"\x01{char}") for name, char in _URI_TIME_FIELDS.items()
-    }  # no file has \x01
+    }  # The marker \x01 cannot occur in a source file.
     uri = replace(scope, properties={**scope.properties, **placeholders}).evaluate(parts["uri-template"])
     return OozieDataset(
         scope.get_attribute(element, "name"),
@@ -97,7 +105,7 @@ def parse_dataset(element: XmlElement, scope: PropertyScope) -> OozieDataset:
 
 
 def parse_instances(event: XmlElement, dataset: OozieDataset, scope: PropertyScope) -> Iterator[InstanceRange]:
-    """Yield the range of an event, or each of its single instances."""
+    """Yield the instance range of an event, or one range for each of its `<instance>` elements."""
     scope.filter_children(event, "dataset", "instance", "start-instance", "end-instance")
     first, last = event.find("start-instance"), event.find("end-instance")
     if bool(first) != bool(last) or bool(first) == bool(event.find("instance")):
@@ -126,7 +134,7 @@ def parse_instances(event: XmlElement, dataset: OozieDataset, scope: PropertySco
         since = _build_time_expression(function, start, dataset)
         if (
             start_element is end_element and function != "coord:current"
-        ):  # only the start of a range moves on to the next instance
+        ):  # A single instance rounds down to the grid. Only the start of a range rounds up to the next instance.
             since += f" | step(0, params.{dataset.param})"
         yield InstanceRange(
             dataset, f"{_build_time_expression(other, end, dataset)} | back_to({since}, params.{dataset.param})"
@@ -134,9 +142,10 @@ def parse_instances(event: XmlElement, dataset: OozieDataset, scope: PropertySco
 
 
 def _parse_instance_call(element: XmlElement, dataset: OozieDataset, scope: PropertyScope) -> tuple[str, list[str]]:
-    """Return the function of an instance, with the expressions of its arguments.
+    """Return the name of the function that defines an instance, and the expressions for its arguments.
 
-    Each call is replaced by a placeholder before the text is evaluated, so that a condition can choose among several.
+    Each call is replaced by a placeholder before the text is evaluated, so that a conditional can choose among several
+    calls.
     """
     calls: dict[str, tuple[str, list[str]]] = {}
 
@@ -198,18 +207,18 @@ _MAX_WAIT_TASKS = 1_000
 
 @dataclass
 class InputTaskBuilder:
-    """Writes the tasks before the action. `terms`: the fields that each condition has."""
+    """Builds the tasks that wait for a coordinator's inputs. `condition_defaults` is added to every condition."""
 
     events: DataEvents
     scope: PropertyScope
     condition_defaults: Mapping[str, Json]
     tasks: dict[str, Json] = field(default_factory=dict)
     searched_instances: list[InstanceRange] = field(default_factory=list)
-    """Those that the action itself awaits, because it has to know which of them exist."""
+    """The ranges that the action task awaits itself, because it needs to know which instances exist."""
     has_choice: bool = False
 
     def build_needs(self, logic: XmlElement | None) -> list[str]:
-        """Write the tasks; return those that the action needs."""
+        """Build the waiting tasks, and return the names of those that the action depends on."""
         if logic is not None:
             return self._translate_logic(logic, None)
         needs = []
@@ -219,7 +228,7 @@ class InputTaskBuilder:
         return needs
 
     def build_uri_expression(self, instances: InstanceRange) -> str:
-        """Return the expression of the URIs of instances, with commas between them."""
+        """Return an expression for the comma-separated URIs of the instances."""
         times = instances.times
         if instances.selected:
             if instances not in self.searched_instances:
@@ -228,7 +237,7 @@ class InputTaskBuilder:
         return f"({instances.dataset.build_uri_expression(times)} | join(','))"
 
     def _translate_logic(self, parent: XmlElement, inherited: int | None) -> list[str]:
-        """Return a task for each child of an element."""
+        """Return the name of one task for each child of an input logic element."""
         needs = []
         for child in self.scope.filter_children(parent, "and", "or", "data-in"):
             with self.scope.track_element(child):

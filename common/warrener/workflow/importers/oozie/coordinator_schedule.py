@@ -1,4 +1,4 @@
-"""The frequency and the controls of a coordinator become its `schedule`."""
+"""Translates the frequency and the controls of an Oozie coordinator to a `schedule`."""
 
 from __future__ import annotations
 
@@ -41,12 +41,15 @@ _EXECUTION_POLICIES = {
 
 
 def build_unit_grid(unit: str, zone: str) -> dict[str, Json]:
-    """Return the grid on which the days, weeks or months of a zone begin."""
+    """Return the time grid whose points are the starts of the days, weeks or months in a time zone."""
     return {"every": 1, "unit": unit, "anchor": _GRID_ANCHOR_DATE, "zone": zone}
 
 
 def translate_calendar_function(function: str, arguments: list[str], zone: str) -> str:
-    """Return the expression for one of `CALENDAR_FUNCTIONS`, whose argument counts from the nominal time in a zone."""
+    """Return the expression for one of the `CALENDAR_FUNCTIONS`.
+
+    The function's argument is an offset from the nominal time, in the given time zone.
+    """
     if len(arguments) != 1:
         raise UntranslatableError(f"{function}() takes one argument")
     number = parse_int(evaluate_constant(arguments[0]))
@@ -58,7 +61,7 @@ def translate_calendar_function(function: str, arguments: list[str], zone: str) 
 
 
 def parse_grid(element: XmlElement, anchor: str, scope: PropertyScope) -> dict[str, Json]:
-    """Return the grid of a coordinator or of a data set, as the filter `step` takes it."""
+    """Return the time grid of a coordinator or a data set, in the form that the `step` filter accepts."""
     number, _, function = scope.get_attribute(element, "frequency", _translate_frequency).partition("@")
     zone = get_timezone(scope.get_attribute(element, "timezone")).key
     unit = _FREQUENCY_UNITS.get(function) or parse_time_unit(element.attributes.get("freq_timeunit", "MINUTE"))
@@ -78,7 +81,11 @@ def _translate_frequency(name: str, arguments: list[str]) -> str | None:
 
 
 def translate_times(root: XmlElement, scope: PropertyScope) -> dict[str, Json]:
-    """Return the fields that say when a coordinator fires; raises InvalidWorkflow if no schedule does the same."""
+    """Return the schedule fields that determine when a coordinator fires.
+
+    Raises:
+        InvalidWorkflowError: If there is no equivalent schedule.
+    """
     bounds = {}
     with scope.track_element(root):
         bounds["from"] = scope.get_time(root, "start")
@@ -86,7 +93,7 @@ def translate_times(root: XmlElement, scope: PropertyScope) -> dict[str, Json]:
         year = re.match(r"[0-9]{4,9}(?=-)", scope.get_attribute(root, "end"))
         if (
             year and int(year[0]) > SUPPORTED_YEARS[-1]
-        ):  # Oozie requires an end, so a far year is the way to write "never"
+        ):  # Oozie requires an end, so a year in the distant future means "never".
             scope.add_note(
                 root,
                 f"its end is after the year {SUPPORTED_YEARS[-1]}, so the schedule has no end",
@@ -132,7 +139,7 @@ def _translate_interval(grid: dict[str, Json], root: XmlElement, scope: Property
 
 
 def _translate_cron(text: str) -> dict[str, Json]:
-    """Translate a line of Quartz: its Sunday is 1, and a step may follow a single value."""
+    """Translate a Quartz cron expression. In Quartz, Sunday is 1, and a step may follow a single value."""
     fields = text.upper().replace("?", "*").split()
     if len(fields) == len(_CRON_FIELD_MAXIMA):
         fields[-1] = re.sub(r"(?<![/#0-9])[0-9]{1,2}", lambda day: str(int(day[0]) - 1), fields[-1])
@@ -144,7 +151,7 @@ def _translate_cron(text: str) -> dict[str, Json]:
 
 
 def translate_controls(root: XmlElement, scope: PropertyScope) -> tuple[dict[str, Json], dict[str, Json]]:
-    """Return the fields of the schedule, and those of each condition."""
+    """Translate `<controls>`. Return the schedule fields and the default fields for every wait condition."""
     fields: dict[str, Json] = {"misfire": "all", "overlap": 1, "max_waiting": MAX_WAITING_OCCURRENCES}
     condition_defaults, execution = {}, {}
     for controls in root.find_all("controls"):
@@ -157,7 +164,7 @@ def translate_controls(root: XmlElement, scope: PropertyScope) -> tuple[dict[str
                     fields["overlap"] = parse_int(text) if 0 <= parse_int(text) <= MAX_OVERLAPPING_RUNS else "allow"
                 elif child.name == "throttle":
                     fields["max_waiting"] = _translate_throttle(child, parse_int(text), scope)
-                elif 0 <= parse_int(text) <= _MAX_TIMEOUT_MINUTES:  # a longer timeout is a way to write "none"
+                elif 0 <= parse_int(text) <= _MAX_TIMEOUT_MINUTES:  # A longer timeout effectively means "no timeout".
                     condition_defaults = {"timeout": f"{parse_int(text) or 1}m"}
                     scope.add_note(child, "it counts from the start of the run, and is a minute at least")
         if "overlap" in execution and fields["overlap"] != 1:

@@ -1,4 +1,7 @@
-"""The expressions of a coordinator. Properties get their values at the import, as they do at a submission to Oozie."""
+"""Translates and evaluates the expressions of an Oozie coordinator.
+
+Properties are resolved at import time, just as Oozie resolves them at submission time.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ NOMINAL_TIME = "run.logical_time"
 OOZIE_TIME_FILTER = "date('%Y-%m-%dT%H:%MZ', 'UTC')"
 TIME_UNITS = {"MINUTE": "minutes", "HOUR": "hours", "DAY": "days", "WEEK": "weeks", "MONTH": "months", "YEAR": "years"}
 FunctionTranslator = Callable[[str, list[str]], str | None]
-"""Turns the name of a function and the expressions of its arguments into an expression; None if it is unknown."""
+"""Takes a function name and its argument expressions, and returns an expression, or None for an unknown function."""
 
 _PROPERTY_PATTERN = re.compile(r"\$\{([\w.-]{1,200})\}")
 _MAX_EXPANSION_ROUNDS = 20
@@ -40,7 +43,7 @@ _UNPADDED_DATE_FORMATS = {"y": "%Y", "M": "%m", "d": "%d", "H": "%H", "m": "%M"}
 
 @dataclass
 class PropertyScope:
-    """The properties of one file. `lost`: the first of its lines that could not be carried over, and why."""
+    """The properties of one file. `first_error` holds the location and reason of its first unsupported line."""
 
     properties: Mapping[str, Property]
     report: ImportReport
@@ -48,7 +51,10 @@ class PropertyScope:
 
     @contextmanager
     def track_element(self, element: XmlElement) -> Iterator[None]:
-        """Give an element its verdict: `no` if the block raises Untranslatable or ValueError, which end here."""
+        """Register an element in the report, and mark it as unsupported if the block fails.
+
+        `UntranslatableError` and `ValueError` are recorded and suppressed.
+        """
         self.report.add_line(element.line, str(element))
         try:
             yield
@@ -62,14 +68,14 @@ class PropertyScope:
             self.first_error = self.first_error or f"{element.line}: {reason}"
 
     def filter_children(self, parent: XmlElement, *names: str) -> list[XmlElement]:
-        """Return the children with some names; all others get the verdict `no`."""
+        """Return the children that have one of the given names, and mark all other children as unsupported."""
         for child in parent.children:
             if child.name not in names:
                 self.add_note(child, f"nothing here reads <{format_name(child.name)}>", ImportStatus.UNSUPPORTED)
         return [child for child in parent.children if child.name in names]
 
     def expand(self, text: str) -> str:
-        """Put in the known properties, whose values may be expressions."""
+        """Substitute the known properties in `text`. Their values may contain expressions."""
         for _ in range(_MAX_EXPANSION_ROUNDS):
             sizes = [
                 len(self.properties[name].value) for name in _PROPERTY_PATTERN.findall(text) if name in self.properties
@@ -94,7 +100,7 @@ class PropertyScope:
         )
 
     def evaluate(self, text: str, extra_functions: FunctionTranslator = lambda *_: None) -> str:
-        """Compute a text that is the same for all runs."""
+        """Evaluate a text whose value is the same for all runs."""
         return evaluate_constant(self.translate(text, extra_functions))
 
     def get_attribute(
@@ -133,7 +139,7 @@ class PropertyScope:
 
 
 def evaluate_constant(expression: str) -> str:
-    """Compute an expression that names nothing of a run."""
+    """Evaluate an expression that does not depend on the run."""
     compiled = compile_expression(expression)
     if compiled.references.run:
         raise UntranslatableError("this value has to be the same for all runs")
@@ -142,14 +148,14 @@ def evaluate_constant(expression: str) -> str:
 
 
 def parse_int(text: str) -> int:
-    """Read a whole number; a division leaves `.0` behind one."""
+    """Parse an integer. A trailing `.0`, which a division produces, is accepted."""
     if not re.fullmatch(r"-?[0-9]{1,10}(\.0)?", text):
         raise UntranslatableError(f"expected a whole number, got '{format_name(text)}'")
     return int(text.removesuffix(".0"))
 
 
 def build_int_expression(expression: str) -> str:
-    """Return the expression of a whole number, computed now unless it depends on the run."""
+    """Return an integer expression. It is evaluated immediately unless it depends on the run."""
     return (
         f"({expression}) | int"
         if compile_expression(expression).references.run
@@ -158,20 +164,20 @@ def build_int_expression(expression: str) -> str:
 
 
 def parse_oozie_time(text: str) -> str:
-    """Read a time of Oozie, where 24:00 is the end of a day, and write it in UTC; raises ValueError."""
+    """Convert an Oozie time, in which 24:00 is the end of a day, to UTC. Raise `ValueError` if it is invalid."""
     midnight = text.replace("T24:00", "T00:00")
     return format_timestamp(parse_datetime(midnight, get_timezone("UTC")) + (midnight != text) * DAY)
 
 
 def parse_time_unit(text: str) -> str:
-    """Return our name of a unit of time."""
+    """Return the Warrener name of an Oozie time unit."""
     if text not in TIME_UNITS:
         raise UntranslatableError(f"there is no unit '{format_name(text)}'; there are {', '.join(TIME_UNITS)}")
     return TIME_UNITS[text]
 
 
 def _translate_date_format(date_format: str) -> str:
-    """Translate a pattern of Java's SimpleDateFormat."""
+    """Translate a Java SimpleDateFormat pattern to a filter expression."""
 
     def translate_token(found: re.Match[str]) -> str:
         if found[0].startswith("'"):
@@ -187,7 +193,11 @@ def _translate_date_format(date_format: str) -> str:
 
 
 def build_date_filter(date_format: str) -> str:
-    """Return the filter `date`. Oozie allows a format without any part of a time, which has to be computed here."""
+    """Return a call of the `date` filter.
+
+    Oozie allows a format without any time field. The `date` filter accepts such a format only if it is computed, so it
+    is passed through `string`.
+    """
     return (
         f"date({quote_literal(date_format)}, 'UTC')"
         if "%" in date_format

@@ -1,8 +1,8 @@
-"""XML from strangers: elements with their lines, and nothing that reaches beyond the text.
+"""Parses untrusted XML into elements with line numbers, without accessing external resources.
 
-A document type is refused, as Oozie does: without one there are no entities, neither in other files nor within one
-another. defusedxml refuses the same, but its elements do not know their lines, which every verdict names. So expat is
-asked itself.
+A document type declaration is rejected, as it is in Oozie. This rules out both external entities and nested entity
+expansion. defusedxml rejects the same constructs, but its elements have no line numbers, which the import report needs.
+This module therefore uses expat directly.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from warrener.fs.confined import SourceLocation
 from warrener.workflow.importers.base import ImportReport, ImportStatus
 
 MAX_CHARACTERS = 1_000_000
-"""Oozie takes 100,000 by default."""
+"""The maximum length of an XML file. Oozie's default limit is 100,000 characters."""
 MAX_DEPTH = 50
 
 
 @dataclass(slots=True)
 class XmlElement:
-    """An element, without the namespaces of its names. `text` is its own, without that of its children."""
+    """An XML element, with namespace prefixes removed. `text` excludes the text of its children."""
 
     name: str
     attributes: dict[str, str]
@@ -32,7 +32,7 @@ class XmlElement:
     children: list[XmlElement] = field(default_factory=list)
 
     def find_all(self, name: str) -> Iterator[XmlElement]:
-        """Go through the children of this name."""
+        """Iterate over the children with the given name."""
         return (child for child in self.children if child.name == name)
 
     def find(self, name: str) -> XmlElement | None:
@@ -44,7 +44,11 @@ class XmlElement:
 
 
 def parse_xml(text: str, file: str) -> XmlElement:
-    """Return the root of an XML text; raises InvalidWorkflow. `file` is the name for the places of its elements."""
+    """Parse XML text and return the root element. `file` is the file name for the source locations.
+
+    Raises:
+        InvalidWorkflowError: If the text is malformed, too long or too deeply nested, or declares a document type.
+    """
     if len(text) > MAX_CHARACTERS:
         raise InvalidWorkflowError(
             [f"{SourceLocation(file, 1)}: an XML file has at most {MAX_CHARACTERS:,} characters here"]
@@ -59,7 +63,7 @@ def parse_xml(text: str, file: str) -> XmlElement:
 
 
 class _TreeBuilder:
-    """Takes the events of one parser."""
+    """Builds an element tree from the events of an expat parser."""
 
     def __init__(self, file: str) -> None:
         self._file = file
@@ -103,7 +107,7 @@ def _strip_namespace(name: str) -> str:
 
 
 def check_namespace(root: XmlElement, report: ImportReport) -> None:
-    """Warn if the root element is in no namespace of Oozie. Oozie rejects such a file, so it cannot have run."""
+    """Warn if the root element has no Oozie namespace. Oozie rejects such a file, so it can never have run."""
     if not any(value.startswith("uri:oozie:") for value in root.attributes.values()):
         report.add_line(root.line, str(root))
         report.set_status(

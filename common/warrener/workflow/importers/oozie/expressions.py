@@ -1,7 +1,8 @@
-"""`${…}` becomes an expression or a template of ours.
+"""Translates Oozie's `${…}` expressions to Warrener expressions and templates.
 
-The language is the expression language of JSP 2.0 (section JSP.2.3) with the functions of Oozie. Properties are texts,
-and an operator turns them into what it needs. Ours turn nothing by themselves, so the filter for it is written out.
+The source language is the JSP 2.0 expression language (section JSP.2.3), plus Oozie's functions. Its properties are
+strings, and its operators coerce them to the required type. Warrener's operators do not coerce, so the translation
+inserts explicit conversion filters.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from warrener.workflow.templates.compiler import compile_expression, compile_tem
 from warrener.workflow.templates.filters import TemplateError
 
 MAX_EXPRESSION_LENGTH = 8_000
-"""How many characters an expression may have."""
+"""The maximum number of characters in an expression."""
 _MAX_DEPTH = 40
 _MAX_NUMBER_LENGTH = 18
 
@@ -43,28 +44,28 @@ _RUN_FUNCTIONS = {"wf:id": "run.id", "wf:name": "run.workflow", "wf:user": "run.
 
 
 class UntranslatableError(Exception):
-    """Only Oozie can compute this; the text says what."""
+    """A construct can be evaluated only by Oozie. The message gives the details."""
 
 
 class TypedExpression(NamedTuple):
-    """An expression of ours, in parentheses where it needs them. `sort`: text, number or truth."""
+    """A Warrener expression, parenthesized where necessary. `value_type` is `text`, `number` or `truth`."""
 
     text: str
     value_type: str = "text"
 
 
 class NameResolver(NamedTuple):
-    """Where the values of names come from; each function returns an expression of ours, or raises Untranslatable."""
+    """Callbacks that resolve names. Each returns a Warrener expression or raises `UntranslatableError`."""
 
     parameter: Callable[[str], str]
     output: Callable[[str, str], str]
-    """The value of a key that an action wrote."""
+    """Resolves a key in the captured output of an action."""
     function: Callable[[str, list[TypedExpression]], TypedExpression | None] | None = None
-    """The value of a further function; None for an unknown one."""
+    """Resolves a call of an additional function. It returns None if the function is unknown."""
 
 
 def translate_template(text: str, resolver: NameResolver) -> str:
-    """Turn a text with `${…}` into one with templates; raises Untranslatable."""
+    """Convert text with `${…}` to a template. Raise `UntranslatableError` if that is not possible."""
     template = "".join(
         f"{{{{ {part.text} }}}}" if isinstance(part, TypedExpression) else re.sub(r"\{(?=[{%]|\Z)", "{{ '{' }}", part)
         for part in _split_text(text, resolver)
@@ -73,7 +74,7 @@ def translate_template(text: str, resolver: NameResolver) -> str:
 
 
 def translate_expression(text: str, resolver: NameResolver) -> str:
-    """Turn a text with `${…}` into one expression; raises Untranslatable."""
+    """Convert text with `${…}` to a single expression. Raise `UntranslatableError` if that is not possible."""
     parts = (
         part.text if isinstance(part, TypedExpression) else quote_literal(part) for part in _split_text(text, resolver)
     )
@@ -81,7 +82,7 @@ def translate_expression(text: str, resolver: NameResolver) -> str:
 
 
 def translate_condition(text: str, resolver: NameResolver) -> str:
-    """Turn the predicate of a case into an expression that is true or false; raises Untranslatable."""
+    """Convert the predicate of a case to a boolean expression, or raise `UntranslatableError`."""
     parts = list(_split_text(text.strip(), resolver))
     if len(parts) == 1 and isinstance(parts[0], TypedExpression):
         return _validate_compiles(_to_boolean(parts[0]), compile_expression)
@@ -100,12 +101,12 @@ def _validate_compiles(text: str, compile_text: Callable[[str], object]) -> str:
 
 
 def strip_expressions(text: str) -> str:
-    """Leave the expressions out of a text for people."""
+    """Replace each expression in a human-readable text with an ellipsis."""
     return _EXPRESSION_PATTERN.sub("…", text)
 
 
 def build_failing_expression(reason: str) -> str:
-    """Return an expression that fails, and says why: it stands for one that could not be translated."""
+    """Return an expression that fails with `reason`. It replaces an expression that could not be translated."""
     return f"{quote_literal(reason)} | int"
 
 
@@ -124,7 +125,7 @@ def _split_text(text: str, resolver: NameResolver) -> Iterator[TypedExpression |
 
 
 class _ExpressionParser:
-    """Reads one expression from left to right, operators by how strongly they bind."""
+    """Parses and translates one expression, using precedence climbing."""
 
     def __init__(self, text: str, resolver: NameResolver) -> None:
         if len(text) > MAX_EXPRESSION_LENGTH:
@@ -155,7 +156,7 @@ class _ExpressionParser:
         return token
 
     def _accept(self, operator: str) -> bool:
-        """Tell whether a sign comes next, and pass over it."""
+        """Consume the next token if it is the given operator, and return whether it was."""
         is_next = self._tokens[self._position] == ("sign", operator)
         self._position += is_next
         return is_next
@@ -235,7 +236,7 @@ class _ExpressionParser:
             return value
         if name in _RUN_FUNCTIONS and not arguments:
             return TypedExpression(_RUN_FUNCTIONS[name])
-        if name == "concat" and len(arguments) == 2:  # noqa: PLR2004 - so it is defined
+        if name == "concat" and len(arguments) == 2:  # noqa: PLR2004 - concat takes two arguments
             return TypedExpression(f"({arguments[0].text} ~ {arguments[1].text})")
         if name == "trim" and len(arguments) == 1:
             return TypedExpression(f"({arguments[0].text} | trim)")
@@ -250,7 +251,7 @@ class _ExpressionParser:
 
 
 def _tokenize(text: str) -> Iterator[tuple[str, str]]:
-    """Yield the sort and the text of each token; the last one is empty."""
+    """Yield the type and text of each token, followed by an empty token that marks the end."""
     offset, text = 0, text.rstrip()
     while offset < len(text):
         found = _TOKEN_PATTERN.match(text, offset)
@@ -292,11 +293,11 @@ def _to_number(value: TypedExpression, filter_: str = "int") -> str:
 
 
 def _get_literal_argument(arguments: list[TypedExpression]) -> str:
-    """Return the text of a single argument that is written out; empty if there is none."""
+    """Return the value of the only argument if it is a string literal, and otherwise an empty string."""
     found = re.fullmatch(r"'([\w.-]+)'", arguments[0].text) if len(arguments) == 1 else None
     return found[1] if found else ""
 
 
 def quote_literal(text: str) -> str:
-    """Write a text as a constant of an expression."""
+    """Quote text as a string literal for a Warrener expression."""
     return "'" + text.encode("unicode_escape").decode().replace("'", "\\'") + "'"

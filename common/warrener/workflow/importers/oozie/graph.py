@@ -1,14 +1,12 @@
-"""Which nodes the token can reach, and which join ends which fork.
+"""Validates the control flow of an Oozie workflow, and derives task dependencies from it.
 
-The rules are those of Oozie's own validator: no circles, no unknown names, and each fork ends in one join of its own.
+`FlowGraph` determines which nodes are reachable and which join closes which fork. It applies the same rules as Oozie's
+validator: there are no cycles and no unknown names, and each fork ends in exactly one join of its own.
 
-The needs of each node, made of the ways that lead to it.
-
-A way is open after one outcome of the task that it comes from. Forks and joins are no tasks: whatever follows them
-needs what came before. So a gate is a set of tasks with their outcomes, of which all are needed, or any. Where that is
-not enough, because ways of both sorts meet, a joint stands between them: a task without work, with a gate of its own.
-
-The nodes of a workflow, and the ways that the token can take from each.
+`DependencyResolver` converts transitions to dependencies. A transition is taken after one particular outcome of its
+source task. Forks and joins do not become tasks, so the nodes after them depend directly on the tasks before them. The
+dependencies of a node are therefore a set of tasks with outcomes, of which either all or any one must be satisfied.
+Where a node would need a mixture of "all" and "any", a no-op join task with its own dependencies is inserted.
 """
 
 from __future__ import annotations
@@ -28,14 +26,14 @@ from warrener.workflow.importers.oozie.document import XmlElement
 from warrener.workflow.planning.graph import find_cycle, format_cycle
 
 MAX_NODES = 10_000
-"""Oozie takes definitions of 100,000 characters by default, which hold a tenth of this."""
+"""The maximum number of nodes. Oozie's default limit of 100,000 characters allows about a tenth as many."""
 
 OUTCOME_OK, OUTCOME_ERROR = "succeeded", "failed"
-"""The outcomes of an action, by which its ways go on."""
+"""The outcomes of an action, which select its `ok` or `error` transition."""
 
 
 class NodeType(StrEnum):
-    """The sorts of nodes, by their elements."""
+    """The node types. Each value is the name of the XML element."""
 
     START = "start"
     ACTION = "action"
@@ -48,7 +46,10 @@ class NodeType(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeTransition:
-    """A transition. `outcome`: that of the action which it follows; `condition`: when a decision takes it."""
+    """A transition to another node.
+
+    `outcome` is the action outcome that triggers the transition. `condition` is the predicate of a decision's case.
+    """
 
     to: str
     line: SourceLocation
@@ -58,7 +59,7 @@ class NodeTransition:
 
 @dataclass(frozen=True, slots=True)
 class FlowNode:
-    """A node with its ways, in their order. The start has no name of its own."""
+    """A node with its outgoing transitions, in document order. The start node has an empty name."""
 
     name: str
     node_type: NodeType
@@ -71,13 +72,13 @@ class FlowNode:
 
 
 class NodeParser:
-    """Reads nodes, and notes their lines and problems."""
+    """Parses nodes, and records their lines and problems in the import report."""
 
     def __init__(self, report: ImportReport) -> None:
         self._report = report
 
     def parse(self, element: XmlElement) -> FlowNode:
-        """Read the element of a node."""
+        """Parse the XML element of a node."""
         node_type = NodeType(element.name)
         self._report.add_line(element.line, str(element))
         name = "" if node_type is NodeType.START else self._require_attribute(element, "name")
@@ -136,16 +137,16 @@ _TRANSITION_PARSERS: Mapping[NodeType, Callable[[NodeParser, XmlElement], Iterat
     NodeType.JOIN: NodeParser.parse_single_transition,
     NodeType.DECISION: NodeParser.parse_decision_transitions,
 }
-"""How the ways of nodes are read; the others have none."""
+"""The transition parser for each node type. The other node types have no outgoing transitions."""
 
 
 _MAX_REPORTED_JOINS = 5
-"""How many joins of one fork are told."""
+"""The maximum number of joins that an error message lists for one fork."""
 
 
 @dataclass(frozen=True, slots=True)
 class FlowEdge:
-    """A way from one node to another, by their numbers. `place`: its own among the ways that lead there."""
+    """An edge between two nodes, given by their indexes. `index` is its position among the target's incoming edges."""
 
     source: int
     target: int
@@ -154,23 +155,26 @@ class FlowEdge:
 
 
 class FlowGraph:
-    """The nodes of a workflow, by numbers. Problems are noted; without any, all of them are whole."""
+    """The control flow graph of a workflow. Nodes are identified by their indexes.
+
+    Problems are added to the report. The attributes are complete only if there were no problems.
+    """
 
     def __init__(self, nodes: Sequence[FlowNode], report: ImportReport) -> None:
         self.nodes = nodes
         self.outgoing: list[list[FlowEdge]] = [[] for _ in nodes]
         self.incoming: list[list[FlowEdge]] = [[] for _ in nodes]
-        """The ways to each node from those that the token can reach."""
+        """The incoming edges of each node, from reachable nodes only."""
         self.topological_order: list[int] = []
-        """The nodes that the token can reach, each after those that lead to it."""
+        """The reachable nodes, each after all of its predecessors."""
         self.fork_by_join: dict[int, int] = {}
-        """The fork that each join ends."""
+        """The fork that each join closes."""
         self.join_by_fork: dict[int, int] = {}
-        """The join of each fork."""
+        """The join that closes each fork."""
         self.parallel_nodes: set[int] = set()
-        """The nodes on the paths of a fork: others may run meanwhile."""
+        """The nodes inside a fork, which may run concurrently with other nodes."""
         self.nodes_reaching_end: set[int] = set()
-        """The nodes from which a way leads to an end."""
+        """The nodes from which an end node can be reached."""
         self._report = report
         self._numbers = self._index_nodes()
         self._build_edges()
@@ -178,7 +182,7 @@ class FlowGraph:
             self._match_forks()
             self._classify_nodes()
 
-    # ── names and ways ──────────────────────────────────────────────────────────────────────────────────────
+    # ── Names and edges ─────────────────────────────────────────────────────────────────────────────────────────
 
     def _index_nodes(self) -> dict[str, int]:
         numbers: dict[str, int] = {}
@@ -189,7 +193,7 @@ class FlowGraph:
         return numbers
 
     def _build_edges(self) -> None:
-        """Follow all ways from the start."""
+        """Build the edges by following all transitions from the start node."""
         pending = [n for n, node in enumerate(self.nodes) if node.node_type is NodeType.START]
         reached = set(pending)
         while pending:
@@ -218,12 +222,12 @@ class FlowGraph:
         predecessors = {n: [edge.source for edge in self.incoming[n]] for n in sorted(reached)}
         self.topological_order = list(TopologicalSorter(predecessors).static_order())
 
-    # ── forks and joins ─────────────────────────────────────────────────────────────────────────────────────
+    # ── Forks and joins ─────────────────────────────────────────────────────────────────────────────────────────
 
     def _match_forks(self) -> None:
-        """Find the join of each fork: the one that all its paths come to, unless they come to none."""
+        """Find the join of each fork. Every path of the fork that reaches a join must reach the same one."""
         joins: dict[int, frozenset[int]] = {}
-        """The joins to which the token of a node comes next, not counting those of forks behind the node."""
+        """For each node, the joins that its token can reach next, excluding the joins of later forks."""
         for n in reversed(self.topological_order):
             node_type = self.nodes[n].node_type
             found = _union_joins(
@@ -236,7 +240,7 @@ class FlowGraph:
             self._report.add_problem(self.nodes[join].line, "this join is reached by a way without a fork")
 
     def _record_join(self, fork: int, found: frozenset[int], joins: dict[int, frozenset[int]]) -> frozenset[int]:
-        """Note the join of a fork; return the joins to which its token comes after that."""
+        """Record the join of a fork, and return the joins that the token can reach next after that join."""
         node = self.nodes[fork]
         if len(found) != 1:
             names = ", ".join(sorted(f"'{format_name(self.nodes[join].name)}'" for join in found)[:5])
@@ -273,13 +277,13 @@ class FlowGraph:
     def _is_fork(self, n: int) -> bool:
         return self.nodes[n].node_type is NodeType.FORK
 
-    # ── figures ─────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Statistics ──────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def counts(self) -> dict[str, int]:
-        """Count the actions, the transitions, and the pairs of actions of which one may follow the other.
+        """The numbers of actions, of transitions, and of pairs of actions in which one can directly follow the other.
 
-        A pair counts twice if it follows success as well as failure. Nodes count that the token never reaches, too.
+        A pair is counted twice if the second action follows both success and failure. Unreachable nodes are included.
         """
         nodes = self.nodes
         successors = [
@@ -287,7 +291,7 @@ class FlowGraph:
             for node in nodes
         ]
         reachable_actions: dict[int, int] = {}
-        """The actions to which a node leads, through nodes that are none; as bits, for there may be very many pairs."""
+        """The actions that each node reaches through control nodes, as a bit mask because there can be many pairs."""
         for n in self._sort_reversed(successors):
             reachable_actions[n] = 1 << n if nodes[n].node_type is NodeType.ACTION else 0
             for to in successors[n] if nodes[n].node_type is not NodeType.ACTION else ():
@@ -297,7 +301,7 @@ class FlowGraph:
         return {"actions": len(actions), "transitions": sum(len(node.transitions) for node in nodes), "edges": edges}
 
     def _sort_reversed(self, successors: Sequence[Sequence[int]]) -> Iterable[int]:
-        """Return the nodes, each after those to which it leads; without the unreached ones if these have circles."""
+        """Return the nodes in reverse topological order. Omit the unreachable nodes if they contain a cycle."""
         try:
             return list(TopologicalSorter(dict(enumerate(successors))).static_order())
         except CycleError:
@@ -305,7 +309,7 @@ class FlowGraph:
 
 
 def _union_joins(sets: Iterable[frozenset[int]]) -> frozenset[int]:
-    """Join sets of joins. More than a few are wrong anyway, so the others are left out."""
+    """Return the union of sets of joins. More than one join is an error anyway, so the result is truncated."""
     found: frozenset[int] = frozenset()
     for joins in sets:
         if not joins <= found and len(found) < _MAX_REPORTED_JOINS:
@@ -314,29 +318,33 @@ def _union_joins(sets: Iterable[frozenset[int]]) -> frozenset[int]:
 
 
 _MAX_SHARED_NEEDS = 10
-"""A fork after more tasks than these gets a joint, so that its paths do not repeat all of them."""
+"""A fork with more dependencies than this gets a join task, so that its paths do not each repeat all of them."""
 _MAX_TOTAL_NEEDS = 1_000_000
-"""How many needs the gates of a workflow may have together."""
+"""The maximum total number of dependencies in one workflow."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeDependencies:
-    """The needs of a node: tasks, each with the outcomes after which it counts. `name`: that of its joint."""
+    """The dependencies of a node.
+
+    `needs` maps each upstream task to the outcomes that satisfy the dependency. `name` is used for the join task, if
+    one is needed.
+    """
 
     name: str
     needs: Mapping[str, frozenset[str]]
     is_any: bool = False
-    """Whether one of the needs is enough."""
+    """Whether one satisfied dependency is sufficient."""
     guaranteed_mask: int = 0
-    """The nodes that have succeeded whenever it opens, as bits of their numbers."""
+    """A bit mask of the nodes that are certain to have succeeded when the dependencies are satisfied."""
 
 
 class DependencyResolver:
-    """The gates of the nodes that the token can reach; a node without one cannot be reached after all."""
+    """Computes the dependencies of each reachable node. The result is None for a node that can never run."""
 
     def __init__(self, flow: FlowGraph) -> None:
         self.join_tasks: dict[str, NodeDependencies] = {}
-        """The tasks without work, by name."""
+        """The inserted no-op join tasks, by name."""
         self._flow = flow
         self._dependencies: dict[int, NodeDependencies | None] = {}
         self._needs_left = _MAX_TOTAL_NEEDS
@@ -348,7 +356,7 @@ class DependencyResolver:
         return self._dependencies[n]
 
     def add_join_task(self, gate: NodeDependencies) -> NodeDependencies:
-        """Put a joint behind a gate; return the gate that needs nothing but it."""
+        """Add a join task with the given dependencies, and return a dependency on only that task."""
         self.join_tasks.setdefault(gate.name, gate)
         return NodeDependencies(gate.name, {gate.name: frozenset([OUTCOME_OK])}, guaranteed_mask=gate.guaranteed_mask)
 
@@ -364,7 +372,8 @@ class DependencyResolver:
             return NodeDependencies("start", {})
         if node.node_type is NodeType.JOIN:
             return self._combine_all(node.name, [self._charge_needs(path) for path in self._resolve_fork_paths(n)])
-        if node.node_type is NodeType.END:  # outside of a fork nothing else runs, and the run ends by itself
+        # Outside a fork nothing else is running, so the run finishes without an end task.
+        if node.node_type is NodeType.END:
             incoming = [
                 edge for edge in incoming if edge.source in self._flow.parallel_nodes or self._is_fork(edge.source)
             ]
@@ -376,7 +385,7 @@ class DependencyResolver:
         return self._flow.nodes[n].node_type is NodeType.FORK
 
     def _resolve_fork_paths(self, join: int) -> list[NodeDependencies | None]:
-        """Return a gate for each path of a fork: any of the ways by which the path comes to its join."""
+        """Return the dependencies for each path of a fork: any one of the edges by which that path reaches the join."""
         incoming = self._flow.incoming[join]
         name = self._flow.nodes[join].name
         masks = dict.fromkeys(
@@ -389,7 +398,7 @@ class DependencyResolver:
         ]
 
     def _resolve_edge(self, edge: FlowEdge) -> NodeDependencies | None:
-        """Return what opens one way."""
+        """Return the dependencies under which an edge is taken."""
         node, gate = self._flow.nodes[edge.source], self._dependencies[edge.source]
         if gate is None or node.node_type not in (NodeType.ACTION, NodeType.DECISION):
             return gate
@@ -398,7 +407,7 @@ class DependencyResolver:
         return NodeDependencies(f"{node.name}+{outcome}", {node.name: frozenset([outcome])}, guaranteed_mask=guaranteed)
 
     def _combine_any(self, name: str, edges: Iterable[FlowEdge]) -> NodeDependencies | None:
-        """Join ways of which one is enough; None if none of them can be taken."""
+        """Combine edges of which any one is sufficient. Return None if none of them can be taken."""
         found = [gate for edge in edges if (gate := self._resolve_edge(edge)) is not None]
         if len(found) <= 1 or any(not gate.needs for gate in found):
             return next((gate for gate in found if not gate.needs), found[0] if found else None)
@@ -411,7 +420,7 @@ class DependencyResolver:
         return NodeDependencies(name, needs, len(needs) > 1, guaranteed)
 
     def _combine_all(self, name: str, gates: Iterable[NodeDependencies | None]) -> NodeDependencies | None:
-        """Join paths that are all needed; None if one of them never arrives."""
+        """Combine paths that are all required. Return None if one of them can never reach the join."""
         needs: dict[str, frozenset[str]] = {}
         guaranteed = 0
         for gate in gates:
@@ -424,11 +433,14 @@ class DependencyResolver:
 
 
 def _compute_arrival_masks(flow: FlowGraph) -> dict[int, int]:
-    """Return the ways by which the token of each node can come to its next join, as bits in the order of `into`."""
+    """For each node, return the edges by which its token can reach its next join.
+
+    Each value is a bit mask over the join's edges in `FlowGraph.incoming`.
+    """
     found: dict[int, int] = {}
     for n in reversed(flow.topological_order):
         out = flow.outgoing[n]
-        if flow.nodes[n].node_type is NodeType.FORK:  # it goes on behind its join
+        if flow.nodes[n].node_type is NodeType.FORK:  # The token continues after the fork's own join.
             out = flow.outgoing[flow.join_by_fork[n]]
         bits = 0
         for edge in out:

@@ -1,4 +1,4 @@
-"""A `workflow.xml` becomes a definition, with those that it runs and a verdict for each line."""
+"""Translates a `workflow.xml` and its sub-workflows to a definition, with an import status for each line."""
 
 from __future__ import annotations
 
@@ -48,24 +48,24 @@ SUSPEND_PROPERTY = "oozie.suspend.on.nodes"
 
 _ACTION_DATA_PATTERN = re.compile(r"wf:actionData\(\s*(?:['\"]|&apos;|&quot;)([\w.-]+)")
 _MAX_PATH_PARTS = 8
-"""How many last steps of a path are tried for the file of a sub-workflow."""
+"""The maximum number of trailing path components that are tried when searching for a sub-workflow's file."""
 
 
 def import_oozie(
     file: str, directory: ConfinedDirectory, *, name: str | None = None, given: Mapping[str, str] | None = None,
     config: Mapping[str, Property] | None = None,
 ) -> ImportResult:  # fmt: skip
-    """Translate a `workflow.xml` and the workflows that it runs.
+    """Translate a `workflow.xml` and its sub-workflows.
 
     Args:
-        file: The path of the file below `folder`.
-        folder: The directory in which all files are looked for.
-        name: The name of the result. By default it is that of the Oozie workflow.
-        given: Properties from the command line. They win over all others.
-        config: The properties of a file that replaces the `job.properties` beside `file`.
+        file: The path of the file, relative to `directory`.
+        directory: The directory that contains all files of the application.
+        name: The name of the resulting workflow. Defaults to the name of the Oozie workflow.
+        given: Properties from the command line. They override all other properties.
+        config: Properties to use instead of the `job.properties` next to `file`.
 
     Raises:
-        InvalidWorkflow: With all problems of the files.
+        InvalidWorkflowError: If any file is invalid. The error lists all problems.
     """
     importer = WorkflowImporter(directory, ImportReport())
     try:
@@ -81,35 +81,45 @@ def import_oozie(
 
 @dataclass(frozen=True, slots=True)
 class TranslatedApp:
-    """One translated file. `definition` lacks its name."""
+    """One translated workflow file. `definition` does not include the workflow name."""
 
     name: str
     definition: dict[str, Json]
     parameters: WorkflowParameters
     counts: dict[str, int]
     inherited_values: Mapping[str, str | None]
-    """The properties of its caller on which the translation depends, with their values."""
+    """The caller's properties that the translation depends on, with their values."""
 
 
 @dataclass
 class WorkflowImporter:
-    """Translates the files of one import, each once."""
+    """Translates the workflow files of one import, and caches the results."""
 
     directory: ConfinedDirectory
     report: ImportReport
     workflows: dict[str, Json] = field(default_factory=dict)
-    """The definitions of sub-workflows, by name."""
+    """The definitions of the sub-workflows, by name."""
     _apps: dict[str, list[tuple[str, TranslatedApp]]] = field(default_factory=dict)
-    """The sub-workflows with their names, by file. A file has several if its callers give it different paths."""
+    """The names and translations of the sub-workflows, by file.
+
+    A file has several translations if its callers pass different paths to it.
+    """
     _import_stack: list[str] = field(default_factory=list)
-    """The files that are being translated, each run by the one before it."""
+    """The files that are currently being translated. Each file is a sub-workflow of the previous one."""
 
     def import_app(
         self, file: str, given: Mapping[str, Property], inherited: PropertyLookup = lambda _: None
     ) -> TranslatedApp:
-        """Translate a file; raises Unreadable and InvalidWorkflow.
+        """Translate one workflow file.
 
-        `given` are the defaults of its parameters, and `inherited` finds the properties that its caller sets.
+        Args:
+            file: The path of the file, relative to the import directory.
+            given: The default values for the workflow's parameters.
+            inherited: Looks up the properties that the caller sets.
+
+        Raises:
+            UnreadableFileError: If the file cannot be read.
+            InvalidWorkflowError: If the file is not a valid Oozie workflow.
         """
         text = self.directory.read(file)
         root = parse_xml(text, self.directory.get_location(file).file)
@@ -151,7 +161,7 @@ class WorkflowImporter:
     def load_job_properties(
         self, file: str, given: Mapping[str, str], config: Mapping[str, Property] | None
     ) -> dict[str, Property]:
-        """Return the properties of a submission: `given`, then `config` or else the `job.properties` beside `file`."""
+        """Return the submission's properties. `given` overrides `config`, which defaults to `job.properties`."""
         found = dict(
             load_config(str(PurePosixPath(file).parent / PROPERTIES_FILE), self.directory) if config is None else config
         )
@@ -162,7 +172,7 @@ class WorkflowImporter:
             self.report.add_line(found[name].line, name)
         return found
 
-    # ── the parts of a file that are no nodes ───────────────────────────────────────────────────────────────
+    # ── Top-level elements ──────────────────────────────────────────────────────────────────────────────────────
 
     def _parse_flow(self, root: XmlElement) -> FlowGraph:
         parser = NodeParser(self.report)
@@ -186,14 +196,14 @@ class WorkflowImporter:
         return FlowGraph([parser.parse(element) for element in elements], self.report)
 
     def _load_defaults(self, root: XmlElement, file: str) -> dict[str, Property]:
-        """Return the default values of properties: from `<parameters>`, then from `config-default.xml`."""
+        """Return the default property values. `<parameters>` overrides `config-default.xml`."""
         found = load_config(str(PurePosixPath(file).parent / DEFAULTS_FILE), self.directory)
         for child in root.find_all("parameters"):
             found |= extract_properties(child)
         return found
 
     def _parse_global_properties(self, root: XmlElement, parameters: WorkflowParameters) -> dict[str, str]:
-        """Return the properties that `<global>` gives to all actions."""
+        """Return the properties that `<global>` sets for all actions."""
         names = NameResolver(lambda name: f"params.{parameters.register(name)}", reject_action_output)
         shared: dict[str, str] = {}
         for child in (part for parent in root.find_all("global") for part in parent.children):
@@ -215,12 +225,12 @@ class WorkflowImporter:
                 self.report.add_line(prop.line, f"{name}={prop.value}")
                 self.report.set_status(prop.line, ImportStatus.IGNORED, "no task asks for it")
 
-    # ── workflows within workflows ──────────────────────────────────────────────────────────────────────────
+    # ── Sub-workflows ───────────────────────────────────────────────────────────────────────────────────────────
 
     def _translate_sub_workflow(
         self, action: SubWorkflowAction, referrer: str, resolver: PropertyResolver
     ) -> dict[str, Json]:
-        """Return the section of a task that runs another workflow; raises NoProgram if there is none."""
+        """Return the task fields that run a sub-workflow. Raise `UnsupportedActionError` if it cannot be resolved."""
         path = action.body.find("app-path")
         settings = dict(iter_properties(action.body.find("configuration")))
         inherits = action.body.find("propagate-configuration") is not None
@@ -233,7 +243,7 @@ class WorkflowImporter:
         name, app = self.resolve_app(resolver.expand(path.text if path else ""), referrer, action.body.line, inherited)
 
         def argument(name: str) -> str | None:
-            """Return the text that the caller passes; its own properties get their values only in a run."""
+            """Return the text that the caller passes. The caller's own properties are resolved only at run time."""
             is_propagated = inherits and (name not in app.parameters.properties or resolver.get_value(name) is not None)
             return settings.get(name, f"${{wf:conf('{name}')}}" if is_propagated else None)
 
@@ -252,7 +262,7 @@ class WorkflowImporter:
     def resolve_app(
         self, path: str, referrer: str, line: SourceLocation, inherited: PropertyLookup
     ) -> tuple[str, TranslatedApp]:
-        """Return the name and the translation of the workflow at a Hadoop path, which the file `asking` names."""
+        """Return the name and translation of the workflow at a Hadoop path that the file `referrer` refers to."""
         for file in iter_candidate_files(path, PurePosixPath(referrer).parent, self.directory.path.name):
             for name, app in self._apps.get(file, ()):
                 if all(inherited(key) == value for key, value in app.inherited_values.items()):
@@ -283,17 +293,21 @@ _NON_NODE_ELEMENTS: Mapping[str, tuple[tuple[ImportStatus, str], ...]] = {
     "parameters": (), "global": (), "info": (),
     "credentials": ((ImportStatus.UNSUPPORTED, "there are no credentials here: the programs must find their own"),),
 }  # fmt: skip
-"""The elements beside the nodes, each with what is lost of it."""
+"""The top-level elements that are not nodes, each with the statuses to report for it."""
 
 
 def iter_candidate_files(
     path: str, base_dir: PurePosixPath, root_name: str = "", file: str = WORKFLOW_FILE
 ) -> Iterator[str]:
-    """Yield the files that a path of Hadoop may mean: with all its steps first, then with fewer and fewer.
+    """Yield the local files that a Hadoop path may refer to, from the longest path suffix to the shortest.
 
-    `top`: the name of the import's own folder, if the path may end in it. `file`: the name of the file in a folder.
+    Args:
+        path: The Hadoop path. It may contain unresolved expressions.
+        base_dir: The directory of the file that contains the path.
+        root_name: The name of the import directory itself, if the path may end in it.
+        file: The file name to append if the path refers to a directory.
     """
-    # Only the steps after the last unknown value say anything about the file.
+    # Only the components after the last unresolved expression help to identify the file.
     unknown, _, known = path.rpartition("}") if "${" in path else ("", "", path)
     parts = [part for part in re.sub(r"^\w+://[^/]*", "", known).split("/") if part not in ("", ".", "..")]
     if parts and not parts[-1].endswith(".xml"):
@@ -308,5 +322,5 @@ def iter_candidate_files(
 
 
 def reject_action_output(action: str, _: str) -> str:
-    """Refuse the output of an action, in a text that belongs to no node."""
+    """Raise `UntranslatableError` for a reference to an action's output in text that belongs to no node."""
     raise UntranslatableError(f"'{format_name(action)}' has no output there")

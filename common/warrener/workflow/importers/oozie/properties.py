@@ -1,4 +1,7 @@
-"""Properties become parameters: those of `job.properties`, of `<parameters>`, and those that a run must give."""
+"""Converts Oozie properties to workflow parameters.
+
+A property gets its default value from `job.properties` or `<parameters>`. If it has none, each run must supply it.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,9 @@ from warrener.workflow.importers.oozie.document import XmlElement, parse_xml
 from warrener.workflow.importers.oozie.expressions import UntranslatableError
 
 DIRECTORY_PARAM = "folder"
-"""Our own parameter: the folder of the workflow."""
+"""The parameter that the importer adds for the workflow's directory."""
 MAX_VALUE_LENGTH = 64 * 1024
-"""How many characters a property may have with all those that it names."""
+"""The maximum number of characters in a property after its references are expanded."""
 
 MAX_PARAMETERS = 1_000
 
@@ -32,14 +35,14 @@ _KEY_VALUE_PATTERN = re.compile(r"((?:\\.|[^\\:=\s])*)\s*[:=]?\s*(.*)", re.DOTAL
 
 @dataclass(frozen=True, slots=True)
 class Property:
-    """A value, as it was written, and where."""
+    """The unexpanded value of a property, and its source location."""
 
     line: SourceLocation
     value: str
 
 
 def parse_properties(text: str, file: str) -> dict[str, Property]:
-    """Read a file in the format of Java's properties; the last line of a name counts."""
+    """Parse a Java properties file. If a name occurs more than once, the last value wins."""
     found: dict[str, Property] = {}
     pending, start = "", 0
     for number, line in enumerate(text.split("\n"), 1):
@@ -48,7 +51,8 @@ def parse_properties(text: str, file: str) -> dict[str, Property]:
             start = number
             if not logical_line or logical_line[0] in "#!":
                 continue
-        if (len(logical_line) - len(logical_line.rstrip("\\"))) % 2:  # the line goes on
+        # An odd number of trailing backslashes continues the line.
+        if (len(logical_line) - len(logical_line.rstrip("\\"))) % 2:
             pending = logical_line[:-1]
             continue
         pending = ""
@@ -58,21 +62,21 @@ def parse_properties(text: str, file: str) -> dict[str, Property]:
 
 
 def extract_properties(configuration: XmlElement) -> dict[str, Property]:
-    """Return the properties with values in a `<configuration>` or `<parameters>` element."""
+    """Return the properties that have values in a `<configuration>` or `<parameters>` element."""
     pairs = ((child.find("name"), child.find("value")) for child in configuration.children)
     return {name.text: Property(value.line, value.text) for name, value in pairs if name and value}
 
 
 def load_config(file: str, directory: ConfinedDirectory, *, required: bool = False) -> dict[str, Property]:
-    """Read a Java properties file, or a Hadoop XML configuration if its name ends with `.xml`.
+    """Load a Java properties file, or a Hadoop XML configuration if the file name ends with `.xml`.
 
     Args:
-        file: The path of the file below `folder`.
-        folder: The directory that may be read.
-        required: Whether a missing file is an error. Otherwise it has no properties.
+        file: The path of the file, relative to `directory`.
+        directory: The directory that may be read.
+        required: Whether a missing file is an error. If it is not, a missing file yields no properties.
 
     Raises:
-        InvalidWorkflow: The file cannot be read.
+        InvalidWorkflowError: If the file cannot be read.
     """
     location = directory.get_location(file)
     try:
@@ -98,18 +102,18 @@ def _unescape(text: str) -> str:
 
 @dataclass
 class WorkflowParameters:
-    """The parameters of one workflow: those that its expressions ask for."""
+    """Collects the parameters of one workflow, which are the properties that its expressions refer to."""
 
     properties: Mapping[str, Property]
-    """The properties that have a value."""
+    """The properties that have a value, by Oozie name."""
     names: dict[str, str] = field(default_factory=dict)
-    """Our names of the properties that were asked for."""
+    """Maps the Oozie name of each property that an expression uses to its parameter name."""
 
     referenced: set[str] = field(default_factory=set)
-    """The properties whose values were put into others."""
+    """The properties whose values were substituted into other values."""
 
     def register(self, name: str) -> str:
-        """Return our name of a property; raises InvalidWorkflow if there are too many."""
+        """Return the parameter name for a property. Raise `InvalidWorkflowError` if there are too many parameters."""
         if name not in self.names:
             if len(self.names) >= MAX_PARAMETERS:
                 raise InvalidWorkflowError([f"its expressions name more than {MAX_PARAMETERS:,} properties"])
@@ -118,11 +122,11 @@ class WorkflowParameters:
         return self.names[name]
 
     def get_value(self, name: str) -> str | None:
-        """Return the value of a property with those that it names put in; None if one of them has none."""
+        """Return the expanded value of a property, or None if it or a property that it refers to is undefined."""
         return self.expand(self.properties[name].value) if name in self.properties else None
 
     def expand(self, text: str) -> str | None:
-        """Put the values of properties into a text; None if it asks for something else, or becomes too long."""
+        """Substitute properties in `text`. Return None if anything remains unresolved or the result is too long."""
         for _ in range(_MAX_EXPANSION_ROUNDS):
             named = _PROPERTY_PATTERN.findall(text[: MAX_VALUE_LENGTH + 1])
             if "${" not in text and len(text) <= MAX_VALUE_LENGTH:
@@ -137,7 +141,7 @@ class WorkflowParameters:
         return None
 
     def build_params(self) -> dict[str, Json]:
-        """Return `params`, without our own folder. Those without a value must be given for each run."""
+        """Return the `params` section, except the directory parameter. A parameter without a value is required."""
         values = {param_name: self.get_value(oozie_name) for oozie_name, param_name in self.names.items()}
         return {
             name: {"type": "string"} if value is None else {"type": "string", "default": value}
@@ -146,17 +150,19 @@ class WorkflowParameters:
 
 
 PropertyLookup = Callable[[str], str | None]
-"""Returns the value that the caller of a workflow gives to a property, or None."""
+"""A function that returns the value that a workflow's caller sets for a property, or None."""
 
 
 @dataclass
 class PropertyResolver:
-    """Fills in the properties of a workflow during the import, as one of its callers would set them.
+    """Resolves the properties of a workflow at import time, with the values that one particular caller sets.
 
     Attributes:
-        inherited: The values from the caller (a parent workflow or a coordinator). They win over the workflow's own.
+        inherited: Looks up the values set by the caller (a parent workflow or a coordinator). They override the
+            workflow's own values.
         parameters: The workflow's own properties.
-        consulted: The results of `inherited` so far. The translation is valid for any caller with the same values.
+        inherited_values: The results of `inherited` so far. The translation is valid for any caller that sets the same
+            values.
     """
 
     inherited: PropertyLookup
@@ -165,7 +171,7 @@ class PropertyResolver:
     _values: dict[str, str | None] = field(default_factory=dict)
 
     def get_value(self, name: str, depth: int = 0) -> str | None:
-        """Return the value of a property, or None if it has none; raises Untranslatable."""
+        """Return the value of a property, or None if it is undefined. Raises the same errors as `expand`."""
         if name not in self._values:
             value = self.inherited_values[name] = self.inherited(name)
             if value is None and name in self.parameters.properties:
@@ -175,7 +181,11 @@ class PropertyResolver:
         return self._values[name]
 
     def expand(self, text: str, depth: int = 0) -> str:
-        """Replace the known properties in a text, also nested ones, and keep the rest; raises Untranslatable."""
+        """Substitute the known properties in `text` recursively, and leave all other expressions unchanged.
+
+        Raises:
+            UntranslatableError: If a property refers to itself or its value is too long.
+        """
         size = len(text)
 
         def replacement(found: re.Match[str]) -> str:
@@ -193,7 +203,7 @@ class PropertyResolver:
 
 
 def format_path_hint(path: str) -> str:
-    """Say how to make a path findable: by giving its first unknown property a value, or by choosing another folder."""
+    """Return advice for a path that was not found: define its first unknown property, or use another directory."""
     if found := _REFERENCE_PATTERN.search(path):
         name = format_name(found[1] or found[2])
         return f"the property {name} has no value: give it with -D {name}=VALUE, or name a file with --config"

@@ -1,11 +1,11 @@
-"""The nodes of a workflow become tasks.
+"""Translates the nodes of an Oozie workflow to tasks.
 
-An action is a task, and a decision a switch. Forks and joins are the needs of others. A kill is a task that says its
-message, fails, and ends the run; an end is one only on the paths of a fork, where others may still run.
+An action becomes a task, and a decision becomes a switch. Forks and joins become dependencies between other tasks. A
+kill node becomes a task that prints its message, fails and aborts the run. An end node becomes a task only if it is
+reached from inside a fork, where other tasks may still be running.
 
-The SLA of an action or of a workflow: `should-end` becomes a deadline.
-
-The retries of an action: `retry-max`, `retry-interval` in minutes, and `retry-policy`.
+The `should-end` time of an action's or a workflow's SLA becomes a deadline. The attributes `retry-max`,
+`retry-interval` (in minutes) and `retry-policy` become the task's `retry` section.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _NUMBER_PATTERN = re.compile(r"[0-9]{1,9}")
 def translate_sla(
     parent: XmlElement, parameters: WorkflowParameters, report: ImportReport, since: str = "the beginning of the run"
 ) -> dict[str, Json]:
-    """Return the field `deadline` for the `<sla:info>` within an element; empty if there is none."""
+    """Return the `deadline` field for an element's `<sla:info>`, or an empty dictionary if there is none."""
     info = parent.find("info")
     if info is None:
         return {}
@@ -71,7 +71,7 @@ def translate_sla(
 
 
 def _parse_minutes(text: str, parameters: WorkflowParameters) -> int | None:
-    """Read `30`, `${limit}` or `${2 * HOURS}`; None for anything else."""
+    """Parse a number of minutes such as `30`, `${limit}` or `${2 * HOURS}`. Return None for anything else."""
     number, unit = text, None
     if product := _PRODUCT_PATTERN.fullmatch(text):
         number, unit = parameters.expand(f"${{{product[1]}}}") or product[1], product[2]
@@ -84,7 +84,7 @@ _MAX_RETRY_MINUTES = int(MAX_DURATION.total_seconds() // 60)
 
 
 def translate_retry(action: XmlElement, report: ImportReport) -> dict[str, Json]:
-    """Return the section `retry` of an action; empty if it has none."""
+    """Return the `retry` section for an action, or an empty dictionary if the action has no retries."""
     count = _parse_int_attribute(action, "retry-max", 0, report)
     minutes = _parse_int_attribute(action, "retry-interval", _DEFAULT_RETRY_MINUTES, report)
     if count > MAX_RETRIES:
@@ -99,7 +99,8 @@ def translate_retry(action: XmlElement, report: ImportReport) -> dict[str, Json]
         "delay": f"{min(minutes, _MAX_RETRY_MINUTES)}m",
         "backoff": 2 if is_exponential else 1,
     }
-    return {**retry, "max_delay": f"{max_minutes}m"} if max_minutes > 60 else retry  # noqa: PLR2004 - the usual one is an hour
+    # the default maximum delay is one hour
+    return {**retry, "max_delay": f"{max_minutes}m"} if max_minutes > 60 else retry  # noqa: PLR2004
 
 
 def _parse_int_attribute(action: XmlElement, name: str, default: int, report: ImportReport) -> int:
@@ -113,11 +114,11 @@ def _parse_int_attribute(action: XmlElement, name: str, default: int, report: Im
 
 
 MAX_JOBS_BYTES = 8 * 1024 * 1024
-"""How long the jobs of a workflow may be together: `<global>` repeats itself in each of them."""
+"""The maximum total size of a workflow's jobs. The `<global>` properties are repeated in every job."""
 
 _JOIN_TASK_DESCRIPTION = "Several ways meet here; there is no work"
 _TERMINAL_PRIORITY = 9
-"""The priority of tasks that end a run."""
+"""The priority of the tasks that end a run."""
 END_TASK: dict[str, Json] = {
     "job": NOOP_JOB,
     "abort_on": {"exit": 0, "as": "succeeded"},
@@ -126,29 +127,29 @@ END_TASK: dict[str, Json] = {
 
 
 class TranslationContext(NamedTuple):
-    """The parts of a workflow that all of its nodes share."""
+    """The workflow-level information that all nodes share."""
 
     parameters: WorkflowParameters
     directory: str
-    """Its folder, within that of the import."""
+    """The workflow's directory, relative to the import directory."""
     global_properties: Mapping[str, str]
-    """The properties that `<global>` gives to all actions, as templates."""
+    """The properties that `<global>` sets for all actions, as templates."""
     referenced_actions: frozenset[str]
-    """The actions for whose output its expressions may ask."""
+    """The actions whose output the workflow's expressions may refer to."""
     suspended: frozenset[str]
-    """The nodes before which Oozie waits for a person; `*`: all."""
+    """The nodes before which Oozie suspends the workflow for manual approval. `*` means all nodes."""
 
 
 @dataclass(frozen=True, slots=True)
 class SubWorkflowAction:
-    """The element of an action that runs another workflow, and the names in its expressions."""
+    """The body of a sub-workflow action, and the resolver for the names in its expressions."""
 
     body: XmlElement
     resolver: NameResolver
 
 
 class FlowTranslator:
-    """Writes the tasks of one workflow. `sub_workflow` returns the section of a task that runs another one."""
+    """Builds the tasks of one workflow. The `sub_workflow` callback returns the fields of a sub-workflow task."""
 
     def __init__(
         self, flow: FlowGraph, context: TranslationContext, report: ImportReport,
@@ -162,11 +163,11 @@ class FlowTranslator:
         )
         self._failure_handlers, self._allowed_failures = self._classify_failures()
         self._referenced_actions: set[str] = set()
-        """The actions whose output the present node asks for."""
+        """The actions whose output the current node refers to."""
         self._bytes_left = MAX_JOBS_BYTES
 
     def build_tasks(self) -> dict[str, Json]:
-        """Return the tasks, in the order of the file."""
+        """Return the tasks in document order."""
         reached = {*self._flow.topological_order}
         tasks: dict[str, Json] = {}
         for n, node in enumerate(self._flow.nodes):
@@ -195,10 +196,13 @@ class FlowTranslator:
             }
         return tasks or {"end": {"job": dict(NOOP_JOB)}}
 
-    # ── needs ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Dependencies ────────────────────────────────────────────────────────────────────────────────────────────
 
     def _adjust_dependencies(self, node: FlowNode, dependencies: NodeDependencies) -> NodeDependencies:
-        """Return the gate of a node that asks for outputs, by which it needs their tasks, too: then all are needed."""
+        """Move "any" dependencies into a join task if the node refers to the outputs of other actions.
+
+        A reference to an output adds a dependency on that task, and all of these dependencies are required.
+        """
         if not self._referenced_actions or not dependencies.is_any:
             return dependencies
         join_task = NodeDependencies(f"{node.name}+any", dependencies.needs, is_any=True)
@@ -209,7 +213,7 @@ class FlowTranslator:
         return build_task_names([*self._names.values(), name])[name]
 
     def _build_needs(self, name: str, dependencies: NodeDependencies) -> dict[str, Json]:
-        """Return the fields of a task that say when it runs, and its name in Oozie if it is another one."""
+        """Return a task's dependency fields. If the task was renamed, its description holds the Oozie name."""
         task: dict[str, Json] = {} if self._names[name] == name else {"description": name}
         if dependencies.needs:
             needs = sorted(dependencies.needs.items(), key=lambda need: self._numbers.get(need[0], len(self._numbers)))
@@ -227,9 +231,10 @@ class FlowTranslator:
         return {"task": task, "on": OUTCOME_ERROR if outcomes == {OUTCOME_ERROR} else "done"}
 
     def _classify_failures(self) -> tuple[set[int], set[int]]:
-        """Return the actions that make up for failures, and those whose failure is allowed.
+        """Return the actions that handle failures, and the actions that are allowed to fail.
 
-        A failure after which the token may still come to an end fails no run; where it comes to a kill, that does.
+        A failure does not fail the run if the token can still reach an end node afterwards. If the token reaches a kill
+        node instead, the kill task fails the run.
         """
         flow, recovering, allowed = self._flow, set[int](), set[int]()
         for n in flow.topological_order:
@@ -242,7 +247,7 @@ class FlowTranslator:
         return recovering, allowed
 
     def _is_failure_handler(self, handler: int, name: str) -> bool:
-        """Tell whether the end of a node decides about the failure before it: if it fails, the run does."""
+        """Return whether node `handler` handles a failure of action `name`, and fails the run if it fails itself."""
         dependencies = self._dependencies[handler]
         follows = dependencies is not None and OUTCOME_ERROR in dependencies.needs.get(name, ())
         fails = [
@@ -252,10 +257,10 @@ class FlowTranslator:
         ]
         return follows and fails == [NodeType.KILL]
 
-    # ── one node ────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Individual nodes ────────────────────────────────────────────────────────────────────────────────────────
 
     def _build_resolver(self, n: int) -> NameResolver:
-        """Return where the expressions of a node find their values."""
+        """Return the resolver for the names in a node's expressions."""
 
         def output(action: str, key: str) -> str:
             number, dependencies = self._numbers.get(action), self._dependencies[n]
@@ -324,7 +329,8 @@ class FlowTranslator:
                     transition.line, ImportStatus.UNSUPPORTED, f"{error}; the switch fails if it comes to this case"
                 )
                 condition = build_failing_expression(str(error))
-            if condition in switch["cases"]:  # the first of them is taken, and the other one has to be there
+            # Case keys must be unique. The first duplicate wins, but the other case must still exist.
+            if condition in switch["cases"]:
                 condition = f"{condition} and {number} > 0"
             switch["cases"][condition] = self._names[transition.to]
         return {"switch": switch}
@@ -360,5 +366,5 @@ _NODE_TRANSLATORS: Mapping[NodeType, Callable[[FlowTranslator, int], dict[str, J
 
 
 def _get_action_body(action: XmlElement) -> XmlElement | None:
-    """Return the element that says what an action does."""
+    """Return the child element that defines what an action does, such as `<shell>`."""
     return next((child for child in action.children if child.name not in ("ok", "error", "info")), None)
