@@ -1,20 +1,15 @@
-"""The language of workflows, from a person's text to the plan of a run.
+"""The workflow language: loading and validating definitions, and planning runs from them.
 
-No I/O but reading files, no clock.
+This package performs no I/O except reading files, and never reads the clock.
 
-reading/       YAML, with the line of every problem, and the files that it names
-python/        workflows written in Python
-imports/       workflows and executions of other systems
-fields/        the fields of a workflow and of its tasks, with their defaults
-sections.py    the sections `env`, `stage`, `job` and `call`
-templates/     `{{ … }}` inside a section
-time/          the schedule of a workflow
-graph/         what the needs of tasks lead to: circles, dead ends, clean-ups
-definition.py  a workflow that passed its checks
-planning.py    the plan of one run
-mending/       another definition for a run that goes on; what a run has done, for the next one
-throttles.py   how many tasks of a run may go on at once
-submission.py  a submission becomes the row and the plan of a run
-targets_file/  what admins say of targets and programs, and whether a job fits that
-schema.py      the JSON Schema for editors
+loader.py             loads YAML and the files it references, and reports each problem with its line number
+builder.py            the Python API for building workflows
+importers/            converts workflows and execution traces from other systems
+spec/                 the models for workflow and task fields, their defaults, and the JSON Schema for editors
+templates/            compiles and evaluates `{{ … }}` templates
+planning/             validates the task graph, and builds and revises the plan of a run
+run_throttle.py       limits how many tasks of one run may execute concurrently
+scheduling_policy.py  the scheduling policy that administrators define
+targets_config.py     the targets and applications that administrators define
+worker_matching.py    matches the requirements of tasks against workers
 """

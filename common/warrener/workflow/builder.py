@@ -1,4 +1,4 @@
-"""Workflows written in Python; they become the same definition as YAML.
+"""The Python API for building workflows. It produces the same definition as a YAML file.
 
     wf = Workflow("seattle-weather", params={"year": 2012})
     python = wf.task("python", env={"requirements": ["matplotlib==3.9.4"]})
@@ -6,11 +6,9 @@
     wf.call("images.thumbnail", path=plot.output["path"])
     print(wf.to_yaml())
 
-A reference (`plot.output["path"]`, `wf.params["year"]`, `wf.run["id"]`) stands for a value that is known later. Alone
-it keeps its type, inside an f-string it becomes text. A task that refers to another's output needs that task
-automatically.
-
-References of the Python builder: expressions about values that are known later.
+A `Reference`, such as `plot.output["path"]`, `wf.params["year"]` or `wf.run["id"]`, is a placeholder for a value that
+is known only at run time. Used on its own, it keeps the type of the value. Inside an f-string, it becomes a string. A
+task that refers to the output of another task automatically depends on that task.
 """
 
 from __future__ import annotations
@@ -39,15 +37,16 @@ if TYPE_CHECKING:
 
 
 _ESCAPES = {"\\": "\\\\", "'": "\\'", "{": "\\x7b", "}": "\\x7d", "\n": "\\n", "\r": "\\r"}
-"""Letters of a text that need another form inside a template's quotes; line ends would all become alike there."""
+"""Characters that must be escaped in a template's string literal. Unescaped line endings would be normalized."""
 _IDENTIFIER_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_]*", re.ASCII)
 
 
 class Reference:
-    """A value that is known later; `[…]` goes into it.
+    """A placeholder for a value that is known only at run time. Index it with `[…]` to select a key or an element.
 
-    A comparison such as `plot.output["bytes"] > 0` is a reference too: a condition for `when`. Join conditions by `&`
-    and `|`, and turn one round by `~`; Python's own `and`, `or` and `not` would need the value now.
+    A comparison such as `plot.output["bytes"] > 0` is also a reference, and can be used as a `when` condition. Combine
+    conditions with `&` and `|`, and negate them with `~`. Python's `and`, `or` and `not` do not work, because they need
+    the value immediately.
     """
 
     __slots__ = ("_expression",)
@@ -58,7 +57,7 @@ class Reference:
     def __getitem__(self, key: str | int) -> Reference:
         return Reference(self._expression + format_accessor(key))
 
-    def __iter__(self) -> Any:  # without this, Python would iterate by __getitem__ for ever
+    def __iter__(self) -> Any:  # Without this method, Python would iterate forever through __getitem__.
         raise TypeError(f"{self} is known only when the task runs; it cannot be iterated")
 
     def __bool__(self) -> NoReturn:
@@ -105,22 +104,22 @@ class Reference:
 
 
 def format_accessor(key: str | int) -> str:
-    """Write the way into a value."""
+    """Return the template syntax that selects a key or an index, such as `.name` or `[0]`."""
     if isinstance(key, int):
         return f"[{key}]"
     return f".{key}" if _IDENTIFIER_PATTERN.fullmatch(key) else f"[{_quote_string(key)}]"
 
 
 def _format_literal(value: Any) -> str:
-    """Write a value inside an expression."""
+    """Format a value as an operand of a template expression."""
     if isinstance(value, Reference):
-        return value._expression  # noqa: SLF001 - of the same class
+        return value._expression  # noqa: SLF001 - private access within this module
     if isinstance(value, str):
         return _quote_string(value)
     if isinstance(value, (list, tuple)):
         return f"[{', '.join(map(_format_literal, value))}]"
     if value is None or isinstance(value, (bool, int, float)):
-        return repr(value).lower()  # none, true, false, or a number
+        return repr(value).lower()  # none, true, false or a number
     raise TypeError(f"an expression cannot hold {value!r}; it knows text, numbers, true, false, null and lists")
 
 
@@ -129,7 +128,7 @@ def _quote_string(text: str) -> str:
 
 
 class Edge(NamedTuple):
-    """A need with a condition: `needs=[fetch.failed]`."""
+    """A dependency with a condition, as in `needs=[fetch.failed]`."""
 
     task: Task
     condition: Mapping[str, Json]
@@ -137,13 +136,13 @@ class Edge(NamedTuple):
 
 @dataclass(frozen=True, eq=False)
 class Task:
-    """One task.
+    """A task of a workflow.
 
-    It has exactly one of `env`, `stage`, `job`, `call`, `framework`, `switch` and `workflow`, or asks a person by
-    `approve`. The other fields are those of YAML, None if they are left out.
+    A task has exactly one of `env`, `stage`, `job`, `call`, `framework`, `switch` and `workflow`, or it requests manual
+    approval with `approve`. The other fields are the same as in YAML, and None means that a field is omitted.
 
-    Durations may be timedeltas, `needs` and a job's `environment` tasks or names. A need may have a condition:
-    `needs=[fetch.failed]`, `needs=[kind.case("large")]`.
+    Durations may be given as `timedelta` objects. `needs` and the `environment` of a job accept tasks or task names. A
+    dependency may have a condition, as in `needs=[fetch.failed]` or `needs=[kind.case("large")]`.
     """
 
     name: str
@@ -191,63 +190,63 @@ class Task:
     on_site_lost: str | None = None
     limits: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
     task_class: str | None = None
-    """`class` in YAML."""
+    """The YAML field `class`."""
     requires: Iterable[str] | str | None = None
     prefer: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
     spread: Mapping[str, Any] | None = None
     together: Mapping[str, Any] | None = None
 
     def __repr__(self) -> str:
-        """Show the fields that were given, except `needs`: those would show all tasks before this one."""
+        """Show the fields that are set. `needs` is omitted, because it would print all upstream tasks."""
         given = (f"{name}={value!r}" for name, value in vars(self).items() if value is not None and name != "needs")
         return f"Task({', '.join(given)})"
 
     @property
     def output(self) -> Reference:
-        """The task's output; using it in another task makes that task wait for this one."""
+        """A reference to the task's output. A task that uses it automatically depends on this task."""
         return Reference(f"tasks{format_accessor(self.name)}.output")
 
     @property
     def state(self) -> Reference:
-        """The state in which the task ended, for tasks that name it in `needs`."""
+        """A reference to the task's final state. It is available to tasks that list this task in `needs`."""
         return Reference(f"tasks{format_accessor(self.name)}.state")
 
     @property
     def states(self) -> Reference:
-        """The states in which the items of a map ended, in their order."""
+        """A reference to the final states of the items of a `for_each` task, in item order."""
         return Reference(f"tasks{format_accessor(self.name)}.states")
 
     @property
     def failed(self) -> Edge:
-        """A need that goes on only if this task fails."""
+        """A dependency that is satisfied only if this task fails."""
         return Edge(self, {"on": "failed"})
 
     @property
     def done(self) -> Edge:
-        """A need that goes on whether this task succeeds or fails."""
+        """A dependency that is satisfied whether this task succeeds or fails."""
         return Edge(self, {"on": "done"})
 
     @property
     def skipped(self) -> Edge:
-        """A need that goes on only if this task is skipped."""
+        """A dependency that is satisfied only if this task is skipped."""
         return Edge(self, {"on": "skipped"})
 
     @property
     def each(self) -> Edge:
-        """A need of a task that runs for each item of this one, as soon as that item has succeeded."""
+        """A per-item dependency: the downstream task runs for each item of this task once that item succeeds."""
         return Edge(self, {"each": True})
 
     @property
     def with_added(self) -> Edge:
-        """A need of this task and of those that it adds."""
+        """A dependency on this task and on all tasks that it generates."""
         return Edge(self, {"with_added": True})
 
     def case(self, *names: str) -> Edge:
-        """Return a need that goes on only if this switch chooses one of these cases."""
+        """Return a dependency that is satisfied only if this switch task selects one of the given cases."""
         return Edge(self, {"case": names[0] if len(names) == 1 else list(names)})
 
     def to_dict(self) -> dict[str, Json]:
-        """Return the fields of the task as YAML has them under its name."""
+        """Return the task's fields as they appear under its name in YAML."""
         values = {"class": self.task_class} | {name: getattr(self, name) for name in _TASK_FIELDS}
         needs = self.needs if isinstance(self.needs, (str, Mapping)) else list(self.needs or ())
         return {name: _to_json(value) for name, value in values.items() if value is not None} | (
@@ -265,7 +264,7 @@ _TASK_FIELDS = (
 
 
 class _ReferenceMap(Mapping[str, Reference]):
-    """References by name: `params["year"]`."""
+    """A mapping from names to references, as in `params["year"]`."""
 
     def __init__(self, root: str, names: Iterable[str]) -> None:
         self._root, self._names = root, tuple(names)
@@ -283,7 +282,11 @@ class _ReferenceMap(Mapping[str, Reference]):
 
 
 class Workflow:
-    """A workflow under construction."""
+    """A builder for a workflow definition.
+
+    The keyword arguments of the constructor are the top-level fields of a YAML workflow. `task_class` is the field
+    `class`.
+    """
 
     def __init__(
         self,
@@ -311,13 +314,13 @@ class Workflow:
     ) -> None:
         self.name = name
         self.params = _ReferenceMap("params", params or {})
-        """References to the parameters, by name."""
+        """References to the workflow's parameters, by name."""
         self.run = _ReferenceMap("run", ("id", "logical_time", "owner", "workflow", *InterimRunResult._fields))
-        """References to the facts of a run."""
+        """References to the attributes of the run, such as `id` and `logical_time`."""
         self.item = Reference("item")
-        """The item of a task with `for_each`, unless that gives it another name by `as`."""
+        """A reference to the current item of a `for_each` task, unless the task renames the item with `as`."""
         self.attempt = Reference("attempt")
-        """The number of a task's attempt, from 1."""
+        """A reference to the task's attempt number, starting at 1."""
         self._header = {
             "workflow": name,
             "version": version,
@@ -342,17 +345,24 @@ class Workflow:
         self._defaults = defaults
         self._tasks: dict[str, Task] = {}
         self._finally_tasks: list[Task] = []
-        self._loaded: Mapping[str, Any] = {}  # for its order, its empty fields, and the workflows within it
+        # Preserves the key order, empty fields and sub-workflows of a loaded file.
+        self._loaded: Mapping[str, Any] = {}
 
     def __repr__(self) -> str:
-        """Show its name, and how many tasks it has."""
+        """Show the workflow's name and its number of tasks."""
         return f"<Workflow {self.name}, tasks: {len(self._tasks):,}>"
 
     @classmethod
     def from_yaml(cls, path_or_text: Path | str) -> Self:
-        """Read a workflow from a file (a Path) or from its text, to build on it; raises InvalidWorkflow.
+        """Load a workflow from YAML, so that it can be extended in Python.
 
-        Written back, it has the same digest. The files that it names beside it become a part of it.
+        If the workflow is written back unchanged, it has the same digest. Files that it references are embedded in it.
+
+        Args:
+            path_or_text: The path of a YAML file as a `Path`, or the YAML text as a `str`.
+
+        Raises:
+            InvalidWorkflowError: If the workflow is invalid, or if a `str` argument looks like a file name.
         """
         if isinstance(path_or_text, str) and "\n" not in path_or_text and path_or_text.endswith((".yaml", ".yml")):
             raise InvalidWorkflowError(
@@ -371,22 +381,26 @@ class Workflow:
 
     @property
     def tasks(self) -> Mapping[str, Task]:
-        """Its tasks by name."""
+        """A read-only mapping of the workflow's tasks by name."""
         return MappingProxyType(self._tasks)
 
     def task(self, name: str, **fields: Any) -> Task:
-        """Make a task (see `Task` for its fields) and add it."""
+        """Create a task, add it to the workflow and return it. See `Task` for the fields."""
         return self.add(Task(name, **fields))
 
     def add(self, task: Task) -> Task:
-        """Add a task; raises InvalidWorkflow if the name is taken."""
+        """Add a task to the workflow and return it.
+
+        Raises:
+            InvalidWorkflowError: If the workflow already has a task with this name.
+        """
         if task.name in self._tasks:
             raise InvalidWorkflowError([f"tasks.{task.name}: the workflow has a task of this name; choose another"])
         self._tasks[task.name] = task
         return task
 
     def finally_(self, *tasks: Task) -> None:
-        """Let these tasks begin once all others have ended, whatever happened."""
+        """Run these tasks after all other tasks have finished, regardless of their outcome."""
         self._finally_tasks.extend(tasks)
 
     def call(
@@ -400,10 +414,16 @@ class Workflow:
         task: Mapping[str, Any] | None = None,
         **args: Any,
     ) -> Task:
-        """Add a call of `app.function` with these arguments.
+        """Add a task that calls a Python function, and return it.
 
-        Its name is the function's unless given, with a number if that is taken. `task` holds further fields
-        (`retry`, `timeout`, …). An argument named like one of these parameters needs `wf.task(…, call={…})`.
+        Args:
+            function: The function to call, as `app.function`.
+            name: The task name. Defaults to the name of the function, with a numeric suffix if that name is taken.
+            needs: The task's dependencies.
+            once: The `once` field of the call.
+            task: Additional task fields, such as `retry` and `timeout`.
+            **args: The arguments of the function. To pass an argument that has the same name as a parameter of this
+                method, use `wf.task(…, call={…})` instead.
         """
         call = {"function": function} | ({"args": args} if args else {}) | ({"once": True} if once else {})
         return self.task(
@@ -414,10 +434,17 @@ class Workflow:
         self, name: str, on: Reference | str | None = None, *, cases: Mapping[Any, str], default: str | None = None,
         **fields: Any,
     ) -> Task:  # fmt: skip
-        """Add a choice of one case.
+        """Add a switch task, which selects one of several cases, and return it.
 
-        `cases` has the name of a case for each value of `on`; without `on`, for each condition, and the first true one
-        is chosen. Tasks follow with `needs=[choice.case("large")]`.
+        Downstream tasks depend on a case with `needs=[choice.case("large")]`.
+
+        Args:
+            name: The task name.
+            on: The value to switch on.
+            cases: Maps each value of `on` to a case name. Without `on`, the keys are conditions, and the first true
+                condition selects the case.
+            default: The case to select if no other case matches.
+            **fields: Additional task fields.
         """
         named = {_format_case_key(value): case for value, case in cases.items()}
         switch_fields = {"on": on, "cases": named, "default": default}
@@ -434,7 +461,11 @@ class Workflow:
         return name
 
     def definition(self) -> dict[str, Json]:
-        """Return the definition, as YAML has it; raises InvalidWorkflow if two workflows within it share a name."""
+        """Return the definition as a dictionary with the same structure as the YAML file.
+
+        Raises:
+            InvalidWorkflowError: If two different sub-workflows have the same name, or if a workflow runs itself.
+        """
         return self._build_definition(())
 
     def _build_definition(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
@@ -456,24 +487,29 @@ class Workflow:
         }
 
     def _build_sub_workflows(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
-        """Return the workflows that the tasks run, and those that these run in turn."""
+        """Return the definitions of all direct and nested sub-workflows, by name."""
         found: dict[str, Json] = _to_json(self._loaded.get("workflows", {}))
         children = (task.workflow for task in self._tasks.values() if isinstance(task.workflow, Workflow))
         for child in dict.fromkeys(children):
-            inner = child._build_definition(outer)  # noqa: SLF001 - of the same class
+            inner = child._build_definition(outer)  # noqa: SLF001 - private access within the same class
             for name, body in (*inner.pop("workflows", {}).items(), (inner.pop("workflow"), inner)):
-                if repr(found.setdefault(name, body)) != repr(body):  # order counts, and 1 is not true
+                # Compare the reprs, because key order matters and 1 must differ from True.
+                if repr(found.setdefault(name, body)) != repr(body):
                     raise InvalidWorkflowError(
                         [f"workflows.{name}: two different workflows have this name; rename one"]
                     )
         return found
 
     def parse(self) -> WorkflowDefinition:
-        """Check the workflow; raises InvalidWorkflow with all its problems."""
+        """Validate the workflow and return the parsed definition.
+
+        Raises:
+            InvalidWorkflowError: If the workflow is invalid. The error lists all problems.
+        """
         return WorkflowDefinition.parse(self.definition())
 
     def to_yaml(self) -> str:
-        """Write the workflow as YAML."""
+        """Return the workflow as YAML text."""
         return dump_yaml(self.definition())
 
 
@@ -482,19 +518,19 @@ def _to_keywords(fields: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def dump_yaml(definition: Mapping[str, Json]) -> str:
-    """Write a definition as YAML."""
+    """Serialize a workflow definition as YAML."""
     return yaml.dump(
         definition, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100, default_flow_style=False
     )
 
 
 def _format_case_key(value: Any) -> str:
-    """Write the value of a case as templates write it inside a text."""
+    """Format the value of a case in the same way as a template formats it inside a string."""
     return str(value) if isinstance(value, (str, Reference)) else json.dumps(value)
 
 
 def _to_json(value: Any) -> Json:
-    """Turn values of Python code into those of YAML: references become templates, tasks their names."""
+    """Convert a Python value to its YAML form. References become templates, and tasks become their names."""
     if isinstance(value, Reference):
         return str(value)
     if isinstance(value, (Task, Workflow, Edge)):
@@ -510,9 +546,12 @@ def _to_json(value: Any) -> Json:
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes text so that `reading` reads the same text: in quotes if a word would mean something else."""
+    """A YAML dumper whose output the workflow loader reads back unchanged.
 
-    def ignore_aliases(self, data: Any) -> bool:  # noqa: ARG002 - the same list twice is written twice
+    A string is quoted if the loader would otherwise parse it as another type.
+    """
+
+    def ignore_aliases(self, data: Any) -> bool:  # noqa: ARG002 - repeat shared values instead of writing YAML aliases
         return True
 
 

@@ -1,23 +1,22 @@
-"""Reading workflows from YAML, with the line of every problem.
+"""Loads workflows and administrators' configuration files from YAML, and reports the line of every problem.
 
-The tree is built from YAML's events, without recursion and within bounds, because a file may come from a stranger: no
-tags, no duplicate names, a limit on depth, and a limit on what anchors multiply to. Plain words mean what they mean in
-YAML 1.2 and JSON: only `true` and `false` are booleans (`on` and `no` are text), a date is text, and so is `007`, which
-JSON does not take for a number either. Where a command needs text, numbers stay as they were written: `1.10` is no
-`1.1`.
+A file may be untrusted, so the tree is built from YAML parser events, without recursion and within limits. Tags and
+duplicate keys are rejected, and both the nesting depth and the expansion of aliases are limited. Syntax errors are
+reworded, because the parser's own messages speak of scalars and tokens.
 
-The files that a workflow names beside it: lists of items, and workflows that its tasks run. They travel with it.
+Unquoted scalars follow YAML 1.2 and JSON. Only `true` and `false` are booleans, so `on` and `no` are strings. Dates are
+strings, and so is `007`, which is not a JSON number either. In command arguments, numbers keep their original spelling,
+so that `1.10` does not become `1.1`.
 
-    for_each: {lines: days.txt}           each line is an item, as text
+A workflow can reference files in its directory. Their contents are embedded in the definition:
+
+    for_each: {lines: days.txt}           each line is an item, as a string
     for_each: {json_lines: cities.jsonl}  each line is an item, as JSON
-    workflows: {clean: clean.yaml}        a workflow of its own
+    workflows: {clean: clean.yaml}        the file is a sub-workflow
 
-The program that submits the file of a workflow reads them, and only below its folder: a workflow may come from a
-stranger. A gateway never reads any. A file with `made_by` is not there yet: see `item_files.py`.
-
-The mistakes in a text that is not YAML, in our words: its parser speaks of scalars and tokens.
-
-Reading a file that admins apply, with the line of every problem.
+The client that submits the workflow reads these files, and only from within the workflow's directory, because the
+workflow may be untrusted. The gateway never reads them. A file with `made_by` does not exist yet at submission, and is
+handled by `warrener.workflow.planning.map_items`.
 """
 
 from __future__ import annotations
@@ -43,14 +42,17 @@ from warrener.workflow.spec.workflow import get_size_error
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 ITEM_FILE_FIELDS = ("lines", "json_lines")
-"""The fields of `for_each` that name a file."""
+"""The `for_each` fields that refer to a file."""
 WorkflowLoader = Callable[[str], Json]
 
 
 def inline_files(
     definition: dict[str, Json], directory: ConfinedDirectory, load: WorkflowLoader, problems: list[Problem]
 ) -> dict[str, Json]:
-    """Return a definition with the content of its files, all below `folder`; `read` reads a workflow."""
+    """Return the definition with the files it references embedded.
+
+    All files must be inside `directory`. `load` parses the file of a sub-workflow.
+    """
     workflows = definition.get("workflows")
     if isinstance(workflows, dict) and any(isinstance(body, str) for body in workflows.values()):
         definition = {
@@ -86,7 +88,7 @@ def _reject_nested_file(name: str, path: JsonPath, problems: list[Problem]) -> J
 
 
 def _inline_item_files(tasks: Any, directory: ConfinedDirectory, problems: list[Problem]) -> Iterator[tuple[str, Json]]:
-    """Yield the tasks whose items are in a file, with these items."""
+    """Yield each task whose items are in a file, with the items embedded."""
     for name, task in tasks.items() if isinstance(tasks, dict) else ():
         for_each = task.get("for_each") if isinstance(task, dict) else None
         if not isinstance(for_each, dict) or "over" in for_each or "made_by" in for_each:
@@ -103,7 +105,7 @@ def _inline_item_files(tasks: Any, directory: ConfinedDirectory, problems: list[
 def _read_items(
     directory: ConfinedDirectory, file: str, kind: str, path: JsonPath, problems: list[Problem]
 ) -> Iterator[Json]:
-    """Yield the items of a file; lines without text are none."""
+    """Yield the items in a file. Blank lines are skipped."""
     try:
         lines = directory.read(file).split("\n")
     except UnreadableFileError as error:
@@ -121,16 +123,16 @@ def _read_items(
 
 _UNQUOTED_TEMPLATE_PATTERN = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")
 _FORBIDDEN_CHAR_PATTERN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-"""Characters that YAML takes only as escapes."""
+"""Matches the characters that YAML accepts only as escape sequences."""
 
 
 def get_mark_line(mark: Any) -> int:
-    """Return the line of a mark of the parser, from 1."""
+    """Return the 1-based line number of a parser mark."""
     return int(mark.line) + 1 if mark else 1
 
 
 def explain_unquoted_template(text: str, line: int) -> str | None:
-    """Explain the most frequent mistake: in YAML, `{{` without quotes begins a mapping."""
+    """Return advice if the line contains the most common mistake: an unquoted `{{`, which starts a YAML mapping."""
     source_line = next(islice(StringIO(text), line - 1, None), "")
     found = _UNQUOTED_TEMPLATE_PATTERN.search(source_line)
     if found is None:
@@ -140,7 +142,7 @@ def explain_unquoted_template(text: str, line: int) -> str | None:
 
 
 def find_control_character(text: str) -> tuple[int, str]:
-    """Return the line of the first character that YAML does not take, and a sentence."""
+    """Return the line number of the first character that YAML forbids, and an error message."""
     found = _FORBIDDEN_CHAR_PATTERN.search(text)
     if found is None:
         return 1, "this is no YAML"
@@ -170,12 +172,12 @@ _YAML_ERROR_MESSAGES = (
         "this does not fit the part from line {} on: it is indented otherwise, or quotes or brackets end too early",
     ),
 )
-"""Words of the parsers (libyaml's and Python's) for mistakes of people, and our words for them."""
+"""Patterns for the error messages of libyaml and of the Python parser, each with a clearer replacement."""
 _DEFAULT_YAML_ERROR = "a name or a value is expected here; text with signs in it needs quotes"
 
 
 def format_yaml_error(error: yaml.MarkedYAMLError) -> str:
-    """Say what the parser found wrong."""
+    """Return a user-friendly message for a YAML syntax error."""
     parser_message = f"{error.problem} {error.context}"
     message = next(
         (message for pattern, message in _YAML_ERROR_MESSAGES if re.search(pattern, parser_message)),
@@ -185,15 +187,15 @@ def format_yaml_error(error: yaml.MarkedYAMLError) -> str:
 
 
 MAX_ALIAS_CHARS = 16 * 1024 * 1024
-"""How many characters aliases may add to a file."""
+"""The maximum number of characters that aliases may add to a file."""
 MAX_NODES = 2_000_000
-"""How many values a file may hold, anchors counted as often as they are used."""
+"""The maximum number of values in a file. An anchored value counts each time it is used."""
 
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _INTEGER_PATTERN = re.compile(r"[-+]?(?:0|[1-9][0-9]{0,3999})")
 _FLOAT_PATTERN = re.compile(r"[-+]?(?:(?:0|[1-9][0-9]*)(?:\.[0-9]*|(?=[eE]))|\.[0-9]+)(?:[eE][-+]?[0-9]{1,4})?")
 _AMBIGUOUS_NUMBER_PATTERN = re.compile(r"[0-9]+\.[0-9]+0|[0-9]+[eE][0-9]+")
-"""Numbers that may be versions or labels, and would lose their form: `1.10`, `1e3`."""
+"""Matches numbers that may be versions or labels and would lose their spelling, such as `1.10` and `1e3`."""
 _SCALAR_KEYWORDS: dict[str, Json] = {"": None, "~": None, "null": None, "true": True, "false": False}
 _STRING_TAGS = {"!", "tag:yaml.org,2002:str"}
 
@@ -204,10 +206,17 @@ def load_workflow(
     check: Callable[[WorkflowDefinition], Iterable[Problem]] = lambda _: (),
     overrides: Mapping[str, Json] | None = None,
 ) -> WorkflowDefinition:
-    """Read a workflow from a file (a Path) or from the text itself (a str).
+    """Load and validate a workflow.
 
-    Raises InvalidWorkflow with all problems as `source:line: where: what`; `source` defaults to the path as
-    given. `check` may find problems of a workflow that is right by itself. `top` replaces fields at its top.
+    Args:
+        path_or_text: The path of a YAML file as a `Path`, or the YAML text as a `str`.
+        source: The file name to use in error messages. Defaults to the path as given.
+        check: An additional check, which is applied only if the workflow is otherwise valid.
+        overrides: Values that replace top-level fields of the workflow.
+
+    Raises:
+        InvalidWorkflowError: If the workflow is invalid. The error lists all problems in the form `source:line: field:
+            message`.
     """
     if isinstance(path_or_text, Path):
         name = source or str(path_or_text)
@@ -233,7 +242,7 @@ def load_workflow(
 
 
 def read_source_file(path: Path, name: str) -> str:
-    """Return the text of a file; raises InvalidWorkflow."""
+    """Return the text of a file. Raise `InvalidWorkflowError` if it cannot be read."""
     try:
         return read_text_limited(path)
     except OSError as error:
@@ -246,7 +255,7 @@ def read_source_file(path: Path, name: str) -> str:
 
 
 def build_locator(name: str, lines: dict[JsonPath, int]) -> Callable[[JsonPath], str]:
-    """Return what writes a place as `name:line: where`."""
+    """Return a function that formats a field path as `name:line: field`."""
 
     def locate(path: JsonPath) -> str:
         nearest = next((path[:end] for end in range(len(path), -1, -1) if path[:end] in lines), ())
@@ -261,15 +270,15 @@ def parse_yaml(text: str, name: str, *, is_params: bool = False) -> tuple[Json, 
 
     Args:
         text: The document.
-        name: What error messages call the document.
-        is_params: The document holds parameter values. List items have no declared type, so an item that may be a
-            label, such as `1.10`, is rejected.
+        name: The name of the document in error messages.
+        is_params: Whether the document holds parameter values. List items have no declared type, so an item that may be
+            a label, such as `1.10`, is rejected.
 
     Returns:
-        The value, and the line of every place in it.
+        The parsed value, and the line number of every path in it.
 
     Raises:
-        InvalidWorkflow: The text is not plain YAML.
+        InvalidWorkflowError: If the text is not valid YAML, or uses a YAML feature that is not supported.
     """
     if message := get_size_error(text):
         raise InvalidWorkflowError([f"{name}: {message}"])
@@ -307,7 +316,7 @@ class _UnsupportedYamlError(Exception):
 
 @dataclass(slots=True)
 class _OpenContainer:
-    """A mapping or list whose end has not come. `key` is the name that waits for its value."""
+    """A mapping or list that is still being parsed. `key` is the mapping key whose value comes next."""
 
     value: dict[str, Json] | list[Json]
     path: JsonPath
@@ -323,7 +332,7 @@ _MERGE_KEY = "<<"
 
 
 class _YamlTreeBuilder:
-    """Builds the value of one document from its events."""
+    """Builds the value of one YAML document from parser events."""
 
     def __init__(self, may_be_label: Callable[[JsonPath], bool]) -> None:
         self._may_be_label = may_be_label
@@ -443,7 +452,7 @@ class _YamlTreeBuilder:
             )
 
     def _record_path(self, event: yaml.Event) -> JsonPath:
-        """Return the place of the value that begins now, and note its line."""
+        """Return the path of the value that starts at this event, and record its line number."""
         if not self._stack:
             path: JsonPath = ()
         else:
@@ -471,7 +480,7 @@ class _YamlTreeBuilder:
 
 
 def _within_workflow(path: JsonPath) -> JsonPath:
-    """Return a path relative to the innermost workflow, so that sub-workflows are read by the same rules."""
+    """Return a path relative to the innermost workflow, so that the same rules apply to sub-workflows."""
     while path[:1] == ("workflows",):
         path = path[2:]
     return path
@@ -489,7 +498,7 @@ def _is_list_item(path: JsonPath) -> bool:
 
 
 def _is_parameter_or_item(path: JsonPath) -> bool:
-    """Return whether a number at this place of a workflow may be meant as text, and no declared type would tell."""
+    """Return whether a number at this path may be meant as a string, with no declared type to settle that."""
     match _within_workflow(path):
         case ("params", _) | ("params", _, "default" | "choices", *_):
             return True
@@ -506,7 +515,7 @@ def _get_merge_sources(event: yaml.Event, value: Json) -> list[dict[str, Json]]:
 
 
 def parse_plain_scalar(text: str) -> Json:
-    """Return what a word without quotes means: null, true, false, a number, or text."""
+    """Return the value of an unquoted YAML scalar: None, a boolean, a number or a string."""
     if text in _SCALAR_KEYWORDS:
         return _SCALAR_KEYWORDS[text]
     if _INTEGER_PATTERN.fullmatch(text):
@@ -517,7 +526,12 @@ def parse_plain_scalar(text: str) -> Json:
 
 
 def load_config_file(path: Path, validate: Callable[[Json, Callable[[Any], str]], object]) -> dict[str, Json]:
-    """Read a file and check it; raises InvalidWorkflow with all problems as `file:line: where: what`."""
+    """Load a YAML configuration file and check it with `validate`.
+
+    Raises:
+        InvalidWorkflowError: If the file is invalid. The error lists all problems in the form `file:line: field:
+            message`.
+    """
     name = str(path)
     value, lines = parse_yaml(read_source_file(path, name), name)
     validate(value, build_locator(name, lines))

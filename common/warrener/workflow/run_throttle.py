@@ -1,7 +1,8 @@
-"""Throttles: how many tasks of a run may go on at once, in all and by group.
+"""Limits how many tasks of one run may be active at the same time, in total and per group.
 
-An inner run shares the `max_parallel` of its parent run. The task that started it holds one slot there, and the inner
-run uses that slot for its first task, so it can always make progress. Each further task borrows a free slot.
+A child run shares the `max_parallel` limit of its parent run. The task that started the child run holds one slot in the
+parent. The child run uses that slot for its first task, so it can always make progress. Each additional task borrows a
+free slot from the parent.
 """
 
 from __future__ import annotations
@@ -21,35 +22,35 @@ _ACTIVE_STATES = IN_FLIGHT_STATES | {TaskState.READY}
 
 
 def has_active_child_run(row: TaskRow) -> bool:
-    """Tell whether an inner run works for a task."""
+    """Return whether a task has a child run in progress."""
     return row.state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW and row.ordered_at is not None
 
 
 def is_active(row: TaskRow) -> bool:
-    """Tell whether a task counts against a throttle. One with a run of its own does while that works.
+    """Return whether a task counts against its run's limits.
 
-    Of a map, the items count.
+    A sub-workflow task counts while its child run is in progress. For a map, the individual items count.
     """
     return row.state in _ACTIVE_STATES or has_active_child_run(row)
 
 
 @dataclass(slots=True)
 class RunThrottle:
-    """The bounds of one run by group, and how many tasks go on. The group "" has every task of the run."""
+    """The limits of one run and the number of active tasks, by group. The group "" contains every task of the run."""
 
     limits: Mapping[str, int]
     active: Counter[str] = field(default_factory=Counter)
-    """How many slots of each group are in use, including those that inner runs have borrowed."""
+    """The number of slots in use in each group, including the slots that child runs have borrowed."""
     parent: RunId | None = None
-    """The run whose `max_parallel` this run shares."""
+    """The run whose `max_parallel` limit this run shares."""
     lent: dict[RunId, int] = field(default_factory=dict)
-    """How many slots each inner run has borrowed."""
+    """The number of slots that each child run has borrowed."""
     borrowers: dict[RunId, None] = field(default_factory=dict)
-    """The inner runs that may be waiting for a slot, in the order in which they asked."""
+    """The child runs that may be waiting for a slot, in the order of their requests."""
 
     @classmethod
     def from_rows(cls, limits: Mapping[str, int], rows: Iterable[TaskRow]) -> RunThrottle:
-        """Count the tasks of a run that go on."""
+        """Create a throttle, and count the run's active tasks."""
         throttle = cls(limits)
         for row in rows:
             if is_active(row):
@@ -61,7 +62,7 @@ class RunThrottle:
             self.active[group] += delta
 
     def update_lent(self, run: RunId, child: RunThrottle) -> int:
-        """Record how many slots an inner run has borrowed by now; return the change."""
+        """Update the number of slots that a child run has borrowed, and return the change."""
         borrowed = max(0, child.active[""] - 1)
         change = borrowed - self.lent.pop(run, 0)
         if borrowed:
@@ -70,15 +71,16 @@ class RunThrottle:
         return change
 
     def get_capacity(self, row: TaskRow) -> float:
-        """Return how many more tasks like this one may go on."""
+        """Return how many more tasks in the same groups as this task may become active."""
         bounded = (self.limits[group] - self.active[group] for group in _get_groups(row) if group in self.limits)
         return min(bounded, default=math.inf)
 
     @property
     def full_groups(self) -> list[str]:
-        """The groups of which no further task may go on."""
+        """The groups that have reached their limit."""
         return [group for group, limit in self.limits.items() if self.active[group] >= limit]
 
 
 def _get_groups(row: TaskRow) -> Sequence[str]:
-    return parse_policy(row.policy).groups if has_flag(row.policy, "groups") else ()  # a damaged one has none
+    # A corrupt policy is treated as having no groups.
+    return parse_policy(row.policy).groups if has_flag(row.policy, "groups") else ()

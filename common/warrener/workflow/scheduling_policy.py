@@ -1,6 +1,7 @@
-"""The fields of the scheduling file, and their checks.
+"""The scheduling policy that administrators define: task classes, rules, fair shares and quotas.
 
-Tasks and their classes. A plan is classed before it is stored, so a run keeps what it was planned with. Pure.
+This module validates the policy file, and applies its classes to the plan of a run. Classes are applied before the plan
+is stored, so a run keeps the settings that it was planned with. Applying them involves no I/O.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ from warrener.workflow.templates.requirements import parse_requirement
 
 MAX_POLICY_BYTES = 1024 * 1024
 DEFAULT_CLASS = "default"
-"""The class of tasks without another one, if the file describes it."""
+"""The class of tasks that have no other class. It applies only if the policy defines it."""
 _RULE_ATTRIBUTES = ("workflow", "owner", "project")
 _BUILT_IN_CLASSES: Mapping[str, dict[str, Json]] = {
     "urgent": {"priority": 9, "grace": "1m", "retry": 0},
@@ -68,13 +69,13 @@ def _validate_keys(entries: dict[str, Any]) -> dict[str, Any]:
 
 
 class ReserveSpec(SpecModel):
-    """Slots of each site that other classes leave free, by lane: `{job: 2, strict: true}`."""
+    """The slots per site and task queue that are reserved for a class, as in `{job: 2, strict: true}`."""
 
     slots: dict[str, int]
     strict: bool = Field(default=False, strict=True)
-    """Whether not even the floor takes them."""
+    """Whether the slots are also withheld from the guaranteed share of low-priority tasks (`floor`)."""
     lend: bool = Field(default=False, strict=True)
-    """Whether others may use them; the class gets them back as those tasks end."""
+    """Whether other classes may borrow the slots. The class gets them back as the borrowing tasks finish."""
 
     @model_validator(mode="before")
     @classmethod
@@ -93,7 +94,7 @@ class ReserveSpec(SpecModel):
 
 
 class ClassAccessSpec(SpecModel):
-    """The owners and the projects that may name a class; a list names owners."""
+    """The owners and projects that may use a class. A plain list is short for `owners`."""
 
     owners: frozenset[NameText] = frozenset()
     projects: frozenset[NameText] = frozenset()
@@ -105,7 +106,7 @@ class ClassAccessSpec(SpecModel):
 
 
 class TaskClassSpec(SpecModel):
-    """A class: the values of fields that nobody wrote, its limits and reserved slots, and who may use it."""
+    """A task class: defaults for task fields, limits, reserved slots, and who may use the class."""
 
     priority: Priority | None = None
     grace: Duration | None = None
@@ -144,7 +145,7 @@ def _validate_rule_condition(text: str) -> str:
 
 
 class ClassRuleSpec(SpecModel):
-    """The class and the priority of the runs that match, unless they say their own."""
+    """A rule that assigns a class and a priority to matching runs, unless they specify their own."""
 
     when: Annotated[str, AfterValidator(_validate_rule_condition)]
     task_class: ClassName = Field(default="", alias="class")
@@ -152,7 +153,7 @@ class ClassRuleSpec(SpecModel):
 
 
 class FairShareSpec(SpecModel):
-    """Fair shares of each lane."""
+    """The fair-share settings, which apply to each task queue."""
 
     by: Literal["owner", "project"] = "owner"
     weights: Annotated[
@@ -162,14 +163,14 @@ class FairShareSpec(SpecModel):
 
 
 class QuotaSpec(SpecModel):
-    """The most tasks of an owner that go on at a time, and the most unfinished runs."""
+    """An owner's maximum number of running tasks (`max_running`) and of unfinished runs (`max_queued`)."""
 
     max_running: int | None = Field(default=None, ge=0, le=MAX_LIMIT_VALUE, strict=True)
     max_queued: int | None = Field(default=None, ge=0, le=10**9, strict=True)
 
 
 def _parse_low_priority_share(value: Json) -> int:
-    """Read the floor as the number of starts of which one is the lowest priority's; 0: there is no floor."""
+    """Convert the `floor` percentage to N, where every Nth dispatch goes to the lowest priority. 0 disables it."""
     found = re.fullmatch(r"([0-9]{1,2}(?:\.[0-9])?) ?%", value) if isinstance(value, str) else None
     if found is None or float(found[1]) > _MAX_LOW_PRIORITY_PERCENT:
         raise ValueError(
@@ -189,7 +190,7 @@ def _merge_built_in_classes(classes: Json) -> Json:
 
 
 class SchedulingPolicy(SpecModel):
-    """The scheduling file. `urgent` and `batch` are always there; the file changes them field by field."""
+    """The scheduling policy. The classes `urgent` and `batch` always exist, and the file can override their fields."""
 
     classes: Annotated[dict[ClassName, TaskClassSpec], BeforeValidator(_merge_built_in_classes)] = Field(
         default={}, max_length=32, validate_default=True
@@ -199,12 +200,15 @@ class SchedulingPolicy(SpecModel):
     quotas: Annotated[dict[str, QuotaSpec], AfterValidator(_validate_keys)] = Field(default={}, max_length=1_000)
     floor: Annotated[int, PlainValidator(_parse_low_priority_share)] = 20
     locality_wait: Duration = timedelta(seconds=3)
-    """How long a task waits at most for a better worker than a free one."""
+    """The maximum time that a task waits for a preferred worker while another worker is free."""
     max_pass: Duration = timedelta(minutes=1)
-    """How long lighter tasks pass one that waits for much of a limit."""
+    """How long smaller tasks may overtake a task that is waiting for a large part of a limit."""
 
     def get_max_priority(self, task_class: str) -> int:
-        """Return the highest priority of a class. One that is open to all is no way around that of `default`."""
+        """Return the highest priority that a class allows.
+
+        A class that anyone may use cannot be used to bypass the maximum of the `default` class.
+        """
         fields = self.classes.get(task_class)
         if fields is not None and fields.max_priority is not None:
             return fields.max_priority
@@ -213,7 +217,7 @@ class SchedulingPolicy(SpecModel):
         return max(self.get_max_priority(DEFAULT_CLASS), fields.priority or 0)
 
     def count_usable_slots(self, task_queue: str, task_class: str, slots: int, sites: int) -> int:
-        """Return how many of a lane's slots a class can ever have, beside the strict reserves of the others."""
+        """Return how many slots of a task queue a class can ever use, given the strict reserves of other classes."""
         others = (reserve for name, reserve in self.reserves.get(task_queue, {}).items() if name != task_class)
         return max(
             1,
@@ -226,7 +230,7 @@ class SchedulingPolicy(SpecModel):
 
     @property
     def quota_limits(self) -> dict[str, int]:
-        """The limits that stand for `max_running`."""
+        """The limits that implement the `max_running` quotas, by limit name."""
         return {
             QUOTA_PREFIX + owner: quota.max_running
             for owner, quota in self.quotas.items()
@@ -235,12 +239,12 @@ class SchedulingPolicy(SpecModel):
 
     @property
     def trusts_owners(self) -> bool:
-        """Whether anything in it goes by the owner or the project that a caller claims."""
+        """Whether any setting relies on the owner or project that a caller claims."""
         return bool(self.shares or self.quotas or any(task_class.allow for task_class in self.classes.values()))
 
     @cached_property
     def reserves(self) -> Mapping[str, Mapping[str, ReserveSpec]]:
-        """The reserves, by lane and class."""
+        """The reserves, by task queue and then by class."""
         found: dict[str, dict[str, ReserveSpec]] = {}
         for name, fields in self.classes.items():
             if fields.reserve is not None:
@@ -254,14 +258,14 @@ DEFAULT_POLICY = SchedulingPolicy()
 
 
 class ActivePolicy(NamedTuple):
-    """The scheduling file that holds, with its version; 0: there never was one."""
+    """The scheduling policy that is in effect. Version 0 means that no policy has ever been applied."""
 
     version: int = 0
     policy: SchedulingPolicy = DEFAULT_POLICY
 
 
 def load_active_policy(tx: Transaction, cached: ActivePolicy) -> ActivePolicy:
-    """Return the file that holds now, which is mostly the known one. Raises ValueError if it cannot be read."""
+    """Return the current policy, which is usually the cached one. Raise `ValueError` if it cannot be parsed."""
     if tx.scheduling.get_version() == cached.version:
         return cached
     row = tx.scheduling.get_latest()
@@ -269,12 +273,12 @@ def load_active_policy(tx: Transaction, cached: ActivePolicy) -> ActivePolicy:
         return (
             ActivePolicy() if row is None else ActivePolicy(row.version, parse_scheduling_policy(json.loads(row.text)))
         )
-    except InvalidWorkflowError as error:  # an admin of a later release has written it
+    except InvalidWorkflowError as error:  # The policy was written by a later release.
         raise ValueError(f"the scheduling file cannot be read: {error}") from error
 
 
 def parse_scheduling_policy(value: Json, locate: Callable[[JsonPath], str] = format_location) -> SchedulingPolicy:
-    """Check a scheduling file; raises InvalidWorkflow with all its problems."""
+    """Validate a scheduling policy. Raise `InvalidWorkflowError` with all its problems."""
     fields = {} if value is None else value
     if not isinstance(fields, dict):
         raise InvalidWorkflowError(
@@ -310,9 +314,13 @@ _EMPTY_RULE = ClassRuleSpec(when="true")
 
 
 def apply_task_classes(plan: RunPlan, scheduling_policy: SchedulingPolicy) -> RunPlan:
-    """Return a plan with the classes of its tasks, and with the quota of its owner; raises InvalidWorkflow.
+    """Return the plan with the task classes and the owner's quota applied.
 
-    The word of the submission goes before that of the workflow, then comes the first rule that matches.
+    The class given in the submission takes precedence, then the class in the workflow, and then the first matching
+    rule.
+
+    Raises:
+        InvalidWorkflowError: If a class is unknown or not permitted, or if a priority exceeds the maximum of its class.
     """
     run = plan.run
     if not (
@@ -358,10 +366,10 @@ def _get_class_error(name: str, run: RunContext, scheduling_policy: SchedulingPo
 def _get_class_overrides(
     task: TaskPlan, run: RunContext, rule: ClassRuleSpec, scheduling_policy: SchedulingPolicy
 ) -> dict[str, Any]:
-    """Return the fields of a task that its class changes."""
+    """Return the fields of a task plan that its class changes."""
     chosen = run.task_class or task.policy.task_class
     if task.kind is TaskKind.WORKFLOW and not chosen and rule is _EMPTY_RULE:
-        return {}  # the tasks of its run have classes of their own
+        return {}  # The tasks of the child run get their own classes.
     name = chosen or rule.task_class or (DEFAULT_CLASS if DEFAULT_CLASS in scheduling_policy.classes else "")
     fields, priority, max_priority = (
         scheduling_policy.classes.get(name, _EMPTY_CLASS),
@@ -390,7 +398,7 @@ def _get_class_overrides(
 
 
 def _merge_class_limits(task: TaskPlan, fields: TaskClassSpec) -> Iterator[LimitUse]:
-    """Yield the limits of a class. A task that names one of them may take more of it, or for longer, and never less."""
+    """Yield the limits of a class. A task that uses the same limit may take more or hold it longer, but never less."""
     task_uses = {use.name: use for use in parse_limit_uses(parse_queue_limits(task.task_queue))}
     for use in fields.limits:
         task_use = task_uses.get(use.name, use)
@@ -400,7 +408,10 @@ def _merge_class_limits(task: TaskPlan, fields: TaskClassSpec) -> Iterator[Limit
 
 
 def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]:
-    """Return the fields of a policy that nobody wrote. A task without a worker has none: retries would multiply."""
+    """Return the class defaults for the policy fields that the task does not set.
+
+    A task that runs without a worker gets no defaults, because retries would multiply.
+    """
     if task.kind in WORKERLESS_KINDS:
         return {}
     found: dict[str, Any] = {"within": fields.within}
@@ -415,17 +426,17 @@ def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]
 def _get_class_retry(
     task: TaskPlan, run: RunContext, rule: ClassRuleSpec, name: str, scheduling_policy: SchedulingPolicy
 ) -> dict[str, Any]:
-    """Return the policy fields by which a class sets retries. A `retry` in the workflow always wins.
+    """Return the policy fields through which a class sets retries. A `retry` in the workflow always takes precedence.
 
     Args:
-        task: The task as its workflow describes it.
-        run: The facts of its run.
-        rule: The rule of the scheduling file that matches the run.
-        name: The class that the task gets.
-        file: The scheduling file.
+        task: The task as its workflow defines it.
+        run: The attributes of the task's run.
+        rule: The policy rule that matches the run.
+        name: The class that is assigned to the task.
+        scheduling_policy: The scheduling policy.
     """
     retry_class = None if run.retry_class is None else run.retry_class or task.policy.task_class
-    if task.kind is TaskKind.WORKFLOW:  # its inner run inherits the class
+    if task.kind is TaskKind.WORKFLOW:  # The child run inherits the class.
         return {"retry_class": "" if "retry" in task.explicit_fields else retry_class}
     retry = scheduling_policy.classes.get(
         name if retry_class is None else retry_class or rule.task_class or DEFAULT_CLASS, _EMPTY_CLASS

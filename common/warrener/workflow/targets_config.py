@@ -1,23 +1,24 @@
-"""The targets file: what admins say of the targets of a deployment, and of the programs there. Users only name them.
+"""The targets file, in which administrators describe an installation's targets and their applications.
+
+Users only refer to targets and applications by name.
 
     targets:
       hpc:
         defaults: {memory: 2GiB, time: 1h}
         largest: {cpus: 128, memory: 500GiB, time: 2d}
-        options: {partition: [batch, gpu]}                # what jobs may choose; nothing else passes
+        options: {partition: [batch, gpu]}                # jobs may choose only these values
         init: [source /etc/profile.d/modules.sh]
     programs:
       gromacs:
         hpc: {modules: [gromacs/2024], argv: [gmx]}
         here: {argv: [/opt/gmx]}
 
-`here` stands for jobs that name no target. How a worker reaches its target is no part of it: that stands in the
-settings of this worker.
+`here` is the target of jobs that do not name one. The file does not say how a worker connects to its target; that
+belongs in the worker's settings.
 
-Jobs and the targets file: what a job names has to be there, and its target may have to honour it.
-
-A plan is fitted before it is stored, so a run keeps the defaults, the programs and the bounds that it was planned with.
-Pure.
+This module also checks jobs against the file: the targets and applications that a job names must exist, and its
+requests must be within the target's limits. The file is applied to a plan before the plan is stored, so a run keeps the
+defaults, applications and limits that it was planned with. Applying it involves no I/O.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 MAX_TARGETS_FILE_BYTES = 256 * 1024
-"""The longest targets file, as JSON."""
+"""The maximum size of the targets file as JSON."""
 
 _WORKER_SETTING_HINT = (
     "belongs to the settings of the workers of this target (WARRENER_JOBS_AT, WARRENER_BATCH_SYSTEM); remove it"
@@ -89,18 +90,18 @@ _MISPLACED_FIELD_HINTS = {
     ),
     **dict.fromkeys(("containers", "image", "conda", "kubernetes", "orphan_after", "modules"), _UNSUPPORTED_HINT),
 }
-"""Words that this file does not have, and what to do instead."""
+"""Fields that are not valid in this file, each with advice on what to do instead."""
 _APPLICATION_NAME_RULE = NameRule(
     re.compile(APPLICATION_NAME_REGEX.strip("^$")), "a program's name has 1 to 64 letters, digits, ., _, + and -"
 )
 _MODULE_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]*(/[A-Za-z0-9_][A-Za-z0-9_.+-]*)*")
 _MAX_LINE_LENGTH = 500
 _MAX_ACCOUNT_LENGTH, _MAX_ACCOUNT_TARGET_LENGTH = 32, 20
-"""The names of an account and of its target stand together in that of their worker."""
+"""The maximum lengths of an account's name and its target's name. Both become part of the worker's name."""
 
 
 def _validate_line(value: str) -> str:
-    """Check a text that is one line, without anything that steers a terminal or ends a command."""
+    """Validate a single line of text, without control characters that could affect a terminal or end a command."""
     if not value.strip() or len(value) > _MAX_LINE_LENGTH or not value.isprintable():
         raise ValueError(f"{format_name(value)!r} must be one line of 1 to {_MAX_LINE_LENGTH} visible characters")
     return value
@@ -131,19 +132,19 @@ SingleLine = Annotated[str, AfterValidator(_validate_line)]
 
 
 class TargetSpec(SpecModel):
-    """A target, as admins describe it."""
+    """The description of a target in the targets file."""
 
     defaults: ResourcesSpec = ResourcesSpec()
-    """The resources of a job that names none."""
+    """The resources of a job that does not request any."""
     largest: ResourcesSpec = ResourcesSpec()
     options: Annotated[dict[str, tuple[str, ...]], AfterValidator(_validate_option_choices)] = Field(default={})
-    """The options of its batch system that a job may choose, with their values."""
+    """The batch system options that a job may set, each with its allowed values."""
     init: tuple[SingleLine, ...] = Field(default=(), max_length=20)
-    """Lines of shell that go before each command."""
+    """Shell lines that run before each command."""
     account: Literal["service", "per owner"] = "service"
-    """Whether all jobs run under one account there, or each under that of its run's owner."""
+    """Whether all jobs run under one service account, or each job runs under the account of its run's owner."""
     accounts: dict[SingleLine, Annotated[str, AfterValidator(_validate_account)]] = Field(default={}, max_length=10_000)
-    """The account of each owner who has one."""
+    """The account on the target for each owner who has one."""
     trust_owners: bool = Field(default=False, strict=True)
 
     @model_validator(mode="after")
@@ -173,37 +174,40 @@ class TargetSpec(SpecModel):
 
     @cached_property
     def default_resources(self) -> dict[str, float]:
-        """The resources of a job that says nothing, without its time: one core and no GPU, where these are bounded."""
+        """The default resources except time. If CPUs or GPUs are limited, they default to one core and no GPU."""
         bounded = {"cpus": 1, "gpus": 0}
         implicit = {name: value for name, value in bounded.items() if getattr(self.largest, name) is not None}
         return implicit | get_resource_amounts(self.defaults)
 
     @cached_property
     def max_resources(self) -> dict[str, float]:
-        """The most that a job may have, without its time: one node, unless admins allow more."""
+        """The resource limits except time. A job gets at most one node unless administrators allow more."""
         return {"nodes": 1} | get_resource_amounts(self.largest)
 
     @property
     def max_time_s(self) -> float | None:
-        """How long a job may run; None: as long as it likes."""
+        """The maximum run time of a job, or None if it is unlimited."""
         return None if self.largest.time is None else self.largest.time.total_seconds()
 
 
 def get_resource_amounts(resources: ResourcesSpec) -> dict[str, float]:
-    """Return the resources that are said, without the time."""
+    """Return the resources that are set, except time."""
     return resources.model_dump(exclude_none=True, exclude={"time"})
 
 
 class ApplicationSpec(SpecModel):
-    """A program on one target."""
+    """How to run an application on one target."""
 
     argv: tuple[SingleLine, ...] = Field(min_length=1, max_length=100)
-    """The beginning of its command; the arguments of the job follow."""
+    """The start of the command. The job's arguments are appended to it."""
     modules: tuple[Annotated[str, AfterValidator(_validate_module)], ...] = Field(default=(), max_length=20)
 
 
 class TargetsConfig(SpecModel):
-    """The targets and programs of a deployment. Without any, every name of a target is right, and no program."""
+    """The targets and applications of an installation.
+
+    If both are empty, every target name is accepted and no application is available.
+    """
 
     targets: dict[str, TargetSpec] = Field(default={}, max_length=1_000)
     programs: dict[str, Annotated[dict[str, ApplicationSpec], Field(min_length=1)]] = Field(
@@ -214,7 +218,7 @@ class TargetsConfig(SpecModel):
         return bool(self.targets or self.programs)
 
     def get_target(self, name: str) -> TargetSpec | None:
-        """Return a target; None if there is none of this name. `here` is always there."""
+        """Return the target with this name, or None if there is none. The target `here` always exists."""
         return self.targets.get(name, TargetSpec() if name == LOCAL_TARGET or not self else None)
 
 
@@ -222,7 +226,7 @@ EMPTY_TARGETS_CONFIG = TargetsConfig()
 
 
 class ActiveTargets(NamedTuple):
-    """The targets file that holds, with its version; 0: there never was one."""
+    """The targets file that is in effect. Version 0 means that no file has ever been applied."""
 
     version: int = 0
     config: TargetsConfig = EMPTY_TARGETS_CONFIG
@@ -232,7 +236,7 @@ NO_ACTIVE_TARGETS = ActiveTargets()
 
 
 def load_active_targets(tx: Transaction, cached: ActiveTargets) -> ActiveTargets:
-    """Return the file that holds now, which is mostly the known one. Raises ValueError if it cannot be read."""
+    """Return the current targets file, which is usually the cached one. Raise `ValueError` if it is unreadable."""
     if tx.targets.get_version() == cached.version:
         return cached
     row = tx.targets.get_latest()
@@ -240,12 +244,12 @@ def load_active_targets(tx: Transaction, cached: ActiveTargets) -> ActiveTargets
         return NO_ACTIVE_TARGETS
     try:
         return ActiveTargets(row.version, parse_targets_config(json.loads(row.text)))
-    except InvalidWorkflowError as error:  # an admin of a later release has written it
+    except InvalidWorkflowError as error:  # The file was written by a later release.
         raise ValueError(f"version {row.version} of the targets file cannot be read: {error}") from error
 
 
 def parse_targets_config(value: Json, locate: Callable[[JsonPath], str] = format_location) -> TargetsConfig:
-    """Check a targets file; raises InvalidWorkflow with all its problems."""
+    """Validate a targets file. Raise `InvalidWorkflowError` with all its problems."""
     locate = partial(_format_config_location, locate)
     if value is None:
         return EMPTY_TARGETS_CONFIG
@@ -294,7 +298,7 @@ def _get_mapping(value: Mapping[str, Any], part: str) -> Mapping[str, Any]:
 
 
 def _reject_misplaced_fields(value: Mapping[str, Any], problems: list[Problem]) -> dict[str, Json]:
-    """Return the file without the words of targets that stand elsewhere, or come later; these become problems."""
+    """Remove misplaced and unimplemented target fields, and add a problem for each. Return the remaining file."""
     targets = _get_mapping(value, "targets")
     if not targets:
         return dict(value)
@@ -311,7 +315,7 @@ def _reject_misplaced_fields(value: Mapping[str, Any], problems: list[Problem]) 
 
 
 def diff_configs(before: Json, after: Json) -> list[str]:
-    """Say what is new, gone, or other in a file, with a line for each place."""
+    """Return one line for each value that was added, removed or changed between two configuration files."""
     old, new = dict(_flatten(before, ())), dict(_flatten(after, ()))
     lines = []
     for path in [*old, *(path for path in new if path not in old)]:
@@ -325,7 +329,7 @@ def diff_configs(before: Json, after: Json) -> list[str]:
 
 
 def _format_difference(old: str, new: str) -> str:
-    """Show two texts; of long ones, the place where they part."""
+    """Format an old and a new value. Long values are shown from shortly before their first difference."""
     common_length = next(
         (n for n, pair in enumerate(zip(old, new, strict=False)) if pair[0] != pair[1]), min(len(old), len(new))
     )
@@ -343,10 +347,13 @@ def _flatten(value: Json, path: JsonPath) -> list[tuple[JsonPath, str]]:
 
 
 def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors: bool = False) -> RunPlan:
-    """Return a plan whose jobs have what their targets give them; raises InvalidWorkflow with all problems.
+    """Return the plan with the settings of each job's target applied.
 
-    `late`: a job with templates that its target does not take fails when it begins, instead. Such jobs are in
-    their lanes already.
+    With `defer_errors`, a job with templates that its target rejects fails when it starts, instead of invalidating the
+    plan. The jobs are then assumed to be in the right task queues already.
+
+    Raises:
+        InvalidWorkflowError: If a job does not fit its target. The error lists all problems.
     """
     if not targets_config and not any(
         task.kind is TaskKind.JOB and _requires_targets_config(task) for task in plan.tasks
@@ -368,14 +375,15 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
 
 
 def validate_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[Problem]:
-    """Yield what is wrong with the jobs of a workflow as far as it is known without the parameters of a run."""
+    """Yield the problems of a workflow's jobs that can be found without the parameters of a run."""
     yield from _validate_own_jobs(definition, targets_config)
     yield from validate_sub_workflow_jobs(definition, targets_config)
 
 
 def validate_sub_workflow_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[Problem]:
-    """Yield what is wrong with the jobs of the workflows within another one, which are planned once they begin."""
-    for name, child in definition.children.items():  # they have one another, too: never look into those of a child
+    """Yield the problems of the jobs in sub-workflows, which are not planned until they start."""
+    # `children` already includes the nested sub-workflows, so do not recurse.
+    for name, child in definition.children.items():
         for problem in _validate_own_jobs(child, targets_config):
             yield replace(problem, path=("workflows", name, *problem.path))
 
@@ -389,7 +397,7 @@ def _validate_own_jobs(definition: WorkflowDefinition, targets_config: TargetsCo
 
 
 def _route_to_account(task: TaskPlan, owner: str, targets_config: TargetsConfig, problems: list[Problem]) -> TaskPlan:
-    """Put a job into the lane of its owner's account, if its target has accounts."""
+    """Route a job to the task queue for its owner's account, if its target uses per-owner accounts."""
     name = get_queue_target(parse_task_queue(task.task_queue)) or ""
     target = targets_config.targets.get(name)
     if target is None or not target.accounts:
@@ -409,14 +417,14 @@ def _route_to_account(task: TaskPlan, owner: str, targets_config: TargetsConfig,
 
 
 def _requires_targets_config(task: TaskPlan) -> bool:
-    """Tell whether a job names what only a targets file can have."""
+    """Return whether a job uses a field that only a targets file can resolve."""
     raw_spec = task.section.get("template", task.section)
     return "program" in raw_spec or "options" in raw_spec
 
 
 @dataclass(slots=True)
 class _TargetApplier:
-    """The fitting of one plan. Many of its tasks share their section, their policy, or both."""
+    """Applies the targets file to one plan. Results are cached, because many tasks share their spec or policy."""
 
     config: TargetsConfig
     defer_errors: bool
@@ -425,7 +433,7 @@ class _TargetApplier:
     _policy_cache: dict[tuple[int, str, float], tuple[TaskPolicy, str]] = field(default_factory=dict)
 
     def apply(self, task: TaskPlan) -> TaskPlan:
-        """Return a job as its target takes it."""
+        """Return the plan of a job with its target's settings applied."""
         key = (id(task.section), id(task.policy))
         cached = self._task_cache.get(key)
         if cached is not None:
@@ -469,7 +477,7 @@ class _TargetApplier:
 def _resolve_target_settings(
     task: TaskPlan, targets_config: TargetsConfig, problems: list[Problem]
 ) -> TargetJobSettings:
-    """Return the terms of a job's target, and check the job by them as far as its templates allow."""
+    """Return the settings of a job's target, and validate the job against them as far as its templates allow."""
     raw_spec: Mapping[str, Json] = task.section.get("template", task.section)
     path: JsonPath = ("tasks", task.name, "job")
     name, application = raw_spec.get("target") or LOCAL_TARGET, raw_spec.get("program")
@@ -520,7 +528,7 @@ def _validate_options(options: Mapping[str, str], name: str, target: TargetSpec,
 
 
 def _get_constant_resources(resources: Json) -> dict[str, float]:
-    """Return those resources that no template decides."""
+    """Return the resource requests that do not depend on templates."""
     if not resources or not isinstance(resources, Mapping):
         return {}
     plain = {
@@ -528,15 +536,15 @@ def _get_constant_resources(resources: Json) -> dict[str, float]:
     }
     try:
         return get_resource_amounts(ResourcesSpec.model_validate(plain))
-    except ValidationError:  # told with the other fields of the job
+    except ValidationError:  # This is reported when the job's fields are validated.
         return {}
 
 
-# ── time, and what grows ─────────────────────────────────────────────────────────────────────────────────────────
+# ── Time limits and resource growth ─────────────────────────────────────────────────────────────────────────
 
 
 def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> Iterator[Problem]:
-    """Yield where a job would have more time, or after its failures more memory, than its target lets it have."""
+    """Yield a problem if a job's timeout, or its timeout or memory after growth, exceeds the target's limits."""
     path, grow, limits = ("tasks", task.name), task.policy.retry.grow, target.largest
     max_time_s = target.max_time_s or math.inf
     if (timeout_s := task.policy.timeout_s or 0) > max_time_s:
@@ -551,7 +559,7 @@ def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> It
 
 
 def _get_max_timeout_s(policy: TaskPolicy, target: TargetSpec, extra_s: float) -> float:
-    """Return the longest timeout that an attempt can have on a target, after all growth; 0 without a timeout."""
+    """Return the longest timeout that an attempt can have on a target after all growth, or 0 if it has no timeout."""
     policy = _apply_target_policy(policy, target, extra_s)
     first_s, grow = policy.timeout_s or 0.0, policy.retry.grow
     if grow is None or grow.timeout is None or grow.max.timeout is None:
@@ -560,18 +568,19 @@ def _get_max_timeout_s(policy: TaskPolicy, target: TargetSpec, extra_s: float) -
 
 
 def _get_last_step(steps: float | tuple[float, ...] | None) -> float:
-    """Return the last step of a growth; 0 for a factor, whose growth ends at the most that there is."""
+    """Return the last value in a list of growth steps. Return 0 for a factor, whose growth is capped at the limit."""
     return steps[-1] if isinstance(steps, tuple) else 0
 
 
 def _apply_target_policy(policy: TaskPolicy, target: TargetSpec, extra_s: float) -> TaskPolicy:
-    """Return the policy of a job with the usual time of its target; nothing grows beyond the most that it gives."""
+    """Return a job's policy with the target's default timeout, and with growth capped at the target's limits."""
     changed: dict[str, object] = {}
     if policy.timeout_s is None and target.defaults.time is not None:
         changed["timeout_s"] = target.defaults.time.total_seconds()
     grow, limits = policy.retry.grow, target.largest
     if grow is not None and (limits.memory or limits.time):
-        time = limits.time and limits.time - timedelta(seconds=extra_s)  # what `after` and `checkpoint` leave of it
+        # Subtract the extra time that `after` and `checkpoint` need.
+        time = limits.time and limits.time - timedelta(seconds=extra_s)
         bounds = {
             "memory": min(filter(None, (grow.max.memory, limits.memory)), default=None),
             "timeout": min(filter(None, (grow.max.timeout, time)), default=None),

@@ -1,4 +1,7 @@
-"""Tasks and workers as placement sees them. Schedulers decide by this, and gateways explain by it. Pure."""
+"""Matches tasks against workers for placement.
+
+Schedulers use these pure functions to place tasks, and gateways use them to explain why a task is waiting.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +29,12 @@ _MAX_REASONS = 6
 
 @dataclass(slots=True)
 class MatchBudget:
-    """The `work` times workers that is left for the warnings of one moment: at first some 100 ms."""
+    """Limits the work of matching tasks against workers for one round of warnings, to about 100 ms by default."""
 
     remaining: int = 500_000
 
     def has_match(self, candidate: PlacementCandidate, workers: Iterable[PlacementNode]) -> bool | None:
-        """Tell whether any of some workers could ever do a task; None if the budget ends before that is known."""
+        """Return whether any of the workers could ever run the task, or None if the budget runs out first."""
         for worker in workers:
             self.remaining -= candidate.evaluation_cost
             if self.remaining < 0:
@@ -44,7 +47,7 @@ class MatchBudget:
 def get_worker_attributes(
     heartbeat: Heartbeat, attributes: HostAttributes | None, speed: float
 ) -> dict[str, AttributeValue]:
-    """Return the attributes of a worker by their names. Those of its host are absent if its jobs run elsewhere."""
+    """Return a worker's attributes by name. Host attributes are omitted if the worker's jobs run elsewhere."""
     found: dict[str, AttributeValue] = {}
     if attributes is not None:
         found = {name: _BOOLEAN_LABELS.get(value, value) for name, value in attributes.labels.items()}
@@ -77,7 +80,7 @@ def get_worker_attributes(
 def build_candidate(
     policy: TaskPolicy, need: ResourceVector, site: str | None, selectors: frozenset[str]
 ) -> PlacementCandidate:
-    """Return a task as far as its place depends neither on time nor on other tasks."""
+    """Return the placement constraints of a task that depend neither on time nor on other tasks."""
     prefer = tuple([(parse_requirement(rule.condition), rule.weight) for rule in policy.prefer])
     present = [f"{rule.by} is defined" for rule in (policy.spread,) if rule is not None and rule.max]
     present += [f"{rule.by} is defined" for rule in (policy.together,) if rule is not None and rule.must]
@@ -87,7 +90,7 @@ def build_candidate(
 
 
 def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:
-    """Return a task of a plan; resources with templates of other tasks' ends are not known yet."""
+    """Return the placement constraints of a planned task. Resources that depend on task results are not known yet."""
     selectors = build_dedication_selectors(task.policy.task_class, run.owner, run.project)
     return build_candidate(
         task.policy,
@@ -98,17 +101,17 @@ def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:
 
 
 def build_dedication_selectors(task_class: str, owner: str, project: str) -> frozenset[str]:
-    """Return the words by which a worker can be dedicated to a task."""
+    """Return the selectors with which a worker can be dedicated to a task."""
     return frozenset((f"class={task_class}", f"owner={owner}", f"project={project}"))
 
 
 def list_enclosing_workflows(row: TaskRow) -> tuple[str, ...]:
-    """Return the name of a task's workflow, and the names of the workflows that enclose it."""
+    """Return the name of a task's workflow, followed by the names of the enclosing workflows."""
     return row.workflow, *parse_policy(row.policy).outer_workflows
 
 
 def list_pause_selectors(row: TaskRow) -> list[tuple[str, str]]:
-    """Return the names by which a task can be paused."""
+    """Return the (type, name) pairs with which a task can be paused."""
     return [
         *(("workflow", name) for name in list_enclosing_workflows(row)),
         ("class", parse_policy(row.policy).task_class), ("kind", row.kind),
@@ -119,7 +122,10 @@ def list_pause_selectors(row: TaskRow) -> list[tuple[str, str]]:
 def count_mismatches(
     candidate: PlacementCandidate, workers: Sequence[PlacementNode]
 ) -> tuple[list[str], list[PlacementNode]]:
-    """Count the workers that could never do a task by the first reason, as in `80 without …`; and return the others."""
+    """Return the counts of the workers that could never run a task, and a list of the remaining workers.
+
+    Each unsuitable worker is counted under its first mismatch, as in `80 without …`.
+    """
     results = [(explain_mismatch(candidate, worker), worker) for worker in workers]
     reasons = Counter(reason for reason, _ in results if reason)
     counted = [f"{number:,} {reason}" for reason, number in reasons.most_common(_MAX_REASONS)]
@@ -127,7 +133,7 @@ def count_mismatches(
 
 
 def explain_no_match(candidate: PlacementCandidate, workers: Sequence[PlacementNode]) -> str | None:
-    """Say why none of some workers could ever do a task; None if one could."""
+    """Explain why none of the workers could ever run a task. Return None if one of them could."""
     if any(explain_mismatch(candidate, worker) is None for worker in workers):
         return None
     if not workers:
@@ -140,7 +146,7 @@ def explain_no_match(candidate: PlacementCandidate, workers: Sequence[PlacementN
 
 
 def _describe_unmet_requirement(candidate: PlacementCandidate, workers: Sequence[PlacementNode]) -> str:
-    """Say of a requirement that no worker meets which attribute they lack, or the values that they have."""
+    """For a requirement that no worker meets, name the attribute that they lack or list the values that they have."""
     known = {name for worker in workers for name in worker.attributes}
     for requirement in candidate.requires:
         if requirement.names and not any(requirement.matches(worker.attributes) for worker in workers):
@@ -165,14 +171,14 @@ def _describe_unmet_requirement(candidate: PlacementCandidate, workers: Sequence
 
 
 def _format_attribute_hint(name: str, text: str) -> str:
-    """Say how to write what was probably meant by an attribute that nobody has."""
+    """Suggest the syntax that was probably intended when no worker has the attribute `name`."""
     if re.search(rf"\bnot\s+{re.escape(name)}\b", text):
         return f"; `not {name} | default(false)` takes those without it"
     return f"; text stands in quotes: '{name}'" if re.search(rf"[=!]=\s*{re.escape(name)}\b", text) else ""
 
 
 def format_attribute_value(name: str, value: AttributeValue) -> str:
-    """Write the value of an attribute for people."""
+    """Format an attribute value for display."""
     if isinstance(value, int) and name in SIZE_ATTRIBUTES:
         return format_binary_size(value)
     return format_name(

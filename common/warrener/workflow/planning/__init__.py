@@ -1,8 +1,16 @@
-"""The graph of a workflow's tasks.
+"""Turns workflow specs into validated definitions, and definitions into the plans of runs.
 
-edges.py      the tasks that a task needs, also by its templates
-circles.py    tasks that need one another, so that none could start
-branches.py   joins that would always be skipped
-races.py      jobs that would write a file while others write or read it
-aftermath.py  tasks that clean up after others
+definition.py       `WorkflowDefinition`, a workflow that has passed validation
+graph.py            the dependency graph: edges, cycles, and joins that would always be skipped
+cleanup_tasks.py    the dependencies of cleanup tasks
+file_conflicts.py   detects tasks that would write a file while other tasks read or write it
+converters.py       inserts converter tasks between external jobs with incompatible data formats
+sub_workflows.py    validates and orders the sub-workflows of a definition
+plan.py             the plan of one run
+map_items.py        the items of `for_each` tasks
+unresolved_spec.py  task specs that can be rendered only at run time
+task_results.py     loads the results of upstream tasks for templates
+target_settings.py  applies a target's defaults and limits to a job
+submission.py       turns a submission into a run, and enforces quotas and `concurrency`
+revision.py         adds or changes tasks in the definition of an existing run
 """

@@ -1,7 +1,8 @@
-"""Cleanup tasks.
+"""Validates cleanup tasks and derives their dependencies.
 
-A cleanup task names the task that it cleans up after. Its edges follow from the graph: it waits for that task, for
-every task that needs that task, and for the cleanups of downstream tasks. So what was created last is cleaned up first.
+A cleanup task names only the task that it cleans up after. Its edges are derived from the graph: it waits for that
+task, for every task that depends directly on it, and for the cleanups of downstream tasks. Resources are therefore
+cleaned up in the reverse order of their creation.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from warrener.workflow.planning.graph import TaskEdges
 from warrener.workflow.spec.task import TaskSpec
 
 _MAX_CLEANUP_EDGES = 200_000
-"""The most edges that follow from all of this: a short definition could have billions of them."""
+"""The maximum number of derived cleanup edges. Without a limit, a short definition could produce billions."""
 _MAX_SEARCH_STEPS = 2_000_000
-"""The maximum number of edges that are followed to find the order of cleanups."""
+"""The maximum number of edges that are traversed to determine the order of the cleanups."""
 
 
 def add_cleanup_edges(
@@ -64,11 +65,15 @@ def add_cleanup_edges(
 def _find_preceding_cleanups(
     edges: Sequence[TaskEdges], successors: Mapping[int, Sequence[int]], cleanups: Mapping[int, int]
 ) -> Mapping[int, list[int]] | None:
-    """Return, for each task with a cleanup, the cleanups of the nearest downstream tasks; None if too costly."""
+    """For each task with a cleanup, return the cleanups of its nearest downstream tasks.
+
+    Return None if the search exceeds `_MAX_SEARCH_STEPS`.
+    """
     cleanups_of: dict[int, list[int]] = defaultdict(list)
     for n, subject in cleanups.items():
         cleanups_of[subject].append(n)
-    relevant = find_downstream(cleanups_of, edges.__getitem__)  # no other task leads to a task with a cleanup
+    # Only these tasks can lead to a task that has a cleanup.
+    relevant = find_downstream(cleanups_of, edges.__getitem__)
     earlier: dict[int, list[int]] = {}
     steps = 0
     for subject in cleanups_of:
@@ -90,11 +95,11 @@ def _find_preceding_cleanups(
 
 
 def find_cache_conflicts(tasks: Sequence[TaskSpec], cached_workflows: Container[str]) -> Iterator[Problem]:
-    """Yield a problem for each cleanup that a cache hit would make wrong.
+    """Yield a problem for each cleanup that would be incorrect after a cache hit.
 
     Args:
         tasks: The tasks of a workflow.
-        cached_workflows: The names of the sub-workflows that have a task with `cache`, at any depth.
+        cached_workflows: The names of the sub-workflows that contain a task with `cache`, at any depth.
     """
     cleanup_of = {task.cleanup_of: task.name for task in tasks if task.cleanup_of is not None}
     for task in tasks if cleanup_of else ():
@@ -122,7 +127,7 @@ def _find_unknown_targets(tasks: Sequence[TaskSpec], numbers: Mapping[str, int])
 def _validate_cleanups(
     tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], cleanups: Mapping[int, int]
 ) -> Iterator[Problem]:
-    """Yield the problems of cleanup tasks, and of tasks that need them."""
+    """Yield the problems of cleanup tasks, and of tasks that depend on them."""
     for n, target in cleanups.items():
         task, subject = tasks[n], tasks[target]
         if target in cleanups or subject.policy.closes:
@@ -139,7 +144,7 @@ def _get_cleanup_path(task: TaskSpec) -> JsonPath:
 
 
 def _build_successors(edges: Sequence[TaskEdges], excluded: set[int]) -> Mapping[int, list[int]]:
-    """Return the tasks that need each task, by their numbers."""
+    """Return the direct dependents of each task by task number, omitting the `excluded` tasks."""
     successors: dict[int, list[int]] = {n: [] for n in range(len(edges))}
     for n, task_edges in enumerate(edges):
         for need in task_edges if n not in excluded else ():
@@ -148,9 +153,9 @@ def _build_successors(edges: Sequence[TaskEdges], excluded: set[int]) -> Mapping
 
 
 def _mark_has_cleanup(tasks: list[TaskSpec], cleaned: set[int]) -> None:
-    """Mark the tasks that a clean-up waits for: it has to hear of their end also if they are cancelled.
+    """Flag the tasks that a cleanup waits for, so that it is notified of their end even if they are cancelled.
 
-    Tasks that shared their section still do.
+    Tasks that shared a spec object before still share one afterwards.
     """
     specs: dict[int, dict[str, Json]] = {}
     for n in cleaned:

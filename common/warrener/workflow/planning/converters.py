@@ -1,7 +1,8 @@
-"""Converters between the tasks of frameworks whose formats do not fit.
+"""Inserts converter tasks between external jobs whose data formats are incompatible.
 
-They are written into a new definition as ordinary tasks, so a stored one needs no plug-in. Doing it again changes
-nothing: a client, a gateway and a scheduler may each read the same submission.
+The converters are written into a new definition as ordinary tasks, so a stored definition does not need the converter
+plug-ins. The operation is idempotent, because the client, the gateway and a scheduler may each process the same
+submission.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class _TaskFormats(NamedTuple):
 
 
 def insert_converters(definition: Mapping[str, Json], problems: list[Problem], path: JsonPath = ()) -> dict[str, Json]:
-    """Return a definition with the converters that it needs. Its other faults are left to those that read it next."""
+    """Return the definition with the required converters inserted. Other problems are left to later validation."""
     found, inner = dict(definition), definition.get("workflows")
     if isinstance(found.get("tasks"), dict):
         found["tasks"] = _ConverterInserter(found["tasks"], (*path, "tasks"), problems).build_tasks()
@@ -69,7 +70,7 @@ class _ConverterInserter:
             self._formats[name] = _TaskFormats(external_spec["name"], *formats)
 
     def _rewrite_task(self, name: str, task: Json) -> None:
-        """Keep a task, behind its converters; they stand in for the writers in its needs and its templates."""
+        """Add a task after its converters, and redirect its dependencies and output references to those converters."""
 
         def replace_output(found: re.Match[str]) -> str:
             source = self._resolve_source(writer := found[1] or found[2], name)
@@ -87,7 +88,11 @@ class _ConverterInserter:
         return self._resolve_source(need, reader) if isinstance(need, str) else need
 
     def _resolve_source(self, writer: str, reader: str) -> str:
-        """Return the task from which a reader gets the results of a writer; raises TaskFailed if there is none."""
+        """Return the task that supplies the output of `writer` to `reader`, inserting a converter if necessary.
+
+        Raises:
+            TaskFailedError: If the formats are incompatible and no converter can be inserted.
+        """
         first, second = self._formats.get(writer), self._formats[reader]
         if first is None or not (first.writes and second.reads) or {*first.writes} & {*second.reads}:
             return writer
@@ -129,7 +134,7 @@ class _ConverterInserter:
 
 
 def _build_dependency(writer: str, task: Mapping[str, Json]) -> Json:
-    """Return the need of a converter: the items of a map are converted one by one."""
+    """Return a converter's dependency on `writer`. The items of a map are converted individually."""
     needs = task["needs"] if isinstance(task.get("needs"), list) else ()
     is_map = task.get("for_each") is not None or any(isinstance(need, dict) and need.get("each") for need in needs)
     return {"task": writer, "each": True} if is_map else writer
@@ -140,7 +145,7 @@ def _format_output_reference(task: str) -> str:
 
 
 def _replace_output_references(value: Json, replace_output: Callable[[re.Match[str]], str]) -> Json:
-    """Replace the outputs of tasks within the templates of a value."""
+    """Rewrite the references to task outputs in all templates of a value."""
     if isinstance(value, dict):
         return {name: _replace_output_references(item, replace_output) for name, item in value.items()}
     if isinstance(value, list):

@@ -1,7 +1,7 @@
-"""The definition of a workflow: parsed once, and planned for each of its runs.
+"""The validated definition of a workflow, which is parsed once and then planned for each run.
 
-`Definition.parse` finds every problem of a definition at once. `Definition.plan` fills in the parameters of a run and
-renders what is known at submission.
+`WorkflowDefinition.parse` reports all problems of a definition together. `WorkflowDefinition.plan` fills in the
+parameters of a run, and renders the templates whose values are known at submission.
 """
 
 from __future__ import annotations
@@ -83,19 +83,20 @@ T = TypeVar("T")
 
 
 _MAX_CACHED_LENGTH = 512 * 1024
-"""Definitions with at most so many characters of JSON are kept parsed; submissions repeat their workflow.
+"""The maximum length, in JSON characters, of a definition that is cached in parsed form.
 
-Those with workflows within them have no more: a scheduler reads them again for each task that begins such a workflow.
+The cache pays off because submissions usually repeat the same workflow. A definition with sub-workflows must not exceed
+this length, because the scheduler loads it again for every task that starts a sub-workflow.
 """
 MAX_TOTAL_TASKS = 1_000_000
-"""The most tasks of a run and of all runs within it, as far as its definition tells their number."""
+"""The maximum number of tasks in a run and all its child runs, as far as the definition determines that number."""
 _CACHE_CAPACITY_CHARS = 4 * 1024 * 1024
-"""Of all of them together, in characters; parsed, they take ten to twenty times as much."""
+"""The capacity of each definition cache, in JSON characters. The parsed form takes 10 to 20 times as much memory."""
 
 
 @contextmanager
 def _wrap_template_errors() -> Iterator[None]:
-    """Report an exceeded CPU limit, which can interrupt any part of the parser, as a problem of the workflow."""
+    """Report an exceeded CPU limit, which can interrupt any part of the parser, as an invalid workflow."""
     try:
         yield
     except TemplateError as problem:
@@ -104,7 +105,7 @@ def _wrap_template_errors() -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class WorkflowDefinition:
-    """A workflow that passed its checks. Read-only; the same object may come back for the same definition."""
+    """A validated workflow. Treat it as read-only, because parsing the same definition may return a cached object."""
 
     name: str
     version: str
@@ -112,23 +113,23 @@ class WorkflowDefinition:
     definition: dict[str, Json]
     params: Mapping[str, ParamSpec]
     finally_count: int | None
-    """How many tasks begin once all others have ended; None: none."""
+    """The number of `finally` tasks, or None if there are none."""
     on_failure: str | None
     groups: Mapping[str, int]
-    """How many tasks of each group may go on at once in a run; "" is for all of them."""
+    """The maximum number of concurrently active tasks per group in one run. The group "" contains all tasks."""
     children: Mapping[str, WorkflowDefinition]
-    """The workflows that its tasks run, by name."""
+    """The definitions of the sub-workflows, by name."""
     total_task_count: int
-    """How many tasks it has with those of the workflows that it runs, as far as it tells."""
+    """The number of tasks including those of sub-workflows, as far as the definition determines it."""
     limits: frozenset[LimitUse]
-    """The limits of its tasks, with those of the workflows that it runs; for a name with templates, its family."""
+    """The limits that its tasks and sub-workflows use. A templated limit name is represented by its limit family."""
     classes: frozenset[str]
-    """The same for classes."""
+    """The task classes that its tasks and sub-workflows use."""
     concurrency: fields.ConcurrencySpec | None
     uses_cache: bool
-    """Whether one of its tasks has `cache`, including the tasks of the workflows that it runs."""
+    """Whether any of its tasks has `cache`, including the tasks of sub-workflows."""
     unbounded_groups: frozenset[str]
-    """The groups without a `max` that its tasks name, including the tasks of the workflows that it runs."""
+    """The groups without a `max` that its tasks belong to, including the tasks of sub-workflows."""
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
 
     @classmethod
@@ -139,10 +140,16 @@ class WorkflowDefinition:
         locate: Callable[[JsonPath], str] = format_location,
         add_converters: bool = True,
     ) -> WorkflowDefinition:
-        """Check a definition of at most `fields.MAX_BYTES`; raises InvalidWorkflow with all its problems.
+        """Validate a definition of at most `MAX_WORKFLOW_BYTES`.
 
-        `place` writes the place of a problem; by default `tasks.plot.job.argv[2]`. `converts`: whether the
-        converters of this host are put in; never for a definition that has grown from a stored one.
+        Args:
+            definition: The workflow, with the same structure as the YAML file.
+            locate: Formats the location of a problem. The default format is `tasks.plot.job.argv[2]`.
+            add_converters: Whether to insert the converters that are installed on this host. It must be false for a
+                definition that was derived from a stored one.
+
+        Raises:
+            InvalidWorkflowError: If the definition is invalid. The error lists all problems.
         """
         if not isinstance(definition, Mapping):
             raise InvalidWorkflowError(
@@ -171,12 +178,12 @@ class WorkflowDefinition:
 
     @classmethod
     def parse_json(cls, text: str) -> WorkflowDefinition:
-        """Check a definition that is JSON text; raises InvalidWorkflow with all its problems."""
+        """Validate a definition given as JSON text. Raise `InvalidWorkflowError` with all its problems."""
         return _parse_json_cached(text) if len(text) <= _MAX_CACHED_LENGTH else cls.parse(json.loads(text))
 
     @classmethod
     def load_stored(cls, text: str) -> WorkflowDefinition:
-        """Read a stored definition, without repeating the expensive checks that it passed when it was submitted."""
+        """Load a stored definition, without repeating the expensive checks that it passed at submission."""
         return (
             _load_stored_cached(text)
             if len(text) <= _MAX_CACHED_LENGTH
@@ -194,9 +201,10 @@ class WorkflowDefinition:
         *,
         accepted: bool = False,
     ) -> Self:
-        """Check a definition, and keep it; `known`: the workflows within it, if they were checked before.
+        """Validate a definition, and build the `WorkflowDefinition` without copying it.
 
-        `work` is one budget for the constant templates of the definition and of all its sub-workflows.
+        `parsed_children` holds the sub-workflows if they have already been validated. `eval_budget` is shared by the
+        constant templates of the definition and of all its sub-workflows.
         """
         problems: list[Problem] = []
         inner, child_errors = definition.get("workflows") or {}, list[str]()
@@ -255,22 +263,23 @@ class WorkflowDefinition:
 
     @property
     def task_templates(self) -> Sequence[TaskPlan]:
-        """The tasks as they are without the parameters of a run."""
+        """The task plans before the parameters of a run are applied."""
         return [task.plan for task in self._tasks]
 
     def plan(
         self, params: Mapping[str, Json], *, run: RunContext, eval_budget: EvaluationBudget | None = None
     ) -> RunPlan:
-        """Plan a run; raises InvalidWorkflow with all problems of its parameters and their use.
+        """Build the plan of a run. The cost of planning is added to `eval_budget`.
 
-        `work` has the cost afterwards.
+        Raises:
+            InvalidWorkflowError: If the parameters are invalid or cause template errors. The error lists all problems.
         """
         filled = resolve_params(self.params, params)
         context: dict[str, dict[str, Json]] = {"params": filled, "run": self._get_run_fields(run)}
         eval_budget = eval_budget or EvaluationBudget()
         try:
             tasks, size = plan_tasks(self._tasks, context, run.priority, eval_budget)
-        except TemplateError as problem:  # the CPU limit can interrupt any template
+        except TemplateError as problem:  # The CPU limit can interrupt any template.
             raise InvalidWorkflowError([f"workflow: {problem}"]) from problem
         if any(use.name.endswith("*") for use in self.limits):
             tasks = resolve_limits(tasks, context, eval_budget)
@@ -279,17 +288,17 @@ class WorkflowDefinition:
     def build_sub_workflow(
         self, task: str, workflow: str, params: Mapping[str, Json], run: RunContext, eval_budget: EvaluationBudget
     ) -> WorkflowDefinition:
-        """Return the definition for the inner run of a task, including what that run inherits.
+        """Return the definition for the child run of a task, including the settings that the child run inherits.
 
         Args:
             task: The name of the calling task, or of its map.
             workflow: The name of the sub-workflow.
-            params: The parameters of the enclosing run.
-            run: The facts of the enclosing run.
-            work: Counts the cost of templates.
+            params: The parameters of the parent run.
+            run: The attributes of the parent run.
+            eval_budget: Accumulates the cost of evaluating templates.
 
         Raises:
-            InvalidWorkflow: There is no such sub-workflow, or it is not valid with the inherited settings.
+            InvalidWorkflowError: If there is no such sub-workflow, or if it is invalid with the inherited settings.
         """
         if workflow not in self.children:
             raise InvalidWorkflowError([f"its run was changed, and has no workflow {workflow} any more"])
@@ -305,7 +314,7 @@ class WorkflowDefinition:
         return WorkflowDefinition.load_stored(dump_json(inner))
 
     def get_concurrency_key(self, params: Mapping[str, Json], run: RunContext, eval_budget: EvaluationBudget) -> str:
-        """Return the key of `concurrency` for a run, which has no id yet; raises InvalidWorkflow."""
+        """Render the `concurrency` key for a run that has no ID yet. Raise `InvalidWorkflowError` on failure."""
         assert self.concurrency is not None
         run_fields = {name: value for name, value in self._get_run_fields(run).items() if name != "id"}
         return render_concurrency_key(
@@ -313,7 +322,7 @@ class WorkflowDefinition:
         )
 
     def find_static_problems(self) -> list[Problem]:
-        """Return the problems that `plan` would find in conditions and lists, whatever the parameters of the run."""
+        """Return the problems that `plan` would find in conditions and item lists for any parameter values."""
         eval_budget = EvaluationBudget()
         problems = validate_constant_conditions(self._tasks, eval_budget)
         for name, child in self.children.items():
@@ -343,7 +352,7 @@ _load_stored_cached = LruCache(
 def _validate_schedule_and_trigger(
     definition: Mapping[str, Json], workflow: fields.WorkflowSpec | None, problems: list[Problem], *, is_inner: bool
 ) -> None:
-    """Check the schedule and the trigger of a workflow."""
+    """Validate the schedule and the event trigger of a workflow."""
     if is_inner:
         outer = (name for name in ("schedule", "on", "datasets") if name in definition)
         problems.extend(Problem((name,), "only the outermost workflow has one") for name in outer)
@@ -386,16 +395,16 @@ def _collect_classes(tasks: Sequence[ParsedTask], children: Mapping[str, Workflo
 
 
 def _validate_child_concurrency(children: Mapping[str, WorkflowDefinition]) -> Iterator[Problem]:
-    """Yield a problem for each sub-workflow with `concurrency`: it could wait for its own parent."""
+    """Yield a problem for each sub-workflow with `concurrency`, because it could end up waiting for its parent."""
     for name, child in children.items():
         if child.concurrency is not None:
             yield Problem(("workflows", name, "concurrency"), "only the outermost workflow has it; use limits here")
 
 
 def _compute_digest(definition: dict[str, Any], children: Mapping[str, WorkflowDefinition]) -> str:
-    """Return the name of a definition: a hash of its content and the order of its tasks, whatever its layout.
+    """Return the digest that identifies a definition: a hash of its content and task order, ignoring formatting.
 
-    The workflows within it are named by their own digests.
+    Sub-workflows are represented by their own digests.
     """
     inner = {"workflows": {name: child.digest for name, child in children.items()}} if children else {}
     content: list[Any] = [{**definition, **inner}, list(definition["tasks"])]
@@ -406,12 +415,12 @@ def _compute_digest(definition: dict[str, Any], children: Mapping[str, WorkflowD
 
 
 def _get_case_order(tasks: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the cases of each switch that takes the first true one."""
+    """Return the ordered cases of each switch that selects the first true condition."""
     switches = {name: task["switch"] for name, task in tasks.items() if "switch" in task}
     return {name: list(switch["cases"]) for name, switch in switches.items() if "on" not in switch}
 
 
-# ── parsing: the part that all runs share ───────────────────────────────────────────────────────────────────────
+# ── Parsing: the work that is shared by all runs ────────────────────────────────────────────────────────────
 
 
 def _parse_sub_workflows(
@@ -422,15 +431,15 @@ def _parse_sub_workflows(
     *,
     accepted: bool,
 ) -> tuple[dict[str, WorkflowDefinition], list[str]]:
-    """Parse the workflows within a definition; return them, and the sentences of their problems."""
+    """Parse the sub-workflows of a definition. Return the valid ones, and the error messages of the others."""
     if not isinstance(bodies, dict):
-        return {}, []  # told with the other fields of the top
+        return {}, []  # This is reported when the top-level fields are validated.
     found: dict[str, WorkflowDefinition] = {}
     child_errors: list[str] = []
     calls = {name: list_called_workflows(body) for name, body in bodies.items() if isinstance(body, dict)}
     for name in sort_sub_workflows(bodies, calls, problems):
         locate_inner = partial(lambda name, path: locate(("workflows", name, *path)), name)
-        try:  # they share their parts: a hundred copies would take a gigabyte
+        try:  # Sub-workflows share their parsed children, because a hundred copies would take a gigabyte.
             found[name] = WorkflowDefinition._parse(
                 build_sub_definition(name, bodies, calls), locate_inner, eval_budget, found, accepted=accepted
             )  # noqa: SLF001
@@ -440,7 +449,7 @@ def _parse_sub_workflows(
 
 
 def _count_total_tasks(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> int:
-    """Return how many tasks there are with those within; a list that is found later counts as one item."""
+    """Return the number of tasks including sub-workflows. A list that is resolved later counts as one item."""
     total = len(tasks)
     for task in tasks:
         if task.plan.kind is TaskKind.WORKFLOW:
@@ -453,7 +462,7 @@ def _count_total_tasks(tasks: Sequence[ParsedTask], children: Mapping[str, Workf
 def _validate_sub_workflow_task(
     task: TaskSpec, children: Mapping[str, WorkflowDefinition], inner: Container[str], groups: Mapping[str, int]
 ) -> Iterator[Problem]:
-    """Yield the problems of a task that runs a workflow; `inner` also names those that did not pass their checks."""
+    """Yield the problems of a sub-workflow task. `inner` names all sub-workflows, including the invalid ones."""
     name = task.section["name"]
     if name in inner and name not in children:
         yield Problem(
@@ -516,7 +525,7 @@ def _parse_tasks(
 
 
 def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems: list[Problem]) -> list[T]:
-    """Make a value for each task by its number; only once for tasks that share a section without problems."""
+    """Call `build` for each task number. Tasks that share a spec also share the result, unless it had problems."""
     cache: dict[int, T] = {}
     found: list[T] = []
     for n, task in enumerate(tasks):
@@ -530,7 +539,7 @@ def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems:
 
 
 def _bind_task(shared: ParsedTask, n: int, name: str, edges: TaskEdges) -> ParsedTask:
-    """Return a task with its name and needs; it may share its section with others."""
+    """Return a copy of a parsed task with its own number, name and dependencies. The spec remains shared."""
     conditions = {need: condition for need, condition in edges.items() if condition is not None}
     plan = replace(shared.plan, n=n, name=name, needs=tuple(edges), conditions=conditions)
     return ParsedTask(
@@ -578,7 +587,7 @@ def _parse_task(
     task_numbers = {name: numbers[name] for name in sorted(references.tasks | task_refs.items.tasks)}
     if task.chain is not None:
         followed = task.chain.upstream
-        task_numbers.pop(followed, None)  # each item has an end of its own
+        task_numbers.pop(followed, None)  # Each item reads the result of its own upstream item.
         chain_fields = {
             "as": task.chain.item_name, "task": followed, "of": numbers[followed], "first": numbers[task.chain.root],
         }  # fmt: skip
@@ -603,7 +612,7 @@ def _parse_task(
 
 
 def _varies_by_attempt(policy: TaskPolicy) -> bool:
-    """Tell whether what a task is told may differ from attempt to attempt."""
+    """Return whether the spec that is dispatched for a task may differ between attempts."""
     return bool(policy.retry.change) or policy.repeats or policy.dispatched
 
 

@@ -1,10 +1,10 @@
-"""Races: a job that may write its output while another one writes or reads the same file. The result would be chance.
+"""Detects file races, in which a task may write a file while another task reads or writes it.
 
-Only what is sure is a problem. So names that depend on more than the run are left alone, and tasks with `when`: perhaps
-only one of them runs.
+The result of such a race would be nondeterministic. For inputs and outputs, only definite conflicts are reported. File
+names that vary within a run are therefore ignored, and so are tasks with `when`, because only one of them may run.
 
-`files` follow the opposite rule: a conflict is a problem unless it is certainly harmless, because a task that runs
-another task's script succeeds with a wrong result, and renaming a file is easy.
+The opposite rule applies to a job's `files`: a conflict is reported unless it is definitely harmless. A task that runs
+another task's script would succeed with a wrong result, and renaming a file is easy.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import compile_template
 
 _MAX_SEARCH_STEPS = 200_000
-"""Beyond so many steps the rest is not examined: then the job that ends last wins."""
+"""The search stops after this many steps. If a conflict goes undetected, the job that finishes last wins."""
 
 
 class _FileUse(NamedTuple):
-    """A file or folder that a task names. Its text may be a template whose value is the same for all tasks of a run."""
+    """A file or directory that a task declares. `text` may be a template that has one value for the whole run."""
 
     n: int
     text: str
@@ -42,7 +42,7 @@ def find_file_conflicts(
     reachability: Sequence[Reachability] | None,
     groups: Mapping[str, int],
 ) -> Iterator[Problem]:
-    """Yield a problem for each output that another task, or another item of its task, uses at the same time."""
+    """Yield a problem for each output that another task, or another item of the same task, may use concurrently."""
     yield from _find_embedded_conflicts(tasks, edges, reachability or [{}] * len(tasks), groups)
     yield from _conflicting_destinations(tasks, edges, reachability, groups)
     files = list(dict.fromkeys(file for n, task in enumerate(tasks) for file in _iter_file_uses(n, task)))
@@ -83,7 +83,7 @@ def _conflicting_destinations(
     reachability: Sequence[Reachability] | None,
     groups: Mapping[str, int],
 ) -> Iterator[Problem]:
-    """Yield a problem for each file that stage tasks, or the items of one, would fill from different sources."""
+    """Yield a problem for each file that stage tasks, or the items of one task, would copy from different sources."""
     writers: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     for n, task in enumerate(tasks):
         for source, to in _staged_files(task):
@@ -115,7 +115,7 @@ def _conflicting_destinations(
 
 
 def _staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
-    """Yield the source and destination of each single file of a stage task whose destination is known for the run."""
+    """Yield the source and destination of each single file that a stage task copies to a fixed destination."""
     items = (
         task.section.get("items")
         if task.kind is TaskKind.STAGE and task.when is None and task.cleanup_of is None
@@ -125,7 +125,7 @@ def _staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
         source, to = (item.get("from"), item.get("to")) if isinstance(item, dict) else (None, None)
         if not isinstance(source, str) or not isinstance(to, str) or to.endswith("/"):
             continue
-        # A template may stand for a directory, which several tasks can fill.
+        # A template may expand to a directory, which several tasks can safely write to.
         is_file = not to.endswith("}") and "*" not in source and not source.endswith("/")
         if is_file and (TEMPLATE_OPEN not in to or not compile_template(to).references.names):
             yield source, to if has_scheme(to) else normalize_path(to)
@@ -137,7 +137,7 @@ def _find_embedded_conflicts(
     reachability: Sequence[Reachability],
     groups: Mapping[str, int],
 ) -> Iterator[Problem]:
-    """Yield a problem for each entry of `files` that another task could replace while its own task runs."""
+    """Yield a problem for each entry of `files` that another task could overwrite while its own task is running."""
     ordering, pairs = None, 0
     for path, embedded, outputs in _find_contested_paths(tasks):
         ordering = ordering or _TaskOrdering(
@@ -165,13 +165,18 @@ def _find_embedded_conflicts(
 
 
 def _find_contested_paths(tasks: Sequence[TaskSpec]) -> Iterator[tuple[str, list[list[int]], list[int]]]:
-    """Yield each path in `files` that gets several contents, with its tasks by content, and those that output it."""
+    """Yield each path in `files` that may receive different contents.
+
+    Each result holds the path, the tasks that embed it (grouped by content), and the tasks that declare it as an
+    output.
+    """
     embedded: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     outputs: defaultdict[str, list[int]] = defaultdict(list)
     for n, task in enumerate(tasks):
         if task.kind is not TaskKind.JOB:
             continue
-        if task.section.get("inputs") or task.section.get("outputs"):  # its `files` go to its own directory
+        # The job's `files` are written to its own directory.
+        if task.section.get("inputs") or task.section.get("outputs"):
             for name in task.section.get("outputs", ()):
                 outputs[normalize_path(name)].append(n)
         else:
@@ -183,16 +188,16 @@ def _find_contested_paths(tasks: Sequence[TaskSpec]) -> Iterator[tuple[str, list
 
 
 def _get_guaranteed_edges(task: TaskSpec, edges: TaskEdges) -> TaskEdges:
-    """Return the edges to tasks that have certainly run to their end when this task starts."""
+    """Return the edges to the tasks that are guaranteed to have completed when this task starts."""
     if task.policy.join is not JoinMode.ALL_SUCCEEDED:
         return {}
     return {n: on for n, on in edges.items() if on is None or on.partition(":")[0] in (ON_SUCCEEDED, ON_CASE)}
 
 
 def _iter_overlapping_pairs(files: Sequence[_FileUse]) -> Iterator[tuple[_FileUse, _FileUse]]:
-    """Yield each output with the files of other tasks that are the same, lie in it, or have it in them.
+    """Yield each output paired with each file of another task that equals it, is inside it or contains it.
 
-    Thousands of tasks may read one file, so inputs are compared with outputs only.
+    Thousands of tasks may read the same file, so inputs are compared only with outputs.
     """
     uses_by_path: defaultdict[str, list[_FileUse]] = defaultdict(list)
     outputs_by_path: defaultdict[str, list[_FileUse]] = defaultdict(list)
@@ -219,12 +224,12 @@ def _has_parallel_items(task: TaskSpec) -> bool:
 
 
 def _are_serialized(first: TaskSpec, other: TaskSpec, groups: Mapping[str, int]) -> bool:
-    """Tell whether a group lets only one of two tasks go on at a time."""
+    """Return whether a group limit prevents the two tasks from running at the same time."""
     return any(groups.get(group) == 1 for group in {*first.policy.groups} & {*other.policy.groups})
 
 
 class _TaskOrdering:
-    """Tells which tasks end before others begin."""
+    """Determines which tasks must finish before other tasks start."""
 
     def __init__(self, edges: Sequence[TaskEdges]) -> None:
         self._edges = edges
@@ -236,7 +241,7 @@ class _TaskOrdering:
         return self._steps > _MAX_SEARCH_STEPS
 
     def has_ordering(self, first: int, other: int) -> bool:
-        """Tell whether one of two tasks needs the other, by itself or by others; also if that takes too long."""
+        """Return whether one of the tasks depends on the other, even indirectly, or the search budget is exhausted."""
         return first in self._get_ancestors(other) or other in self._get_ancestors(first) or self.is_exhausted
 
     def _get_ancestors(self, n: int) -> set[int]:

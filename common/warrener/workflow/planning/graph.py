@@ -1,8 +1,7 @@
-"""The edges of a workflow: a task needs those that it names, and those whose ends its templates ask for.
+"""Builds and validates the dependency graph of a workflow.
 
-Branches: cases that a switch does not have, and joins that would always be skipped.
-
-Circles among the needs of tasks: no task of a circle could ever start.
+A task depends on the tasks in its `needs`, and on the tasks whose results its templates refer to. The checks detect
+dependency cycles, dependencies on cases that a switch does not have, and joins that would always be skipped.
 """
 
 from __future__ import annotations
@@ -35,18 +34,21 @@ from warrener.workflow.templates.evaluator import format_unknown_name
 from warrener.workflow.templates.filters import TemplateError
 
 TaskEdges = Mapping[int, str | None]
-"""The tasks that a task needs, by their numbers, each with the condition of its edge."""
+"""Maps the number of each upstream task to the condition of the edge."""
 
 _Outcomes = frozenset[str]
 Reachability = Mapping[int, _Outcomes]
-"""The ways of a run on which a task can run: the possible outcomes of tasks, by their numbers. Absent: any outcome."""
+"""The branches on which a task can run, as the permitted outcomes of upstream tasks by task number.
+
+A task that is not listed may have any outcome.
+"""
 
 _MAX_REACHABILITY_COST = 2_000_000
-"""Beyond so many outcomes times edges a workflow is not examined: a join that never runs does no harm."""
+"""Reachability is not analyzed if branch points times edges exceeds this. A join that never runs is harmless."""
 
 
 def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) -> Iterator[Problem]:
-    """Yield the problems of an edge that waits for a case which its switch does not have."""
+    """Yield a problem if an edge depends on a case that the upstream task does not have."""
     on, _, cases = condition.partition(":")
     if on != ON_CASE or not upstream.section:
         return
@@ -69,9 +71,10 @@ def _list_cases(switch: TaskSpec) -> list[str]:
 def compute_reachability(
     tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[Problem]
 ) -> Sequence[Reachability] | None:
-    """Return the ways on which each task can run; None if there are too many.
+    """Return the branches on which each task can run, or None if the graph is too large to analyze.
 
-    A task whose needs exclude one another, so that it would always be skipped, adds a problem. `edges` has no circles.
+    A problem is added for each task that would always be skipped because its dependencies are mutually exclusive.
+    `edges` must not contain a cycle.
     """
     forks = {need for task_edges in edges for need, condition in task_edges.items() if condition is not None}
     reachability: list[Reachability] = [{} for _ in tasks]
@@ -110,14 +113,14 @@ def compute_reachability(
 
 
 def are_mutually_exclusive(first: Reachability, second: Reachability) -> bool:
-    """Tell whether of two tasks only one can run."""
+    """Return whether at most one of two tasks can run."""
     return any(first[n].isdisjoint(second[n]) for n in first.keys() & second.keys())
 
 
 def _get_edge_reachability(
     upstream: TaskSpec, n: int, condition: str | None, upstream_reachability: Reachability, forks: set[int]
 ) -> Reachability:
-    """Return the ways on which an edge is kept."""
+    """Return the branches on which an edge is satisfied."""
     outcomes = {n: _get_outcomes(upstream, condition)} if n in forks else {}
     return outcomes if condition == "skipped" else {**upstream_reachability, **outcomes}
 
@@ -143,7 +146,7 @@ def _union_reachability(first: Reachability, second: Reachability) -> Reachabili
 def validate_finally_tasks(
     tasks: Sequence[TaskSpec], finally_tasks: Collection[str], edges: Sequence[TaskEdges]
 ) -> Iterator[Problem]:
-    """Yield the problems of the tasks for the end of a run: they need each other only, and no other task needs them."""
+    """Check that `finally` tasks depend only on each other, and that no other task depends on them."""
     if finally_tasks and len(finally_tasks) == len(tasks):
         yield Problem(("finally",), "every task is for the end of the run; at least one has to come before")
     for task, task_edges in zip(tasks, edges, strict=True) if finally_tasks else ():
@@ -163,13 +166,13 @@ def validate_finally_tasks(
 
 
 _MAX_CYCLE_NAMES = 20
-"""How many tasks of a circle a sentence names."""
+"""The maximum number of task names that an error message shows for a cycle."""
 
 
 def find_cycle(needs: Sequence[Collection[int]]) -> list[int]:
-    """Return the tasks of a circle, the first one again at the end; nothing if there is none.
+    """Return the task numbers of a cycle, with the first repeated at the end, or an empty list if there is no cycle.
 
-    `needs` holds, for each task, the numbers of the tasks that it needs. A depth-first walk without recursion.
+    `needs` holds the numbers of the upstream tasks of each task. The search is depth-first and does not use recursion.
     """
     visited = [False] * len(needs)
     for start in range(len(needs)):
@@ -192,13 +195,13 @@ def find_cycle(needs: Sequence[Collection[int]]) -> list[int]:
 
 
 def format_cycle(names: Sequence[str]) -> str:
-    """Write a circle for people; a long one by both ends."""
+    """Format a cycle for an error message. The middle of a long cycle is omitted."""
     half = _MAX_CYCLE_NAMES // 2
     return " → ".join(names if len(names) <= _MAX_CYCLE_NAMES else [*names[:half], "…", *names[-half:]])
 
 
 def list_spec_templates(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath) -> list[tuple[JsonPath, str]]:
-    """Return the texts of a section that may be templates, with their places."""
+    """Return the strings in a task spec that may be templates, with their paths."""
     literal = LITERAL_FIELDS[kind]
     return [
         found for name, value in spec.items() if name not in literal for found in iter_strings(value, (*path, name))
@@ -206,7 +209,7 @@ def list_spec_templates(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath
 
 
 class TaskReferences(NamedTuple):
-    """The names that a task asks for, and those that the items of its `for_each` ask for."""
+    """The names that a task's templates refer to, and the names that its `for_each` item sources refer to."""
 
     task: TemplateReferences
     items: TemplateReferences = TemplateReferences()
@@ -215,7 +218,7 @@ class TaskReferences(NamedTuple):
 def collect_references(
     task: TaskSpec, workflow: fields.WorkflowSpec, numbers: Mapping[str, int], problems: list[Problem]
 ) -> TaskReferences:
-    """Return the names in the templates and expressions of a task; wrong ones become problems."""
+    """Return the names that a task's templates and expressions refer to. Invalid names are added to `problems`."""
     for_each = task.for_each
     variables = (*FIRST_ITERATION_CONTEXT,) if task.repeat is not None else () if for_each is None else (for_each.name,)
     found = TemplateReferences()
@@ -243,7 +246,7 @@ _TemplateSource = tuple[JsonPath, str, Callable[[str], Template]]
 
 
 def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSource], Sequence[str]]]:
-    """Yield the templates and expressions of a task, with the names that only these know."""
+    """Yield groups of a task's templates and expressions, each with the extra names that are defined only there."""
     templates = list_spec_templates(task.kind, task.section, task.spec_path)
     runtime_names = [name for field, name in (("awaits", "awaited"), ("defer", "defer_token")) if field in task.data]
     yield [(path, text, compile_template) for path, text in templates if "{" in text], runtime_names
@@ -264,7 +267,7 @@ def _collect_template_references(
     problems: list[Problem],
     *extra_names: str,
 ) -> TemplateReferences:
-    """Return the names that templates and expressions ask for; `more`: names that exist besides the usual ones."""
+    """Return the names that the templates refer to. `extra_names` are valid in addition to the standard names."""
     found = TemplateReferences()
     for path, text, compile_text in texts:
         if len(problems) > MAX_PROBLEMS:
@@ -288,7 +291,7 @@ def _collect_template_references(
 
 
 def _iter_expressions(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
-    """Yield the bare expressions of a task, with their places."""
+    """Yield the expressions of a task that are written without braces, with their paths."""
     if task.when is not None:
         yield (*task.task_path, "when"), task.when
     if task.kind is TaskKind.SWITCH and task.section:
@@ -302,7 +305,7 @@ def _iter_expressions(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
 def _validate_retry_changes(
     task: TaskSpec, references: TemplateReferences, params: Mapping[str, ParamSpec]
 ) -> Iterator[Problem]:
-    """Yield the problems of the parameters that change from try to try."""
+    """Yield the problems of `retry.change`, which overrides parameters for retries."""
     for cause, values in task.policy.retry.change.items():
         for name, value in values.items():
             path = (*task.task_path, "retry", "change", cause, name)
@@ -333,9 +336,9 @@ def build_edges(
     task: TaskSpec, references: TemplateReferences, workflow: fields.WorkflowSpec, numbers: Mapping[str, int],
     problems: list[Problem],
 ) -> TaskEdges:  # fmt: skip
-    """Return the tasks that a task needs, by their numbers in order, each with the condition of its edge.
+    """Return the upstream tasks of a task in numerical order, each with the condition of its edge.
 
-    A task of `finally` reads the tasks before it without an edge: they have ended, in whatever way.
+    A `finally` task can read the results of regular tasks without an edge, because they have all finished by then.
     """
     referenced, states = references.tasks, references.states
     if task.for_each is not None and (producer := task.for_each.made_by) is not None:
@@ -371,7 +374,7 @@ def build_edges(
 
 
 def with_neutral_adder(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, int]) -> TaskEdges:
-    """Return the edges of a task, so that the task which added it does not satisfy a join over its other needs."""
+    """Return a task's edges, adjusted so that the task that generated it cannot satisfy the join on its own."""
     adder = numbers.get(task.added_by or "")
     if (
         adder is None
@@ -384,7 +387,7 @@ def with_neutral_adder(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, i
 
 
 def find_cycle_problems(tasks: Sequence[TaskSpec], needs: Sequence[Collection[int]]) -> list[Problem]:
-    """Return the problem of tasks that need one another in a circle; none without one."""
+    """Return a problem if the dependencies contain a cycle, and otherwise an empty list."""
     cycle = find_cycle(needs)
     if not cycle:
         return []

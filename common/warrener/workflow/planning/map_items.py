@@ -1,6 +1,9 @@
-"""The items of a task with `for_each`: found once, kept in parts, and never silently found again.
+"""Resolves the items of a `for_each` task (a map).
 
-Files of items that a task has made: a worker reads them in pages, and each page is the output of an attempt.
+The items are resolved once and stored in chunks. They are never resolved again implicitly.
+
+If the items are in a file that another task has produced, a worker reads that file in pages, and returns each page as
+the output of one attempt.
 """
 
 from __future__ import annotations
@@ -24,24 +27,28 @@ from warrener.workflow.templates.compiler import compile_expression, render_valu
 from warrener.workflow.templates.filters import ITEM_COST, EvaluationBudget, RenderBudget, TemplateError, to_text
 
 MAX_KEYED_ITEMS = 20_000
-"""With a key of its own, a map has at most so many items: all keys are compared before the first item begins."""
+"""The maximum number of items in a map with a custom `key`. All keys are compared before the first item starts."""
 CHUNK_MAX_ITEMS, CHUNK_MAX_CHARS = 1_000, 1_000_000
-"""How many items are kept together, and how long their text is, unless one alone is longer."""
+"""The maximum number of items and of characters in one chunk. A chunk with a single item may be longer."""
 _MAX_KEY_LENGTH = 100
 _EXCLUDE_COMPARISON_COST = 10
-"""The cost of comparing a combination with a character of `exclude`, in characters that are looked through."""
+"""The cost of comparing one combination with one character of `exclude`, in `EvaluationBudget` units."""
 MAX_ITEMS_CHARS = 64 * 1024 * 1024
-"""How long the items of one map are together."""
+"""The maximum total length of the items of one map."""
 ITEM_SOURCE_FIELDS = frozenset({"over", "matrix", "include", "exclude", "literal", "templated", "batch", "max_items"})
-"""The fields of `for_each` that matter only until the items are found."""
+"""The `for_each` fields that are no longer needed once the items have been resolved."""
 
 ItemChunk = tuple[int, str]
-"""The number of the first item of a part, and a list of items as JSON."""
+"""The index of a chunk's first item, and the chunk's items as a JSON list."""
 
 
 def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budget: RenderBudget) -> list[Json]:
-    """Return the items that the fields of `for_each` name; raises TemplateProblem, also for equal keys."""
-    if fields.get("templated"):  # only lists that an author wrote have this mark, never data
+    """Return the items that the `for_each` fields define.
+
+    Raises:
+        TemplateError: If an expression fails, if there are too many items, or if two items have the same key.
+    """
+    if fields.get("templated"):  # Only lists written by the workflow's author have this flag. Data is never rendered.
         fields = {**fields, **_render_lists(fields, context, budget)}
     items = (
         _expand_matrix(fields, context, budget)
@@ -59,7 +66,7 @@ def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budge
 
 
 def _render_lists(fields: Mapping[str, Json], context: Mapping[str, Json], budget: RenderBudget) -> dict[str, Json]:
-    """Render the templates in the written lists. Text in place of a list is an expression, and is left for later."""
+    """Render the templates in literal lists. A string in place of a list is an expression, and is evaluated later."""
     problems: list[Problem] = []
 
     def render_list(value: Json, *path: str) -> Json:
@@ -85,7 +92,7 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
     max_items, size = fields.get("max_items", 1_000), 1
     for axis in values.values():
         size *= len(axis)
-    if size > max_items * 10:  # before `exclude`
+    if size > max_items * 10:  # This is the size before `exclude` is applied.
         raise TemplateError(f"{size:,} combinations; max_items allows {max_items:,}: raise it if they are meant")
     excluded = fields.get("exclude", ())
     _charge_matrix_cost(
@@ -99,7 +106,7 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
 
 
 def _charge_matrix_cost(cost: int, eval_budget: EvaluationBudget) -> None:
-    """Use up the cost of combining; raises TemplateProblem if that is more than a run may cost."""
+    """Charge the cost of expanding a matrix. Raise `TemplateError` if the run's budget is exceeded."""
     try:
         eval_budget.consume(cost)
     except TemplateError:
@@ -131,7 +138,7 @@ def _validate_unique_keys(
 def get_item_key(
     fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str, Json], eval_budget: EvaluationBudget
 ) -> str:
-    """Return the key of an item, by default its place in the list; raises TemplateProblem."""
+    """Return the key of an item, which defaults to its index. Raise `TemplateError` if the key is invalid."""
     if "key" not in fields:
         return str(n)
     budget = RenderBudget(eval_budget=eval_budget)
@@ -146,10 +153,11 @@ def get_item_key(
 
 
 def chunk_items(items: Sequence[Json]) -> Iterator[ItemChunk]:
-    """Cut items into the parts that are kept together."""
+    """Split the items into chunks for storage."""
     for start in range(0, len(items), CHUNK_MAX_ITEMS):
         chunk = items[start : start + CHUNK_MAX_ITEMS]
-        if len(text := dump_json(chunk)) <= CHUNK_MAX_CHARS:  # ten times as fast as encoding each item
+        # This is ten times faster than encoding each item separately.
+        if len(text := dump_json(chunk)) <= CHUNK_MAX_CHARS:
             yield start, text
         else:
             yield from _chunk_by_length(chunk, start)
@@ -169,20 +177,20 @@ def _chunk_by_length(items: Sequence[Json], start: int) -> Iterator[ItemChunk]:
 
 
 def parse_item_chunk(text: str) -> list[Json]:
-    """Return the items of a part."""
+    """Return the items in a chunk."""
     found: list[Json] = json.loads(text)
     return found
 
 
 MAX_ITEM_FILE_BYTES = 16 * 1024 * 1024
 MAX_ITEM_FILE_LINES = 250_000
-"""The most lines with text in one file: a scheduler makes a list of them in one tick."""
+"""The maximum number of non-blank lines in an item file. The scheduler builds the item list in a single tick."""
 PAGE_BYTES = MAX_OUTPUT_BYTES - 1024
-"""How long the items of a page are together, as JSON."""
+"""The maximum total size of the items in one page, as JSON."""
 
 
 class PageCursor(BaseModel):
-    """The beginning of a page. `version` tells the file from a later one of the same name."""
+    """The position at which a page starts. `version` detects that the file has changed between pages."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -192,7 +200,7 @@ class PageCursor(BaseModel):
 
 
 class ItemPage(BaseModel):
-    """Some items of a file; the last page has no `next`."""
+    """One page of items from a file. `next` is None on the last page."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -201,7 +209,10 @@ class ItemPage(BaseModel):
 
 
 class ReadItemsSpec(KindSpec):
-    """The order to read a page. Only schedulers write it; `kept` and `kept_bytes` count the items before the page."""
+    """The spec of a dispatch that reads one page of an item file. Only the scheduler creates it.
+
+    `kept` and `kept_bytes` are the number and the size of the items on the previous pages.
+    """
 
     read: RelativePath
     is_json: bool = False
@@ -210,11 +221,11 @@ class ReadItemsSpec(KindSpec):
     kept: Count = 0
     kept_bytes: Count = 0
     is_whole: bool = False
-    """Whether the last page is kept."""
+    """Whether the last page has been stored."""
 
 
 def read_item_page(file: BinaryIO, cursor: PageCursor, *, is_json: bool) -> ItemPage:
-    """Read a page of a regular file; lines without text are no items. Raises ValueError with the file's problem."""
+    """Read one page of items from a regular file, skipping blank lines. Raise `ValueError` if the file is invalid."""
     version = _check_file_version(file, cursor.version)
     items: list[Json] = []
     start, number, available_bytes = file.seek(cursor.start_bytes), cursor.line, PAGE_BYTES
@@ -244,7 +255,7 @@ def _check_file_version(file: BinaryIO, expected: str | None) -> str:
 
 
 def _parse_item(line: bytes, number: int, *, is_json: bool) -> tuple[Json, int]:
-    """Return the item of a line, and its length in a page."""
+    """Return the item on a line, and the space that it takes up in a page."""
     try:
         text = line.decode("utf-8-sig").rstrip("\r\n")
         item = from_json(text) if is_json else text

@@ -1,9 +1,9 @@
-"""Planning: a workflow and parameters become a run.
+"""Builds the plan of a run from a workflow definition and parameters.
 
-Sections are rendered at submission. A section that depends on the ends of other tasks is packed (`packed.py`), and
-rendered once these have ended.
+Task specs are rendered at submission. A spec that depends on the results of other tasks is stored unresolved (see
+`unresolved_spec.py`), and is rendered when those tasks have finished.
 
-The limits of one run: names with templates, and its key of `concurrency`.
+This module also renders a run's templated limit names and its `concurrency` key.
 """
 
 from __future__ import annotations
@@ -45,18 +45,19 @@ from warrener.workflow.templates.compiler import (
 from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
 
 MAX_SPEC_BYTES = 512 * 1024
-"""How long a rendered section may be: it must fit into an order, of which a message carries 1 MiB at most."""
+"""The maximum size of a rendered task spec. It must fit into a dispatch message, which is limited to 1 MiB."""
 MAX_PLAN_BYTES = 128 * 1024 * 1024
-"""How long the sections of one run may be together: a large parameter may stand in many tasks."""
+"""The maximum total size of the task specs of one run. A large parameter may be copied into many tasks."""
 _TASK_COST, _SPEC_COST = 1_000, 25_000
-"""The costs of planning a task and of rendering its section, as characters that are looked through in the same time."""
+"""The costs of planning one task and of rendering its spec, in `EvaluationBudget` units."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunContext:
-    """The facts of a run, besides its workflow and parameters.
+    """The attributes of a run other than its workflow and parameters.
 
-    `priority` and `task_class` override those of every task. `is_child`: they come from the task that it works for.
+    `priority` and `task_class` override the values of every task. If `is_child` is true, they were inherited from the
+    parent task.
     """
 
     id: str
@@ -67,16 +68,16 @@ class RunContext:
     project: str = DEFAULT_PROJECT
     is_child: bool = False
     retry_class: str | None = None
-    """As in `RunRow`."""
+    """See `RunRow.retry_class`."""
 
 
 @dataclass(frozen=True, slots=True)
 class TaskPlan:
-    """One task of a run.
+    """The plan for one task of a run.
 
-    `n` counts from 0 in the order of the definition; `needs` are such numbers.
-
-    `section` is the body of its orders, or, if `templated`, a packed section. Runs share the section: never change it.
+    `n` is the task's number, counted from 0 in definition order, and `needs` holds the numbers of its upstream tasks.
+    `section` is the task spec that is dispatched to a worker, or an unresolved spec if `is_unresolved` is true. Several
+    runs may share the spec, so it must never be modified.
     """
 
     n: int
@@ -90,22 +91,21 @@ class TaskPlan:
     slots: int
     policy: TaskPolicy
     spec_json: str
-    """The section as JSON."""
+    """The task spec as JSON."""
     policy_json: str
-    """The policy as JSON, without fields that have their default."""
+    """The policy as JSON, without the fields that have their default values."""
     conditions: Mapping[int, str] = field(default_factory=dict)
-    """The conditions of its edges, by the needed tasks, as `warrener.scheduling.joins` reads them; without those that say
-    `succeeded`."""
+    """The edge conditions by upstream task, as `warrener.scheduling.joins` expects them. `succeeded` is omitted."""
     items: tuple[ItemChunk, ...] = ()
-    """The items of a map that are known at submission."""
+    """The items of a map, if they are known at submission."""
     explicit_fields: frozenset[str] = frozenset()
     templated_limits: tuple[LimitUse, ...] = ()
-    """Both as `TaskSpec` has them."""
+    """See `TaskSpec` for `explicit_fields` and `templated_limits`."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunPlan:
-    """A run, ready to be stored. `params` has the defaults filled in; `digest` is that of the definition."""
+    """A run that is ready to be stored. `params` includes the defaults, and `digest` identifies the definition."""
 
     name: str
     version: str
@@ -113,13 +113,13 @@ class RunPlan:
     params: dict[str, Json]
     tasks: tuple[TaskPlan, ...]
     size_bytes: int
-    """How long the sections are together, as JSON."""
+    """The total size of the task specs as JSON."""
     run: RunContext
     classes: frozenset[str] = frozenset()
-    """The classes that its tasks name, with those of the workflows that it runs."""
+    """The task classes that the run's tasks and sub-workflows use."""
 
     def renumber(self, numbers: Mapping[str, int]) -> RunPlan:
-        """Return the plan with the numbers that tasks have in their run, by name."""
+        """Return the plan with its tasks renumbered. `numbers` maps each task name to its number in the run."""
         if all(numbers[task.name] == task.n for task in self.tasks):
             return self
         new_numbers = [numbers[task.name] for task in self.tasks]
@@ -140,7 +140,7 @@ def _renumber_task(task: TaskPlan, new_numbers: Sequence[int], numbers: Mapping[
 
 
 class ParsedForEach(NamedTuple):
-    """The fields of a task's `for_each`, and the names in the expressions that give its items."""
+    """The fields of a task's `for_each`, and the names that its item expressions refer to."""
 
     fields: dict[str, Json]
     references: TemplateReferences
@@ -148,30 +148,32 @@ class ParsedForEach(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ParsedTask:
-    """A task of a definition: the part that all runs share, and the names in its templates."""
+    """A task of a definition: the part of its plan that all runs share, and the names that its templates use."""
 
     plan: TaskPlan
     references: TemplateReferences
     is_constant: bool
-    """Whether `plan.section` is the body already, without any template."""
+    """Whether `plan.section` contains no templates, and so is already the final task spec."""
     when: str | None = None
-    """The expression that decides whether it runs."""
+    """The expression that decides whether the task runs."""
     task_numbers: Mapping[str, int] = field(default_factory=dict)
-    """The tasks in its templates and expressions, by name."""
+    """The numbers of the tasks that its templates and expressions refer to, by name."""
     for_each: ParsedForEach | None = None
     repeat: Mapping[str, Json] | None = None
-    """How often it runs, as `fields.repeat` packs it."""
+    """The `repeat` settings, as returned by `RepeatSpec.to_dict`."""
     data: Mapping[str, Json] = field(default_factory=dict)
-    """As `data.reading.split_map_data` gives it."""
+    """The task's data fields, as returned by `split_map_data`."""
 
 
 def plan_tasks(
     parsed: Sequence[ParsedTask], known: dict[str, dict[str, Json]], priority: int | None, eval_budget: EvaluationBudget
 ) -> tuple[tuple[TaskPlan, ...], int]:
-    """Plan the tasks of a run, and return how long their sections are together.
+    """Plan the tasks of a run. Return the task plans and the total size of their specs.
 
-    `known` has the values of `params` and `run`. Raises InvalidWorkflow with all problems; `work` has the cost
-    afterwards.
+    `known` holds the values of `params` and `run`. The cost of planning is added to `eval_budget`.
+
+    Raises:
+        InvalidWorkflowError: If any task cannot be planned. The error lists all problems.
     """
     problems: list[Problem] = []
     tasks, size = [], 0
@@ -193,7 +195,7 @@ def plan_tasks(
 def validate_constant_templates(
     parsed: Sequence[ParsedTask], eval_budget: EvaluationBudget, problems: list[Problem]
 ) -> None:
-    """Find the problems of templates that give the same in every run; `work` is the budget of the whole definition."""
+    """Check the templates that have the same value in every run. `eval_budget` covers the whole definition."""
     for task in parsed:
         references = task.references
         if eval_budget.is_exhausted:
@@ -210,7 +212,7 @@ def validate_constant_templates(
 
 
 def validate_constant_conditions(parsed: Sequence[ParsedTask], eval_budget: EvaluationBudget) -> list[Problem]:
-    """Find the problems of conditions and lists that are the same in every run; it costs as much as a plan."""
+    """Return the problems of conditions and item lists that are the same in every run. This is as costly as a plan."""
     problems: list[Problem] = []
     for task in parsed:
         if eval_budget.is_exhausted:
@@ -244,7 +246,7 @@ def _plan_task(
 
 
 def serialize_spec(spec: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> str:
-    """Return a section as JSON; a section that is too long for an order adds a problem."""
+    """Return a task spec as JSON, and add a problem if it is too large to dispatch."""
     text = dump_json(spec)
     if size_error := get_spec_size_error(text):
         problems.append(Problem(path, size_error))
@@ -252,7 +254,7 @@ def serialize_spec(spec: Mapping[str, Json], path: JsonPath, problems: list[Prob
 
 
 def get_spec_size_error(spec: str) -> str | None:
-    """Return the problem of a section that is too long for an order, as JSON in ASCII; None if it fits."""
+    """Return an error message if a task spec, given as ASCII JSON, is too large to dispatch, and otherwise None."""
     if len(spec) <= MAX_SPEC_BYTES:
         return None
     return f"it has {len(spec):,} bytes, and an order carries {MAX_SPEC_BYTES:,} at most: pass large data in files"
@@ -261,9 +263,10 @@ def get_spec_size_error(spec: str) -> str | None:
 def _render_or_defer(
     task: ParsedTask, known: dict[str, dict[str, Json]], eval_budget: EvaluationBudget, problems: list[Problem]
 ) -> tuple[dict[str, Json], bool]:
-    """Render a section. If something is decided later, pack it instead; return whether it is packed.
+    """Render a task spec, or build an unresolved spec if it depends on values that are known only later.
 
-    Templates that can be rendered now are tried now, for their problems, unless `when` may guard them.
+    Return the spec and whether it is unresolved. Templates that can already be rendered are evaluated now to find
+    errors early, unless `when` may prevent the task from running.
     """
     plan, path, references = task.plan, ("tasks", task.plan.name, task.plan.kind.value), task.references
     guarded = task.when is not None and not _is_true_at_submission(task, known, eval_budget, problems)
@@ -279,7 +282,7 @@ def _render_or_defer(
     return build_unresolved_spec(task, known, when=task.when if guarded else None, **repeat), True
 
 
-def _plan_map(  # noqa: PLR0917 - those of every task, and its items
+def _plan_map(  # noqa: PLR0917 - the arguments of _plan_task, plus for_each
     task: ParsedTask,
     for_each: ParsedForEach,
     known: dict[str, dict[str, Json]],
@@ -287,10 +290,10 @@ def _plan_map(  # noqa: PLR0917 - those of every task, and its items
     eval_budget: EvaluationBudget,
     problems: list[Problem],
 ) -> TaskPlan:
-    """Plan a task that runs for each item: the items are found now, unless they depend on the ends of other tasks."""
+    """Plan a `for_each` task. Its items are resolved now, unless they depend on the results of other tasks."""
     plan, fields, when = task.plan, dict(for_each.fields), task.when
     path: JsonPath = ("tasks", plan.name)
-    follows = "of" in fields  # its items are those of another map
+    follows = "of" in fields  # The task follows the items of another map.
     if (when is not None and follows) or (
         when is not None and fields["as"] in compile_expression(when).references.names
     ):
@@ -322,7 +325,7 @@ def _plan_map(  # noqa: PLR0917 - those of every task, and its items
 def _validate_rendered_spec(
     task: ParsedTask, context: Mapping[str, Json], eval_budget: EvaluationBudget, problems: list[Problem]
 ) -> None:
-    """Find the problems that a section would have with these values."""
+    """Add the problems that the task's spec would have if it were rendered with `context`."""
     plan, path = task.plan, ("tasks", task.plan.name, task.plan.kind.value)
     later = task.references.is_deferred
     found: list[Problem] = []
@@ -335,7 +338,7 @@ def _validate_rendered_spec(
 def _is_true_at_submission(
     task: ParsedTask, known: Mapping[str, Json], eval_budget: EvaluationBudget, problems: list[Problem]
 ) -> bool:
-    """Tell whether the condition of a task is known to be true at submission."""
+    """Return whether a task's `when` condition is already known to be true at submission."""
     assert task.when is not None
     if compile_expression(task.when).references.is_deferred:
         return False
@@ -350,7 +353,7 @@ _MAX_CONCURRENCY_KEY_LENGTH = 200
 
 
 def add_limits(ready_queue: TaskQueue, extra: Iterable[LimitUse]) -> TaskQueue:
-    """Return a line with more limits, in place of those with the same names."""
+    """Return the name of a ready queue with additional limits. They replace existing limits of the same name."""
     uses = {use.name: use for use in (*parse_limit_uses(parse_queue_limits(ready_queue)), *extra)}
     return build_ready_queue_name(
         parse_task_queue(ready_queue), format_limit_uses(uses.values()), parse_queue_site(ready_queue)
@@ -360,7 +363,7 @@ def add_limits(ready_queue: TaskQueue, extra: Iterable[LimitUse]) -> TaskQueue:
 def resolve_limits(
     tasks: Sequence[TaskPlan], context: Mapping[str, Json], eval_budget: EvaluationBudget
 ) -> tuple[TaskPlan, ...]:
-    """Fill in the names of limits; raises InvalidWorkflow."""
+    """Render the templated limit names of all tasks. Raise `InvalidWorkflowError` if a name is invalid."""
     first_task_names = {(task.task_queue, task.templated_limits): task.name for task in reversed(tasks)}
     ready_queues = {
         (ready_queue, uses): add_limits(
@@ -374,7 +377,7 @@ def resolve_limits(
 def resolve_limit(
     use: LimitUse, context: Mapping[str, Json], eval_budget: EvaluationBudget, path: JsonPath
 ) -> LimitUse:
-    """Fill in the templates in the name of one limit; raises InvalidWorkflow."""
+    """Render the name of one limit. Raise `InvalidWorkflowError` if the result is invalid."""
     name = _render_name(use.name, context, eval_budget, path)
     if not LIMIT_NAME_PATTERN.fullmatch(name) or name.startswith(QUOTA_PREFIX):
         message = (
@@ -385,7 +388,10 @@ def resolve_limit(
 
 
 def render_concurrency_key(template: str, context: Mapping[str, Json], eval_budget: EvaluationBudget) -> str:
-    """Return the key of a run; raises InvalidWorkflow. An empty one would be shared by runs that have nothing alike."""
+    """Render a run's concurrency key. Raise `InvalidWorkflowError` if the key is invalid.
+
+    An empty key is rejected, because unrelated runs would share it.
+    """
     key = _render_name(template, context, eval_budget, ("concurrency", "key"))
     if not key.strip() or len(key) > _MAX_CONCURRENCY_KEY_LENGTH or not key.isprintable():
         raise InvalidWorkflowError(

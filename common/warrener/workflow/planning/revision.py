@@ -1,8 +1,7 @@
-"""Revisions of a definition: a run that goes on gets further tasks, or other fields for one of them.
+"""Revises the definition of an existing run by adding tasks or changing the fields of a task.
 
-The form of a task: its work, and the terms under which that is done.
-
-A result stays right when only the terms change, such as the priority, the timeout, or how many items go on at once.
+The comparison functions distinguish the work that a task does from the settings under which it runs. A result remains
+valid if only such settings change, for example the priority, the timeout or the number of items that run concurrently.
 """
 
 from __future__ import annotations
@@ -20,11 +19,15 @@ from warrener.workflow.spec.workflow import MAX_GENERATOR_TASKS
 
 _ADDABLE_FIELDS = frozenset({"workflow", "description", "tasks", "workflows"})
 _MAX_TOTAL_NEEDS = 1_000_000
-"""The most needs of a run whose tasks wait for added ones: a short output could lead to billions of them."""
+"""The maximum total number of dependencies of tasks that use `with_added`. A short output could create billions."""
 
 
 def add_tasks(definition: Mapping[str, Any], additions: Mapping[str, Json]) -> dict[str, Json]:
-    """Return a definition with the tasks and workflows of another one; raises InvalidWorkflow for names it has."""
+    """Return `definition` extended by the tasks and sub-workflows in `additions`.
+
+    Raises:
+        InvalidWorkflowError: If a name is already taken, or if `additions` has no tasks or has other fields.
+    """
     problems = [
         f"{name}: only tasks and workflows can be added to a run; change it for the rest"
         for name in additions
@@ -53,7 +56,11 @@ def _format_name_conflict(other: Json) -> str:
 
 
 def update_task_fields(definition: Mapping[str, Any], task: str, fields: Mapping[str, Json]) -> dict[str, Json]:
-    """Return a definition whose task has other fields; null takes one away. Raises InvalidWorkflow."""
+    """Return the definition with changed fields for one task. A value of None removes the field.
+
+    Raises:
+        InvalidWorkflowError: If there is no such task.
+    """
     tasks = definition["tasks"]
     if task not in tasks:
         raise InvalidWorkflowError([f"tasks.{task[:80]}: the run has no such task{suggest_name(task, tasks)}"])
@@ -62,9 +69,13 @@ def update_task_fields(definition: Mapping[str, Any], task: str, fields: Mapping
 
 
 def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: Json) -> dict[str, Json]:
-    """Return a definition with the tasks that one of its tasks adds; those that it added before are taken away.
+    """Return the definition with the tasks that `parent` has generated, replacing any that it generated earlier.
 
-    Each of them needs that task. Tasks that need it `with_added` need them, too. Raises InvalidWorkflow.
+    Each generated task depends on `parent`. Tasks that depend on `parent` with `with_added` also depend on the
+    generated tasks.
+
+    Raises:
+        InvalidWorkflowError: If the generated tasks cannot be added.
     """
     if not isinstance(additions, dict) or not isinstance(additions.get("tasks"), dict):
         raise InvalidWorkflowError([f"expected {{tasks: …}}, got {describe_value(additions)}"])
@@ -97,10 +108,14 @@ def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: J
 
 
 def add_all_generated_tasks(definition: Mapping[str, Any], outputs: Mapping[str, Json]) -> dict[str, Json]:
-    """Return a definition as it is once tasks have succeeded with these outputs; raises InvalidWorkflow."""
+    """Return the definition as it would be after tasks have succeeded with the given outputs.
+
+    Raises:
+        InvalidWorkflowError: If the generated tasks cannot be added.
+    """
     extended = dict(definition)
     pending = [name for name, task in extended["tasks"].items() if _is_generator(task)]
-    for _ in range(MAX_GENERATOR_TASKS):  # more are refused when the whole is checked
+    for _ in range(MAX_GENERATOR_TASKS):  # Additional generators are rejected when the whole definition is validated.
         if pending and has_tasks(output := outputs.get(parent := pending.pop(0))):
             extended = add_generated_tasks(extended, parent, output)
             pending += [name for name, task in output["tasks"].items() if _is_generator(task)]
@@ -108,13 +123,16 @@ def add_all_generated_tasks(definition: Mapping[str, Any], outputs: Mapping[str,
 
 
 def restore_generated_tasks(revised: Mapping[str, Any], previous: Mapping[str, Any]) -> dict[str, Json]:
-    """Return a mended definition with the tasks that were added to the former one, by tasks that still add.
+    """Copy the generated tasks from the previous definition to a revised one, if their generators still exist.
 
-    Its own tasks and workflows win over added ones of the same name. Raises InvalidWorkflow.
+    Tasks and sub-workflows that the revised definition declares itself override generated ones of the same name.
+
+    Raises:
+        InvalidWorkflowError: If the generated tasks cannot be added.
     """
     own, inner = revised.get("tasks"), revised.get("workflows", {})
     if not isinstance(own, dict) or not isinstance(inner, dict):
-        return dict(revised)  # told when the whole is checked
+        return dict(revised)  # This is reported when the whole definition is validated.
     declared, outputs = group_generated_tasks(revised), dict[str, Json]()
     for parent, added in group_generated_tasks(previous).items():
         tasks = {name: task for name, task in added.items() if name not in own} | declared.get(parent, {})
@@ -124,7 +142,7 @@ def restore_generated_tasks(revised: Mapping[str, Any], previous: Mapping[str, A
 
 
 def group_generated_tasks(definition: Mapping[str, Any]) -> dict[str, dict[str, Json]]:
-    """Return the added tasks of a definition, by the tasks that added them."""
+    """Return the generated tasks of a definition, grouped by the task that generated them."""
     found: dict[str, dict[str, Json]] = {}
     for name, task in definition["tasks"].items():
         if (parent := _get_parent(task)) is not None:
@@ -133,7 +151,7 @@ def group_generated_tasks(definition: Mapping[str, Any]) -> dict[str, dict[str, 
 
 
 def is_extension_of(extended: Mapping[str, Any], original: Mapping[str, Any]) -> bool:
-    """Tell whether a definition is another one with added tasks, and with their workflows."""
+    """Return whether `extended` equals `original` plus generated tasks and their sub-workflows."""
     added = {name for tasks in group_generated_tasks(extended).values() for name in tasks}
     tasks = {name: _remove_needs(task, added) for name, task in extended["tasks"].items() if name not in added}
     has_workflows = (original.get("workflows") or {}).items() <= (extended.get("workflows") or {}).items()
@@ -141,12 +159,12 @@ def is_extension_of(extended: Mapping[str, Any], original: Mapping[str, Any]) ->
 
 
 def has_tasks(output: Json) -> TypeGuard[dict[str, Json]]:
-    """Tell whether an output speaks of tasks to add; one that a person has given need not."""
+    """Return whether an output contains tasks to add. An output that was set manually may not contain any."""
     return isinstance(output, dict) and "tasks" in output
 
 
 def _find_replaced_tasks(definition: Mapping[str, Any], parent: str, added: Mapping[str, Json]) -> set[str]:
-    """Return the tasks that a task added before, with all that stem from those that add no more."""
+    """Return the tasks that `parent` generated earlier, plus the descendants of those that are no longer generators."""
     by_parent = group_generated_tasks(definition)
     found = {*by_parent.pop(parent, ())}
     pending = [name for name in found if not _is_generator(added.get(name))]
@@ -158,7 +176,7 @@ def _find_replaced_tasks(definition: Mapping[str, Any], parent: str, added: Mapp
 
 
 def _collect_workflows(tasks: Mapping[str, Json], definition: Mapping[str, Any]) -> dict[str, Json]:
-    """Return the workflows of a definition that these tasks run, by themselves or by others."""
+    """Return the sub-workflows that the given tasks run, directly or indirectly."""
     bodies, found = definition.get("workflows") or {}, dict[str, Json]()
     pending = list_called_workflows({"tasks": tasks})
     while pending:
@@ -169,7 +187,7 @@ def _collect_workflows(tasks: Mapping[str, Json], definition: Mapping[str, Any])
     return found
 
 
-# ── one task: it may be anything yet, and its problems are told when the whole is checked ───────────────────────
+# ── Helpers for raw tasks, which may be malformed because they are validated later ──────────────────────────
 
 
 def _attach_to_parent(task: Json, parent: str) -> Json:
@@ -181,7 +199,7 @@ def _attach_to_parent(task: Json, parent: str) -> Json:
 
 
 def _add_generated_needs(task: Json, parent: str, replaced: Collection[str], added: Collection[str]) -> Json:
-    """Let a task that needs another one `with_added` need what that one has added, with the same `on`."""
+    """If a task depends on `parent` with `with_added`, make it depend on the generated tasks with the same `on`."""
     if (need_spec := _find_with_added_need(task, parent)) is None:
         return task
     names = map(_get_need_name, task["needs"])
@@ -202,7 +220,7 @@ def _get_need_name(need: Json) -> str:
 
 
 def _find_with_added_need(task: Json, parent: str) -> dict[str, Json] | None:
-    """Return the need by which a task waits for another one `with_added`."""
+    """Return the task's dependency on `parent` that has `with_added` set, if there is one."""
     long = (need for need in _get_needs(task) if isinstance(need, dict))
     return next((need for need in long if need.get("task") == parent and need.get("with_added") is True), None)
 
@@ -230,7 +248,7 @@ _MAP_LIMIT_FIELDS = ("max_parallel", "tolerate", "on_failure")
 
 
 def has_plan_changed(first: TaskPlan, second: TaskPlan) -> bool:
-    """Tell whether two plans of a task differ in anything."""
+    """Return whether two plans of a task differ in any way."""
     first_key, second_key = (
         (*_get_structure_key(task), task.task_queue, task.spec_json, task.priority, task.slots, task.policy_json)
         for task in (first, second)
@@ -239,7 +257,7 @@ def has_plan_changed(first: TaskPlan, second: TaskPlan) -> bool:
 
 
 def has_work_changed(first: TaskPlan, second: TaskPlan) -> bool:
-    """Tell whether two plans of a task differ in more than their terms."""
+    """Return whether two plans of a task differ in a way that can affect its result."""
     first_key, second_key = (
         (*_get_structure_key(task), _get_spec_key(task), task.policy.model_dump(exclude=_RESULT_NEUTRAL_FIELDS))
         for task in (first, second)
@@ -248,12 +266,12 @@ def has_work_changed(first: TaskPlan, second: TaskPlan) -> bool:
 
 
 def has_structure_changed(first: TaskPlan, second: TaskPlan) -> bool:
-    """Tell whether two plans of a task differ in their kind, their needs or their items."""
+    """Return whether two plans of a task differ in their kind, their dependencies or their items."""
     return _get_structure_key(first) != _get_structure_key(second)
 
 
 def get_item_source(unresolved_spec: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a packed section that say what its items are, and what they are called."""
+    """Return the `for_each` fields of an unresolved spec that determine the items and their names."""
     return {name: value for name, value in unresolved_spec.get("for_each", {}).items() if name not in _MAP_LIMIT_FIELDS}
 
 
@@ -262,5 +280,5 @@ def _get_structure_key(task: TaskPlan) -> tuple[object, ...]:
 
 
 def _get_spec_key(task: TaskPlan) -> str:
-    """Return a section without the bounds of a map. It is a text, because to Python 1 is the same as true."""
+    """Return a comparable form of a spec without its map limits. It is a string, because `1 == True` in Python."""
     return repr({**task.section, "for_each": get_item_source(task.section)}) if task.is_unresolved else task.spec_json

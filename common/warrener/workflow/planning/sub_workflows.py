@@ -1,4 +1,4 @@
-"""Workflows within a workflow: `workflows` at its top, each a definition of its own that tasks can run."""
+"""Validates and orders sub-workflows: the definitions under the top-level `workflows` key, which tasks can run."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from warrener.workflow.planning.graph import find_cycle, format_cycle
 from warrener.workflow.spec.params import ParamSpec
 
 MAX_NESTING_DEPTH = 20
-"""How deep workflows may run one another."""
+"""The maximum nesting depth of sub-workflows."""
 
 
 CallGraph = Mapping[str, Sequence[str]]
-"""The names of the workflows that each workflow runs."""
+"""Maps each workflow name to the names of the sub-workflows that it runs."""
 
 
 def list_called_workflows(body: Mapping[str, Any]) -> list[str]:
-    """Return the names of the workflows that the tasks of a definition run."""
+    """Return the names of the sub-workflows that the tasks of a definition run."""
     tasks = body.get("tasks")
     task_values = tasks.values() if isinstance(tasks, dict) else ()
     names = [
@@ -29,7 +29,7 @@ def list_called_workflows(body: Mapping[str, Any]) -> list[str]:
 
 
 def propagate_code(bodies: Json, code: Json, problems: list[Problem]) -> Json:
-    """Return the workflows within another one, each with the code of that one."""
+    """Return the sub-workflows, each with the `code` of the top-level workflow."""
     if not isinstance(bodies, dict):
         return bodies
     inner = {name: body for name, body in bodies.items() if isinstance(body, dict)}
@@ -42,7 +42,7 @@ def propagate_code(bodies: Json, code: Json, problems: list[Problem]) -> Json:
 
 
 def sort_sub_workflows(bodies: Mapping[str, Json], call_graph: CallGraph, problems: list[Problem]) -> list[str]:
-    """Return the names of workflows, each after those that it runs; nothing if they run one another in a circle."""
+    """Return the sub-workflow names, each after the workflows that it runs, or an empty list if there is a cycle."""
     names = [name for name, body in bodies.items() if isinstance(body, dict)]
     problems.extend(
         Problem(("workflows", name), f"expected a mapping with tasks:, got {describe_value(body)}")
@@ -73,7 +73,7 @@ def sort_sub_workflows(bodies: Mapping[str, Json], call_graph: CallGraph, proble
 
 
 def build_sub_definition(name: str, bodies: Mapping[str, Any], call_graph: CallGraph) -> dict[str, Json]:
-    """Return the definition of an inner workflow by itself, with those that it runs in turn."""
+    """Return a standalone definition of a sub-workflow, including the sub-workflows that it runs in turn."""
     reached: dict[str, Json] = {}
     pending = list(call_graph[name])
     while pending:
@@ -88,7 +88,7 @@ def build_sub_definition(name: str, bodies: Mapping[str, Any], call_graph: CallG
 def validate_call_params(
     given: Mapping[str, Json], specs: Mapping[str, ParamSpec], path: JsonPath
 ) -> Iterator[Problem]:
-    """Yield the parameters that an inner workflow does not have, or lacks."""
+    """Yield a problem for each unknown or missing parameter in a call of a sub-workflow."""
     for name in given:
         if name not in specs:
             yield Problem((*path, name), "that workflow has no such parameter", name, specs)

@@ -1,8 +1,9 @@
-"""A submission becomes a run: pure rules, shared by every way in.
+"""The rules that turn a submission into a run. Every way of submitting runs shares them.
 
-A run is accepted when its row is committed. The owner of its shard expands it into tasks.
+A run is accepted when its row is committed. The scheduler that leads its shard then expands it into tasks.
 
-The door: new runs that are refused for their owner's quota, or for their `concurrency`. Shared by every way in.
+This module also implements admission control, which rejects new runs that exceed their owner's quota or their
+`concurrency` limit.
 """
 
 from __future__ import annotations
@@ -29,28 +30,28 @@ from warrener.workflow.templates.filters import EvaluationBudget
 T = TypeVar("T")
 
 _MAX_SUBMISSION_COST = 3_000_000_000
-"""The most cost of planning the runs of one submission, in characters that are looked through: some seconds."""
+"""The maximum cost of planning all runs of one submission, in `EvaluationBudget` units. This is a few seconds."""
 _PROBLEM_COST = 5_000_000
-"""The cost of explaining a problem."""
+"""The cost of formatting one problem, in `EvaluationBudget` units."""
 
 
 class SubmissionPlanner:
-    """Plans the runs of one submission, within a bound, because all others wait meanwhile.
+    """Plans the runs of one submission within a cost budget, because all other work waits in the meantime.
 
-    Ten thousand runs of a workflow of thousands of tasks fit into a short message. The bound depends neither on time
-    nor on the host, so that every scheduler plans the same runs.
+    A short message can request ten thousand runs of a workflow with thousands of tasks. The budget depends neither on
+    elapsed time nor on the host, so that every scheduler plans the same runs.
     """
 
     def __init__(self, definition: WorkflowDefinition, sequence_start: int = 0) -> None:
-        """`before`: how many runs of other submissions were accepted at the same moment."""
+        """Create a planner. `sequence_start` is the number of runs already accepted with the same timestamp."""
         self._definition, self._sequence = definition, itertools.count(sequence_start)
         self.cost = 0
-        """The cost of planning so far, in characters that are looked through."""
+        """The cost of planning so far, in `EvaluationBudget` units."""
 
     def create_run(
         self, owner: str, request: RunSubmission, *, now: datetime, shards: int, rng: Random, project: str
     ) -> RunRow:
-        """Make the row of the next run; raises InvalidWorkflow for its key of `concurrency`, or its times."""
+        """Build the row for the next run. Raise `InvalidWorkflowError` if its concurrency key or times are invalid."""
         if request.expires and request.not_before and request.expires <= request.not_before:
             raise InvalidWorkflowError(["expires: the run would expire before it may begin; give a later moment"])
         key = None
@@ -59,13 +60,14 @@ class SubmissionPlanner:
             key = self._run_within_budget(
                 lambda eval_budget: self._definition.get_concurrency_key(request.params, run_context, eval_budget)
             )
-            now += timedelta(microseconds=next(self._sequence))  # they have their turns in this order
+            # Distinct timestamps make runs with the same key start in submission order.
+            now += timedelta(microseconds=next(self._sequence))
         return build_run_row(
             owner, self._definition, request, now=now, shards=shards, rng=rng, project=project, key=key
         )
 
     def plan(self, run: RunRow, params: Mapping[str, Json]) -> RunPlan:
-        """Plan a run; raises InvalidWorkflow with all its problems, or if the runs before it cost too much."""
+        """Plan a run. Raise `InvalidWorkflowError` if it is invalid, or if earlier runs have used up the budget."""
         return self._run_within_budget(
             lambda eval_budget: self._definition.plan(params, run=get_run_context(run), eval_budget=eval_budget)
         )
@@ -96,9 +98,10 @@ def build_run_row(
     project: str = DEFAULT_PROJECT,
     key: str | None = None,
 ) -> RunRow:
-    """Make the row of a new run, accepted and not expanded. `key`: that of its `concurrency`.
+    """Build the row for a run that is accepted but not yet expanded. `key` is its concurrency key.
 
-    All runs with one such key have one shard, so that one scheduler decides which of them go on.
+    All runs with the same concurrency key are assigned to the same shard, so that a single scheduler decides which of
+    them may run.
     """
     concurrency = definition.concurrency
     shard = choose_shard(RunKey(owner, request.key, project) if key is None else RunKey("", key, project), shards)
@@ -132,7 +135,7 @@ def build_run_row(
 
 
 def get_run_context(run: RunRow) -> RunContext:
-    """Return the facts of a run for its templates."""
+    """Return the attributes of a run that planning and templates need."""
     return RunContext(
         run.id,
         run.owner,
@@ -146,7 +149,7 @@ def get_run_context(run: RunRow) -> RunContext:
 
 
 def build_definition_row(definition: WorkflowDefinition, now: datetime) -> DefinitionRow:
-    """Return a definition in the form of the store, with its tasks in their order."""
+    """Return the database row for a definition. The order of its tasks is preserved."""
     text = dump_json(definition.definition)
     package_digest = code["digest"] if (code := definition.definition.get("code")) else None
     return DefinitionRow(definition.digest, definition.name, definition.version, text, now, package_digest)
@@ -154,11 +157,11 @@ def build_definition_row(definition: WorkflowDefinition, now: datetime) -> Defin
 
 _COUNT_TTL = timedelta(seconds=1)
 _COUNT_TTL_PER_RUN = timedelta(microseconds=20)
-"""A count holds so much longer for each run that it went through: counting takes a small part of the time."""
+"""A cached count stays valid this much longer per counted run, so that counting takes a small share of the time."""
 
 
 class RunQuotaTracker:
-    """The unfinished runs of each owner, as they were counted lately, with those that this door has let in since."""
+    """Tracks the number of unfinished runs per owner: a recent database count, plus the runs admitted here since."""
 
     def __init__(self) -> None:
         self._counts: Counter[str] = Counter()
@@ -166,7 +169,7 @@ class RunQuotaTracker:
         self._ttl = _COUNT_TTL
 
     def try_admit(self, tx: Transaction, owner: str, runs: int, max_queued: int | None, now: datetime) -> str | None:
-        """Count new runs of an owner in; or return why `most`, the quota, has no room for them."""
+        """Admit and count new runs for an owner. If that would exceed `max_queued`, return the reason instead."""
         if max_queued is None or not runs:
             return None
         if self._counted_at is None or abs(now - self._counted_at) >= self._ttl:
@@ -183,7 +186,10 @@ class RunQuotaTracker:
 
 
 def get_concurrency_rejection(tx: Transaction, run: RunRow, pending_count: int) -> str | None:
-    """Return why a run with `when_full: reject` is refused; `beside`: how many with its key come in before it."""
+    """Return the reason for rejecting a run with `when_full: reject`, or None if it is admitted.
+
+    `pending_count` is the number of runs with the same key that are being accepted ahead of this run.
+    """
     if run.concurrency is None or run.when_full != "reject":
         return None
     others = tx.runs.list_by_concurrency_key(run.concurrency, run.most_runs or 1)
@@ -195,7 +201,7 @@ def get_concurrency_rejection(tx: Transaction, run: RunRow, pending_count: int) 
 
 
 def format_concurrency_full(run: RunRow, others: Sequence[RunRow]) -> str:
-    """Say that the key of a run has no room."""
+    """Return the message that a run's concurrency key has reached its limit."""
     key, max_runs = format_name((run.concurrency or "").partition("/")[2]), run.most_runs or 1
     holders = ", ".join(other.id for other in others[:3]) or "runs of this submission"
     return (

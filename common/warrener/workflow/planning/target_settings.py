@@ -1,6 +1,7 @@
-"""The terms of a target for one job: what it gives, and the most that it lets the job have.
+"""Applies a target's defaults and limits to one job.
 
-They come from the targets file when a run is planned, and stay with the job. Pure.
+The settings are taken from the targets file when the run is planned, and are stored with the job. All functions are
+pure.
 """
 
 from __future__ import annotations
@@ -27,32 +28,35 @@ _EXTRA_TIMES = (
 
 
 class TargetJobSettings(NamedTuple):
-    """The terms for one job, which are kept as JSON. `defaults` and `largest` have resources without the time."""
+    """A target's settings for one job, which are stored as JSON.
+
+    `defaults` and `max_resources` cover all resources except time.
+    """
 
     target: str
     command: Sequence[str] = ()
-    """The command that stands for the program that the job names."""
+    """The command that runs the application named in the job's `program` field."""
     init: Sequence[str] = ()
     modules: Sequence[str] = ()
     defaults: Mapping[str, float] = {}
     max_resources: Mapping[str, float] = {}
     max_time_s: float | None = None
-    """How long all parts of a job together may run."""
+    """The maximum total run time of all parts of a job."""
     timeout_s: float = 0.0
-    """The longest timeout that an attempt of this job can have."""
+    """The longest timeout that any attempt of this job can have."""
     rejection: str = ""
-    """Why the target does not take the job."""
+    """The reason why the target rejects the job, if it does."""
 
 
 def parse_target_settings(stored: Mapping[str, Json]) -> TargetJobSettings:
-    """Read terms as they were kept, perhaps by a later release."""
+    """Parse stored settings. Unknown fields, which a later release may have written, are ignored."""
     return TargetJobSettings(**{name: value for name, value in stored.items() if name in TargetJobSettings._fields})
 
 
 def apply_target_settings(
     body: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath, problems: list[Problem]
 ) -> dict[str, Json]:
-    """Return the body of a job's orders with what its target gives; too large wishes become problems."""
+    """Return a job spec with the target's settings applied. Requests above its limits are added to `problems`."""
     if settings.rejection:
         problems.append(Problem(path, settings.rejection))
     result = {name: value for name, value in body.items() if name not in ("program", "args")}
@@ -74,7 +78,7 @@ def apply_target_settings(
 def validate_resource_limits(
     resources: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath
 ) -> list[Problem]:
-    """Return a problem for each resource of which a job asks more than its target gives."""
+    """Return a problem for each resource request that exceeds the target's maximum."""
     found = []
     for name, requested in resources.items():
         maximum = settings.max_resources.get(name)
@@ -90,7 +94,7 @@ def validate_resource_limits(
 def _validate_task_count(
     resources: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath
 ) -> Iterator[Problem]:
-    """Yield what is wrong with the tasks of a job, its defaults included. Unless admins allow more, a node has one."""
+    """Validate the job's `tasks` resource, after defaults. A node runs one task unless administrators allow more."""
     tasks_path, nodes = (*path, "resources", "tasks"), resources.get("nodes") or 1
     tasks = resources.get("tasks") or nodes
     if tasks < nodes:
@@ -100,13 +104,13 @@ def _validate_task_count(
 
 
 def get_extra_time_s(spec: Mapping[str, Json]) -> float:
-    """Return how many seconds a job may run beyond its timeout, as far as that counts towards its target's limit.
+    """Return the number of seconds beyond a job's timeout that count towards its target's time limit.
 
     The default values of `after.timeout` and `checkpoint.grace` are a fixed margin and do not count, so that a job can
-    ask for exactly the limit. Neither do values that still contain templates.
+    request exactly the limit. Values that still contain templates do not count either.
 
     Args:
-        section: The `job` section, as written or rendered.
+        spec: The `job` section, either as written or rendered.
     """
     total_s = 0.0
     for part, name, default in _EXTRA_TIMES:
@@ -117,7 +121,7 @@ def get_extra_time_s(spec: Mapping[str, Json]) -> float:
 
 
 def validate_total_time(spec: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath) -> Iterator[Problem]:
-    """Yield a problem if all parts of a job together may run longer than its target allows."""
+    """Yield a problem if the total run time of all parts of a job may exceed the target's limit."""
     extra_s = get_extra_time_s(spec)
     if settings.max_time_s is not None and settings.timeout_s <= settings.max_time_s < settings.timeout_s + extra_s:
         message = (

@@ -1,4 +1,4 @@
-"""The ends of tasks, as expressions and templates see them."""
+"""Loads the results of finished tasks in the form in which expressions and templates see them."""
 
 from __future__ import annotations
 
@@ -20,25 +20,28 @@ from warrener.workflow.templates.filters import EvaluationBudget
 _NO_TASKS: Mapping[TaskRef, TaskRow] = {}
 _NO_MAPS: Mapping[TaskRef, MapRow] = {}
 _MAX_MAP_OUTPUT_BYTES = 4 * MAX_SPEC_BYTES
-"""How long the output of a map from a rescue file is for templates: commas and escapes come on top of its items."""
+"""The maximum size of a map output restored from a rescue file. It allows for commas and escapes around the items."""
 _BYTE_COST = 20
-"""The cost of reading a byte of outputs, as characters that are looked through in the same time."""
+"""The cost of reading one byte of output, in `EvaluationBudget` units."""
 
 
 def load_task_results(
     tx: Transaction, run: RunId, unresolved_spec: Mapping[str, Any], dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS,
     dirty_maps: Mapping[TaskRef, MapRow] = _NO_MAPS, *, eval_budget: EvaluationBudget,
 ) -> TaskResults:  # fmt: skip
-    """Return the ends that a packed section asks for.
+    """Return the task results that an unresolved spec refers to.
 
-    `fresh` tasks have ended, and `select_fresh_maps` have changed, but the store does not know it yet. Raises
-    TaskFailed(TEMPLATE) if the outputs of a map are too long together. `work` has the cost afterwards.
+    `dirty_tasks` and `dirty_maps` hold finished tasks and changed maps that have not been written to the database yet.
+    The cost of reading is added to `eval_budget`.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`, if the outputs of a map are too large in total.
     """
     numbers = unresolved_spec["ends"]
     refs = {name: TaskRef(run, n) for name, n in numbers.items()}
     found = tx.tasks.get_results([ref for ref in refs.values() if ref not in dirty_tasks])
     found |= {ref: (dirty_tasks[ref].state, dirty_tasks[ref].output) for ref in refs.values() if ref in dirty_tasks}
-    # A succeeded task has an output, be it null; a map leaves that to its items.
+    # A succeeded task always has an output, even if it is JSON null. A map has none, because its items hold them.
     maps = {**tx.maps.load([ref for ref, (_, output) in found.items() if output is None])}
     maps |= {ref: dirty_maps[ref] for ref, (_, output) in found.items() if output is None and ref in dirty_maps}
     return {
@@ -60,12 +63,13 @@ def _build_task_result(
     if length > _MAX_MAP_OUTPUT_BYTES:
         raise _build_too_long_error(f"the items of '{name}'", length)
     value = None if output is None else json.loads(output)
-    # A map without items of its own: it had none, or a person, or an earlier run, has given it its output.
+    # The task may be a map without item rows, because its list was empty or its output was set manually or copied from
+    # an earlier run.
     states = {"states": [state.value] * len(value)} if isinstance(value, list) else {}
     return {"state": state.value, "output": value, **states}
 
 
-def _build_map_result(  # noqa: PLR0917 - a map, and where its items are
+def _build_map_result(  # noqa: PLR0917 - the map and the sources of its items
     tx: Transaction,
     name: str,
     state: TaskState,
@@ -73,7 +77,7 @@ def _build_map_result(  # noqa: PLR0917 - a map, and where its items are
     dirty_tasks: Mapping[TaskRef, TaskRow],
     eval_budget: EvaluationBudget,
 ) -> dict[str, Json]:
-    """Return the end of a map: a list of outputs in the order of its items, null where there is none."""
+    """Return the result of a map. Its output lists the item outputs in order, with null for items that have none."""
     length = tx.tasks.get_output_length(row.run, range(row.first, row.first + row.made))
     eval_budget.cost += _BYTE_COST * length
     _check_length(name, row.made, length)

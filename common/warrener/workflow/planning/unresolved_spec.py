@@ -1,14 +1,16 @@
-"""Packed sections: what a task does, as far as it is decided only once its needs are final.
+"""Unresolved specs: task specs that can be completed only after the task's dependencies have finished.
 
-Three things may be left open: whether the task runs at all (`when`), which case a switch chooses, and templates with
-ends of other tasks. A packed section has the text as it was written and the values that were known at submission. It is
-computed in one go, so a parameter that looks like a template never becomes one.
+Three things may remain open at submission: whether the task runs at all (`when`), which case a switch selects, and
+templates that refer to the results of other tasks. An unresolved spec holds the original template text and the values
+that were known at submission. It is rendered in a single pass, so a parameter value that looks like a template is never
+evaluated as one.
 
-A task with `data` stays packed. `passed` says how far it has come with that, and `awaited` has what it has waited for.
+The spec of a task with `data` stays unresolved. Its `passed` field records the task's progress through its data steps,
+and `awaited` holds the results of its waits.
 
-The sections of attempts, where those of one task differ: templates with `attempt`, and memory that grows.
-
-Pure, so that a scheduler writes an order by it, and a gateway explains the same attempt afterwards.
+This module also builds the spec of a particular attempt, which can differ from other attempts through templates that
+use `attempt` and through memory growth. All functions are pure, so the gateway can later reproduce exactly the spec
+that the scheduler dispatched.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ from warrener.workflow.templates.compiler import (
 from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError, to_text
 
 TaskResults = Mapping[str, Mapping[str, Json]]
-"""The ends of tasks, by name: `state`, and `output` if the task succeeded."""
+"""The results of tasks by name. Each has a `state`, and an `output` if the task succeeded."""
 _MAP_ONLY_FIELDS = ("for_each", "when", "data", "passed", "waited")
 _EMPTY: Mapping[str, Json] = {}
 
@@ -60,7 +62,7 @@ class _TaskPlanLike(Protocol):
 
 
 class ParsedTaskLike(Protocol):
-    """A parsed task: its plan, the names in its templates, and the numbers of the tasks among them."""
+    """A parsed task: its plan, the names that its templates use, and the numbers of the tasks that they refer to."""
 
     @property
     def plan(self) -> _TaskPlanLike: ...
@@ -75,13 +77,13 @@ class ParsedTaskLike(Protocol):
 def build_unresolved_spec(
     task: ParsedTaskLike, context: Mapping[str, Mapping[str, Json]], **extra: Json
 ) -> dict[str, Json]:
-    """Pack the section of a task.
+    """Build the unresolved spec of a task.
 
-    `more`: `when`, if that is still open, `for_each`, and `repeat` with the names of the first iteration as `item`.
-    None is left out.
+    `extra` may contain `when` (if it is still undecided), `for_each`, and `repeat` together with the variables of the
+    first iteration as `item`. Values of None are omitted.
     """
     plan, references, params = task.plan, task.references, context["params"]
-    # It stays packed, like one that differs by attempt: its run may go on and end in another way.
+    # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
     uses_run_status = plan.policy.closes and (references.is_deferred or "made_by" in extra.get("for_each", ()))
     return {
         "template": dict(plan.section),
@@ -104,7 +106,7 @@ def build_unresolved_spec(
 def build_item_spec(
     unresolved_spec: Mapping[str, Json], item: Json, *, upstream_item: int | None = None
 ) -> dict[str, Json]:
-    """Return the section of an item with its templates open; `behind`: the number of the item that it follows."""
+    """Return the unresolved spec of one item. `upstream_item` is the task number of the item that it follows."""
     fields = unresolved_spec["for_each"]
     spec = {name: value for name, value in unresolved_spec.items() if name not in _MAP_ONLY_FIELDS}
     if "item_data" in spec:
@@ -112,13 +114,14 @@ def build_item_spec(
     spec["item"] = {fields["as"]: item}
     if "when" in fields:
         spec["when"] = fields["when"]
-    if upstream_item is not None:  # they stay open: if the other item runs again, its output may be another one
+    # The templates stay unresolved, because the upstream item may be rerun with a different output.
+    if upstream_item is not None:
         spec |= {"ends": {**unresolved_spec["ends"], fields["task"]: upstream_item}, "attempt": True}
     return spec
 
 
 def get_approval_fields(spec: str) -> dict[str, Json]:
-    """Return the fields that a task asks a person for; its section may still be packed."""
+    """Return the input fields of an approval task. The spec may still be unresolved."""
     parsed: dict[str, Json] = json.loads(spec)
     fields: dict[str, Json] = parsed.get("template", parsed)["fields"]
     return fields
@@ -131,14 +134,17 @@ def evaluate_when(
     *,
     eval_budget: EvaluationBudget,
 ) -> bool:
-    """Tell whether the condition of a task, or of one item, holds. Raises TaskFailed(TEMPLATE) if it has no value.
+    """Return whether the `when` condition of a task, or of one of its items, is true.
 
-    `item`: the item by its name in expressions.
+    `item` maps the item's variable name to its value.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`, if the condition cannot be evaluated.
     """
     when = unresolved_spec["for_each"].get("when") if item else unresolved_spec.get("when")
     if when is None or (
         "repeat" in unresolved_spec and unresolved_spec["item"]["iteration"] > 1
-    ):  # decided before the first
+    ):  # The condition is evaluated only before the first iteration.
         return True
     try:
         return evaluate_condition(
@@ -151,7 +157,11 @@ def evaluate_when(
 def evaluate_until(
     unresolved_spec: Mapping[str, Json], results: TaskResults, output: Json, *, eval_budget: EvaluationBudget
 ) -> bool:
-    """Tell whether a task with `repeat` is done, by its last output. Raises TaskFailed(TEMPLATE)."""
+    """Return whether a task with `repeat` is finished, given its latest output.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`, if the `until` condition cannot be evaluated.
+    """
     until = unresolved_spec["repeat"]["until"]
     if until is None:
         return False
@@ -166,13 +176,17 @@ def evaluate_until(
 
 
 def list_switch_cases(unresolved_spec: Mapping[str, Json]) -> list[str]:
-    """Return the cases that a switch may choose."""
+    """Return the names of the cases that a switch can select."""
     switch = unresolved_spec["template"]
     return sorted({*switch["cases"].values(), switch.get("default")} - {None})
 
 
 def evaluate_switch(unresolved_spec: Mapping[str, Json], results: TaskResults, *, eval_budget: EvaluationBudget) -> str:
-    """Return the case that a switch chooses. Raises TaskFailed(TEMPLATE) if there is none, or it cannot be computed."""
+    """Return the case that a switch selects.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`, if no case matches or an expression cannot be evaluated.
+    """
     switch, context, budget = (
         unresolved_spec["template"],
         build_context(unresolved_spec, results),
@@ -203,10 +217,13 @@ def resolve_spec(
     unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY, *,
     attempt: int = 1, param_overrides: Mapping[str, Json] = _EMPTY, eval_budget: EvaluationBudget,
 ) -> dict[str, Json]:  # fmt: skip
-    """Return the body of a task's orders; with `packed["attempt"]`, of one attempt.
+    """Render an unresolved spec to the spec that is dispatched to a worker.
 
-    `changed` are parameters that this attempt has instead of the run's. Raises TaskFailed(TEMPLATE), which names task,
-    field and missing value.
+    If `unresolved_spec["attempt"]` is set, the result is valid for one attempt only. `param_overrides` replaces
+    parameters of the run for this attempt.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`. The message names the task, the field and the missing value.
     """
     if "errand" in unresolved_spec.get("passed", ()):
         return {"errand": unresolved_spec["passed"]["errand"]}
@@ -228,7 +245,7 @@ def resolve_spec(
 def build_context(
     unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY
 ) -> dict[str, Json]:
-    """Return the values of all names that the expressions of a packed section may have."""
+    """Return the values of all names that the expressions in an unresolved spec can use."""
     values = unresolved_spec["known"]
     if "so_far" in unresolved_spec:
         values = {**values, "run": {**values["run"], **unresolved_spec["so_far"]}}
@@ -243,7 +260,7 @@ def render_spec(
     kind: TaskKind, spec: Mapping[str, Json], context: Mapping[str, Json], path: JsonPath, problems: list[Problem], *,
     eval_budget: EvaluationBudget, keep_deferred: bool = False,
 ) -> dict[str, Json]:  # fmt: skip
-    """Fill in the templates of a section. `later`: those with ends of tasks stay as they are."""
+    """Render the templates in a task spec. With `keep_deferred`, templates that need task results are kept as is."""
     literal, budget = LITERAL_FIELDS[kind], RenderBudget(eval_budget=eval_budget)
     return {
         name: value
@@ -254,7 +271,7 @@ def render_spec(
 
 
 def validate_spec(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> dict[str, Json]:
-    """Check a rendered section and return it as the body of an order."""
+    """Validate a rendered task spec, and return it as the payload of a dispatch."""
     try:
         return KIND_SPECS[kind].model_validate(spec).to_payload()
     except ValidationError as error:
@@ -263,14 +280,14 @@ def validate_spec(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath, prob
 
 
 def get_memory_bytes(spec: Mapping[str, Json]) -> int | None:
-    """Return the memory that the section of a job asks for."""
+    """Return the amount of memory that a job spec requests, if any."""
     resources = spec.get("resources")
     found = resources.get("memory") if isinstance(resources, dict) else None
     return found if isinstance(found, int) else None
 
 
 def apply_memory_growth(spec: dict[str, Json], retry: RetryPolicy, failures: Iterable[FailureNames]) -> dict[str, Json]:
-    """Return a section with the memory that it has grown to; `failed` are the tries before."""
+    """Return the spec with its memory request increased by the retry policy. `failures` lists the earlier attempts."""
     first = get_memory_bytes(spec)
     grown = None if first is None else retry.compute_amount("memory", first, failures)
     if grown in (None, first):

@@ -1,12 +1,18 @@
-"""The fields of a workflow, as people write them.
+"""The models and parsers for the fields that users write in a workflow.
 
-workflow.py  the top: name, version, parameters, defaults, tasks
-tasks.py     tasks, with what the defaults add: their fields (task_fields.py) and sections (task_sections.py)
-needs.py     the tasks that a task needs; with chains.py
-for_each.py  the items of a task
-repeat.py    a task that runs again and again
-policy.py    the rules for running a task
-params.py    parameters, their types and rules; with patterns.py
-date_formats.py  formats of `date` that have no field
-checks.py    checks that all fields share
+base.py             the base model, and the checks that all fields share
+workflow.py         the top-level fields, such as the name, parameters, defaults and tasks
+task.py             the fields that are common to all tasks
+task_parser.py      parses tasks, and applies the defaults
+kinds.py            the section for each kind of task, such as `env`, `stage`, `job` and `call`
+control_flow.py     `needs`, `for_each` and `repeat`
+policy.py           the rules for running a task, such as retries and timeouts
+params.py           parameters, with their types and constraints
+secrets.py          references to secrets
+data.py             waits, data sets and result caching
+external.py         jobs that another system runs
+schedule.py         the schedule of a workflow
+triggers.py         the event trigger of a workflow
+template_checks.py  checks for common mistakes in templates
+json_schema.py      the JSON Schema for editors
 """

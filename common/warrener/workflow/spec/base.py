@@ -1,7 +1,4 @@
-"""Checks that all fields of a workflow share.
-
-Fields that a person writes.
-"""
+"""The base model and the validation helpers that all workflow fields share."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ UNSUPPORTED_FIELDS = {
     "need": (),
     "for_each": (),
 }  # fmt: skip
-"""Planned fields that this version does not have. They are refused, so that no workflow relies on them."""
+"""Planned fields that are not implemented yet. They are rejected, so that no workflow comes to rely on them."""
 _MISPLACED_FIELD_HINTS = {
     "workflow": dict.fromkeys(
         ("on_site_lost", "requires", "prefer", "spread", "together"), "into defaults, or into a task"
@@ -39,19 +36,19 @@ _MISPLACED_FIELD_HINTS = {
     "job": {"site": "into the task, beside job:"},
     "env": {"site": "into the task, beside env:"},
 }
-"""Fields that are often written one level off, and where they belong."""
+"""Fields that are often written at the wrong level, each with a hint about where it belongs."""
 M = TypeVar("M", bound=BaseModel)
 
 
 class NameRule(NamedTuple):
-    """A pattern for names, and the sentence that explains it."""
+    """A pattern for valid names, and a description of it for error messages."""
 
     pattern: re.Pattern[str]
     description: str
 
 
 def validate_model(model: type[M], fields: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> M | None:
-    """Read fields as a model; None if that fails, with the problems added."""
+    """Validate `fields` as a model. On failure, add the errors to `problems` and return None."""
     try:
         return model.model_validate(fields)
     except ValidationError as error:
@@ -65,7 +62,7 @@ def validate_model(model: type[M], fields: Mapping[str, Json], path: JsonPath, p
 def reject_unsupported_fields(
     fields: Mapping[str, Json], level: str, path: JsonPath, problems: list[Problem]
 ) -> dict[str, Json]:
-    """Return the fields without those that are not built yet, or belong elsewhere; these become problems."""
+    """Remove unimplemented and misplaced fields, and add a problem for each. Return the remaining fields."""
     problems.extend(
         Problem((*path, name), f"'{name}' is not built yet; remove it, as this version could only ignore it")
         for name in fields
@@ -81,17 +78,17 @@ def reject_unsupported_fields(
 
 
 def validate_name(name: str, rule: NameRule, path: JsonPath, problems: list[Problem]) -> None:
-    """Add a problem if a name breaks its rule."""
+    """Add a problem if a name does not match its rule."""
     if not rule.pattern.fullmatch(name):
         problems.append(Problem(path, f"{name[:80]!r} is no name: {rule.description}"))
 
 
 class SpecModel(BaseModel):
-    """Fields that a person writes: an unknown one is an error."""
+    """The base class for fields that users write. An unknown field is an error."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
 def ensure_list(value: Json) -> Json:
-    """Read one value as a list of it."""
+    """Wrap a single value in a list, and return a list or tuple unchanged."""
     return value if isinstance(value, (list, tuple)) else [value]

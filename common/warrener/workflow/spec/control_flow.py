@@ -1,10 +1,9 @@
-"""`for_each`: a task that runs once for each item of a list.
+"""The task fields for control flow: `for_each`, `needs` and `repeat`.
 
-The needs of a task: other tasks, each with the end that it must come to.
-
-Chains of maps: `needs: [{task: resize, each: true}]` follows another task item by item.
-
-`repeat`: a task that runs again and again, each time with its output before.
+A task with `for_each` (a map) runs once for each item of a list. `needs` lists the upstream tasks, each with the
+outcome that it must have. A dependency such as `{task: resize, each: true}` chains two maps, so that the task follows
+the upstream task item by item. A task with `repeat` runs in a loop, and each iteration receives the output of the
+previous one.
 """
 
 from __future__ import annotations
@@ -58,26 +57,26 @@ def _validate_tolerance(value: int | str) -> int | str:
 
 
 class ForEachSpec(SpecModel):
-    """The fields of `for_each`."""
+    """The settings of a task that runs once for each item of a list."""
 
     over: Any = None
-    """The items: a list, or an expression that gives one."""
+    """The items, as a list or as an expression that evaluates to a list."""
     literal: bool = Field(default=False, strict=True)
-    """Whether the listed items are data, in which `{{` is plain text. The lines of a file always are."""
+    """Whether the listed items are data, in which `{{` is plain text. Items from a file are always data."""
     lines: str | None = None
-    """A file whose lines are the items. `attached` has replaced a file beside the workflow by them."""
+    """A file whose lines are the items. If the file is next to the workflow, the loader has already embedded it."""
     json_lines: str | None = None
     made_by: str | None = Field(default=None, min_length=1, max_length=128)
-    """The task that leaves that file in the run's folder."""
+    """The task that writes the item file to the run directory."""
     matrix: dict[str, Any] = Field(default={}, max_length=20)
-    """Every combination of these values is an item."""
+    """Named lists of values. Every combination of them is an item."""
     include: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
     exclude: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
     name: Annotated[str, AfterValidator(_validate_variable_name)] = Field(
         default="item", alias="as", pattern=r"^[A-Za-z_][A-Za-z0-9_]{0,63}$"
     )
     key: str | None = None
-    """An expression of the item; it names its task."""
+    """An expression that derives the item's key, which becomes part of the item's task name."""
     batch: int | None = Field(default=None, ge=1, le=100_000, strict=True)
     max_items: int = Field(default=1_000, ge=1, le=MAX_MAP_ITEMS, strict=True)
     max_parallel: int | None = Field(default=None, ge=1, le=MAX_MAP_ITEMS, strict=True)
@@ -86,7 +85,7 @@ class ForEachSpec(SpecModel):
 
     @property
     def templated_lists(self) -> dict[str, Json]:
-        """The written lists of items that contain templates, by their fields."""
+        """The literal item lists that contain templates, by field name."""
         lists = {} if self.literal else {
             "over": () if isinstance(self.over, str) else self.over,
             "matrix": {name: values for name, values in self.matrix.items() if not isinstance(values, str)},
@@ -96,13 +95,13 @@ class ForEachSpec(SpecModel):
 
     @property
     def files(self) -> dict[str, str]:
-        """The files that it names, by their fields."""
+        """The item files, by field name."""
         named = {"lines": self.lines, "json_lines": self.json_lines}
         return {field: file for field, file in named.items() if file is not None}
 
 
 def parse_for_each(raw: Json, path: JsonPath, problems: list[Problem]) -> ForEachSpec | None:
-    """Read `for_each`; a list or a text is short for `over`."""
+    """Parse `for_each`. A list or a string is short for `over`."""
     fields = raw if isinstance(raw, dict) else {"over": raw}
     found = validate_model(ForEachSpec, reject_unsupported_fields(fields, "for_each", path, problems), path, problems)
     if found is None:
@@ -122,7 +121,7 @@ def parse_for_each(raw: Json, path: JsonPath, problems: list[Problem]) -> ForEac
 
 
 def _validate_generated_file(for_each: ForEachSpec, path: JsonPath, problems: list[Problem]) -> None:
-    """Check the file that a task makes, as far as its templates allow."""
+    """Validate an item file that another task produces, as far as that is possible before rendering."""
     if len(for_each.files) != 1 or for_each.over is not None or for_each.matrix:
         problems.append(Problem(path, "made_by goes with one file: say lines: or json_lines:, and no other items"))
     for field, file in for_each.files.items():
@@ -134,7 +133,7 @@ def _validate_generated_file(for_each: ForEachSpec, path: JsonPath, problems: li
 
 
 class Dependency(NamedTuple):
-    """A task that another one needs, and the condition of that edge, as `warrener.scheduling.joins` reads it."""
+    """An upstream task and the condition of the edge, in the form that `warrener.scheduling.joins` expects."""
 
     task: str
     condition: str | None = None
@@ -145,10 +144,10 @@ def _normalize_cases(value: Json) -> Json:
 
 
 class DependencySpec(SpecModel):
-    """The long form of a need. `case` names one case of a switch, or several.
+    """The long form of a dependency.
 
-    `each`: the items of the task follow those of the other one, each by itself. `with_added`: also what the task has
-    added is needed; `warrener.workflow.planning.revision` sees to that.
+    `case` selects one or more cases of a switch. With `each`, the task follows the upstream task item by item. With
+    `with_added`, the task also depends on the tasks that the upstream task generates.
     """
 
     task: str
@@ -159,7 +158,7 @@ class DependencySpec(SpecModel):
 
 
 def parse_dependencies(raw: Json, path: JsonPath, problems: list[Problem]) -> tuple[Dependency, ...]:
-    """Read the `needs` of a task: names, or mappings with a condition."""
+    """Parse a task's `needs`, a list of task names or of mappings with a condition."""
     if not isinstance(raw, (list, tuple)):
         message = f"expected a list, got {describe_value(raw)}"
         problems.append(Problem(path, f"{message}; write [{raw}]" if isinstance(raw, str) else message))
@@ -194,7 +193,7 @@ def _parse_dependency(item: Json, path: JsonPath, problems: list[Problem]) -> De
 
 
 class MapChain(NamedTuple):
-    """The map whose items those of another one follow, the first map of the chain, and the name of their items."""
+    """A task's position in a chain of maps: its upstream map, the chain's first map, and the item variable's name."""
 
     upstream: str
     root: str
@@ -202,13 +201,13 @@ class MapChain(NamedTuple):
 
 
 ChainRoot = tuple[str, str] | None
-"""The first map of a chain, and the name of its items; None if there is no map."""
+"""The first map of a chain and the name of its item variable, or None if the chain has no map."""
 
 
 def find_map_chain(tasks: Mapping[str, Json], name: str, root_cache: dict[str, ChainRoot]) -> MapChain | None:
-    """Look along a chain of written tasks for its first map; None if there is no map.
+    """Follow a chain of `each` dependencies to its first map. Return None if the chain has no map.
 
-    `known` keeps what was found, by name: chains may be long, and each of their tasks asks.
+    `root_cache` caches the results by task name, because chains can be long and every task in a chain needs the result.
     """
     found, visited = None, list[str]()
     for current in _walk_chain(tasks, name):
@@ -226,7 +225,7 @@ def find_map_chain(tasks: Mapping[str, Json], name: str, root_cache: dict[str, C
 
 
 def _walk_chain(tasks: Mapping[str, Any], name: str) -> Iterator[str]:
-    """Yield a task, the one that it follows item by item, and so on."""
+    """Yield a task's name, then the name of the task that it follows item by item, and so on."""
     seen: set[str] = set()
     while name in tasks and name not in seen and isinstance(tasks[name], dict):
         yield name
@@ -237,17 +236,17 @@ def _walk_chain(tasks: Mapping[str, Any], name: str) -> Iterator[str]:
 
 
 FIRST_ITERATION_CONTEXT = {"iteration": 1, "former": None}
-"""The further names of a task with `repeat`, in its first iteration; `former` is the output of the one before."""
+"""The extra variables of a `repeat` task in its first iteration. `former` is the previous iteration's output."""
 
 
 class RepeatSpec(SpecModel):
-    """The fields of `repeat`."""
+    """The settings of a task that runs in a loop."""
 
     max: int = Field(ge=1, le=100_000, strict=True)
     until: str | None = None
-    """An expression; once it is true, the task has succeeded. It also knows `output`."""
+    """An expression that ends the loop successfully when it is true. It can refer to the latest `output`."""
     delay: Duration = timedelta()
 
     def to_dict(self) -> dict[str, int | float | str | None]:
-        """Return the fields as the row of a task keeps them."""
+        """Return the settings in the form in which they are stored with the task."""
         return {"max": self.max, "until": self.until, "delay_s": self.delay.total_seconds()}

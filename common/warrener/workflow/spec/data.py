@@ -1,6 +1,7 @@
-"""The data of a task: its `awaits`, `produces`, `cache` and `defer`, as JSON with their defaults and open templates.
+"""The data fields of a task: `awaits`, `produces`, `cache` and `defer`.
 
-`awaits`: the conditions outside its run that a task waits for.
+`awaits` lists conditions outside the run that the task waits for. All four fields are parsed to JSON with their
+defaults filled in and their templates left unrendered.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from warrener.workflow.templates.compiler import Template, compile_expression, c
 
 SELF_WORKFLOW = "self"
 EVENT_RETENTION = timedelta(days=30)
-"""How long the journal keeps events."""
+"""How long the event journal retains events."""
 
 
 def _validate_data_path(text: str) -> str:
-    """Check a path. The name of its data set is no template, so that the graph of data is known before any run."""
+    """Validate a partition path. The data set name must be literal, so that the data graph is known before any run."""
     validate_topic_name(text.partition("/")[0]) if TEMPLATE_OPEN in text else validate_partition_path(text)
     return text
 
@@ -65,7 +66,7 @@ _WindowText = Annotated[ShortText, AfterValidator(_validate_window)]
 
 
 class ConditionSpec(SpecModel):
-    """A condition. Its `timeout` counts from the first look, over all restarts."""
+    """The base class for wait conditions. `timeout` counts from the first check, and is not reset by restarts."""
 
     timeout: PositiveDuration | None = None
 
@@ -83,12 +84,16 @@ class _WindowConditionSpec(ConditionSpec):
 
 
 class RunsConditionSpec(_WindowConditionSpec):
-    """The runs of a workflow in a window."""
+    """Waits for the runs of a workflow within a window."""
 
     workflow: NameText
     runs: _WindowText
     before_first: Literal["ignore", "wait", "fail"] | None = None
-    """The default is `ignore` for earlier runs of the same workflow, so that its first run can start; else `fail`."""
+    """What to do if the window reaches back before the workflow's first run.
+
+    The default is `ignore` when a workflow waits for its own earlier runs, so that its first run can start. Otherwise
+    it is `fail`.
+    """
     skipped: Literal["ok", "fail"] = "fail"
     failed: Literal["fail", "wait"] = "fail"
 
@@ -99,7 +104,7 @@ class RunsConditionSpec(_WindowConditionSpec):
 
 
 class DatasetConditionSpec(_WindowConditionSpec):
-    """A partition of a data set, or one for each `day` or `time` of a window."""
+    """Waits for one partition of a data set, or for one partition per `day` or `time` in a window."""
 
     dataset: DataPath
     days: _WindowText | None = None
@@ -113,7 +118,7 @@ class DatasetConditionSpec(_WindowConditionSpec):
 
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
-        is_listed = TEMPLATE_OPEN in (self.times or "")  # its size is known only in a run
+        is_listed = TEMPLATE_OPEN in (self.times or "")  # The size of a templated list is known only at run time.
         text = "HOUR" if is_listed else self.days or self.times or "TODAY"
         window = parse_window(text)
         if (self.days and self.times) or window.counts_runs or (window.unit == "TODAY") == bool(self.times):
@@ -127,7 +132,7 @@ class DatasetConditionSpec(_WindowConditionSpec):
 
 
 class EventConditionSpec(ConditionSpec):
-    """Events: one of each name, or the `first` so many."""
+    """Waits for one event of each name, or for the number of events given in `first`."""
 
     event: Annotated[tuple[TopicName, ...], BeforeValidator(ensure_list)] = Field(min_length=1, max_length=20)
     key: ShortText | None = None
@@ -151,7 +156,7 @@ class _SensorSpec(ConditionSpec):
 
 
 class FileSensorSpec(_SensorSpec):
-    """A file or a folder whose size rests for `stable`, or that has its done-mark."""
+    """Waits for a file or directory, until its size is unchanged for `stable` or its `done` marker exists."""
 
     file: ShortText
     done: ShortText | None = None
@@ -164,7 +169,7 @@ class FileSensorSpec(_SensorSpec):
 
 
 class HttpSensorSpec(_SensorSpec):
-    """A URL that answers with 200."""
+    """Waits until a URL responds with status 200."""
 
     http: ShortText
 
@@ -183,24 +188,24 @@ CONDITION_SPECS: Mapping[str, type[ConditionSpec]] = {
     "http": HttpSensorSpec,
 }
 CONDITION_TEMPLATE_FIELDS = ("dataset", "times", "key", "file", "done", "http")
-"""The fields of conditions that may have templates."""
+"""The condition fields that may contain templates."""
 
 
 def get_condition_type(condition: Json) -> str | None:
-    """Return the field that says what a condition is about; None unless it has exactly one."""
+    """Return the field that identifies a condition's type, or None unless there is exactly one such field."""
     found = [name for name in CONDITION_SPECS if name in condition] if isinstance(condition, dict) else []
     return found[0] if len(found) == 1 else None
 
 
 MAX_CONDITIONS, MAX_PRODUCED_DATASETS, MAX_CHECKS = 20, 100, 50
-DEFER_TOKEN_ENV_VAR = "WARRENER_DEFER_TOKEN"  # noqa: S105 - its name
+DEFER_TOKEN_ENV_VAR = "WARRENER_DEFER_TOKEN"  # noqa: S105 - a variable name, not a secret
 CACHED_ENV_VAR = "WARRENER_CACHED"
 _DATA_ENV_VARS = {"defer": (DEFER_TOKEN_ENV_VAR, "{{ defer_token }}"), "cache": (CACHED_ENV_VAR, "1")}
 _ATTEMPT_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:RUN|TASK|ATTEMPT|CPUS|MEMORY|GPUS|WORKER)[A-Z_]*")
 
 
 class ProducedDatasetSpec(SpecModel):
-    """A partition that a task announces when it succeeds. A false one of `checks` blocks it; one of `warn` does not."""
+    """A partition that the task announces when it succeeds. A failed check in `checks` blocks it; `warn` only warns."""
 
     dataset: DataPath
     digest: ShortText | None = None
@@ -210,7 +215,7 @@ class ProducedDatasetSpec(SpecModel):
 
 
 class CacheSpec(SpecModel):
-    """The same work is done once within a scope, for as long as `ttl` says.
+    """Reuses the result of identical work within a scope, until `ttl` expires.
 
     The default scope is `project` for the automatic key, and `task` for an explicit key.
     """
@@ -229,14 +234,14 @@ class CacheSpec(SpecModel):
 
 
 class DeferSpec(SpecModel):
-    """A task may leave its end to an answer from outside. `every`: how often a framework is asked for its job."""
+    """Lets an external system complete the task later. `every` is the interval for polling an external job."""
 
     timeout: PositiveDuration | None = None
     every: PollInterval = timedelta(seconds=30)
 
 
 def validate_to_dict(model: type[BaseModel], raw: Json, path: JsonPath, problems: list[Problem]) -> dict[str, Json]:
-    """Return fields with their defaults, without those that are null; nothing if they have problems."""
+    """Validate fields and return them as JSON, with defaults and without nulls. Return `{}` if they are invalid."""
     try:
         return model.model_validate(raw).model_dump(mode="json", exclude_none=True)
     except ValidationError as error:
@@ -245,7 +250,7 @@ def validate_to_dict(model: type[BaseModel], raw: Json, path: JsonPath, problems
 
 
 def parse_awaits(raw: Json, path: JsonPath, problems: list[Problem]) -> list[dict[str, Json]]:
-    """Read conditions."""
+    """Parse the conditions in `awaits`."""
     found = []
     for item_path, condition in _enumerate_items(raw, MAX_CONDITIONS, (*path, "awaits"), problems):
         if (condition_type := get_condition_type(condition)) is None:
@@ -264,7 +269,7 @@ def parse_awaits(raw: Json, path: JsonPath, problems: list[Problem]) -> list[dic
 def parse_task_data(
     fields: Mapping[str, Json], kind: TaskKind, path: JsonPath, problems: list[Problem]
 ) -> dict[str, Json]:
-    """Read the data of a task; it is empty for most."""
+    """Parse the data fields of a task. The result is empty for most tasks."""
     products = _enumerate_items(fields.get("produces"), MAX_PRODUCED_DATASETS, (*path, "produces"), problems)
     data: dict[str, Json] = {
         "awaits": parse_awaits(fields.get("awaits"), path, problems),
@@ -316,7 +321,7 @@ def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: 
 
 
 def apply_data_settings(spec: dict[str, Json], kind: TaskKind, data: Mapping[str, Json]) -> dict[str, Json]:
-    """Return a section as its data needs it: a call starts only once, and a job gets its variables."""
+    """Adapt a task spec to `cache` and `defer`: a call gets `once`, and a job gets environment variables."""
     if kind is TaskKind.CALL and ("cache" in data or "defer" in data):
         return {**spec, "once": True}
     if kind is TaskKind.JOB and data.keys() & _DATA_ENV_VARS and isinstance(env := spec.get("env", {}), dict):
@@ -325,7 +330,7 @@ def apply_data_settings(spec: dict[str, Json], kind: TaskKind, data: Mapping[str
 
 
 class DataTemplate(NamedTuple):
-    """A template or an expression in the data of a task, and the names that only it knows."""
+    """A template or expression in a task's data fields, with the extra names that are defined only there."""
 
     path: JsonPath
     text: str
@@ -334,7 +339,7 @@ class DataTemplate(NamedTuple):
 
 
 def iter_data_templates(data: Mapping[str, Json]) -> Iterator[DataTemplate]:
-    """Yield the templates and expressions in the data of a task."""
+    """Yield the templates and expressions in a task's data fields."""
     awaited = ("awaited",) * ("awaits" in data)
     for n, entry in enumerate(data.get("awaits", ())):
         names = ("day",) * ("days" in entry) + ("time",) * ("times" in entry)
@@ -357,10 +362,15 @@ def iter_data_templates(data: Mapping[str, Json]) -> Iterator[DataTemplate]:
 
 
 def split_map_data(data: Mapping[str, Json], item: str | None, followed: Collection[str] = ()) -> dict[str, Json]:
-    """Return the parts of a packed section for this data.
+    """Return the `data` and `item_data` entries of an unresolved spec for a task's data fields.
 
-    Of a map, whose `item` has this name, each item has the fields and products that speak of it, of its output,
-    or of the map that is `followed` item by item.
+    For a map, a field or produced data set goes into `item_data` if it refers to the item, to the item's output, or to
+    an upstream map that the task follows.
+
+    Args:
+        data: The parsed data fields.
+        item: The name of the item variable, or None if the task is not a map.
+        followed: The names of the maps that the task follows item by item.
     """
     if item is None:
         return {"data": data} if data else {}

@@ -1,4 +1,7 @@
-"""The word `framework` of a task: a call of `NAME.launch` that defers. Its meaning is the same on every host."""
+"""The `framework` field of a task, which runs a job in an external system.
+
+The field is shorthand for a deferred call of `NAME.launch`. It has the same meaning on every host.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,12 @@ from warrener.workflow.spec.base import SpecModel, ensure_list
 from warrener.workflow.spec.data import validate_to_dict
 
 EXTERNAL_FIELD, LAUNCH_FUNCTION = "framework", "launch"
-TOKEN_ARGUMENT = "warrener-token"  # noqa: S105 - its name
+TOKEN_ARGUMENT = "warrener-token"  # noqa: S105 - an argument name, not a secret
 _FormatList = Annotated[tuple[NameText, ...], Field(max_length=20), BeforeValidator(ensure_list)]
 
 
 class ExternalJobSpec(SpecModel):
-    """A job of another system. `reads` and `writes` name its formats, in place of those of its adapter."""
+    """A job that an external system runs. `reads` and `writes` override the data formats that its adapter declares."""
 
     name: NameText
     args: dict[str, Any] = Field(default={})
@@ -30,7 +33,7 @@ class ExternalJobSpec(SpecModel):
 def convert_to_call(
     fields: Mapping[str, Json], timeout_s: float | None, path: JsonPath, problems: list[Problem]
 ) -> dict[str, Json] | None:
-    """Return the fields of a task with `call` and `defer`, which takes over its timeout; None if they are wrong."""
+    """Rewrite an external job as `call` and `defer`, moving the timeout to `defer`. Return None if it is invalid."""
     problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retry")
     external_spec = validate_to_dict(ExternalJobSpec, fields[EXTERNAL_FIELD], (*path, EXTERNAL_FIELD), problems)
     if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):

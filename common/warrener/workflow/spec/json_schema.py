@@ -1,9 +1,11 @@
-"""The JSON Schema of workflows, for editors; `Definition.parse` remains the judge.
+"""The JSON Schema of workflow files, for editors.
 
-A schema cannot say that needs exist or that a template is right, and editors show its `description`s: it is
-written by hand, and a test holds its fields against the models.
+`WorkflowDefinition.parse` remains authoritative, because a schema cannot check that dependencies exist or that
+templates are valid.
 
-The words for data and events in the JSON Schema of workflows: the names of their fields, and what they mean.
+Editors display the `description` texts, so most of the schema is written by hand, and a test compares its fields with
+the models. The schemas for data and event fields are derived from their models, and use the model docstrings as
+descriptions.
 """
 
 from __future__ import annotations
@@ -66,7 +68,7 @@ _TASK_NAME_REGEX = "^[A-Za-z0-9]([A-Za-z0-9._-]{0,126}[A-Za-z0-9])?$"
 
 
 def build_json_schema() -> Schema:
-    """Return the schema (draft 2020-12) of a workflow."""
+    """Return the JSON Schema (draft 2020-12) of a workflow file."""
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "Warrener workflow",

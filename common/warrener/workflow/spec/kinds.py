@@ -1,10 +1,11 @@
-"""The sections of tasks: `env`, `stage`, `job`, `call` and `switch`.
+"""The models for the kind-specific section of a task, such as `env`, `stage`, `job`, `call` and `switch`.
 
-A worker validates the body of an order with the same model that the definition was checked with. In a definition, text
-may still hold templates. The validation context `unrendered` skips checks of their unknown values. The rendered section
-is checked again, without that context.
+A worker validates the payload of a dispatch with the same model that validated the definition. In a definition, strings
+may still contain templates, so the validation context `UNRENDERED_CONTEXT` skips the checks of those values. The
+rendered spec is validated again without that context.
 
-A job's demands on its target: `resources: {cpus: 4, memory: 8GiB, time: 2h}`, and `options: {partition: gpu}`.
+This module also defines what a job can request from its target, such as `resources: {cpus: 4, memory: 8GiB, time: 2h}`
+and `options: {partition: gpu}`.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 MIN_RESOURCE_BYTES: Final = 1024**2
-"""Less memory or disk than this is a forgotten unit."""
+"""A memory or disk request below this size is assumed to be missing its unit."""
 MAX_RESOURCE_BYTES: Final = 1024**5
 
 BATCH_OPTION_PATTERNS: Final = {
@@ -48,12 +49,14 @@ BATCH_OPTION_PATTERNS: Final = {
     "account": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}"),
     "gpu": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
 }
-"""The options of batch systems that jobs may choose, with what their values look like. They become parts of a command,
-so none begins with `-`, or has a space or a comma."""
+"""The batch system options that a job may set, each with the pattern for its value.
+
+The values become part of a command line, so they cannot start with `-` or contain spaces or commas.
+"""
 
 
 def validate_batch_option(name: str, value: str) -> None:
-    """Raise ValueError unless this is an option of a batch system, with a value that it may have."""
+    """Raise `ValueError` unless `name` is a known batch system option and `value` is valid for it."""
     if name not in BATCH_OPTION_PATTERNS:
         suggestion = suggest_name(name, BATCH_OPTION_PATTERNS)
         raise ValueError(
@@ -70,7 +73,7 @@ def _validate_batch_options(value: dict[str, str]) -> dict[str, str]:
 
 
 BatchOptions = Annotated[dict[str, str], AfterValidator(_validate_batch_options)]
-"""The options of a job for its batch system."""
+"""A job's options for its batch system."""
 
 
 def _parse_size(value: Any) -> Any:
@@ -108,27 +111,27 @@ def _reject_template(value: Any) -> Any:
 
 
 ByteSize = Annotated[int, AfterValidator(_validate_size_range), BeforeValidator(_parse_size)]
-"""A number of bytes, which people write with a unit."""
+"""A size in bytes, which users write with a unit."""
 
 
 class ResourcesSpec(BaseModel):
-    """The resources that one attempt asks for; None: as they come."""
+    """The resources that one attempt requests. None means the target's default."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     cpus: Annotated[float, Field(ge=0.01, le=100_000, allow_inf_nan=False)] | None = None
-    """Cores; 0.5 is half the time of one."""
+    """The number of CPU cores. 0.5 means half the time of one core."""
     memory: Annotated[ByteSize, BeforeValidator(_reject_auto)] | None = None
-    """For all of its processes together."""
+    """The total memory for all of the job's processes."""
     gpus: Annotated[int, Field(ge=0, le=1_000), BeforeValidator(_require_gpu_count)] | None = None
     disk: ByteSize | None = None
-    """Room for the files that it writes."""
+    """The disk space for the files that the job writes."""
     nodes: Annotated[int, Field(ge=1, le=100_000)] | None = None
-    """Hosts of a cluster; memory, GPUs and disk are those of each."""
+    """The number of cluster nodes. `memory`, `gpus` and `disk` apply per node."""
     tasks: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
-    """The processes that `srun` or `mpirun` start in it, each with `cpus`; default one for each node."""
+    """The number of processes that `srun` or `mpirun` starts, each with `cpus` cores. The default is one per node."""
     time: Annotated[PositiveDuration, BeforeValidator(_reject_template)] | None = None
-    """The `timeout` of the task, in the words of clusters. It becomes a part of the task's policy."""
+    """The batch system term for the task's `timeout`. It is moved to the task's policy."""
 
     @model_validator(mode="after")
     def _validate_task_count(self) -> Self:
@@ -137,32 +140,32 @@ class ResourcesSpec(BaseModel):
         return self
 
     def to_resources(self) -> JobResources:
-        """Return them as a target takes them; the time goes its own way."""
+        """Return the resources in the form that a target accepts. `time` is passed separately, as the timeout."""
         return JobResources(self.cpus, self.memory, self.gpus, self.disk, self.nodes, self.tasks)
 
 
 UNRENDERED_CONTEXT = {"unrendered": True}
-"""The validation context of a section whose templates are not rendered."""
+"""The validation context for a spec whose templates have not been rendered yet."""
 
 LITERAL_FIELDS = {
     TaskKind.ENV: {"lock"},
     TaskKind.STAGE: set[str](),
     TaskKind.JOB: {"shell", "files", "target", "program", "options"},
     TaskKind.CALL: set[str](),
-    TaskKind.SWITCH: {"on", "cases", "default"},  # bare expressions
+    TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.WORKFLOW: {"name"},
     TaskKind.APPROVE: {"fields"},
 }
-"""Fields without templates: programs are full of braces."""
+"""The fields of each kind that are never rendered as templates, mostly because source code is full of braces."""
 
 MAX_FILES_BYTES = 256 * 1024
-"""How large the `files` of a job may be together; larger data is staged."""
+"""The maximum total size of a job's `files`. Larger data must be staged."""
 _MAX_GLOB_PATTERNS = 20
-"""How many inputs, or outputs, of a job may have a `*`: its worker compares each with all names of a folder."""
+"""The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
 _MAX_PATH_DEPTH = 100
 
 STAGE_SCHEMES = {"file": True, "http": False, "https": False, "sftp": True, "scp": True}
-"""The schemes of URLs that `stage` knows, each with whether it can also be a destination."""
+"""The URL schemes that `stage` supports, each with whether it can also be a destination."""
 
 _REQUIREMENT_PATTERN = re.compile(
     r"""
@@ -174,16 +177,16 @@ _REQUIREMENT_PATTERN = re.compile(
     re.VERBOSE | re.ASCII,
 )
 _PIP_OPTION_PATTERN = re.compile(r"[\x00-\x08\n-\x1f\x85\u2028\u2029]|\s-|\\\Z")
-"""What pip would read as an option in a requirements file: another line, a word with a dash, or a continued line."""
+"""Matches what pip could read as an option in a requirements file: a new line, a dash or a line continuation."""
 _PYTHON_MINOR_VERSIONS = range(7, 31)
 _FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
 _ENV_NAME_REGEX = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
 APPLICATION_NAME_REGEX = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
-"""The names of programs that the targets file describes."""
+"""The pattern for the names of the applications in the targets file."""
 
 
 def _coerce_to_string(value: Any) -> Any:
-    """Turn the number of a whole-value template into the text that a command line needs."""
+    """Convert a number or boolean, which a whole-value template can produce, to a string for the command line."""
     if isinstance(value, bool):
         return "true" if value else "false"
     return str(value) if isinstance(value, (int, float)) else value
@@ -196,7 +199,7 @@ def _reject_nul(value: str) -> str:
 
 
 def validate_relative_path(value: str, info: ValidationInfo) -> str:
-    """Check that a path lies below the directory that it is relative to, and return it normalized."""
+    """Check that a relative path stays inside its base directory, and return it normalized."""
     if _is_unrendered(info, value):
         return value
     parts = value.split("/")
@@ -216,16 +219,16 @@ ProcessText = Annotated[str, BeforeValidator(_coerce_to_string), AfterValidator(
 RelativePath = Annotated[str, AfterValidator(validate_relative_path)]
 EnvName = Annotated[str, StringConstraints(pattern=_ENV_NAME_REGEX)]
 CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]{0,126}[A-Za-z0-9])?$")]
-"""The name of a case; the same letters as in the name of a task."""
+"""The name of a switch case. It may contain letters, digits, `_` and `-`."""
 
 
 class KindSpec(BaseModel):
-    """The base of all sections: frozen, and an unknown field is an error."""
+    """The base class for the kind-specific sections. Instances are immutable, and an unknown field is an error."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
 
     def to_payload(self) -> dict[str, Json]:
-        """Return the section as the JSON of an order, without fields that have their default."""
+        """Return the spec as the JSON payload of a dispatch, without the fields that have their default values."""
         return self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
 
 
@@ -249,31 +252,33 @@ def _validate_python_version(value: str, info: ValidationInfo) -> str:
 
 
 class EnvSpec(KindSpec):
-    """An environment to build, or to find built: the packages, or a lock file of them."""
+    """An environment to build or reuse, defined by a list of packages or by a lock file."""
 
     manager: Literal["venv"] = "venv"
     requirements: tuple[Annotated[str, AfterValidator(_validate_requirement)], ...] = Field(
         default=(), max_length=10_000
     )
     lock: str | None = Field(default=None, max_length=MAX_FILES_BYTES)
-    """The text of a lock file (requirements with hashes); wins over `requirements`. Never a template."""
+    """The text of a lock file (requirements with hashes). It overrides `requirements`, and is never a template."""
     python: Annotated[str, AfterValidator(_validate_python_version)] | None = None
-    """The version of Python, such as "3.11"; None: the worker's own."""
+    """The Python version, such as "3.11". None means the worker's own version."""
 
     def to_payload(self) -> dict[str, Json]:
-        return {"manager": self.manager, **super().to_payload()}  # the one field that chooses the builder
+        # `manager` is always included, because it selects the builder.
+        return {"manager": self.manager, **super().to_payload()}
 
 
 class StageItemSpec(KindSpec):
-    """A file or a folder to bring. At least one side has a scheme; the other is a path below the run's folder.
+    """A file or directory to transfer.
 
-    A `to` that ends with a slash is a folder. Then `from` ends with one too, or has a `*` for any characters of a name.
+    At least one side must be a URL. The other side may be a path inside the run directory. If `to` ends with a slash,
+    it is a directory, and `from` must either end with a slash too or contain a `*` wildcard.
     """
 
     source: str = Field(alias="from", min_length=1, max_length=8192)
     to: str = Field(min_length=1, max_length=8192)
     sha256: str | None = None
-    """The checksum of an incoming file."""
+    """The expected checksum of an incoming file."""
 
     @property
     def is_incoming(self) -> bool:
@@ -307,7 +312,7 @@ class StageItemSpec(KindSpec):
         return self
 
     def _validate_directory(self) -> None:
-        """Raise ValueError unless `from` names many files, and can."""
+        """Raise `ValueError` unless `from` refers to multiple files and its scheme supports that."""
         if self.source.startswith(("http:", "https:")) or not (self.source.endswith("/") or "*" in self.source):
             raise ValueError(f"{self.to[:80]!r} names a folder: add the name of the file")
         if self.source.startswith("scp:") or self.to.startswith("scp:"):
@@ -332,7 +337,7 @@ def _validate_url(location: str, *, is_source: bool) -> None:
 
 
 class StageSpec(KindSpec):
-    """Files to bring, in order. In a workflow: the list itself."""
+    """The files to transfer, in order. In a workflow file, the list is written directly under `stage`."""
 
     items: tuple[StageItemSpec, ...] = Field(min_length=1, max_length=10_000)
 
@@ -343,7 +348,7 @@ class StageSpec(KindSpec):
 
 
 class BuiltEnvironment(BaseModel):
-    """The output of an env task, as the input of a job."""
+    """The output of an env task, which a job receives as input."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -354,7 +359,7 @@ class BuiltEnvironment(BaseModel):
 
 
 def _expand_shell(value: Any) -> Any:
-    """Replace the field `shell` by the command that runs the script."""
+    """Replace the `shell` field with the `argv` that runs the script."""
     if not isinstance(value, dict) or "shell" not in value:
         return value
     script = value["shell"]
@@ -371,7 +376,7 @@ def _expand_shell(value: Any) -> Any:
 
 
 class HookSpec(KindSpec):
-    """A further command of a job, in the same folder and with the same environment variables."""
+    """An additional command of a job. It runs in the same directory and with the same environment variables."""
 
     argv: tuple[ProcessText, ...] = Field(min_length=1, max_length=10_000)
 
@@ -382,32 +387,32 @@ class HookSpec(KindSpec):
 
 
 class BeforeHookSpec(HookSpec):
-    """The command before the main one, which does not run if this one fails."""
+    """A command that runs before the main command. If it fails, the main command does not run."""
 
     skip_exit: int | None = Field(default=None, ge=1, le=255, strict=True)
-    """With this exit code the task has succeeded, and no further part runs."""
+    """If the command exits with this code, the task succeeds and no further command runs."""
 
 
 class AfterHookSpec(HookSpec):
-    """The command after the main one."""
+    """A command that runs after the main command."""
 
     always: bool = Field(default=False, strict=True)
-    """Whether it also runs if `before` has failed."""
+    """Whether the command also runs if `before` has failed."""
     decides: bool = Field(default=False, strict=True)
-    """Whether its exit code is that of the attempt, whatever the main command did."""
+    """Whether the command's exit code becomes the attempt's exit code, regardless of the main command's result."""
     timeout: PositiveDuration = timedelta(seconds=DEFAULT_AFTER_TIMEOUT_S)
 
 
 class CheckpointSpec(KindSpec):
-    """How a job saves its state, so that its next attempt goes on from there."""
+    """How a job saves its state, so that its next attempt can resume from it."""
 
     signal: Literal["USR1", "USR2", "INT", "TERM", "HUP"] = "USR1"
-    """The signal that asks the main command to save its state."""
+    """The signal that requests the main command to save its state."""
     grace: PositiveDuration = timedelta(minutes=1)
-    """How long it may take for that once its timeout is over."""
+    """How long the job may take to save its state after its timeout has expired."""
     every: PositiveDuration | None = None
     exit: int | None = Field(default=None, ge=1, le=255, strict=True)
-    """The exit code by which it asks to be continued; that is no failure."""
+    """The exit code with which the job requests another attempt. It does not count as a failure."""
 
 
 def _validate_target_name(value: str) -> str:
@@ -417,30 +422,32 @@ def _validate_target_name(value: str) -> str:
 
 
 class SetupSpec(KindSpec):
-    """The steps before each command of a job: lines of shell, and then modules that are loaded."""
+    """The setup before each command of a job: shell lines to run, and then environment modules to load."""
 
     init: tuple[str, ...] = ()
     modules: tuple[str, ...] = ()
 
 
 class JobSpec(KindSpec):
-    """A command to run in the run's folder.
+    """A command to run in the run directory.
 
-    `shell` becomes the `argv` that runs the script.
-    `files` are written into the run's folder before the command starts. In a workflow, `environment` names an
-    env task; in an order it is that task's output. A workflow may name a `program` of the targets file instead of a
-    command; an order has its `argv`, and the `setup` that the file says.
+    `shell` is converted to the `argv` that runs the script. `files` are written to the run directory before the command
+    starts.
+
+    Two fields differ between a workflow file and a dispatch. In a workflow, `environment` is the name of an env task,
+    and in a dispatch it is that task's output. A workflow may name a `program` from the targets file instead of a
+    command, and the dispatch then has that application's `argv` and `setup`.
     """
 
     argv: tuple[ProcessText, ...] = Field(min_length=1, max_length=10_000)
-    """That of a program is its name, until the run is planned."""
+    """The command and its arguments. With `program`, it holds the application's name until the run is planned."""
     program: Annotated[str, StringConstraints(pattern=APPLICATION_NAME_REGEX)] | None = None
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
-    """The arguments of `program`."""
+    """The arguments for `program`."""
     env: dict[EnvName, ProcessText] = Field(default_factory=dict)
-    """Plain values. A worker never resolves them, whatever they look like."""
+    """Plain environment variables. A worker never resolves them as secrets, whatever they look like."""
     secrets: dict[EnvName, SecretReference] = Field(default_factory=dict)
-    """The variables that the worker reads from its secrets. A workflow writes them in `env`; see `secrets.py`."""
+    """The variables that the worker fills from its secrets. A workflow declares them in `env`; see `secrets.py`."""
     environment: BuiltEnvironment | None = None
     files: dict[RelativePath, str] = Field(default_factory=dict)
     before: BeforeHookSpec | None = None
@@ -448,15 +455,15 @@ class JobSpec(KindSpec):
     checkpoint: CheckpointSpec | None = None
     resources: ResourcesSpec = ResourcesSpec()
     inputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
-    """Files and folders below the run's folder that it needs; `*` stands for any letters but `/`."""
+    """The files and directories in the run directory that the job needs. `*` matches any characters except `/`."""
     outputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
-    """Files and folders that appear there once it has succeeded."""
+    """The files and directories that appear in the run directory when the job has succeeded."""
     target: Annotated[str, AfterValidator(_validate_target_name)] | None = None
-    """The target that it runs on; None: any worker of jobs without a target of its own."""
+    """The target to run on. None means any job worker that does not serve a named target."""
     options: BatchOptions = Field(default={})
     setup: SetupSpec | None = None
     code: DigestText | None = None
-    """The pack of its workflow."""
+    """The digest of the workflow's code package."""
 
     @model_validator(mode="before")
     @classmethod
@@ -483,7 +490,7 @@ class JobSpec(KindSpec):
 
     @property
     def declares_files(self) -> bool:
-        """Whether it works in a folder of its own."""
+        """Whether the job declares inputs or outputs, and therefore runs in its own directory."""
         return bool(self.inputs or self.outputs)
 
     @model_validator(mode="after")
@@ -510,10 +517,10 @@ def _validate_function_name(value: str) -> str:
 
 
 class CallSpec(KindSpec):
-    """A function of a user's own worker: `app.function`, with keyword arguments.
+    """A call of `app.function` with keyword arguments, in a user's own worker.
 
-    `once`: each attempt must start only once, so it is claimed before. Another attempt follows a lost one, unless
-    `on_lost` says otherwise.
+    With `once`, each attempt starts at most once, because the worker claims it first. A lost attempt is still followed
+    by another attempt, unless `on_lost` says otherwise.
     """
 
     function: Annotated[str, AfterValidator(_validate_function_name)]
@@ -526,10 +533,11 @@ class CallSpec(KindSpec):
 
 
 class SwitchSpec(KindSpec):
-    """A choice of exactly one case, without any work.
+    """A task that selects exactly one case and does no other work.
 
-    `on`: an expression whose value, as text, is looked up in `cases`. Without it, `cases` has expressions, and the
-    first true one is chosen. `default` is the case for all others; without it, a switch that fits no case fails.
+    `on` is an expression whose value is converted to a string and looked up in `cases`. Without `on`, the keys of
+    `cases` are conditions, and the first true condition is selected. `default` is selected if no case matches. Without
+    a default, the switch then fails.
     """
 
     on: str | None = Field(default=None, min_length=1)
@@ -538,16 +546,16 @@ class SwitchSpec(KindSpec):
 
 
 class SubWorkflowSpec(KindSpec):
-    """A run of another workflow, with its parameters. In a workflow: `workflow: name` and `params` beside it."""
+    """A run of a sub-workflow. In a workflow file, it is written as `workflow: name`, with `params` next to it."""
 
     name: str = Field(min_length=1, max_length=64)
     params: dict[str, Json] = Field(default_factory=dict)
     digest: str = ""
-    """That of the other workflow, so that a task says something else once it is mended."""
+    """The sub-workflow's digest. It is included so that the task's spec changes when the sub-workflow is revised."""
 
 
 class ApprovalSpec(KindSpec):
-    """The questions to a person: fields with the same rules as parameters. The answer is the output."""
+    """The input that an approval requests. The fields follow the rules for parameters, and become the output."""
 
     fields: dict[str, Json] = Field(min_length=1, max_length=100)
 
@@ -561,4 +569,4 @@ KIND_SPECS: dict[TaskKind, type[KindSpec]] = {
     TaskKind.WORKFLOW: SubWorkflowSpec,
     TaskKind.APPROVE: ApprovalSpec,
 }
-"""The section of each kind; its name in a workflow is the kind."""
+"""The spec model for each task kind. In a workflow file, the section is named after the kind."""

@@ -1,15 +1,14 @@
-r"""The parameters of a workflow, and the rules that their values keep.
+r"""The parameters of a workflow, and the validation of their values.
 
-The same rules hold for defaults, for choices and for the values of a run. They see the form of a value alone: whether a
-file is there, a host may be reached, or a secret exists, the worker finds out that uses it.
+The same rules apply to defaults, to choices and to the values given for a run. They check only the form of a value.
+Whether a file exists, a host may be contacted or a secret is available is determined by the worker that uses it.
 
-Patterns that people write for the values of parameters.
+User-defined patterns are matched by Rust's regex engine, which runs in linear time. Python's engine is never used,
+because some patterns make it backtrack indefinitely. Compiling a pattern also takes time: counted repetitions are
+expanded, and a Unicode `\w` is a large table. `\w`, `\d` and `\s` therefore match only ASCII, and the expanded length
+is limited.
 
-They are matched by the regular expressions of Rust, in a time that grows with the text alone, and never by Python's,
-which some patterns keep busy for ever. Reading a pattern takes time, too: each repetition by a number is written out,
-and a `\w` of all scripts is a large table. So `\w`, `\d` and `\s` mean ASCII, and the written-out form is bounded.
-
-Values for each place where a workflow is used, such as prod: they replace the defaults of its parameters.
+The top-level `values` field holds named sets of values, such as `prod`, which override the parameter defaults.
 """
 
 from __future__ import annotations
@@ -41,9 +40,9 @@ from warrener.core.validation import (
 from warrener.workflow.spec.base import NameRule, SpecModel, validate_model, validate_name
 
 MAX_MATCH_LENGTH = 10_000
-"""The longest text that is matched."""
+"""The maximum length of a string that is matched against a pattern."""
 MAX_EXPANDED_PATTERN_LENGTH = 2_000
-"""How long the patterns of a workflow may be together, once their repetitions are written out."""
+"""The maximum total length of a workflow's patterns after their counted repetitions are expanded."""
 
 _ASCII_CLASSES = {
     "w": "[0-9A-Za-z_]", "W": "[^0-9A-Za-z_]", "d": "[0-9]", "D": "[^0-9]", "s": r"[\t-\r ]", "S": r"[^\t-\r ]",
@@ -55,11 +54,15 @@ _FLAGS_PATTERN = re.compile(r"\(\?[A-Za-z-]+[:)]")
 
 
 class InvalidPatternError(ValueError):
-    """A pattern that cannot be taken; the text says why."""
+    """A pattern is invalid or not supported. The message gives the reason."""
 
 
 def matches_pattern(pattern: str, text: str) -> bool:
-    """Tell whether a pattern describes the whole of a text of at most `MAX_MATCH_LENGTH` characters; raises BadPattern."""
+    """Return whether `pattern` matches all of `text`, which has at most `MAX_MATCH_LENGTH` characters.
+
+    Raises:
+        InvalidPatternError: If the pattern is invalid or not supported.
+    """
     try:
         _compile_pattern(pattern).validate_python(text)
     except ValidationError:
@@ -68,12 +71,12 @@ def matches_pattern(pattern: str, text: str) -> bool:
 
 
 def validate_pattern(pattern: str) -> None:
-    """Raise BadPattern unless the pattern can be used."""
+    """Raise `InvalidPatternError` if the pattern is invalid or not supported."""
     _compile_pattern(pattern)
 
 
 def estimate_expanded_length(pattern: str) -> int:
-    """Return an upper bound of the length of a pattern, in signs and classes, with its repetitions written out."""
+    """Return an upper bound for a pattern's length, in characters and classes, with counted repetitions expanded."""
     single, nested = len(pattern), 1
     for before, numbers in _REPETITION_PATTERN.findall(pattern):
         max_repeats = max((int(number) for number in re.findall("[0-9]+", numbers)), default=1)
@@ -90,7 +93,8 @@ def _compile_pattern(pattern: str) -> SchemaValidator:
         raise InvalidPatternError("flags such as (?i) are not taken; write both cases, as in [A-Za-z]")
     if re.search(r"\\[pP]", pattern):
         raise InvalidPatternError(r"classes such as \p{L} are not taken; write the letters, as in [a-zà-ÿ]")
-    _build_validator(pattern)  # alone first: `a)|(b` would be right within other parentheses
+    # Compile it on its own first, because `a)|(b` would be valid inside the added parentheses.
+    _build_validator(pattern)
     return _build_validator(rf"\A(?:{pattern})\z")
 
 
@@ -121,7 +125,7 @@ _PYTHON_TYPES: dict[ParamType, tuple[type, ...]] = {
     "secret": (str,),
 }
 STRING_PARAM_TYPES: frozenset[ParamType | None] = frozenset({"string", "file", "url", "secret"})
-"""The types whose values are text."""
+"""The parameter types whose values are strings."""
 _NUMERIC_PARAM_TYPES = ("integer", "number")
 _TYPE_DESCRIPTIONS = {
     "boolean": "true or false", "string": "text", "integer": "a whole number", "number": "a number",
@@ -141,11 +145,11 @@ def _validate_bound(value: Json) -> Json:
 
 
 NumericBound = Annotated[int | float, PlainValidator(_validate_bound)]
-"""A number as it was written: 3 stays 3 in a sentence."""
+"""A number that keeps its type, so that 3 is not shown as 3.0 in error messages."""
 
 
 class ParamSpec(SpecModel):
-    """A parameter. Without a default and without `required: false`, each run must give it."""
+    """A parameter declaration. The parameter is required unless it has a default or `required: false`."""
 
     type: ParamType | None = None
     default: Json = None
@@ -160,7 +164,7 @@ class ParamSpec(SpecModel):
 def parse_params(
     raw_params: Mapping[str, Json], problems: list[Problem], base_path: JsonPath = PARAMS_PATH
 ) -> dict[str, ParamSpec]:
-    """Read the parameters of a workflow, or other values that keep the same rules; `place`: where they stand."""
+    """Parse the parameters of a workflow, or other fields with the same rules that are located at `base_path`."""
     patterns = [spec.get("pattern") for spec in raw_params.values() if isinstance(spec, dict)]
     if (
         sum(estimate_expanded_length(pattern) for pattern in patterns if isinstance(pattern, str))
@@ -181,9 +185,12 @@ def resolve_params(
     base_path: JsonPath = PARAMS_PATH,
     label: str = "parameter",
 ) -> dict[str, Json]:
-    """Return values with the defaults of the others; raises InvalidWorkflow with all their problems.
+    """Validate the given values, and return them together with the defaults of the other parameters.
 
-    `place` and `word`: what the sentences say of them.
+    `base_path` and `label` determine how error messages refer to the values.
+
+    Raises:
+        InvalidWorkflowError: If a value is unknown, invalid or missing. The error lists all problems.
     """
     filled: dict[str, Json] = {}
     problems = [
@@ -210,7 +217,7 @@ def resolve_params(
 
 
 def _parse_param(name: str, spec: Json, problems: list[Problem], base_path: JsonPath) -> ParamSpec:
-    """Read a parameter: a mapping describes it, any other value is its default and fixes its type."""
+    """Parse one parameter. A mapping is a full declaration. Any other value is the default, and implies the type."""
     path: JsonPath = (*base_path, name)
     validate_name(name, _PARAM_NAME_RULE, path, problems)
     if not isinstance(spec, dict):
@@ -240,7 +247,7 @@ def _infer_type_from_rules(param: ParamSpec) -> ParamType | None:
 
 
 def _find_contradictions(param: ParamSpec, path: JsonPath) -> list[Problem]:
-    """Return the rules of a parameter that cannot be kept."""
+    """Return a problem for each constraint of a parameter that is invalid or cannot be satisfied."""
     found: list[Problem] = []
     if param.type not in _NUMERIC_PARAM_TYPES:
         found += [
@@ -276,7 +283,7 @@ def _has_type(value: Json, types: tuple[type, ...]) -> bool:
 
 
 def validate_param_value(spec: ParamSpec, value: Json, path: JsonPath) -> list[Problem]:
-    """Return how a value breaks the rules of its parameter; null is taken if the parameter is not required."""
+    """Return the problems of a value for a parameter. None is valid unless the parameter is required."""
     if value is None and not spec.required:
         return []
     if spec.type is not None and not _has_type(value, _PYTHON_TYPES[spec.type]):
@@ -288,7 +295,7 @@ def validate_param_value(spec: ParamSpec, value: Json, path: JsonPath) -> list[P
 
 
 def _find_violation(spec: ParamSpec, value: Json) -> str | None:
-    """Return the first rule that a value of the right type breaks."""
+    """Return the message for the first constraint that a correctly typed value violates, or None."""
     if spec.type in _VALUE_VALIDATORS and (message := _VALUE_VALIDATORS[spec.type](value)):
         return message
     if spec.min is not None and value < spec.min:
@@ -309,7 +316,7 @@ def _validate_pattern_match(pattern: str, value: str) -> str | None:
 
 
 def _validate_choice(choices: tuple[Json, ...], value: Json, path: JsonPath) -> list[Problem]:
-    encoded = dump_json(value)  # tells 1 from true, and 1 from "1"
+    encoded = dump_json(value)  # Comparing JSON distinguishes 1 from true and from "1".
     if any(dump_json(choice) == encoded for choice in choices):
         return []
     listed = ", ".join(
@@ -320,7 +327,7 @@ def _validate_choice(choices: tuple[Json, ...], value: Json, path: JsonPath) -> 
     return [Problem(path, f"expected one of {listed}{more}, got {describe_value(value)}", value, choices)]
 
 
-# ── the forms of files, URLs and secrets ────────────────────────────────────────────────────────────────────────
+# ── Validation of file, URL and secret values ───────────────────────────────────────────────────────────────
 
 
 def _validate_file_value(value: str) -> str | None:
@@ -331,7 +338,7 @@ def _validate_file_value(value: str) -> str | None:
 
 
 def _validate_url_value(value: str) -> str | None:
-    """Check what the worker's transfer checks first; the addresses of the host are known there alone."""
+    """Apply the same initial checks as a worker's transfer. Only the worker can check the host's addresses."""
     try:
         url = urlsplit(value)
         if url.username is not None or url.password is not None:
@@ -341,12 +348,12 @@ def _validate_url_value(value: str) -> str | None:
         is_valid = False
     if is_valid and not _INVALID_URL_CHAR_PATTERN.search(value):
         return None
-    got = "" if "@" in value else f", got {describe_value(value)}"  # before that sign may be a password
+    got = "" if "@" in value else f", got {describe_value(value)}"  # The text before an "@" may be a password.
     return f"expected a URL, as https://host/path{got}"
 
 
 def _validate_secret_value(value: str) -> str | None:
-    """Never repeat the value: somebody may have written the secret itself."""
+    """Validate a secret reference. The message never includes the value, which may be the secret itself."""
     if is_secret_reference(value):
         return None
     return "expected the name of a secret, as secret://NAME: its value stays in a file of the workers"
@@ -362,7 +369,10 @@ _VALUE_VALIDATORS: dict[ParamType | None, Callable[[str], str | None]] = {
 def apply_env_values(
     params: dict[str, ParamSpec], values: Mapping[str, Mapping[str, Json]], chosen: str | None, problems: list[Problem]
 ) -> dict[str, ParamSpec]:
-    """Return the parameters with the chosen values. All are checked: a mistake for prod shows on a laptop."""
+    """Return the parameters with the `chosen` set of values as their defaults.
+
+    All sets are validated, so that a mistake in the production values already shows up on a laptop.
+    """
     for env, given in values.items():
         for name, value in given.items():
             if name in params:

@@ -1,6 +1,7 @@
-"""The policy of a task: the rules for running it.
+"""The policy of a task, which holds the rules for running it.
 
-The fields that say where a task may run, and where it would rather: `requires`, `prefer`, `spread`, `together`.
+This includes the placement fields, which say where a task may run and where it should preferably run: `requires`,
+`prefer`, `spread` and `together`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.templates.requirements import parse_requirement
 
 MAX_PLACEMENT_RULES = 16
-"""The most requirements of a task, and the most preferences."""
+"""The maximum number of requirements of a task, and also the maximum number of its preferences."""
 
 
 def _validate_requirement(text: str) -> str:
@@ -47,7 +48,10 @@ RequirementList = Annotated[
 
 
 class PreferenceSpec(SpecModel):
-    """A wish: a worker for which it is not true counts as `weight` seconds slower. A negative weight is an aversion."""
+    """A placement preference. A worker that does not satisfy it is treated as `weight` seconds slower.
+
+    A negative weight avoids the workers that satisfy the condition.
+    """
 
     model_config = ConfigDict(serialize_by_alias=True)
 
@@ -66,7 +70,10 @@ PreferenceList = Annotated[
 
 
 class SpreadSpec(SpecModel):
-    """The tasks of a run that say this keep apart: at most `max` at a time in one place, or `weight` seconds each."""
+    """Spreads the tasks of a run that have this field across locations, such as hosts.
+
+    At most `max` of them run in one location at a time, or each one already there adds a penalty of `weight` seconds.
+    """
 
     over: Literal["run"] = "run"
     by: AttributeName = "host"
@@ -75,7 +82,10 @@ class SpreadSpec(SpecModel):
 
 
 class AffinitySpec(SpecModel):
-    """A task runs where some of its needs ran; without `with`, where the first task of its run ran that says this."""
+    """Places a task where the upstream tasks in `with` ran.
+
+    Without `with`, the task is placed where the run's first task with this field ran.
+    """
 
     model_config = ConfigDict(serialize_by_alias=True)
 
@@ -92,11 +102,11 @@ QueueOrder = Literal["path", "fifo", "lifo"]
 StartTimeoutBase = Literal["ready", "run", "logical"]
 OnSiteLost = Literal["wait", "fail"]
 APPROVED_CAUSE = "approved"
-"""The cause that a task has for a moment, between a person's answer and its line."""
+"""The cause that a task briefly has after it is approved, until it enters its ready queue."""
 
 
 class AbortOnSpec(BaseModel):
-    """The exit code of a task that ends its whole run at once, and the outcome of the run then."""
+    """An exit code that immediately ends the whole run, and the outcome that the run then has."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
 
@@ -105,7 +115,7 @@ class AbortOnSpec(BaseModel):
 
 
 class ApprovalPolicy(BaseModel):
-    """A task that waits for a person; `default`: what happens if nobody answers within `timeout`."""
+    """Makes a task wait for manual approval. `default` applies if nobody responds within `timeout`."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -114,85 +124,88 @@ class ApprovalPolicy(BaseModel):
 
 
 class TaskPolicy(BaseModel):
-    """The policy of a task. Times are in seconds; None: no limit (`lease_s`: the deployment's default)."""
+    """The rules for running a task.
+
+    Times are in seconds, and None means no limit. For `lease_s`, None means the installation's default.
+    """
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
     timeout_s: float | None = None
-    """How long one attempt may run."""
+    """The maximum run time of one attempt."""
     lease_s: float | None = None
-    """How long an attempt may go without a heartbeat."""
+    """The maximum time that an attempt may go without a heartbeat."""
     grace_s: float | None = None
-    """How late the task may start, counted as `grace_from` says; then it expires."""
+    """The start timeout, counted from `grace_from`. The task expires if it has not started by then."""
     grace_from: StartTimeoutBase = "ready"
     deadline_at: str | None = None
-    """The time of day at which the result is due, with its zone unless that is UTC."""
+    """The time of day at which the result is due, followed by its time zone unless that is UTC."""
     deadline_s: float | None = None
-    """When the result is due, counted from the run's beginning; this only orders ready tasks."""
+    """When the result is due, counted from the start of the run. It affects only the order of ready tasks."""
     expect_s: float | None = None
-    """The expected run time, which only orders ready tasks. None: earlier runs tell."""
+    """The expected run time. It affects only the order of ready tasks. If None, it is estimated from earlier runs."""
     retry: RetryPolicy = RetryPolicy()
     on_lost: OnLost = "retry"
     on_site_lost: OnSiteLost = "wait"
     run_site: str = ""
-    """The site that the workflow names for the folder of its run."""
+    """The site that the workflow specifies for its run directory."""
     portable: bool = False
-    """Whether it may be a guest: a job that names its files, and a site or a target."""
+    """Whether the job may run at another site than its run. It must declare its files, and a site or target."""
     once: bool = False
-    """Whether a call must be claimed before it starts; env, stage and job always are."""
+    """Whether a call must be claimed before it starts. Env, stage and job tasks are always claimed."""
     join: JoinMode = JoinMode.ALL_SUCCEEDED
-    """Which ends of its needs let the task run."""
+    """Which outcomes of its dependencies allow the task to run."""
     recovers: bool = False
-    """Whether the success of this task makes up for the failures that it followed."""
+    """Whether the success of this task compensates for the upstream failures that it handles."""
     allow_failure: bool = False
-    """Whether the run may succeed although this task failed."""
+    """Whether the run can succeed even if this task fails."""
     closes: bool = False
-    """Whether it begins once all other tasks have ended."""
+    """Whether this is a `finally` task, which starts after all other tasks have finished."""
     cleans: bool = False
-    """Whether it cleans up after another task. Only a second cancel ends it."""
+    """Whether this is a cleanup task. Only a second cancellation stops it."""
     cleaned: bool = False
-    """Whether such a task waits for its end."""
+    """Whether a cleanup task waits for this task to finish."""
     outdated: bool = False
-    """Whether it began before its run was given another form, which it takes when it runs again."""
+    """Whether the task started before its run was revised. The revision takes effect when the task runs again."""
     aborted: bool = False
-    """Whether it has aborted its run, and that stands."""
+    """Whether the task has aborted its run, and the abort is still in effect."""
     outlives: bool = False
-    """Whether its attempt goes on without its worker, and without a lease, as in a batch system."""
+    """Whether the attempt keeps running without its worker and without a lease, as a job in a batch system does."""
     repeats: bool = False
-    """Whether it begins again after a success, until it is done."""
+    """Whether the task has `repeat`, and so starts again after each success until it is done."""
     continue_exit: int | None = None
-    """The exit code by which a job asks to be continued, which is no failure."""
+    """The exit code with which a job requests another attempt. It does not count as a failure."""
     adds: bool = False
-    """Whether its output has further tasks for its run."""
+    """Whether the task's output contains additional tasks for its run."""
     decides: bool = False
-    """Whether its end is that of the run."""
+    """Whether the task's outcome determines the outcome of the run."""
     outer_workflows: tuple[str, ...] = ()
-    """The workflows that enclose its run. A pause of one of them holds this task too."""
+    """The workflows that enclose the task's run. Pausing any of them also pauses this task."""
     group: str | None = None
-    """The group of the task if it has no bound: tasks are counted and listed by it."""
+    """The task's group, if that group has no limit. It is used for counting and listing tasks."""
     groups: tuple[str, ...] = ()
-    """The groups of the task whose number is bounded; "" has every task of the run."""
+    """The task's groups that have a concurrency limit. The group "" contains every task of the run."""
     delay_s: float | None = None
-    """How long it waits once it could begin."""
+    """How long the task waits after it could otherwise start."""
     abort_on: AbortOnSpec | None = None
     approve: ApprovalPolicy | None = None
     task_class: str = ""
     retry_class: str | None = None
-    """Of a task with an inner run: the `retry_class` of that run."""
+    """For a sub-workflow task, the `retry_class` of its child run."""
     within: QueueOrder = "path"
-    """The order of its class among tasks of one level and deadline."""
+    """How the task's class orders tasks that have the same priority and deadline."""
     requires: RequirementList = ()
     prefer: PreferenceList = ()
     spread: SpreadSpec | None = None
     together: AffinitySpec | None = None
     dispatched: bool = False
-    """Whether it awaits, produces, defers or is cached."""
+    """Whether the event processor handles the task, because it has `awaits`, `produces`, `defer` or `cache`."""
     own: Urgency | None = None
-    """Its own urgency, while it has a loan."""
+    """The task's own urgency, which is saved here while it inherits a higher one."""
 
     @property
     def has_start_gate(self) -> bool:
-        """Whether the task waits for time or for a person once it could begin."""
+        """Whether the task waits for a delay or an approval before it starts."""
         return self.delay_s is not None or self.approve is not None
 
 
@@ -202,12 +215,13 @@ _PolicyFlag = Literal[
 ]  # fmt: skip
 
 
-@lru_cache(maxsize=4096)  # asked many times for every task
+@lru_cache(maxsize=4096)  # This is called many times for every task.
 def has_flag(policy: str, flag: _PolicyFlag) -> bool:
-    """Tell whether the `policy` column of a task says this of it.
+    """Return whether a flag is set in a task's `policy` column.
 
-    Its text has only what differs from the defaults. So this costs next to nothing for most tasks. If the word is
-    there, the whole policy tells: a group, for example, may be called so. A damaged one says nothing.
+    The column holds only the fields that differ from their defaults, so a cheap substring test is enough for most
+    tasks. If the flag's name does occur, the policy is parsed, because the match could be something else, such as a
+    group name. A corrupt policy has no flags.
     """
     if flag not in policy:
         return False
@@ -218,15 +232,16 @@ def has_flag(policy: str, flag: _PolicyFlag) -> bool:
 
 
 def is_teardown(policy: str) -> bool:
-    """Return whether the `policy` column is that of a `finally` or `cleanup` task, or of one of its items.
+    """Return whether a `policy` column belongs to a `finally` or `cleanup` task, or to an item of such a task.
 
-    Such a task runs to its end when its run is cancelled or halted. Only an operator's second cancel stops it.
+    Such a task runs to completion when its run is cancelled or halted. Only a second cancellation by an operator stops
+    it.
     """
     return has_flag(policy, "closes") or has_flag(policy, "cleans")
 
 
 def may_use_events(policy: str) -> bool:
-    """Tell whether the dispatcher may know a task. A damaged `policy` column cannot rule that out."""
+    """Return whether the event processor may hold state for a task. This is assumed if the policy is corrupt."""
     try:
         return "dispatched" in policy or parse_policy(policy).dispatched
     except ValueError:
@@ -235,5 +250,5 @@ def may_use_events(policy: str) -> bool:
 
 @lru_cache(maxsize=4096)
 def parse_policy(text: str) -> TaskPolicy:
-    """Return the policy of a task's `policy` column."""
+    """Parse the `policy` column of a task."""
     return TaskPolicy.model_validate_json(text)

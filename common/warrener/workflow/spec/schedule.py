@@ -1,12 +1,10 @@
-"""From the fields of a workflow to its schedule, with every problem at its place.
+"""Parses and validates the `schedule` and `calendars` fields of a workflow.
 
-The parameters of a fire. Their templates know `logical`, `previous` and `next`, as wall times with an offset.
+A calendar is a named set of days, given as dates, date ranges or cron expressions. The templates in a schedule's
+`params` are rendered for each occurrence. They can use `logical`, `previous` and `next`, which are local times with a
+UTC offset.
 
-The fields of `schedule`.
-
-Calendars: days by their dates, by ranges of dates, or by a cron line.
-
-Definitions that are valid, and probably do something else with their schedule than their authors mean.
+This module also warns about schedules that are valid but probably do not do what their author intended.
 """
 
 from __future__ import annotations
@@ -77,7 +75,7 @@ MAX_DATES = 1_000
 NON_TIMING_FIELDS = frozenset(
     {"misfire", "late", "catch_up", "overlap", "order", "max_waiting", "jitter", "params", "label"}
 )
-"""The fields that leave the logical times as they are."""
+"""The schedule fields that do not affect the logical times."""
 
 
 def _validate_whole_seconds(duration: timedelta) -> timedelta:
@@ -102,14 +100,14 @@ _WholeSeconds = Annotated[PositiveDuration, AfterValidator(_validate_whole_secon
 
 
 class DstSpec(SpecModel):
-    """The fate of wall times that a change of clocks leaves out, or repeats."""
+    """How to treat local times that a daylight saving time change skips or repeats."""
 
     missing: Literal["after", "skip"] = "after"
     repeated: Literal["first", "both"] = "first"
 
 
 class ScheduleSpec(SpecModel):
-    """A schedule. Its moments stay texts here, because they are read in its zone."""
+    """The fields of `schedule`. Times remain strings here, because they are parsed in the schedule's time zone."""
 
     cron: _StringList = Field(default=(), max_length=MAX_CRON_LINES)
     every: _WholeSeconds | None = None
@@ -134,7 +132,7 @@ class ScheduleSpec(SpecModel):
 
 
 class ScheduleWithCalendarsSpec(SpecModel):
-    """The fields at the top of a workflow that make its schedule."""
+    """The top-level workflow fields that define its schedule."""
 
     schedule: ScheduleSpec
     calendars: dict[str, _StringList] = Field(default={}, max_length=100)
@@ -144,7 +142,7 @@ _MINUTES_PER_DAY = 24 * 60
 
 
 def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[Problem]) -> DaySet:
-    """Return the days of `except`; calendars that it does not name are checked too."""
+    """Return the days that `except` excludes. Calendars that it does not refer to are validated too."""
     named, calendars = fields.schedule.closed, fields.calendars
     entries: dict[JsonPath, str] = {
         ("schedule", "except", n): entry for n, entry in enumerate(named) if entry not in calendars
@@ -206,18 +204,18 @@ _DEPENDENT_FIELDS = {"anchor": "every", "days": "cron", "clock": "cron", "shift"
 
 
 def serialize_schedule(definition: Mapping[str, Json]) -> str | None:
-    """Return the fields of a definition that make its schedule, as JSON; None if it has none."""
+    """Return the schedule and calendars of a definition as JSON, or None if it has no schedule."""
     return None if definition.get("schedule") is None else dump_json(_extract_schedule_fields(definition))
 
 
 def get_schedule_label(rule: str | None) -> str | None:
-    """Return the label of a `serialize_schedule`, if it has one."""
+    """Return the label in a rule that `serialize_schedule` produced, if there is one."""
     label: str | None = _decode_rule(rule or "").get("schedule", {}).get("label")
     return label
 
 
 def try_load_schedule(rule: str | None) -> Schedule | None:
-    """Return the schedule of a stored rule; None without one, or for a damaged one."""
+    """Return the schedule for a stored rule, or None if the rule is missing or corrupt."""
     try:
         return None if rule is None else load_schedule(rule)
     except InvalidWorkflowError:
@@ -225,7 +223,7 @@ def try_load_schedule(rule: str | None) -> Schedule | None:
 
 
 def has_same_times(rule: str | None, other: str | None) -> bool:
-    """Tell whether two rules differ only in fields that leave the logical times as they are."""
+    """Return whether two rules differ only in fields that do not affect the logical times."""
 
     def get_timing_fields(text: str) -> Json:
         fields: dict[str, Json] = {"schedule": {}} | _decode_rule(text)
@@ -238,7 +236,7 @@ def has_same_times(rule: str | None, other: str | None) -> bool:
 
 
 def parse_schedule(definition: Mapping[str, Json], problems: list[Problem]) -> Schedule | None:
-    """Read the schedule of a definition; None without one, or if it has problems."""
+    """Parse the schedule of a definition. Return None if it has no schedule or if the schedule is invalid."""
     if (rule := serialize_schedule(definition)) is None:
         return None
     if len(rule) > _MAX_RULE_LENGTH:
@@ -264,7 +262,7 @@ def _load_schedule_uncached(rule: str) -> Schedule:
 
 
 def _decode_rule(rule: str) -> dict[str, Json]:
-    """Return the fields of a rule; none if it is damaged."""
+    """Return the fields of a stored rule, or an empty dictionary if the rule is corrupt."""
     try:
         fields = json.loads(rule)
     except ValueError:
@@ -273,7 +271,7 @@ def _decode_rule(rule: str) -> dict[str, Json]:
 
 
 load_schedule = LruCache(_load_schedule_uncached, capacity_chars=2 * _MAX_RULE_LENGTH)
-"""Return the schedule of a `serialize_schedule`; raises InvalidWorkflow."""
+"""Return the schedule for a rule that `serialize_schedule` produced, or raise `InvalidWorkflowError`."""
 
 
 def _extract_schedule_fields(definition: Mapping[str, Json]) -> dict[str, Json]:
@@ -373,7 +371,7 @@ class _ScheduleParser:
         return days
 
     def _format_examples(self, cron: CronExpression, days: DaySet) -> str:
-        """Name the next instants of a reading. The clock gives only these words, and decides nothing."""
+        """Format the next times for one interpretation of a cron expression. The clock affects only this message."""
         timetable = Timetable([CronRecurrence(cron, days, self._zone, DstPolicy())])
         times = islice(timetable.iter_times((self._starts_at or datetime.now(UTC)) - EPSILON), 3)
         return ", ".join(f"{time.astimezone(self._zone):%a %Y-%m-%d %H:%M}" for time in times) or "no day at all"
@@ -436,7 +434,7 @@ _MAX_PARAMS_CHARS = 128 * 1024
 
 
 def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: EvaluationBudget) -> dict[str, Json]:
-    """Return the parameters for a logical time; raises InvalidWorkflow."""
+    """Render the parameters for a logical time. Raise `InvalidWorkflowError` if a template fails."""
     if not schedule.params:
         return {}
     unbounded = schedule.timetable.with_bounds()
@@ -457,7 +455,7 @@ def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: E
 def validate_templated_params(
     given: Mapping[str, Json], specs: Mapping[str, ParamSpec], path: JsonPath
 ) -> Iterator[Problem]:
-    """Yield the problems of parameters, whatever their templates will give."""
+    """Yield the problems that the parameters have regardless of how their templates are rendered."""
     yield from validate_secret_params(given, specs, path)
     for name, spec in specs.items():
         if spec.required and name not in given:
@@ -470,7 +468,7 @@ def validate_templated_params(
 
 
 def validate_schedule_params(schedule: Schedule, specs: Mapping[str, ParamSpec]) -> Iterator[Problem]:
-    """Yield the problems that the parameters would have at every fire."""
+    """Yield the problems that a schedule's parameters would have at every occurrence."""
     yield from validate_templated_params(schedule.params, specs, _PARAMS_PATH)
     for path, text in iter_strings(schedule.params, _PARAMS_PATH):
         try:
@@ -492,7 +490,7 @@ _UTC_DATE_PATTERN = re.compile(
 
 
 def iter_schedule_warnings(definition: Mapping[str, Json], schedule: Schedule) -> Iterator[str]:
-    """Yield the warnings of a schedule, and those of its workflow."""
+    """Yield the warnings about a schedule, and about the way its workflow uses it."""
     yield from schedule.warnings
     yield from _iter_timezone_warnings(definition, schedule)
     if schedule.order == "newest_first" and (reason := find_self_dependency(definition)):
@@ -500,7 +498,7 @@ def iter_schedule_warnings(definition: Mapping[str, Json], schedule: Schedule) -
 
 
 def find_self_dependency(definition: Mapping[str, Json]) -> str | None:
-    """Say why the runs of a workflow should start in their order; None if they need not."""
+    """Return the reason why a workflow's runs should start in chronological order, or None if there is none."""
     produced = {reference.dataset for reference in find_data_references(definition, "produces")}
     for reference in find_data_references(definition, "awaits"):
         if reference.is_self_reference(definition) or reference.dataset in produced:

@@ -1,10 +1,10 @@
-"""Which values name a secret. Only the definition decides that, and never data.
+"""Determines which values refer to secrets. Only the definition decides this, never run-time data.
 
-A value names a secret in two cases: it is the literal `secret://NAME`, or it is exactly `{{ params.NAME }}` for a
-parameter of type `secret`. Such variables move from a job's `env` to its field `secrets` before any template is
-evaluated, and a worker resolves that field only. Any other value is plain text, even if it looks like a reference.
+A value refers to a secret in exactly two cases: it is the literal `secret://NAME`, or it is exactly `{{ params.NAME }}`
+for a parameter of type `secret`. Such variables are moved from a job's `env` to its `secrets` field before any template
+is evaluated, and a worker resolves only that field. Any other value is plain text, even if it looks like a reference.
 
-A parameter of type `secret` can in turn only be set by the person who submits a run, or by one of those two forms.
+A parameter of type `secret` can in turn be set only by the user who submits the run, or by one of those two forms.
 """
 
 from __future__ import annotations
@@ -59,15 +59,15 @@ def _build_misplaced_problem(path: JsonPath, name: str) -> Problem:
 
 
 def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path: JsonPath) -> list[Problem]:
-    """Move the variables that name secrets from `env` to `secrets`, in place.
+    """Move the variables that refer to secrets from `env` to `secrets`, in place.
 
     Args:
-        section: The section of a job, with its templates not yet evaluated.
+        spec: The spec of a job, with its templates not yet evaluated.
         params: The parameters of the workflow.
-        path: The location of the section in the definition.
+        path: The location of the spec in the definition.
 
     Returns:
-        A problem for each variable that looks like a reference, but is neither of the two valid forms.
+        A problem for each variable that looks like a reference but has neither of the two valid forms.
     """
     env, problems = spec.get("env"), list[Problem]()
     if not isinstance(env, dict):
@@ -99,8 +99,8 @@ def validate_secret_params(
     Args:
         given: The values for another run's parameters, with their templates not yet evaluated.
         specs: The parameters of that run's workflow.
-        path: The location of `given`.
-        own: The parameters of the calling workflow, if there is one. Its secrets can be passed on.
+        path: The location of `given` in the definition.
+        caller_params: The parameters of the calling workflow, if there is one. Its secrets can be passed on.
     """
     for name, value in given.items():
         if name not in specs:

@@ -1,13 +1,12 @@
-"""The fields of a task, and the task that they make.
+"""The fields that all tasks share, the parsed `TaskSpec`, and the settings that a child run inherits.
 
-What an inner run inherits from its task and from the enclosing workflow.
+Moving tasks into a sub-workflow must not change the settings that apply to them. The scheduler therefore starts a child
+run from a definition that already contains the settings inherited from the calling task and the enclosing workflow.
+Everything that later reads that definition, such as generated tasks, revisions and nested sub-workflows, sees these
+settings without knowing where they came from.
 
-Moving tasks into a sub-workflow must not change the settings that apply to them. So the scheduler starts an inner run
-from a definition that already contains the inherited settings. Everything that later reads that definition, such as
-added tasks, revisions and deeper levels, sees them without knowing where they came from.
-
-Most settings become `defaults` of the inner workflow, which its own defaults and tasks can override. Constraints that
-the calling task names itself (`limits` and `requires`) cannot be overridden, and go into the field `inherited`.
+Most settings become `defaults` of the sub-workflow, which its own defaults and tasks can override. The constraints that
+the calling task sets itself (`limits` and `requires`) cannot be overridden, and go into the `inherited` field.
 """
 
 from __future__ import annotations
@@ -60,7 +59,7 @@ from warrener.workflow.templates.compiler import compile_template
 
 
 def _parse_limits(value: Json) -> tuple[LimitUse, ...]:
-    """Read `limits`: names, or mappings with a name, a weight and `keep`."""
+    """Parse `limits`. Each entry is a name, or a mapping with `name`, `weight` and `keep`."""
     if isinstance(value, tuple):
         return value
     found: dict[str, LimitUse] = {}
@@ -102,12 +101,12 @@ def _parse_limit(raw: Json) -> LimitUse:
 
 
 def get_limit_family(name: str) -> str:
-    """Return the family of a limit's name that has templates; any other name as it is."""
+    """Return the limit family of a templated name, such as `writer:*`. Return any other name unchanged."""
     return f"{name.partition(TEMPLATE_OPEN)[0]}*" if TEMPLATE_OPEN in name else name
 
 
 def validate_submit_time_template(text: str) -> str:
-    """Raise ValueError unless the templates of a text can be filled in at submission."""
+    """Raise `ValueError` unless all templates in `text` can be rendered at submission."""
     references = compile_template(text).references
     if references.is_deferred or references.attempt or references.names:
         raise ValueError("it is filled in at submission, so its templates know params and run only")
@@ -128,7 +127,7 @@ ClassName = Annotated[str, PlainValidator(partial(_validate_name, "a class"))]
 
 
 class TaskDefaultsSpec(SpecModel):
-    """The defaults of all tasks."""
+    """The task fields that can also be set in the workflow's `defaults`."""
 
     priority: int = Field(default=DEFAULT_PRIORITY, ge=0, le=9, strict=True)
     weight: int = Field(default=1, ge=1, le=10_000, strict=True)
@@ -157,7 +156,7 @@ def _validate_condition(value: Json) -> str | bool:
 
 
 def _parse_approval(value: Json) -> Json:
-    """Read the short forms of `approve`."""
+    """Expand the boolean short form of `approve`."""
     if isinstance(value, bool):
         return ApprovalPolicy() if value else None
     if not isinstance(value, (dict, ApprovalPolicy)):
@@ -170,13 +169,13 @@ ApprovalField = Annotated[ApprovalPolicy | None, BeforeValidator(_parse_approval
 
 
 class CleanupSpec(SpecModel):
-    """Another task, by name."""
+    """The `cleanup` field. `of` is the name of the task to clean up after."""
 
     of: str = Field(min_length=1, max_length=128)
 
 
 class TaskFieldsSpec(TaskDefaultsSpec):
-    """The fields of a task, besides its section."""
+    """All fields of a task. The kind-specific sections are validated separately."""
 
     needs: Any = ()
     site: SiteName = ""
@@ -211,9 +210,9 @@ class TaskFieldsSpec(TaskDefaultsSpec):
 
 @dataclass(frozen=True, slots=True)
 class TaskSpec:
-    """A task as it was written, with the defaults filled in. `section` holds its templates unrendered.
+    """A parsed task with the defaults applied. `section` is its kind-specific spec, with templates unrendered.
 
-    Tasks that share the object `section` differ in their names and needs only.
+    Tasks that share the same `section` object differ only in their names and dependencies.
     """
 
     name: str
@@ -225,22 +224,22 @@ class TaskSpec:
     slots: int = 1
     policy: TaskPolicy = field(default_factory=TaskPolicy)
     when: str | None = None
-    """The expression that decides whether it runs at all."""
+    """The expression that decides whether the task runs."""
     for_each: ForEachSpec | None = None
-    """The items that it runs for, each once."""
+    """The items that the task runs for."""
     cleanup_of: str | None = None
-    """The task that it cleans up after."""
+    """The name of the task that this task cleans up after."""
     repeat: RepeatSpec | None = None
     chain: MapChain | None = None
-    """The map whose items it follows."""
+    """The chain of maps whose items the task follows."""
     explicit_fields: frozenset[str] = frozenset()
-    """Those of `priority` and `retry` that somebody wrote: a class leaves them alone."""
+    """Which of `priority` and `retry` the workflow sets explicitly. A task class does not override them."""
     templated_limits: tuple[LimitUse, ...] = ()
-    """Its limits whose names have templates; the others are in `lane`."""
+    """The task's limits whose names contain templates. The other limits are encoded in `task_queue`."""
     data: dict[str, Json] = field(default_factory=dict)
-    """As `warrener.workflow.spec.data` has it."""
+    """The task's data fields, as returned by `parse_task_data`."""
     added_by: str | None = None
-    """The task whose output has added it."""
+    """The name of the task that generated this task."""
 
     @property
     def task_path(self) -> JsonPath:
@@ -257,7 +256,7 @@ class TaskSpec:
 
 
 INHERITED_FIELD = "inherited"
-"""The top-level field that the scheduler writes into the definition of an inner run."""
+"""The top-level field that the scheduler adds to the definition of a child run."""
 _WORKER_FIELDS = (
     "weight",
     "lease",
@@ -269,13 +268,13 @@ _WORKER_FIELDS = (
     "spread",
     "together",
 )
-"""Fields that only mean something for a task that a worker runs."""
+"""The fields that apply only to tasks that run on a worker."""
 _DEFAULTS_ONLY_FIELDS = ("timeout", "expect")
-"""Fields that describe the whole inner run if the calling task names them itself."""
+"""The fields that apply to the child run as a whole if the calling task sets them itself."""
 
 
 class InheritedSpec(SpecModel):
-    """The settings of an inner run that none of its tasks can override."""
+    """The settings of a child run that its tasks cannot override."""
 
     workflows: tuple[str, ...] = Field(default=(), max_length=100)
     """The names of the enclosing workflows, outermost first."""
@@ -295,13 +294,13 @@ class InheritedSpec(SpecModel):
 def apply_inheritance(
     outer: Mapping[str, Any], task: Mapping[str, Any], inner: Mapping[str, Any], resolve: Callable[[LimitUse], LimitUse]
 ) -> dict[str, Json]:
-    """Return the definition of an inner run, including what it inherits.
+    """Return the definition of a child run, including the inherited settings.
 
     Args:
-        outer: The valid definition of the enclosing run.
+        outer: The validated definition of the parent run.
         task: The calling task, as written.
-        inner: The valid definition of the sub-workflow.
-        resolve: Fills in the templates in the name of a limit, with the parameters of the enclosing run.
+        inner: The validated definition of the sub-workflow.
+        resolve: Renders the templates in a limit name with the parameters of the parent run.
     """
     outer_defaults, outer_inherited = outer.get("defaults", {}), outer.get(INHERITED_FIELD, {})
 
@@ -317,7 +316,8 @@ def apply_inheritance(
     if "requires" in outer_defaults and "requires" not in task:
         defaults["requires"] = outer_defaults["requires"]
     if should_retry_whole_run(outer_defaults, task):
-        defaults["retry"] = 0  # not even a class adds retries, or the two numbers would multiply
+        # This also disables the retries of a task class. Otherwise the two retry counts would multiply.
+        defaults["retry"] = 0
     elif "retry" in outer_defaults:
         defaults["retry"] = outer_defaults["retry"]
     schedule = outer.get("schedule")
@@ -338,13 +338,13 @@ def apply_inheritance(
         "stage" in inner_task and inner_task.get("site") for inner_task in inner["tasks"].values()
     ):
         result.setdefault("site", outer["site"])
-    if (maximum := outer.get("max_parallel")) is not None:  # the throttles of the two runs then share their slots
+    if (maximum := outer.get("max_parallel")) is not None:  # The throttles of the two runs then share their slots.
         result["max_parallel"] = min(maximum, inner.get("max_parallel") or maximum)
     return result
 
 
 def should_retry_whole_run(defaults: Mapping[str, Json], task: Mapping[str, Json]) -> bool:
-    """Return whether `retry` applies to a task with `workflow` itself, rather than to each task of its inner run."""
+    """Return whether `retry` applies to a sub-workflow task itself, rather than to each task of its child run."""
     default_retry = defaults.get("retry")
     return "retry" in task or (
         isinstance(default_retry, dict) and not default_retry.keys().isdisjoint(("child", "change"))
@@ -352,7 +352,7 @@ def should_retry_whole_run(defaults: Mapping[str, Json], task: Mapping[str, Json
 
 
 def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]) -> Iterator[tuple[str, str]]:
-    """Yield the fields that cannot take effect on a task with `workflow`, each with its error message."""
+    """Yield the fields that cannot take effect on a sub-workflow task, each with its error message."""
     advice = "move it to a task of that workflow"
     if "limits" in raw_fields and any(use.keep == KEEP_FOR_TASK for use in task.limits):
         message = "each task of the inner run takes the limit for itself, so it cannot be kept for the whole inner run"
@@ -376,7 +376,7 @@ def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]
 
 
 def merge_defaults(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:
-    """Fill in the defaults; those of `retry` field by field."""
+    """Return `fields` with the defaults applied. The defaults for `retry` are merged field by field."""
     merged = {**defaults, **fields}
     default_retry, task_retry = (_normalize_retry(part.get("retry")) for part in (defaults, fields))
     if default_retry is not None and task_retry is not None:

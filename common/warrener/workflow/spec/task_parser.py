@@ -1,8 +1,7 @@
-"""The tasks of a workflow, with its defaults.
+"""Parses the tasks of a workflow and applies the workflow's defaults.
 
-The section of a task, checked as far as its templates allow.
-
-The sites that a workflow names: that of its run's folder, and those of single tasks.
+The kind-specific section of each task is validated as far as that is possible before its templates are rendered. This
+module also assigns tasks to sites, based on the site of the run directory and the sites of individual tasks.
 """
 
 from __future__ import annotations
@@ -69,14 +68,14 @@ _NON_TEMPLATE_FIELDS = {"function", "once", "manager", "lock", "time", "program"
 
 @dataclass(frozen=True, slots=True)
 class KindSpecParser:
-    """Reads the sections of the tasks of one definition, and collects their problems."""
+    """Parses the kind-specific sections of the tasks in one definition, and collects their problems."""
 
     raw_tasks: Mapping[str, Json]
-    """The tasks as they were written."""
+    """The tasks as written in the definition."""
     problems: list[Problem]
 
     def parse(self, kind: TaskKind, raw: Json, path: JsonPath) -> dict[str, Json] | None:
-        """Check a section as far as its templates allow; return it as a mapping, its templates unrendered."""
+        """Validate a section as far as its templates allow. Return it unrendered, or None if it is invalid."""
         if kind is TaskKind.STAGE and isinstance(raw, list):
             spec: dict[str, Json] = {"items": raw}
         elif kind is not TaskKind.STAGE and isinstance(raw, dict):
@@ -103,7 +102,10 @@ class KindSpecParser:
     def validate_retry_growth(
         self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath
     ) -> None:
-        """Check that a task has what it says to grow. The growth of the defaults is for tasks that have it."""
+        """Check that the task sets each resource that its `retry.grow` increases.
+
+        A `grow` in the workflow's defaults is not checked, because it applies only to the tasks that set the resource.
+        """
         if task.retry.grow is None or not isinstance(retry, dict) or "grow" not in retry:
             return
         resources = spec.get("resources")
@@ -125,7 +127,7 @@ class KindSpecParser:
     def apply_time_resource(
         self, spec: dict[str, Json], task: TaskFieldsSpec, path: JsonPath, *, has_explicit_timeout: bool
     ) -> tuple[dict[str, Json], TaskFieldsSpec]:
-        """Make the time among a job's resources the timeout of its task; two different ones are a problem."""
+        """Move a job's `resources.time` to the task's timeout. It is a problem if both are set and differ."""
         if not isinstance(spec["resources"], dict):
             message = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
             self.problems.append(Problem((*path, TaskKind.JOB.value, "resources"), message))
@@ -142,7 +144,7 @@ class KindSpecParser:
         return spec, task.model_copy(update={"timeout": time})
 
     def _resolve_environment(self, spec: dict[str, Json], path: JsonPath) -> dict[str, Json]:
-        """Replace an env task's name by a template for its output, so that the job needs that task."""
+        """Replace the name of an env task with a template for its output, which makes the job depend on that task."""
         name = spec["environment"]
         other = self.raw_tasks.get(name) if isinstance(name, str) else None
         if isinstance(other, dict) and "env" in other:
@@ -161,7 +163,7 @@ class KindSpecParser:
         return {field: value for field, value in spec.items() if field != "environment"}
 
     def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:
-        """Check a section, except for the parts that a template decides."""
+        """Validate a section except for its templated values, and return whether it is valid."""
         try:
             KIND_SPECS[kind].model_validate(spec, context=UNRENDERED_CONTEXT)
         except ValidationError as error:
@@ -178,7 +180,7 @@ class KindSpecParser:
 
 
 def _suggest_long_form(kind: TaskKind, raw: Json) -> str:
-    """Return the right form for a short form that does not exist; empty if no right one is near."""
+    """Return a hint with the correct syntax for an unsupported short form, or an empty string if there is none."""
     if kind is TaskKind.JOB and isinstance(raw, str):
         return f"; write {{shell: {json.dumps(raw[:60], ensure_ascii=False)}}}"
     if kind is TaskKind.JOB and isinstance(raw, list):
@@ -198,11 +200,11 @@ _KIND_FIELDS = (*(kind.value for kind in TaskKind if kind is not TaskKind.APPROV
 _SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch chooses", TaskKind.APPROVE: "a person is asked"}
 _FAILURE_CONDITIONS = ("failed", "done")
 _MAX_GROUP_COMPARISONS = 10
-"""Comparing one name with hundreds takes some 20 ms."""
+"""The maximum number of group names that are checked for typos. Comparing one with hundreds takes about 20 ms."""
 
 
 def parse_defaults(fields: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
-    """Read the defaults of all tasks."""
+    """Parse the workflow's `defaults` for its tasks."""
     supported = reject_unsupported_fields(fields, "task", ("defaults",), problems)
     if supported.pop("site", None) is not None:
         problems.append(Problem(("defaults", "site"), "write the site of the run at the top, beside tasks:"))
@@ -211,29 +213,29 @@ def parse_defaults(fields: Mapping[str, Json], problems: list[Problem]) -> dict[
 
 @dataclass(frozen=True, slots=True)
 class TaskParser:
-    """Reads the tasks of one definition, and collects their problems."""
+    """Parses the tasks of one definition, and collects their problems."""
 
     defaults: Mapping[str, Json]
     raw_tasks: Mapping[str, Json]
     problems: list[Problem]
     finally_tasks: Collection[str] = ()
-    """The tasks that begin once all others have ended."""
+    """The names of the `finally` tasks, which start after all other tasks have finished."""
     groups: Mapping[str, int] = field(default_factory=dict)
-    """The groups of the workflow; "" has every task."""
+    """The limits of the workflow's groups. The group "" contains every task."""
     map_groups: dict[str, int] = field(default_factory=dict, init=False)
-    """The implicit groups of the maps with `max_parallel` that were read so far, with their bounds."""
+    """The limits of the implicit groups for the maps with `max_parallel` that have been parsed so far."""
     inherited: InheritedSpec = field(default_factory=InheritedSpec)
     _task_cache: dict[str, TaskSpec] = field(default_factory=dict)
-    """Tasks that passed their checks, by their text without needs: large workflows repeat themselves."""
+    """Valid tasks, keyed by their text without `needs`. Large workflows contain many nearly identical tasks."""
     _fields_cache: dict[str, TaskFieldsSpec] = field(default_factory=dict)
-    """The fields of tasks without needs and sections, by their text."""
+    """Validated task fields, keyed by their text without `needs` and the kind-specific section."""
     _misspelled_groups: dict[str, bool] = field(default_factory=dict)
-    """Groups that the workflow does not describe, and whether they resemble one that it does."""
+    """Maps each undeclared group name to whether it resembles a declared one."""
     _chain_roots: dict[str, ChainRoot] = field(default_factory=dict)
-    """The first maps of the tasks that others follow item by item."""
+    """The first map of the chain for each task that another task follows item by item."""
 
     def parse(self, name: str) -> TaskSpec:
-        """Read a task. One with problems becomes a stand-in, so that needs are still checked."""
+        """Parse a task. An invalid task becomes a placeholder, so that dependencies can still be checked."""
         check_cpu_limit()
         path: JsonPath = ("tasks", name)
         validate_name(name, _TASK_NAME_RULE, path, self.problems)
@@ -250,7 +252,7 @@ class TaskParser:
                 return TaskSpec(name, TaskKind.CALL, task_queues.TaskQueue(""), {}, needs)
             if (
                 len(self.problems) == problem_count and name + MAP_GROUP_SUFFIX not in self.map_groups
-            ):  # that group is its own
+            ):  # A task with its own implicit group cannot be shared.
                 self._task_cache[text] = shared
         if shared.policy.recovers and all(need.condition not in _FAILURE_CONDITIONS for need in needs):
             text = "recovers: it follows no failure; name the task in needs: [{task: …, on: failed}]"
@@ -263,10 +265,10 @@ class TaskParser:
         return task if all(need.condition != ON_EACH for need in needs) else self._link_map_chain(task)
 
     def _link_map_chain(self, task: TaskSpec) -> TaskSpec:
-        """Return a task that runs for each item of one that it needs."""
+        """Return the task as a map that runs for each item of the upstream task that it follows."""
         followed = [need.task for need in task.needs if need.condition == ON_EACH]
         if followed[0] not in self.raw_tasks:
-            return task  # told with the other needs
+            return task  # This is reported when the dependencies are validated.
         found = find_map_chain(self.raw_tasks, followed[0], self._chain_roots)
         name, message = format_name(followed[0]), None
         if len(followed) > 1:
@@ -314,7 +316,8 @@ class TaskParser:
             call = convert_to_call(fields, None if task is None else _to_seconds(task.timeout), path, self.problems)
             if call is None or task is None:
                 return None
-            fields, task = call, task.model_copy(update={"timeout": None})  # it is that of the job, not of the launch
+            # The timeout applies to the external job, not to the call that launches it.
+            fields, task = call, task.model_copy(update={"timeout": None})
         return self._build_task(name, task, kind, fields)
 
     def _build_task(
@@ -378,17 +381,17 @@ class TaskParser:
     def _adapt_for_sub_workflow(
         self, task: TaskFieldsSpec, fields: Mapping[str, Json], path: JsonPath
     ) -> TaskFieldsSpec:
-        """Check the fields of a task with `workflow`, and drop the defaults that its inner tasks get instead."""
+        """Validate the fields of a sub-workflow task, and drop the defaults that apply to its child tasks instead."""
         self.problems.extend(Problem((*path, name), message) for name, message in find_unsupported_fields(task, fields))
         if "timeout" not in fields:
             task = task.model_copy(update={"timeout": None})
-        # An update marks the field as written, and a written `retry` turns off the retries of the task's class.
+        # An update marks the field as explicitly set, and an explicit `retry` disables the retries of the task's class.
         if "retry" not in task.model_fields_set or should_retry_whole_run(self.defaults, fields):
             return task
         return task.model_copy(update={"retry": RetryPolicy()})
 
     def _is_misspelled_group(self, group: str) -> bool:
-        """Tell whether a group resembles one of the workflow. Of very many, only the first ones are compared."""
+        """Return whether an undeclared group name resembles a declared one. Only the first few names are checked."""
         if (
             group not in self.groups
             and group not in self._misspelled_groups
@@ -398,7 +401,7 @@ class TaskParser:
         return self._misspelled_groups.get(group, False)
 
     def _validate_fields(self, fields: Mapping[str, Json], path: JsonPath) -> TaskFieldsSpec | None:
-        """Check the fields of a task besides its section; only once for tasks with the same text."""
+        """Validate a task's fields except its section. The result is cached for tasks with identical text."""
         common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in _KIND_FIELDS}
         text = repr(common_fields)
         validated = self._fields_cache.get(text) or validate_model(
@@ -421,7 +424,7 @@ class TaskParser:
         return None
 
     def _validate_approval_fields(self, fields: Mapping[str, Json], input_fields: Json, path: JsonPath) -> TaskKind:
-        """Check what a person is asked: the answer is the output, so the task does nothing else."""
+        """Validate the input fields of an approval. The response is the task's output, so it can do no other work."""
         fields_path = (*path, TaskKind.APPROVE.value, "fields")
         if found := [name for name in _KIND_FIELDS if name in fields]:
             message = f"the answer is the output of the task, so it has no {found[0]}: let another task do that"
@@ -439,7 +442,7 @@ class TaskParser:
 
 
 def _split_approval_fields(fields: dict[str, Json]) -> tuple[dict[str, Json], Json]:
-    """Return the fields of a task without what it asks a person, and that; None if it asks nothing."""
+    """Return the task's fields without `approve.fields`, and `approve.fields` itself (None if it is absent)."""
     approve = fields.get(TaskKind.APPROVE)
     if not isinstance(approve, dict) or "fields" not in approve:
         return fields, None
@@ -448,7 +451,7 @@ def _split_approval_fields(fields: dict[str, Json]) -> tuple[dict[str, Json], Js
 
 
 def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -> Iterator[tuple[str, str]]:
-    """Yield the fields that do not go together with others of their task, and why."""
+    """Yield each field that conflicts with another field of the task, with an error message."""
     if task.site and kind not in SITE_BOUND_KINDS:
         yield "site", "it goes with env, stage and job; an inner workflow has a site at its own top"
     if task.decides and not is_finally:
@@ -468,7 +471,7 @@ def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -
 
 
 def _get_cache_key(raw: Json) -> str:
-    """Return the text of a task without its needs."""
+    """Return the text of a task without its `needs`."""
     needs = isinstance(raw, dict) and "needs" in raw
     return repr({name: value for name, value in raw.items() if name != "needs"} if needs else raw)
 
@@ -526,7 +529,7 @@ def _to_seconds(duration: timedelta | None) -> float | None:
 def assign_sites(
     tasks: tuple[TaskSpec, ...], site: str, raw_tasks: Mapping[str, Json], problems: list[Problem]
 ) -> tuple[TaskSpec, ...]:
-    """Let the tasks know the site of their run: `site`, or else the one that a task of staging names."""
+    """Assign the run's site to its tasks. The site is `site`, or otherwise the site that a stage task specifies."""
     pinned = [task for task in tasks if parse_queue_site(task.task_queue)]
     if not site and not pinned:
         return tasks
@@ -542,7 +545,7 @@ def assign_sites(
 
 
 def _pin_to_site(site: str, tasks: Sequence[TaskSpec]) -> Iterator[TaskSpec]:
-    policies: dict[int, TaskPolicy] = {}  # the tasks of large workflows share theirs
+    policies: dict[int, TaskPolicy] = {}  # The tasks of large workflows share their policy objects.
     for task in tasks:
         if task.kind not in SITE_BOUND_KINDS:
             yield task
@@ -559,7 +562,10 @@ def _pin_to_site(site: str, tasks: Sequence[TaskSpec]) -> Iterator[TaskSpec]:
 
 
 def _validate_environment_sites(tasks: Sequence[TaskSpec], raw_tasks: Mapping[str, Json]) -> Iterator[Problem]:
-    """Yield the jobs whose environment may be built at another site. That of a target is not known here."""
+    """Yield a problem for each job whose environment may be built at another site.
+
+    The site of a named target is not known at this point.
+    """
     built_at = {task.name: parse_queue_site(task.task_queue) for task in tasks if task.kind is TaskKind.ENV}
     for task in tasks:
         site = parse_queue_site(task.task_queue)

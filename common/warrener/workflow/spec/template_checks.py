@@ -1,10 +1,11 @@
-"""Templates in places where nothing renders them.
+"""Checks for two template mistakes that would otherwise go unnoticed.
 
-A template that reaches a job as plain text gives a wrong result without any error. So this module lists the places
-that are rendered, and rejects a template anywhere else. A field that is added to the language rejects templates until
-it is listed here.
+A template in a field that is never rendered reaches the job as plain text, and gives a wrong result without any error.
+This module therefore lists the fields that are rendered, and rejects templates everywhere else. A new field of the
+language rejects templates until it is listed here.
 
-The check for `date` formats without a `%` field, such as `date('YYYY')`, which give the same text at any time.
+A `date` format without a `%` directive, such as `date('YYYY')`, produces the same text for every time, so it is
+rejected as well.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from warrener.workflow.templates.compiler import compile_expression, compile_tem
 from warrener.workflow.templates.filters import TemplateError
 
 FieldTree = Mapping[str, "FieldTree | str"]
-"""A tree of field names, in which lists are transparent. A leaf applies to everything below it."""
+"""A tree of field names, in which lists add no level. A leaf applies to everything below it."""
 _RENDERED = "rendered"
-"""The values are templates or expressions. The keys of mappings never are."""
+"""Marks a field whose values are templates or expressions. Mapping keys are never rendered."""
 _EXEMPT = "exempt"
-"""It is documentation, or is checked elsewhere."""
+"""Marks a field that is documentation or is checked elsewhere."""
 
 
 def _mark_rendered(*names: str) -> dict[str, str]:
@@ -65,7 +66,7 @@ _WORKFLOW_FIELDS: FieldTree = {
 
 
 def find_unrendered_templates(definition: Mapping[str, Any]) -> Iterator[Problem]:
-    """Yield a problem for each template that would be passed on as text. The definition must be valid otherwise."""
+    """Yield a problem for each template that would be passed on as text. The definition must otherwise be valid."""
     yield from _search(definition, _WORKFLOW_FIELDS, (), ("logical", "previous", "next"))
     for name, task in definition["tasks"].items():
         if TEMPLATE_OPEN in repr(task):
@@ -75,7 +76,7 @@ def find_unrendered_templates(definition: Mapping[str, Any]) -> Iterator[Problem
 def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
     field_tree: dict[str, Any] = dict(_TASK_FIELDS)
     if "on" not in task.get("switch", {"on": None}):
-        field_tree["switch"] = {"cases": _EXEMPT}  # its keys are expressions
+        field_tree["switch"] = {"cases": _EXEMPT}  # Without `on`, the keys of `cases` are expressions.
     if isinstance(for_each := task.get("for_each"), dict) and for_each.get("literal"):
         field_tree["for_each"] = {
             **field_tree["for_each"],
@@ -83,13 +84,13 @@ def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
         }
     elif not isinstance(for_each, dict):
         field_tree["for_each"] = _RENDERED
-    if task.get("adds"):  # its program writes tasks, with their templates
+    if task.get("adds"):  # The task's program generates tasks, which contain templates of their own.
         field_tree["job"] = {**field_tree["job"], "files": _EXEMPT}
     return field_tree
 
 
 def _list_task_variables(task: Mapping[str, Any]) -> list[str]:
-    """Return the names that the templates of a task know, besides `params`, `tasks` and `run`."""
+    """Return the variables that a task's templates can use in addition to `params`, `tasks` and `run`."""
     for_each, names = task.get("for_each"), ["attempt", *(FIRST_ITERATION_CONTEXT if task.get("repeat") else ())]
     if for_each is not None or any(isinstance(need, dict) and need.get("each") for need in task.get("needs", ())):
         names.append(for_each.get("as", "item") if isinstance(for_each, dict) else "item")
@@ -110,7 +111,8 @@ def _search(value: Json, field_tree: FieldTree | str, path: JsonPath, names: Col
         for key, item in value.items():
             if found := find_template(key, names):
                 yield Problem(path, f"templates are not rendered in names, so {format_name(found)} would stay text")
-            if key != "description" or path[-1:] in (("params",), ("files",)):  # there it is a name
+            # In these mappings, "description" is a user-defined name.
+            if key != "description" or path[-1:] in (("params",), ("files",)):
                 yield from _search(
                     item, field_tree if isinstance(field_tree, str) else field_tree.get(key, {}), (*path, key), names
                 )
@@ -118,14 +120,14 @@ def _search(value: Json, field_tree: FieldTree | str, path: JsonPath, names: Col
 
 _CONSTANT_DATE_PATTERN = re.compile(r"date(?<!update) ?\((?![^()%]{0,100}%)")
 _EXPRESSION_FIELDS = frozenset({"when", "until", "match", "filter", "over", "for_each", "key"})
-"""Fields that need no braces around an expression."""
+"""The fields in which an expression is written without braces."""
 
 
 def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[Problem]:
-    """Yield a problem for each template with such a format. Sub-workflows are checked separately."""
+    """Yield a problem for each `date` format without a `%` directive. Sub-workflows are checked separately."""
     if not _CONSTANT_DATE_PATTERN.search(
         dump_json_unicode(dict(definition))
-    ):  # a third of the cost of visiting every text
+    ):  # This costs a third as much as visiting every string.
         return
     advice = "write its parts with %, as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
     for path, text in iter_strings({**definition, "workflows": None}, ()):
@@ -133,7 +135,7 @@ def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[Probl
             compile_text = (
                 compile_expression if path[-1] in _EXPRESSION_FIELDS and TEMPLATE_OPEN not in text else compile_template
             )
-            with suppress(TemplateError):  # it is told where the template is read
+            with suppress(TemplateError):  # The error is reported where the template is compiled.
                 formats = [
                     date_format for date_format in compile_text(text).iter_date_formats() if "%" not in date_format
                 ]

@@ -1,6 +1,6 @@
-"""The rules of consumers: the trigger of a workflow, `on`, and the sources of events.
+"""The rules of event consumers: a workflow's trigger (`on`), and the event sources that administrators define.
 
-The links of a workflow to data sets and to other workflows, as far as its text tells them.
+This module also finds a workflow's links to data sets and to other workflows, as far as its definition shows them.
 """
 
 from __future__ import annotations
@@ -50,14 +50,14 @@ _DatasetPattern = Annotated[str, AfterValidator(partial(validate_partition_path,
 
 
 class RateLimitSpec(SpecModel):
-    """So many within any time of this length."""
+    """A rate limit of `max` within any period of length `per`."""
 
     max: int = Field(ge=1, le=10_000, strict=True)
     per: PositiveDuration
 
 
 class BatchSpec(SpecModel):
-    """So many go together; fewer once the first has waited."""
+    """Groups up to `max` events into one batch. A smaller batch is released when its first event has waited `wait`."""
 
     max: int = Field(default=100, ge=1, le=1_000, strict=True)
     wait: PositiveDuration = timedelta(minutes=1)
@@ -65,7 +65,7 @@ class BatchSpec(SpecModel):
 
 
 class DebounceSpec(SpecModel):
-    """Only the last one goes: after a silence of `wait`, and `max_wait` after the first at the latest."""
+    """Passes on only the last event, after `wait` without new events or at most `max_wait` after the first event."""
 
     wait: PositiveDuration
     max_wait: PositiveDuration
@@ -88,7 +88,7 @@ class _ConsumerSpec(SpecModel):
 
 
 class TriggerSpec(_ConsumerSpec):
-    """The announcements that start a deployed workflow."""
+    """The data set announcements that start a deployed workflow."""
 
     datasets: Annotated[tuple[_DatasetPattern, ...], BeforeValidator(ensure_list)] = Field(min_length=1, max_length=20)
     when: str = "all"
@@ -116,7 +116,7 @@ class TriggerSpec(_ConsumerSpec):
 
 
 class EventActionSpec(SpecModel):
-    """The effect of an event: it announces a partition, runs a workflow, or signals tasks that await it."""
+    """The action for an event, such as announcing a partition, running a workflow or signalling waiting tasks."""
 
     announce: ProducedDatasetSpec | None = None
     run: NameText | None = None
@@ -141,7 +141,7 @@ class EventActionSpec(SpecModel):
 
 
 class EventSourceSpec(_ConsumerSpec):
-    """A source of events. `rate`: how many a gateway takes in a second."""
+    """An event source. `rate` is the number of events per second that one gateway accepts."""
 
     map: EventActionSpec
     project: ProjectText = DEFAULT_PROJECT
@@ -153,7 +153,7 @@ class EventSourceSpec(_ConsumerSpec):
 
 
 class DatasetSpec(SpecModel):
-    """Admins are alerted if a data set has had no usable version for longer than `fresh`."""
+    """Alerts administrators if the data set has had no usable version for longer than `fresh`."""
 
     fresh: PositiveDuration
 
@@ -163,14 +163,14 @@ class _SourcesFileSpec(SpecModel):
 
 
 def parse_trigger(definition: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
-    """Return the trigger of a workflow with its defaults; nothing without one."""
+    """Return a workflow's trigger with its defaults, or an empty dictionary if it has no trigger."""
     rule = {} if definition.get("on") is None else validate_to_dict(TriggerSpec, definition["on"], ("on",), problems)
     problems.extend(_validate_rule_templates(rule, ("on",), ("announcement", "partition"), "announcements"))
     return rule
 
 
 def parse_sources(file: Json, locate: Callable[[JsonPath], str] = format_location) -> dict[str, dict[str, Json]]:
-    """Return the sources of a file with their defaults; raises InvalidWorkflow with all problems."""
+    """Return the event sources in a file with their defaults. Raise `InvalidWorkflowError` with all problems."""
     problems = [*find_non_json(file)]
     raw_sources = {} if problems else validate_to_dict(_SourcesFileSpec, file, (), problems).get("sources", {})
     rules = {
@@ -184,7 +184,7 @@ def parse_sources(file: Json, locate: Callable[[JsonPath], str] = format_locatio
 
 
 def get_quorum(rule: Mapping[str, Json]) -> int:
-    """Return how many of its data sets a trigger needs."""
+    """Return how many of its data sets a trigger requires."""
     return {"all": len(rule["datasets"]), "any": 1}.get(rule["when"]) or int(rule["when"].split()[0])
 
 
@@ -215,7 +215,7 @@ def _validate_rule_template(
 
 
 class DataReference(NamedTuple):
-    """A condition or a product, as it is written."""
+    """An entry of `awaits` or `produces`, as written in the definition."""
 
     path: JsonPath
     fields: Mapping[str, Json]
@@ -225,12 +225,12 @@ class DataReference(NamedTuple):
         return str(self.fields.get("dataset", "")).partition("/")[0]
 
     def is_self_reference(self, definition: Mapping[str, Json]) -> bool:
-        """Tell whether it is a window over the runs of the workflow that it is written in."""
+        """Return whether the entry waits for runs of the workflow that contains it."""
         return self.fields.get("workflow") in (SELF_WORKFLOW, definition["workflow"])
 
 
 def find_data_references(definition: Mapping[str, Json], field: str, path: JsonPath = ()) -> Iterator[DataReference]:
-    """Yield all `awaits`, or all `produces`, of a checked definition and of the workflows within it."""
+    """Yield all `awaits` or all `produces` entries of a validated definition, including its sub-workflows."""
     tasks = (((*path, "tasks", name), task) for name, task in definition["tasks"].items() if field in task)
     for holder_path, holder in ((path, definition), *tasks):
         for n, entry in enumerate(ensure_list(holder.get(field) or [])):
@@ -240,7 +240,7 @@ def find_data_references(definition: Mapping[str, Json], field: str, path: JsonP
 
 
 def find_self_loops(definition: Mapping[str, Json], trigger: Mapping[str, Json]) -> Iterator[Problem]:
-    """Yield the places at which a checked workflow starts itself, or waits for its own future."""
+    """Yield a problem wherever a validated workflow triggers itself or waits for its own future runs."""
     consumed = {pattern.partition("/")[0] for pattern in trigger.get("datasets", ())}
     for reference in find_data_references(definition, "produces") if consumed else ():
         if reference.dataset in consumed:

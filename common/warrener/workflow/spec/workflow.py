@@ -1,7 +1,7 @@
-"""A workflow as people write it: fields, defaults, and fields that are not built yet.
+"""The top-level fields of a workflow, and the parser that builds a `WorkflowSpec` from them.
 
-The text of a person is checked strictly: an unknown field is an error that names the nearest known one. Every problem
-is collected, and none is raised here.
+User input is validated strictly: an unknown field is an error that suggests the closest known field. All problems are
+collected, and none is raised here.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 MAX_WORKFLOW_BYTES = 64 * 1024 * 1024
-"""The longest definition, in UTF-8; the same for YAML and JSON."""
+"""The maximum size of a definition in UTF-8, whether it is YAML or JSON."""
 MAX_TASKS = 100_000
-"""The most tasks of a definition."""
+"""The maximum number of tasks in a definition."""
 MAX_SUB_WORKFLOWS = 100
-"""The most workflows within a definition."""
+"""The maximum number of sub-workflows in a definition."""
 MAX_GENERATOR_TASKS = 100
-"""The most tasks that add others."""
+"""The maximum number of tasks that generate other tasks."""
 MAX_READY_QUEUES = 1_000
-"""The most lines in which the tasks of a definition wait: schedulers look at each line in every tick."""
+"""The maximum number of ready queues that a definition's tasks use. Schedulers visit every queue in every tick."""
 
 
 _WORKFLOW_NAME_RULE = NameRule(
@@ -52,7 +52,7 @@ _WORKFLOW_NAME_RULE = NameRule(
 
 
 def get_size_error(text: str) -> str | None:
-    """Return the problem of a definition that is too long, as YAML or as JSON; None if it is not."""
+    """Return an error message if the YAML or JSON text of a definition is too large, and otherwise None."""
     size_bytes = len(text.encode(errors="replace"))
     return (
         f"it has {size_bytes:,} bytes, and {MAX_WORKFLOW_BYTES:,} are taken at most"
@@ -62,13 +62,13 @@ def get_size_error(text: str) -> str | None:
 
 
 class GroupSpec(SpecModel):
-    """A group of tasks: so many of them go on at once in a run."""
+    """A task group. At most `max` of its tasks are active at the same time in one run."""
 
     max: int = Field(ge=1, le=1_000_000, strict=True)
 
 
 class ConcurrencySpec(SpecModel):
-    """So many runs with the same key go on at once in a project; `when_full` says what becomes of one more."""
+    """Limits how many runs with the same key are active in a project. `when_full` decides what happens to the next."""
 
     key: Annotated[str, AfterValidator(validate_submit_time_template)] = Field(min_length=1, max_length=1_000)
     max: int = Field(default=1, ge=1, le=1_000, strict=True)
@@ -76,21 +76,21 @@ class ConcurrencySpec(SpecModel):
 
 
 class CodePackageSpec(SpecModel):
-    """The pack with the files of all jobs; `source` tells people where it came from."""
+    """The code package with the files of all jobs. `source` describes its origin, for display only."""
 
     digest: DigestText
     source: str = Field(default="", max_length=2_000)
 
 
 class NotifySpec(SpecModel):
-    """The occasions on which the owner of a run gets a mail."""
+    """The events for which the owner of a run receives an email."""
 
     on: tuple[Literal["ended", "failed", "late"], ...] = Field(min_length=1, max_length=3)
     to: Literal["owner"] = "owner"
 
 
 class WorkflowFieldsSpec(SpecModel):
-    """The top of a workflow."""
+    """The top-level fields of a workflow."""
 
     workflow: str
     version: str = Field(default="", max_length=64)
@@ -119,21 +119,21 @@ class WorkflowFieldsSpec(SpecModel):
 
 @dataclass(frozen=True, slots=True)
 class WorkflowSpec:
-    """A workflow as it was written, before the needs of its tasks are checked."""
+    """A parsed workflow whose task dependencies have not been validated yet."""
 
     name: str
     version: str
     params: Mapping[str, ParamSpec]
     tasks: tuple[TaskSpec, ...]
     finally_tasks: tuple[str, ...] = ()
-    """The tasks that begin once all others have ended."""
+    """The names of the `finally` tasks, which start after all other tasks have finished."""
     on_failure: str | None = None
     groups: Mapping[str, int] = field(default_factory=dict)
     concurrency: ConcurrencySpec | None = None
 
 
 def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem]) -> WorkflowSpec | None:
-    """Read a definition (JSON); None if its faults hide its tasks."""
+    """Parse a definition given as JSON. Return None if its problems prevent parsing the tasks."""
     raw_fields = reject_unsupported_fields(definition, "workflow", (), problems)
     inherited = (
         validate_model(InheritedSpec, raw_fields.pop(INHERITED_FIELD, {}), (INHERITED_FIELD,), problems)
@@ -176,7 +176,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem])
 def _apply_workflow_settings(
     header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...], outer_zone: str | None, problems: list[Problem]
 ) -> tuple[TaskSpec, ...]:
-    """Give tasks the conditions, the code and the zone of their workflow."""
+    """Apply the workflow's wait conditions, code package and time zone to its tasks."""
     if awaits := parse_awaits(header.awaits, (), problems):
         tasks = tuple(_add_workflow_awaits(task, awaits) for task in tasks)
     if header.code is not None:
@@ -189,7 +189,7 @@ def _apply_workflow_settings(
 
 
 def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
-    """Give a first task the conditions of its workflow, behind its own."""
+    """Append the workflow's wait conditions to those of a task, if it is a root task."""
     if task.needs or task.policy.closes or task.cleanup_of is not None:
         return task
     data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
@@ -199,7 +199,7 @@ def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
 
 
 def _apply_timezone(task: TaskSpec, zone: str) -> TaskSpec:
-    """Give windows, and the wall time of a deadline, the zone of the schedule, unless they have their own."""
+    """Apply the schedule's time zone to a task's wait windows and `deadline_at`, unless they specify their own."""
     if "awaits" in task.data:
         task = replace(
             task, data={**task.data, "awaits": [{"zone": zone, **condition} for condition in task.data["awaits"]]}
@@ -211,7 +211,7 @@ def _apply_timezone(task: TaskSpec, zone: str) -> TaskSpec:
 
 
 def _parse_header(fields: Mapping[str, Json], problems: list[Problem]) -> WorkflowFieldsSpec | None:
-    """Read the top. Its faults are put aside if the tasks can still be checked."""
+    """Parse the top-level fields. Invalid fields are reported and dropped, so that the tasks can still be checked."""
     found: list[Problem] = []
     header = validate_model(WorkflowFieldsSpec, fields, (), found)
     problems.extend(found)

@@ -1,8 +1,10 @@
-"""Templates: `{{ params.year }}` inside the text of a section.
+"""The template language for task specs, as in `{{ params.year }}`.
 
-templates.py    texts with templates, and the names that they ask for
-expressions.py  the text between the braces, computed on JSON values only
-filters.py      `{{ value | filter }}`, and the bound on what a template may make
+compiler.py      compiles strings with templates, and finds the names that they refer to
+evaluator.py     evaluates the expression between the braces, on JSON values only
+filters.py       filters (`{{ value | filter }}`), and the limits on evaluation cost and output size
+time_filters.py  the filters for dates and times
+requirements.py  the expression language for `requires`, `prefer` and scheduling rules
 """
 
 TEMPLATE_OPEN = "{{"

@@ -1,17 +1,15 @@
-"""Templates: `{{ params.year }}` inside the text of a section.
+"""Compiles and renders templates, such as `{{ params.year }}` in the strings of a task spec.
 
-Jinja parses the templates, but does not run them: `expressions` computes the few nodes that exist. So there is no
-sandbox to escape from (no calls, no classes, no loops), and every cost has a bound: the length and depth of a template
-when it is compiled, and a budget of characters for all that one section renders to.
+Templates use Jinja's grammar. Jinja parses them but does not run them: `evaluator.py` evaluates a small set of node
+types. There are no calls, classes or loops, so there is no sandbox to escape from. Every cost is limited: the length
+and depth of a template at compile time, and the total number of characters that one task spec renders to. Jinja's
+syntax errors are reworded for workflow authors.
 
-A template that is a whole value keeps its type: `"{{ params.year }}"` is a number if the parameter is one. In a text
-with templates every line end becomes a line feed.
+A template that makes up a whole value keeps its type, so `"{{ params.year }}"` is a number if the parameter is one. In
+a string that contains templates, every line ending is normalized to a line feed.
 
-The grammar of templates is that of Jinja. Errors are told in our own words.
-
-The time for reading the templates of a definition, estimated from its text.
-
-Short texts can hold templates that take many seconds to parse. Programs that serve others meanwhile ask here first.
+A short definition can contain templates that take many seconds to parse. Services that must stay responsive therefore
+call `estimate_parse_time_s` before they parse a definition.
 """
 
 from __future__ import annotations
@@ -52,7 +50,8 @@ if TYPE_CHECKING:
 
 
 _MAX_EXCERPT_LENGTH = 60
-# NUL never occurs in a definition: neither blocks nor comments exist, `${#list}` in a command is only text.
+# NUL never occurs in a definition, so these delimiters disable Jinja's blocks and comments. As a result, `${#list}` in
+# a shell command is plain text.
 _JINJA_ENVIRONMENT = Environment(
     block_start_string="\0%", block_end_string="%\0", comment_start_string="\0#", comment_end_string="#\0",
     keep_trailing_newline=True, autoescape=True,
@@ -60,7 +59,7 @@ _JINJA_ENVIRONMENT = Environment(
 
 
 def parse_template(text: str) -> list[nodes.Node]:
-    """Parse a text with templates; raises TemplateProblem with the template that cannot be read."""
+    """Parse a string with templates. Raise a `TemplateError` that quotes the first invalid template."""
     try:
         return _JINJA_ENVIRONMENT.parse(text).body
     except TemplateSyntaxError as error:
@@ -74,7 +73,7 @@ def parse_template(text: str) -> list[nodes.Node]:
 
 
 def _skip_valid_templates(text: str) -> str:
-    """Cut off the templates that are readable by themselves."""
+    """Return the text from the first template that cannot be parsed on its own."""
     start = text.find(TEMPLATE_OPEN)
     while (next_start := text.find(TEMPLATE_OPEN, start + len(TEMPLATE_OPEN))) > 0:
         try:
@@ -100,7 +99,7 @@ _SYNTAX_ERROR_MESSAGES = (
     (r"(?:got|unexpected) '(?:string|integer|float)'", "an operator such as + or ~ is missing before a value"),
     (r"(?:got|unexpected(?: char)?) '(.+?)'", "'{}' does not belong there"),
 )
-"""Jinja's words for frequent mistakes, and our words for them."""
+"""Patterns for Jinja's messages about common mistakes, each with a clearer replacement."""
 
 
 def _format_syntax_error(jinja_message: str) -> str:
@@ -111,9 +110,9 @@ def _format_syntax_error(jinja_message: str) -> str:
 
 
 MAX_TEMPLATE_LENGTH = 16 * 1024
-"""The longest text that may hold a template, in characters."""
+"""The maximum number of characters in a string that contains a template."""
 MAX_EXPRESSION_DEPTH = 40
-"""The deepest nesting of one expression."""
+"""The maximum nesting depth of an expression."""
 RUN_FIELDS = ("id", "logical_time", "owner", "workflow")
 
 _STATEMENT_PATTERN = re.compile(
@@ -126,23 +125,23 @@ _HYPHENATED_TASK_PATTERN = re.compile(r"\btasks\.(\w+-[\w-]+(?:\.\d[\w-]*)*)")
 
 @dataclass(frozen=True, slots=True)
 class TemplateReferences:
-    """The names in templates. `params` holds `*` if all parameters are used."""
+    """The names that templates refer to. `params` contains `*` if the templates may use any parameter."""
 
     params: frozenset[str] = frozenset()
     run: frozenset[str] = frozenset()
     tasks: frozenset[str] = frozenset()
     states: frozenset[str] = frozenset()
-    """Those of the tasks whose state is asked for."""
+    """The subset of `tasks` whose state is referenced."""
     names: frozenset[str] = frozenset()
-    """Names besides the usual ones; a template of a map has one for its item."""
+    """The names other than the standard ones, such as the item variable of a map."""
     attempt: bool = False
-    """Whether the number of the attempt is used."""
+    """Whether the attempt number is referenced."""
     run_status: frozenset[str] = frozenset()
-    """The fields of `run` that tell how it went."""
+    """The referenced fields of `run` that describe the run's outcome so far."""
 
     @property
     def is_deferred(self) -> bool:
-        """Whether a value is known only once other tasks have ended, or the task begins."""
+        """Whether a referenced value is known only after other tasks have finished, or when the task starts."""
         return bool(self.tasks or self.run_status) or not self.names.isdisjoint(("awaited", "defer_token"))
 
     def __or__(self, other: TemplateReferences) -> TemplateReferences:
@@ -159,19 +158,19 @@ class TemplateReferences:
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """A text with its expressions parsed and found harmless."""
+    """A string whose expressions have been parsed and checked for unsupported constructs."""
 
     pieces: tuple[str | nodes.Expr, ...]
     references: TemplateReferences
 
     def iter_date_formats(self) -> Iterator[str]:
-        """Yield the formats of the filter `date` that are written out."""
+        """Yield the literal format arguments of the `date` filter."""
         for node in nodes.Output([*self.pieces]).find_all(nodes.Filter):
             if node.name == "date":
                 yield from (format_node.value for format_node in node.args[:1] if isinstance(format_node, nodes.Const))
 
     def render(self, context: Mapping[str, Json], budget: RenderBudget) -> Json:
-        """Compute the value; raises TemplateProblem."""
+        """Render the template. Raise `TemplateError` if it cannot be evaluated or exceeds the budget."""
         check_cpu_limit()
         if len(self.pieces) == 1:
             piece = self.pieces[0]
@@ -185,12 +184,12 @@ class Template:
 
 
 def compile_template(text: str) -> Template:
-    """Parse a text with templates; raises TemplateProblem for any forbidden part."""
+    """Compile a string with templates. Raise `TemplateError` if it is invalid or uses an unsupported construct."""
     return _compile_cached(text)
 
 
 def compile_expression(text: str) -> Template:
-    """Parse a bare expression; `{{ … }}` around the whole means the same. Raises TemplateProblem."""
+    """Compile a single expression, with or without `{{ … }}` around it. Raise `TemplateError` if it is invalid."""
     if not text.lstrip().startswith(TEMPLATE_OPEN) and (found := find_template(text)):
         raise TemplateError(
             f"{describe_value(found)} is not rendered within an expression; leave out the braces and quotes"
@@ -203,7 +202,7 @@ def compile_expression(text: str) -> Template:
 
 
 def evaluate_condition(text: str, context: Mapping[str, Json], budget: RenderBudget) -> bool:
-    """Compute an expression that must be true or false; raises TemplateProblem."""
+    """Evaluate a boolean expression. Raise `TemplateError` if it fails or its value is not a boolean."""
     value = compile_expression(text).render(context, budget)
     if not isinstance(value, bool):
         raise TemplateError(f"expected true or false, got {describe_value(value)}; write a comparison, such as … > 0")
@@ -225,13 +224,13 @@ def _compile(text: str) -> Template:
 
 
 _compile_cached = LruCache(_compile, capacity_chars=256 * 1024)
-"""Parsed, a template takes up to sixty times its length."""
+"""The cache of compiled templates. A parsed template takes up to 60 times as much memory as its text."""
 
 
 def find_template(text: str, names: Collection[str] = ()) -> str | None:
-    """Find a template of this language in a text that is not rendered.
+    """Return the first Warrener template in a string that will not be rendered, or None.
 
-    Other programs use double braces too, so only those count that use `params`, `tasks`, `run`, or one of `names`.
+    Other tools use double braces too, so a match must refer to `params`, `tasks`, `run` or one of `names`.
     """
     for braces in _BRACES_PATTERN.finditer(text):
         for name, lookup in _NAME_PATTERN.findall(braces[0]):
@@ -241,7 +240,7 @@ def find_template(text: str, names: Collection[str] = ()) -> str | None:
 
 
 def get_statement_error(text: str) -> str | None:
-    """Return the problem of a text with a statement such as `{% for … %}`; None without one."""
+    """Return an error message if `text` contains a statement such as `{% for … %}`, and otherwise None."""
     if _STATEMENT_PATTERN.search(text):
         return "statements such as {% for %} and {% if %} are not part of templates; write {{ a if b else c }}"
     return None
@@ -249,12 +248,12 @@ def get_statement_error(text: str) -> str | None:
 
 def _split_pieces(body: list[nodes.Node]) -> Iterator[str | nodes.Expr]:
     for output in body:
-        assert isinstance(output, nodes.Output)  # statements have no syntax
+        assert isinstance(output, nodes.Output)  # Statements are disabled in the Jinja environment.
         for node in output.nodes:
             yield node.data if isinstance(node, nodes.TemplateData) else node
 
 
-# ── what an expression asks for, and that nothing else is in it ─────────────────────────────────────────────
+# ── Collecting references and rejecting unsupported constructs ──────────────────────────────────────────────
 
 
 def _collect_references(pieces: tuple[str | nodes.Expr, ...]) -> TemplateReferences:
@@ -357,11 +356,11 @@ _UNSUPPORTED_NODES: dict[type[nodes.Node], str] = {
     nodes.Slice: "a slice",
 }
 
-# ── sections ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Rendering JSON values ───────────────────────────────────────────────────────────────────────────────────
 
 
 def iter_strings(value: Json, path: JsonPath) -> Iterator[tuple[JsonPath, str]]:
-    """Yield every text within a JSON value, with its place."""
+    """Yield every string in a JSON value, with its path."""
     if isinstance(value, str):
         yield path, value
     elif isinstance(value, Mapping):
@@ -381,9 +380,9 @@ def render_value(
     *,
     keep_deferred: bool = False,
 ) -> Json:
-    """Return the value with every template in it rendered; failures are appended to `problems`.
+    """Return the value with all of its templates rendered. Errors are appended to `problems`.
 
-    `later`: templates with ends of tasks, or the outcome of the run, stay as they are.
+    With `keep_deferred`, templates that refer to task results or to the run's outcome are left unrendered.
     """
     if isinstance(value, str):
         return (
@@ -426,24 +425,24 @@ def _render_text(
 
 
 MAX_INLINE_PARSE_S = 0.3
-"""A definition that takes longer is read in a process of its own."""
+"""A definition whose estimated parse time exceeds this is parsed in a separate process."""
 
 _EXPRESSION_PARSE_S, _TOKEN_PARSE_S = 50e-6, 10e-6
 _MIN_ESTIMATED_LENGTH = 4096
 _MAX_ESTIMATE_S = 2.0
-"""Nobody asks how much longer it takes."""
+"""The estimate stops at this value, because callers do not need to know how much longer parsing takes."""
 _JSON_STRING_PATTERN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?', re.DOTALL)
-"""Also one without an end: else each of its quotation marks would be tried as another beginning."""
+"""Matches a JSON string, even an unterminated one. Otherwise the search would restart at each quote inside it."""
 _TOKEN_PATTERN = re.compile(r"\w+|[^\w\s]")
 
 
 def estimate_parse_time_s(definition: str) -> float:
-    """Estimate how long it takes to read the templates in a JSON text; equal ones are read once."""
+    """Estimate how long it takes to parse the templates in a JSON text. Identical strings count only once."""
     return 0.0 if len(definition) <= _MIN_ESTIMATED_LENGTH or "{{" not in definition else _estimate_cached(definition)
 
 
 def _estimate_uncached(definition: str) -> float:
-    """Look at one text after another, so that a thread that does it holds nobody up."""
+    """Scan one string at a time, so that a thread running this function does not block other threads for long."""
     seen: set[str] = set()
     seconds = 0.0
     for match in _JSON_STRING_PATTERN.finditer(definition):
@@ -458,9 +457,9 @@ def _estimate_uncached(definition: str) -> float:
 
 
 def _count_tokens(expression: str) -> int:
-    """Count words, no further than is enough."""
+    """Count the tokens in an expression, stopping when the estimate would exceed its maximum."""
     return sum(1 for _ in islice(_TOKEN_PATTERN.finditer(expression), int(_MAX_ESTIMATE_S / _TOKEN_PARSE_S)))
 
 
 _estimate_cached = LruCache(_estimate_uncached, capacity_chars=4 * 1024 * 1024)
-"""A scheduler takes up thousands of runs of one definition."""
+"""The cache of estimates. A scheduler may process thousands of runs with the same definition."""

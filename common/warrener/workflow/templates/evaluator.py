@@ -1,7 +1,7 @@
-"""Expressions: the text between `{{` and `}}`, computed on JSON values only.
+"""Evaluates the expressions between `{{` and `}}`, on JSON values only.
 
-Jinja's parser gives the tree, `RULES` says how each node is computed; a node without a rule does not exist. A dot is a
-look-up in an object, never an attribute of a Python object.
+Jinja's parser produces the syntax tree, and `NODE_EVALUATORS` defines how each node type is evaluated. Any other node
+type is unsupported. A dot looks up a key in a JSON object, and never accesses an attribute of a Python object.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 
 _MAX_MAGNITUDE = 2**63
 _SUGGESTION_COST, _MAX_SUGGESTION_COST = 30_000, 50_000_000
-"""The cost of comparing a name with a missing one, and the cost beyond which problems get no such hint."""
+"""The cost of comparing one candidate with a missing name, and the total cost above which no name is suggested."""
 
 
 class _UndefinedError(TemplateError):
-    """A missing name; `default` and `is defined` catch it. Its sentence is made at its first use."""
+    """A key or index is missing. `default` and `is defined` catch this error, so its message is built lazily."""
 
     def __init__(self, build_message: Callable[[], str]) -> None:
         super().__init__()
@@ -44,7 +44,7 @@ class _UndefinedError(TemplateError):
 
 
 def evaluate(node: nodes.Node, context: Mapping[str, Json], budget: RenderBudget) -> Json:
-    """Compute a node that was found harmless; raises TemplateProblem, and no other error."""
+    """Evaluate a node that has passed the compiler's checks. The only exception raised is `TemplateError`."""
     budget.eval_budget.cost += NODE_COST
     try:
         return NODE_EVALUATORS[type(node)](node, context, budget)
@@ -63,7 +63,7 @@ def _evaluate_name(node: Any, context: Mapping[str, Json], _: RenderBudget) -> J
 
 
 def format_unknown_name(name: str, known: Iterable[str]) -> str:
-    """Return the problem of a name that does not exist."""
+    """Return the error message for an unknown name."""
     names = sorted({*known, "params", "run", "tasks", "attempt"})
     listed = f"{', '.join(names[:-1])} and {names[-1]}"
     return f"unknown name '{format_name(name)}'{suggest_name(name, names)}; templates know {listed}"
@@ -108,7 +108,7 @@ def _format_keys(container: Mapping[str, Json]) -> str:
 
 
 def _format_node(node: nodes.Node) -> str:
-    """Return an expression as it was written, if it is a path."""
+    """Return the source form of an expression if it is a path, and otherwise a generic description."""
     if isinstance(node, nodes.Name):
         return node.name
     if isinstance(node, nodes.Getattr):
@@ -227,7 +227,7 @@ def _require_number(value: Json) -> int | float:
 
 
 def validate_constant(value: Json) -> Json:
-    """Return a constant of a template; raises TemplateProblem for a number that readers of JSON would change."""
+    """Return a template constant. Raise `TemplateError` for a number that JSON parsers could not preserve."""
     return value if value is None or isinstance(value, (str, bool)) else _validate_number(value)
 
 
@@ -264,4 +264,4 @@ NODE_EVALUATORS: dict[type[nodes.Node], Callable[[Any, Mapping[str, Json], Rende
     nodes.Tuple: lambda node, c, b: [evaluate(item, c, b) for item in node.items],
     nodes.Dict: lambda node, c, b: {to_text(evaluate(i.key, c, b), b): evaluate(i.value, c, b) for i in node.items},
 }
-"""Every node that may stand in a template. Other nodes do not exist."""
+"""The evaluator for each node type that a template may contain. All other node types are rejected."""

@@ -1,4 +1,4 @@
-"""The filters of templates (`{{ value | filter }}`), and the bound on their results."""
+"""Template filters (`{{ value | filter }}`), and the budgets that limit evaluation cost and output size."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     from warrener.core.json_utils import Json
 
 MAX_RENDERED_CHARS = 1024 * 1024
-"""How many characters all templates of one section may produce together, intermediate values included."""
+"""The maximum number of characters that the templates of one task spec may produce, including intermediate values."""
 MAX_EVALUATION_COST = 32 * 1024 * 1024
-"""How many characters and items all templates of a run may look through together: by comparisons, `in`, filters."""
+"""The maximum number of characters and items that a run's templates may scan in comparisons, `in` and filters."""
 ITEM_COST = 50
-"""The cost of an item, in characters that are looked through in the same time."""
+"""The cost of processing one list item, in `EvaluationBudget` units."""
 NODE_COST = 300
-"""The cost of computing a node of an expression, or of weighing a value. It counts as done, and uses up no bound."""
+"""The cost of evaluating one node or measuring one value. It is added to `cost`, but does not use up the limit."""
 MAX_VALUE_DEPTH = 64
 _VALUES_PER_POLL = 1_000
 _MAX_NUMBER_LENGTH = 40
@@ -34,23 +34,24 @@ _MAX_ROUND_DIGITS = 15
 _DATE_FORMAT_PATTERN = re.compile(r"(?:%[YmdeHIMSfjyUWVGuwabABpZz%]|[^%])*")
 _MAX_DATE_FORMAT_LENGTH = 500
 _TIME_COST = 2_000
-"""The cost of computing a time, in characters."""
+"""The cost of computing one timestamp, in `EvaluationBudget` units."""
 
 
 class TemplateError(ValueError):
-    """A template cannot be accepted, or cannot be rendered; the message has the reason."""
+    """A template is invalid or cannot be rendered. The message gives the reason."""
 
 
 def check_cpu_limit() -> None:
-    """Raise TemplateProblem if the caller runs inside a `CpuLimit` that is exceeded."""
+    """Raise `TemplateError` if the caller is running inside a `CpuLimit` that has been exceeded."""
     if (error := get_cpu_limit_error()) is not None:
         raise TemplateError(error)
 
 
 class EvaluationBudget:
-    """The bound on what templates may look through, in characters and items; shared by all sections of a run.
+    """Limits how much data templates may scan. All task specs of a run share one budget.
 
-    `done` counts the whole cost of planning the run, in characters.
+    The unit of cost is the time that it takes to scan one character. `cost` accumulates the total cost of planning the
+    run, including work that does not count against the limit.
     """
 
     def __init__(self, limit: int = MAX_EVALUATION_COST) -> None:
@@ -58,7 +59,7 @@ class EvaluationBudget:
         self.cost = 0
 
     def consume(self, size: int) -> None:
-        """Use up some; raises TemplateProblem if none is left."""
+        """Charge `size` against the limit. Raise `TemplateError` if the limit is exceeded."""
         self.cost += size
         self._remaining -= size
         if self._remaining < 0:
@@ -69,15 +70,15 @@ class EvaluationBudget:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether `take` has raised. Every further template would fail with the same message."""
+        """Whether `consume` has raised. Every further template would fail with the same message."""
         return self._remaining < 0
 
     def add_cost(self, cost: int) -> None:
-        """Count the cost of work that has a bound of its own."""
+        """Record the cost of work that is limited by other means."""
         self.cost += cost
 
     def consume_values(self, *values: Json) -> None:
-        """Use up the cost of looking at some whole values."""
+        """Charge the cost of scanning the given values in full."""
         pending, visited = list(values), 0
         while pending:
             if not (visited := visited + 1) % _VALUES_PER_POLL:
@@ -96,15 +97,15 @@ class EvaluationBudget:
 
 
 class RenderBudget:
-    """The bound on what the templates of one section may produce, in characters, and look through."""
+    """Limits how many characters the templates of one task spec may produce. `eval_budget` limits what they scan."""
 
     def __init__(self, eval_budget: EvaluationBudget, characters: int = MAX_RENDERED_CHARS) -> None:
-        """`work` is required, so that no caller evaluates templates outside the budget of its whole input."""
+        """Create a budget. `eval_budget` is required, so that no template escapes the budget of the whole input."""
         self._remaining_chars = characters
         self.eval_budget = eval_budget
 
     def consume(self, characters: int) -> None:
-        """Use up some; raises TemplateProblem if none is left."""
+        """Charge a number of output characters. Raise `TemplateError` if the limit is exceeded."""
         self._remaining_chars -= characters
         if self._remaining_chars < 0:
             raise TemplateError(f"templates of one task may produce at most {MAX_RENDERED_CHARS} characters together")
@@ -115,7 +116,7 @@ class RenderBudget:
 
 
 def charge_value_size(value: Json, budget: RenderBudget) -> None:
-    """Take the weight of a JSON value from the budget; refuse values that are no JSON or too deep."""
+    """Charge the size of a JSON value to the budget. Reject values that are not JSON or are nested too deeply."""
     pending, visited = [(value, 0)], 0
     while pending:
         if not (visited := visited + 1) % _VALUES_PER_POLL:
@@ -141,7 +142,7 @@ def charge_value_size(value: Json, budget: RenderBudget) -> None:
 
 
 def to_text(value: Json, budget: RenderBudget) -> str:
-    """Write a value inside a text: numbers and true/false as in JSON, lists and objects as JSON."""
+    """Convert a value for use inside a string. Strings are unchanged, null is an error, and the rest become JSON."""
     if isinstance(value, str):
         return value
     if value is None:
@@ -188,7 +189,7 @@ def _format_date(budget: RenderBudget, value: Json, format_spec: Json = "%Y-%m-%
         except (ValueError, OverflowError) as problem:
             raise TemplateError(f"the filter 'date': {problem}") from problem
     elif isinstance(value, time_filters.ZonedTime):
-        timestamp = timestamp.astimezone(value.zone)  # for %Z
+        timestamp = timestamp.astimezone(value.zone)  # %Z needs the time zone, not just the offset.
     return budget.consume_text(timestamp.strftime(pattern))
 
 
@@ -213,7 +214,7 @@ def _wrap_time_filter(compute: Callable[..., Json]) -> Callable[..., Json]:
 
 
 def validate_date_format(format_spec: Json) -> str:
-    """Return a format that `date` takes; raises TemplateProblem."""
+    """Return the format if the `date` filter supports it, and otherwise raise `TemplateError`."""
     pattern = _require_string(format_spec, "date")
     if len(pattern) > _MAX_DATE_FORMAT_LENGTH:
         raise TemplateError(f"the format of 'date' has at most {_MAX_DATE_FORMAT_LENGTH} characters")
@@ -281,7 +282,7 @@ def _filter_basename(value: Json) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """A filter: its form, the number of its arguments, and its function."""
+    """A template filter: its usage text, the allowed numbers of arguments, and its implementation."""
 
     usage: str
     arguments: range
@@ -310,4 +311,4 @@ FILTERS: dict[str, Filter] = {
     "step": Filter("step(number, grid)", range(2, 3), _wrap_time_filter(time_filters.step)),
     "back_to": Filter("back_to(time, grid)", range(2, 3), _wrap_time_filter(time_filters.back_to)),
 }
-"""Every filter of templates."""
+"""All template filters, by name."""

@@ -1,7 +1,8 @@
 """Requirements: expressions over the attributes of a worker, such as `memory >= 64GiB and not spot`.
 
-The grammar is that of templates, with units and `like`. The logic has three values (Kleene): an absent attribute is
-unknown, and so is a comparison with it, or of two different types. Only a true requirement matches.
+The grammar is the template grammar, plus units and `like`. Evaluation uses three-valued (Kleene) logic. A missing
+attribute is unknown, and so is a comparison with it or between values of different types. A worker matches only if the
+requirement is true.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ BUILT_IN_ATTRIBUTES = {
     "build": _TEXT,
     "software": _LIST,
 }
-"""The attributes that workers find by themselves, with their types. All others are labels."""
+"""The attributes that workers detect automatically, with their types. All other attributes are labels."""
 SIZE_ATTRIBUTES = ("memory", "disk", "disk.free", "gpu.memory")
 _TOKEN_PATTERN = re.compile(
     r"""'[^']*'|"[^"]*"|(?<![\w.])(?P<amount>\d[\d.]*[A-Za-z]\w*)|(?P<like>\b(?:not\s+)?like\b)"""
@@ -39,12 +40,12 @@ _TOKEN_PATTERN = re.compile(
 _VERSION_PATTERN = re.compile(r"v?([0-9]{1,18}(?:\.[0-9]{1,18})*)(?:-([\w.-]+))?(?:\+\S*)?")
 _ORDERING_OPERATORS = {"lt": operator.lt, "lteq": operator.le, "gt": operator.gt, "gteq": operator.ge}
 _Evaluator = Callable[[Mapping[str, AttributeValue]], Any]
-"""Returns a value; None for an unknown one."""
+"""A function that computes a value from a worker's attributes. It returns None if the value is unknown."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Requirement:
-    """A requirement as it was written, and the attributes that it reads."""
+    """A compiled requirement, with its source text and the names of the attributes that it reads."""
 
     text: str
     names: frozenset[str]
@@ -56,7 +57,7 @@ class Requirement:
 
 @lru_cache(maxsize=4096)
 def parse_requirement(text: str) -> Requirement:
-    """Read a requirement; raises ValueError with what is wrong."""
+    """Compile a requirement. Raise `ValueError` with an explanation if it is invalid."""
     if len(text) > MAX_REQUIREMENT_LENGTH:
         raise ValueError(f"a requirement has at most {MAX_REQUIREMENT_LENGTH} characters; write several")
     bare = text.strip()
@@ -71,7 +72,7 @@ def parse_requirement(text: str) -> Requirement:
 
 
 def _to_single_line(text: str) -> str:
-    """Return a text in one line, without signs that steer a terminal."""
+    """Replace line breaks and other control characters with spaces."""
     return "".join(char if char.isprintable() else " " for char in text)
 
 
@@ -82,14 +83,14 @@ def _rewrite_token(token: re.Match[str]) -> str:
 
 
 class _TypedEvaluator(NamedTuple):
-    """A part of a requirement, with its type as far as that is known."""
+    """A compiled subexpression of a requirement, with its type if that is known."""
 
     compute: _Evaluator
     value_type: str
 
 
 class _RequirementCompiler:
-    """Turns the tree of a requirement into a function."""
+    """Compiles the syntax tree of a requirement to a function."""
 
     def __init__(self) -> None:
         self.names: set[str] = set()
@@ -106,7 +107,7 @@ class _RequirementCompiler:
             else lambda attributes: value if isinstance(value := compute(attributes), bool) else None
         )
 
-    def _compile_node(self, node: Any) -> _TypedEvaluator:  # noqa: PLR0911 - one for each sort of node
+    def _compile_node(self, node: Any) -> _TypedEvaluator:  # noqa: PLR0911 - one return per node type
         match node:
             case nodes.Name() | nodes.Getattr() if _get_dotted_name(node):
                 return self._compile_attribute(_get_dotted_name(node))
@@ -190,7 +191,7 @@ class _RequirementCompiler:
 
 
 def _get_dotted_name(node: nodes.Node) -> str:
-    """Return the dotted name that a node is; empty for any other."""
+    """Return the dotted name that a node represents, or an empty string for any other node."""
     if isinstance(node, nodes.Getattr):
         return f"{prefix}.{node.attr}" if (prefix := _get_dotted_name(node.node)) else ""
     return node.name if isinstance(node, nodes.Name) else ""
@@ -209,7 +210,7 @@ def _parse_constant(node: nodes.Node) -> Any:
     )
 
 
-# ── values ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Values ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class _Version(NamedTuple):
@@ -220,7 +221,7 @@ class _Version(NamedTuple):
 
 @lru_cache(maxsize=4096)
 def _parse_version(text: object) -> _Version | None:
-    """Read a version: 12.4 is 12.4.0, and 12.4-rc1 is lower."""
+    """Parse a version. `12.4` equals `12.4.0`, and `12.4-rc1` is lower than both."""
     found = _VERSION_PATTERN.fullmatch(text) if isinstance(text, str) else None
     if found is None:
         return None
@@ -233,7 +234,7 @@ def _parse_version(text: object) -> _Version | None:
 
 @lru_cache(maxsize=4096)
 def _parse_amount(text: str) -> float | None:
-    """Read a number, a size in bytes, or a duration in seconds."""
+    """Parse a number, a size (to bytes) or a duration (to seconds). Return None for anything else."""
     try:
         if re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", text):
             return float(text)
@@ -267,7 +268,7 @@ def _compare(op: str, left: Any, right: Any) -> bool | None:
     if op in _ORDERING_OPERATORS or _NUMBER in (
         _get_type(left),
         _get_type(right),
-    ):  # a label is text, also if it looks like a number
+    ):  # A label is always a string, even if it looks like a number, so it has to be parsed here.
         left, right = (_parse_amount(operand) if isinstance(operand, str) else operand for operand in (left, right))
     if left is None or _get_type(left) != _get_type(right):
         return None
@@ -277,17 +278,17 @@ def _compare(op: str, left: Any, right: Any) -> bool | None:
 
 
 def _is_like(value: object, pattern: str) -> bool | None:
-    """Tell whether a text matches, or any text of a list."""
+    """Return whether a string, or any string in a list, matches the pattern."""
     if isinstance(value, tuple):
         return any(_is_like(item, pattern) for item in value)
     return fnmatchcase(value, pattern) if isinstance(value, str) else None
 
 
-def _negate(truth: bool | None) -> bool | None:  # noqa: FBT001 - a truth value
+def _negate(truth: bool | None) -> bool | None:  # noqa: FBT001 - the argument is a value, not a flag
     return None if truth is None else not truth
 
 
 def _combine(truths: Iterable[bool | None], *, is_or: bool) -> bool | None:
-    """Return the `or` of some truths if True decides, their `and` if False does."""
+    """Return the three-valued `or` of the values if `is_or` is true, and otherwise their `and`."""
     found = set(truths)
     return is_or if is_or in found else None if None in found else not is_or

@@ -1,7 +1,10 @@
-"""The filters that compute times; all raise ValueError. Days and longer units keep the wall time of a zone.
+"""The template filters for time arithmetic. All of them raise `ValueError` for invalid input.
 
-A filter works in the zone that it is given, or else in that of its input, and its result is in the same zone. So a
-`date` at the end of a chain of filters never silently gives the day of another zone.
+Days and longer units preserve the local time of day. A time grid is a series of instants, defined by `every`, `unit`,
+`anchor` and an optional `zone`.
+
+A filter works in the time zone that it is given, or otherwise in the zone of its input, and its result is in the same
+zone. A `date` at the end of a filter chain therefore never silently returns the day of another zone.
 """
 
 from __future__ import annotations
@@ -25,33 +28,33 @@ _MONTHS_PER_UNIT = {"months": 1, "years": 12}
 
 
 class ZonedTime(str):
-    """A time as ISO 8601 text that also knows its zone. The offset alone does not say when the clocks change."""
+    """An ISO 8601 string that also carries its time zone. The offset alone does not say when clocks change."""
 
     __slots__ = ("zone",)
     zone: ZoneInfo
 
 
 def to_zoned_time(timestamp: datetime, zone: ZoneInfo) -> ZonedTime:
-    """Format a moment as a wall time of a zone, with its offset."""
+    """Format an instant as a local time in `zone`, with its UTC offset."""
     text = ZonedTime(timestamp.astimezone(zone).isoformat())
     text.zone = zone
     return text
 
 
 def shift(time: Json, number: Json, unit: Json, *zone: Json) -> str:
-    """Move a time by a number of units, optionally in another zone."""
+    """Shift a time by a number of units, optionally in another time zone."""
     grid = _parse_grid({"every": 1, "unit": unit, "anchor": time, **({"zone": zone[0]} if zone else {})}, time)
     return to_zoned_time(grid.get_time(_require_int(number)), grid.zone)
 
 
 def step(time: Json, number: Json, fields: Json) -> str:
-    """Return the instant of a grid that lies some steps behind its last one up to a time."""
+    """Round `time` down to the grid, and return the grid instant that is `number` steps later."""
     grid = _parse_grid(fields, time)
     return grid.format_time(grid.floor(parse_datetime(_require_string(time), grid.zone)) + _require_int(number))
 
 
 def back_to(last: Json, first: Json, fields: Json) -> list[str]:
-    """Return the instants of a grid from one time back to another; they end at its anchor."""
+    """Return the grid instants from `last` back to `first`, newest first. None is earlier than the anchor."""
     grid = _parse_grid(fields, last)
     before = grid.floor(parse_datetime(_require_string(first), grid.zone) - timedelta.resolution)
     numbers = range(grid.floor(parse_datetime(_require_string(last), grid.zone)), max(before, -1), -1)
@@ -86,8 +89,9 @@ class _TimeGrid(NamedTuple):
         )
 
     def floor(self, time: datetime) -> int:
-        """Return the number of the last instant up to a time."""
-        number = (time - self.anchor) // _UNIT_DURATIONS[self.unit] // self.every + 2  # the mean length only comes near
+        """Return the index of the last grid instant at or before `time`."""
+        # Start too high, because the mean length of the unit is only an approximation.
+        number = (time - self.anchor) // _UNIT_DURATIONS[self.unit] // self.every + 2
         while self.get_time(number) > time:
             number -= 1
         return number
@@ -107,12 +111,13 @@ def _parse_grid(fields: Json, time: Json) -> _TimeGrid:
 
 
 def _infer_timezone(time: str) -> ZoneInfo:
-    """Return the zone of a time. Plain text has only a fixed offset, and without one it is in UTC."""
+    """Return the time zone of a time. A plain string has only a fixed offset, or is in UTC if it has none."""
     if isinstance(time, ZonedTime):
         return time.zone
-    parse_datetime(time, get_timezone("UTC"))  # raises the error for text that is no time
+    parse_datetime(time, get_timezone("UTC"))  # Raise the usual error if the text is not a time.
     offset = datetime.fromisoformat(time).utcoffset()
-    return cast("ZoneInfo", timezone(offset)) if offset else get_timezone("UTC")  # only its `tzinfo` methods are used
+    # Only the `tzinfo` methods of the result are used.
+    return cast("ZoneInfo", timezone(offset)) if offset else get_timezone("UTC")
 
 
 def _require_string(value: Json) -> str:
