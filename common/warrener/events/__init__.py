@@ -1,9 +1,11 @@
-"""The dispatcher: data sets, events, waits and the cache, decided one after the other under the lock of the journal.
+"""The event processor, which handles data sets, events, waits and the result cache.
 
-    tick ─▶ memos ──┐            ┌─▶ consumers ─▶ runs, announcements, signals
-                    ├─▶ journal ─┼─▶ waits ─────▶ wakeups ─▶ tick
-    gateway ────────┘            └─▶ subscriptions
+All decisions are made sequentially, while holding the lock on the event journal.
 
-Each step is one transaction with a bounded amount of work, which writes its effects together with its offset. Nothing
-that matters is kept in memory, so any program may die at any moment.
+    scheduler tick ─▶ inbox ──┐            ┌─▶ consumers ─▶ runs, announcements, signals
+                              ├─▶ journal ─┼─▶ waits ─────▶ wakeups ─▶ scheduler tick
+    gateway ──────────────────┘            └─▶ subscriptions
+
+The processor works in passes. Each pass is one transaction with a bounded amount of work, and writes its effects
+together with its journal offset. No essential state is kept in memory, so any service may crash at any time.
 """

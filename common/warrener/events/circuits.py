@@ -1,4 +1,4 @@
-"""The opening and closing of circuits; admins hear of both."""
+"""Opens and closes the circuit breakers for targets, and alerts administrators about both changes."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from warrener.scheduling.alerts import Alert, AlertKind, redact_secrets, to_sing
 from warrener.scheduling.circuits import Circuit
 
 CIRCUIT_TOPIC = "circuit"
-"""The topic of the looks that wait for a circuit."""
+"""The topic that sensor checks subscribe to while they wait for a circuit to close."""
 _MAX_REASON_LENGTH = 200
 
 
 def record_failure(journal: EventJournal, name: str, reason: str) -> None:
-    """Count a typed fault of a target."""
+    """Record a failure which indicates that a target is down. This may open the target's circuit."""
     old = journal.rows.circuits.get_one(name) or Circuit(name, journal.now)
     _save_circuit(
         journal, old, old.record_fault(redact_secrets(to_single_line(reason, _MAX_REASON_LENGTH)), journal.now)
@@ -20,7 +20,7 @@ def record_failure(journal: EventJournal, name: str, reason: str) -> None:
 
 
 def open_circuit(journal: EventJournal, name: str, reason: str) -> Circuit:
-    """Open a circuit until a person closes it."""
+    """Open a circuit manually. It stays open until an operator closes it."""
     old = journal.rows.circuits.get_one(name) or Circuit(name, journal.now)
     new = Circuit(
         name, journal.now, to_single_line(reason, _MAX_REASON_LENGTH), old.faults, old.opened_at or journal.now
@@ -29,7 +29,10 @@ def open_circuit(journal: EventJournal, name: str, reason: str) -> Circuit:
 
 
 def close_circuit(journal: EventJournal, name: str, actor: str | None = None) -> bool:
-    """Forget the faults of a target that has answered, or by a person's word; return whether its circuit was open."""
+    """Clear a target's failures because it has responded, or because the operator `actor` requested it.
+
+    Only an operator can close a circuit that was opened manually. Return whether an open circuit was closed.
+    """
     old = journal.rows.circuits.get_one(name)
     if old is None or (old.opened_at and not old.next_try_at and actor is None):
         return False
@@ -42,7 +45,7 @@ def close_circuit(journal: EventJournal, name: str, actor: str | None = None) ->
 
 
 def grant_probe(journal: EventJournal, circuit: Circuit | None, prober: int | None) -> bool:
-    """Let one attempt or look try an open circuit, if it is time; return whether it is."""
+    """Allow one attempt or sensor check to probe an open circuit if a probe is due. Return whether it was allowed."""
     if circuit is None or not circuit.can_probe(journal.now):
         return False
     journal.rows.circuits.put(circuit.record_probe(prober, journal.now))

@@ -1,6 +1,7 @@
-"""One turn of a consumer: each entry gets a row that says what became of it.
+"""Processes journal entries for one consumer, which is a workflow trigger or an event source.
 
-The gatherings of a consumer within one turn: entries that wait for others, or for their time.
+Each entry gets a delivery row that records its outcome. Entries that are waiting for other entries, or for a deadline,
+are held in pending batches.
 """
 
 from __future__ import annotations
@@ -34,18 +35,18 @@ _DUE_BATCH_LIMIT = 500
 
 
 def get_batch_offsets(row: PendingBatchRow | None) -> list[int]:
-    """Return the offsets of the entries in a gathering."""
+    """Return the offsets of the entries in a pending batch."""
     return [] if row is None else json.loads(row.offsets)
 
 
 class PendingBatches:
-    """Those that are due first are read at the beginning, and others by their keys."""
+    """A consumer's pending batches during one pass. Due batches are loaded up front, and others on demand by key."""
 
     def __init__(self, journal: EventJournal, consumer: str) -> None:
         self._rows, self._consumer = journal.rows.pending_batches, consumer
         due = self._rows.list_due(journal.now, _DUE_BATCH_LIMIT, consumer=consumer)
         self.loaded_until = due[-1].due_at if len(due) == _DUE_BATCH_LIMIT else None
-        """Set if further ones may be due from this moment on."""
+        """If not None, more batches may be due from this time on than were loaded."""
         self._stored: dict[str, PendingBatchRow | None] = {row.key: row for row in due}
         self._current = dict(self._stored)
         self._due = sorted((row.due_at or MAX_DATETIME, row.key) for row in due)
@@ -72,14 +73,14 @@ class PendingBatches:
             heappush(self._due, (due_at, key))
 
     def seal(self, offsets: Sequence[int], at: datetime) -> None:
-        """Hold entries that go next, and that nothing joins."""
+        """Store entries as a closed batch, which is delivered next and accepts no more entries."""
         self.hold(f"sealed:{offsets[0]:020}", offsets, at, MIN_DATETIME)
 
     def remove(self, key: str) -> None:
         self._current[key] = None
 
     def get_first_due(self, until: datetime) -> PendingBatchRow | None:
-        """Return the one that is due first, up to a moment."""
+        """Return the batch that is due first, if it is due by `until`."""
         while self._due and self._due[0][0] <= until:
             due_at, key = self._due[0]
             if (row := self._current[key]) is not None and row.due_at == due_at:
@@ -88,7 +89,7 @@ class PendingBatches:
         return None
 
     def save(self) -> datetime | None:
-        """Write those that have changed; return when the next one is due."""
+        """Write the batches that have changed, and return when the next batch is due."""
         changed = {key: row for key, row in self._current.items() if row != self._stored.get(key)}
         self._rows.delete((self._consumer, key) for key, row in changed.items() if row is None)
         self._rows.put(*filter(None, changed.values()))
@@ -98,17 +99,17 @@ class PendingBatches:
 ENTRY_BATCH_SIZE = 500
 _QUORUM_KEY_PREFIX, _LATEST_KEY = "quorum:", "latest"
 _MAX_FALLBACKS = 100
-"""How many superseded announcements are remembered, in case the newer ones are retracted."""
+"""The maximum number of superseded announcements that are kept in case the newer ones are retracted."""
 _MAX_BATCH_BYTES = 256 * 1024
 _COST_PER_BYTE = 400
-"""A batch is read again within one turn, so an entry with costly expressions counts as a long one."""
+"""Converts expression cost to batch size. A batch is parsed again in one pass, so a costly entry counts as large."""
 _MAX_DETAIL_LENGTH = 500
 _ENTRY_COST, _CHARACTER_COST = 50_000, 50
 _SHORT_RETRY_DELAY = timedelta(seconds=0.1)
 
 
 class EventConsumer:
-    """One turn of a consumer."""
+    """Runs one pass for one consumer."""
 
     def __init__(self, journal: EventJournal, row: ConsumerRow, run_factory: RunFactoryState) -> None:
         self._journal, self._row, self._rule, self._offset = journal, row, json.loads(row.rule), row.offset
@@ -120,13 +121,13 @@ class EventConsumer:
         self._parsed: dict[int, ParsedEntry | None] = {}
         self._deliveries: dict[int, DeliveryRow] = {}
         self._originals: dict[str | None, DeliveryRow] = {}
-        """The last event of each key that was no double."""
+        """The latest event for each key that was not a duplicate."""
         self._revived = 0
-        """How many entries that an earlier turn counted as superseded get another outcome in this one."""
+        """The number of entries that an earlier pass counted as superseded and that get a new outcome in this one."""
         self._blocked, self._retry_at = "", journal.now
 
     def process(self) -> None:
-        """Decide on the next entries, and on the gatherings that are due between them."""
+        """Process the next journal entries, and the pending batches that fall due between them."""
         journal, (entries, is_last_page) = self._journal, self._read_next_entries()
         is_done = self._drain(deque(entries), is_last_page=is_last_page)
         due_at = self._pending_batches.save()
@@ -158,7 +159,7 @@ class EventConsumer:
             )
 
     def _drain(self, entries: deque[JournalEntryRow], *, is_last_page: bool) -> bool:
-        """Go through entries and gatherings in the order of their times; return whether nothing is left."""
+        """Process entries and due batches in chronological order. Return whether nothing is left to do."""
         journal, batches = self._journal, self._pending_batches
         timestamp = MIN_DATETIME
         while True:
@@ -179,7 +180,7 @@ class EventConsumer:
                 return False
 
     def _read_next_entries(self) -> tuple[Sequence[JournalEntryRow], bool]:
-        """Read replayed entries, or else those behind the offset; and tell whether these are all."""
+        """Return the entries to replay, or else those after the consumer's offset, and whether no more remain."""
         rows, name, limit = (
             self._journal.rows,
             self._row.name,
@@ -210,7 +211,10 @@ class EventConsumer:
         return entries[:parsed_count], not page_ends and parsed_count == len(entries)
 
     def _parse_entries(self, entries: Iterable[JournalEntryRow], *, may_stop: bool = False) -> int:
-        """Read entries, and return how many. Reading has a bound of its own, so that what is read is also taken."""
+        """Parse entries and return how many were parsed.
+
+        With `may_stop`, parsing has its own budget, so that the pass can still process the entries that were parsed.
+        """
         journal, initial_cost, found = self._journal, self._journal.cost, dict[int, ParsedEntry | None]()
         for entry in entries:
             with journal.open_budget() as eval_budget:
@@ -231,7 +235,10 @@ class EventConsumer:
         return len(found)
 
     def _load_valid_entries(self, offsets: Sequence[int]) -> list[ParsedEntry]:
-        """Return held entries; decide on those that cannot go on, as their version or the rule has changed."""
+        """Return the held entries that are still valid.
+
+        An outcome is recorded for each entry that has become invalid because its version or the rule has changed.
+        """
         entries = self._journal.rows.entries.get(item for item in offsets if item not in self._parsed)
         self._parse_entries(entries.values())
         found = []
@@ -264,7 +271,7 @@ class EventConsumer:
                 )
 
     def _add_to_quorum(self, parsed: ParsedEntry) -> None:
-        """Hold an announcement until its key has enough of the trigger's data sets."""
+        """Hold an announcement until enough of the trigger's data sets have been announced for its key."""
         rule, key, at = self._rule, f"{_QUORUM_KEY_PREFIX}{parsed.key}", parsed.entry.at
         row = self._pending_batches.get(key)
         members = self._load_valid_entries(get_batch_offsets(row))
@@ -282,7 +289,7 @@ class EventConsumer:
             )
 
     def _add_to_batch(self, group: Sequence[ParsedEntry], at: datetime) -> None:
-        """Let entries that belong together go next, or hold them for later ones."""
+        """Queue a group of entries for delivery, or hold it to be batched with or replaced by later entries."""
         batches, batch, debounce = self._pending_batches, self._rule.get("batch"), self._rule.get("debounce")
         if not (batch or debounce or self._rule.get("consume") == _LATEST_KEY):
             batches.seal(_list_offsets(group), at)
@@ -312,7 +319,7 @@ class EventConsumer:
             batches.hold(key, offsets, first_at, first_at + batch["wait"] * SECOND, size)
 
     def _flush_batch(self, row: PendingBatchRow) -> bool:
-        """Let a gathering go on; return False if the consumer is blocked."""
+        """Release a pending batch. Return False if the consumer is blocked."""
         is_quorum = row.key.startswith(_QUORUM_KEY_PREFIX)
         if not is_quorum and self._is_blocked():
             return False
@@ -335,7 +342,7 @@ class EventConsumer:
         return True
 
     def _fall_back(self, row: PendingBatchRow) -> list[ParsedEntry]:
-        """Return the newest superseded announcements that are still usable, in place of retracted or blocked ones."""
+        """Return the newest superseded announcements that are still usable, to replace retracted or blocked ones."""
         for offsets in reversed(json.loads(row.superseded)):
             self._revived += sum(offset not in self._deliveries for offset in offsets)
             usable = self._load_valid_entries(offsets)
@@ -345,7 +352,7 @@ class EventConsumer:
         return []
 
     def _filter_complete(self, group: list[ParsedEntry]) -> list[ParsedEntry]:
-        """Return the entries whose keys still have enough data sets; after a retraction, the others wait again."""
+        """Return the entries whose keys still have enough data sets. After a retraction, the others are held again."""
         if len(self._rule.get("datasets", ())) <= 1:
             return group
         by_key = defaultdict(list)
@@ -369,12 +376,13 @@ class EventConsumer:
         return bool(self._blocked)
 
     def _get_next_allowed_at(self, name: str, at: datetime) -> datetime:
-        """Return when a rate allows one more, at this moment or later."""
+        """Return the earliest time, at or after `at`, at which the named rate limit allows another event."""
         rate = self._rule.get(name)
         if rate is None or len(recent := self._rate_windows[name]) < rate["max"]:
             return at
         left_s = recent[-rate["max"]] + rate["per"] - at.timestamp()
-        return at + left_s * SECOND if 0 < left_s <= rate["per"] + 1 else at  # else the clock was set back
+        # A wait that is longer than the period means that the clock was set back.
+        return at + left_s * SECOND if 0 < left_s <= rate["per"] + 1 else at
 
     def _record_rate(self, name: str, at: datetime) -> None:
         if name in self._rule:
@@ -383,11 +391,14 @@ class EventConsumer:
                 self._rate_windows[name].popleft()
 
     def _get_storage_key(self, key: str | None) -> str | None:
-        """Return a key as one for all consumers, so that only one index can find it."""
+        """Prefix a key with the consumer's name, so that it is globally unique and a single index can find it."""
         return key and f"{self._row.name} {key}"
 
     def _supersede_older(self, group: Sequence[ParsedEntry], held: Sequence[ParsedEntry]) -> bool:
-        """Let the newer entries supersede the older; return whether `some` are newer, as replayed ones may not be."""
+        """Mark the older of the two groups as superseded, and return whether `group` is the newer one.
+
+        Replayed entries may be older than the held ones.
+        """
         new_offset, held_offset = max(_list_offsets(group)), max(_list_offsets(held), default=0)
         self._record_outcome(
             held if new_offset > held_offset else group,
@@ -419,11 +430,12 @@ class EventConsumer:
             if key is not None and outcome is DeliveryOutcome.HELD:
                 self._originals[key] = row
             elif key is None and parsed.key in self._originals and self._originals[parsed.key].offset == offset:
-                del self._originals[parsed.key]  # a dead letter has had no effect, so its next copy is no double
+                # A dead letter has had no effect, so the next copy of the event is not a duplicate.
+                del self._originals[parsed.key]
 
 
 def build_dead_letter_alert(row: ConsumerRow, message: str, *, resolved: bool = False) -> Alert:
-    """Return the one alert for all dead letters of a consumer, or its end."""
+    """Build the single alert that covers all dead letters of a consumer, or its resolution."""
     name = get_display_name(row.name)
     return Alert(
         AlertKind.DEAD_LETTER,

@@ -1,6 +1,7 @@
-"""The effects of the entries that a consumer takes: a run, an announcement, a signal, or the end of a job.
+"""Parses journal entries for a consumer, and applies the consumer's action to them.
 
-An entry as one consumer sees it. Pure, but for the filters of adapters.
+An action starts a run, announces a partition, signals waiting tasks, or ends an external job. Parsing has no side
+effects, except that it calls the event filters of external adapters.
 """
 
 from __future__ import annotations
@@ -43,10 +44,17 @@ from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget
 
 
 class ParsedEntry(NamedTuple):
-    """An entry with the names of its expressions. It has an `outcome` if it goes no further.
+    """A journal entry as one consumer sees it.
 
-    `patterns`: the places of the trigger's data sets that it fits. `group`: its key of `batch` or `debounce`.
-    `cost`: that of its expressions.
+    Attributes:
+        entry: The journal entry.
+        context: The variables for the consumer's expressions.
+        patterns: The indexes of the trigger's data set patterns that the entry matches.
+        key: The entry's key, for deduplication and for matching announcements of different data sets.
+        group: The entry's `batch` or `debounce` key.
+        outcome: The final outcome if the entry is not processed further, and otherwise None.
+        detail: An explanation of the outcome.
+        cost: The cost of evaluating the entry's expressions.
     """
 
     entry: JournalEntryRow
@@ -60,18 +68,18 @@ class ParsedEntry(NamedTuple):
 
     @property
     def version(self) -> int | None:
-        """The offset of the version that it announces."""
+        """The offset of the data set version that the entry announces, or None if the entry is not an announcement."""
         return self.context["announcement"]["offset"] if "announcement" in self.context else None
 
 
 def serialize_event(raw: bytes, headers: Mapping[str, str]) -> str:
-    """Write an event for the journal, byte for byte. Of one that no source could take, the beginning is kept."""
+    """Serialize an event for the journal, preserving its bytes. An event too large for any source is truncated."""
     body = {"raw": raw[:MAX_EVENT_BYTES].decode(errors="surrogateescape"), "headers": dict(headers)}
     return json.dumps({**body, "size_bytes": len(raw)} if len(raw) > MAX_EVENT_BYTES else body)
 
 
 def parse_entry(rule: Mapping[str, Json], entry: JournalEntryRow, eval_budget: EvaluationBudget) -> ParsedEntry | None:
-    """Read an entry by a rule; None for one that does not concern a trigger."""
+    """Parse an entry according to a consumer's rule. Return None if the entry is irrelevant to the trigger."""
     body, budget, found = json.loads(entry.body), RenderBudget(eval_budget=eval_budget), ParsedEntry(entry, {})
     if "datasets" in rule:
         value = body["value"]
@@ -134,7 +142,7 @@ _MAX_NOTIFICATIONS = 1_000
 
 @dataclass(slots=True)
 class RunFactoryState:
-    """The means to make runs, kept from turn to turn."""
+    """The state for creating runs, which is kept between passes."""
 
     shards: int
     rng: Random
@@ -143,7 +151,7 @@ class RunFactoryState:
 
 
 class ConsumerActions:
-    """The effects of one consumer in one turn. They are written with its offset."""
+    """Collects the effects of one consumer in one pass. They are committed together with the consumer's offset."""
 
     def __init__(
         self, journal: EventJournal, consumer: ConsumerRow, rule: Mapping[str, Json], run_factory: RunFactoryState
@@ -155,7 +163,10 @@ class ConsumerActions:
         self._announced: list[Announcement] = []
 
     def get_block_reason(self) -> str | None:
-        """Return why the next run has to wait. A flood stays in the journal, and not before the runs of others."""
+        """Return the reason why the next run has to wait, or None.
+
+        This keeps a flood of events in the journal, instead of turning it into runs that delay other users' runs.
+        """
         if "run" not in self._action or self._deployed is None:
             return None
         last = self._last_run
@@ -168,7 +179,12 @@ class ConsumerActions:
         return run_factory.quota_tracker.try_admit(self._journal.tx, owner, 1, max_queued, self._journal.now)
 
     def apply(self, entries: Sequence[ParsedEntry]) -> RunId | None:
-        """Let entries have their effect; return their run. Raises TaskFailed or InvalidWorkflow, without an effect."""
+        """Apply the consumer's action to the entries, and return the ID of the run that it starts, if any.
+
+        Raises:
+            TaskFailedError: If the action cannot be applied. It then has no effect.
+            InvalidWorkflowError: If the run would be invalid. No run is started then.
+        """
         journal, fields, entry_name = (
             self._journal,
             self._action,
@@ -213,12 +229,12 @@ class ConsumerActions:
             announce(journal, self._consumer.project, self._announced)
 
     def _announce(self, announcement: Announcement) -> None:
-        """Note an announcement, and the cost of its copy for each subscription."""
+        """Queue an announcement, and charge the cost of copying it to each subscription."""
         self._announced.append(announcement)
         self._journal.cost += _COPY_CHARACTER_COST * len(dump_json(announcement)) * self._subscription_count
 
     def _handle_notifications(self, system: str, events: Sequence[Json]) -> None:
-        """End the jobs, and announce the data, of which an adapter reads in events."""
+        """End the external jobs and announce the data that an adapter finds in the events."""
         journal, jobs_topic = self._journal, format_topic("jobs", self._consumer.project, system)
         with wrap_plugin_errors(f"the notifications of {system}"), journal.open_budget() as eval_budget:
             adapter = get_adapter(system)
@@ -248,7 +264,7 @@ class ConsumerActions:
             with wrap_template_errors("logical_time"):
                 text = render_line(compile_template(self._action["logical_time"]), context, budget, "text")
                 logical = parse_datetime(text, get_timezone("UTC"))
-        # With a random end, nobody can have taken the key.
+        # The random suffix ensures that nobody can have used the key already.
         key = (
             f"{self._consumer.sort} "
             f"{get_display_name(self._consumer.name)}@{offset}/{new_token(self._run_factory.rng)[:12]}"
@@ -262,7 +278,7 @@ class ConsumerActions:
                 FailureCause.REFUSED, f"map.run: no workflow {self._action['run']} is deployed; deploy it, and replay"
             )
         owner, definition = self._deployed
-        # A source is applied separately from the workflow, so only now are the types of the parameters known.
+        # A source is configured separately from the workflow, so the parameter types are not known until now.
         if problems := [*validate_secret_params(self._action["params"], definition.params, ("map", "params"))]:
             raise InvalidWorkflowError(format_problems(problems))
         planner = SubmissionPlanner(definition, len(self.runs))
@@ -278,7 +294,7 @@ class ConsumerActions:
             planner.plan(run, request.params)
         finally:
             journal.cost += planner.cost + _RUN_COST
-        if self._is_latest:  # admission decides, because an earlier run may restart at the same moment
+        if self._is_latest:  # Admission enforces the limit, because an earlier run may restart at the same time.
             run.origin, run.origin_max, run.waits_for = self._consumer.name, 1, "origin"
         self.runs.append(run)
         self._reads += [
@@ -302,7 +318,7 @@ class ConsumerActions:
 
     @cached_property
     def _deployed(self) -> tuple[str, WorkflowDefinition] | None:
-        """The owner and the newest version of the workflow to run."""
+        """The owner and the latest deployed version of the workflow to run, or None if it is not deployed."""
         tx, name = self._journal.tx, build_schedule_name(self._consumer.project, self._action["run"])
         self._run_factory.active_policy = load_active_policy(tx, self._run_factory.active_policy)
         row = tx.schedules.load([name]).get(name)
@@ -320,6 +336,6 @@ def _collect_notifications(adapter: type[ExternalAdapter], event: Json) -> list[
 
 
 def publish_event(journal: EventJournal, project: str, name: str, key: str, event: Json) -> int:
-    """Keep an event for the tasks that await it, now or within their look-back; return its offset."""
+    """Store an event for the tasks that await it, now or within their `look_back` period. Return its offset."""
     journal.changed_keys.add((format_topic("event", project, name), key))
     return journal.append(format_topic("event", project, name), key, dump_json(event))

@@ -1,4 +1,4 @@
-"""Data sets: announcements, checks, retractions and freshness. Each is an entry of the journal."""
+"""Data set announcements, checks, retractions and freshness. Each change of a version is a journal entry."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _MAX_SCANNED_VERSIONS = 1_000
 
 
 class Announcement(NamedTuple):
-    """A new version of the partition `dataset`. Another one with the same `key` is a repetition."""
+    """A new version of the partition `dataset`. A later announcement with the same `key` is a duplicate."""
 
     dataset: str
     by: str
@@ -38,19 +38,19 @@ class Announcement(NamedTuple):
 
 
 def get_version_path(version: DatasetVersionRow) -> str:
-    """Return the path of a version: its data set and its partition."""
+    """Return the path of a version, which consists of its data set and its partition."""
     return f"{get_display_name(version.topic)}/{version.partition}".removesuffix("/")
 
 
 def serialize_version(version: DatasetVersionRow) -> dict[str, Json]:
-    """Return a version as expressions see it."""
+    """Return a version in the form in which expressions see it."""
     segments = version.partition.split("/") if version.partition else []
     fields = {name: getattr(version, name) for name in ("partition", "version", "digest", "uri", "offset")}
     return {"dataset": get_display_name(version.topic), "segments": segments, **fields}
 
 
 def announce(journal: EventJournal, project: str, announcements: Sequence[Announcement]) -> list[DatasetVersionRow]:
-    """Add versions, and return them; for a repetition the earlier one."""
+    """Add a version for each announcement, and return the versions. A duplicate returns the earlier version."""
     partitions = [split_data_path(project, announcement.dataset) for announcement in announcements]
     newest = journal.rows.get_latest_versions(partitions)
     earlier = journal.rows.versions.list_where_in(
@@ -90,7 +90,7 @@ def announce(journal: EventJournal, project: str, announcements: Sequence[Announ
 def record_checks(
     journal: EventJournal, project: str, version: DatasetVersionRow, results: Mapping[str, str], actor: str
 ) -> DatasetVersionRow:
-    """Add the results of checks to a version, in place of earlier ones of their names."""
+    """Add check results to a version. They replace earlier results with the same names."""
     checks = {**json.loads(version.checks), **results}
     return _update_version(
         journal, project, version, version._replace(state=derive_version_state(checks), checks=dump_json(checks)), actor
@@ -100,7 +100,7 @@ def record_checks(
 def retract_version(
     journal: EventJournal, project: str, version: DatasetVersionRow, actor: str, reason: str
 ) -> DatasetVersionRow:
-    """Take a version back, for good."""
+    """Retract a version permanently."""
     if version.state == VersionState.RETRACTED:
         return version
     message = f"by {actor} at {format_timestamp(journal.now)}{': ' * bool(reason)}{reason}"
@@ -124,7 +124,7 @@ def _update_version(
 
 
 def _recompute_freshness(journal: EventJournal, name: str) -> None:
-    """Let a data set be as old as its newest version that is still usable."""
+    """Recompute a data set's age from its newest version that is still usable."""
     last = journal.rows.versions.find(_MAX_SCANNED_VERSIONS, backwards=True, topic=name)
     row, newest_at = (
         journal.rows.datasets.get([name])[name],
@@ -135,7 +135,7 @@ def _recompute_freshness(journal: EventJournal, name: str) -> None:
 
 
 def _replay_version(rows: EventQueries, version: DatasetVersionRow) -> None:
-    """Replay a version for the consumers that came to it while it was blocked, unless a newer one has replaced it."""
+    """Replay a version for the consumers that skipped it while it was blocked, unless a newer version exists."""
     if rows.versions.count(1, after=version.offset, topic=version.topic, partition=version.partition):
         return
     entries = rows.entries.find(
@@ -149,7 +149,10 @@ def _replay_version(rows: EventQueries, version: DatasetVersionRow) -> None:
 def _publish_version(
     journal: EventJournal, project: str, row: DatasetVersionRow, before: DatasetVersionRow | None, actor: str
 ) -> DatasetVersionRow:
-    """Tell consumers, waits and admins of a version's state. A consumer takes it when it first meets its standard."""
+    """Notify consumers, waits and administrators of a version's state.
+
+    A consumer processes the version when it first reaches the quality that the consumer requires.
+    """
     reached = max(row.reached, rank_version_state(row.state))
     body = {"value": serialize_version(row), "state": row.state, "by": actor, "from": row.reached, "to": reached}
     journal.append(row.topic, row.partition, dump_json(body))
@@ -209,7 +212,7 @@ def _save_versions(
 
 
 def update_freshness(journal: EventJournal, old: DatasetRow, row: DatasetRow) -> DatasetRow:
-    """Return a data set with the moment at which it turns stale, after a new version or another `fresh`."""
+    """Return the data set with the time at which it becomes stale, after a new version or a change of `fresh`."""
     if (old.newest_at, old.fresh_s) == (row.newest_at, row.fresh_s):
         return row
     if old.fresh_s is not None and old.due_at is None:
@@ -219,7 +222,7 @@ def update_freshness(journal: EventJournal, old: DatasetRow, row: DatasetRow) ->
 
 
 def alert_stale_datasets(journal: EventJournal, limit: int) -> None:
-    """Alert the data sets that have turned stale, each once."""
+    """Raise one alert for each data set that has become stale."""
     stale = journal.rows.datasets.list_due(journal.now, limit)
     for row in stale:
         last = f"the last came at {format_timestamp(row.newest_at)}" if row.newest_at else "it has none"

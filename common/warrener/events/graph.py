@@ -1,6 +1,6 @@
-"""The graph of deployed workflows, sources and data sets, known before any run. It has no loops.
+"""The graph of deployed workflows, event sources and data sets. It is known before any run, and has no cycles.
 
-The windows of a new run, as far as they can be judged before it is accepted.
+This module also validates the run windows of a new run, as far as that is possible before the run is accepted.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from warrener.workflow.spec.schedule import load_schedule
 from warrener.workflow.spec.triggers import DataReference, find_data_references, parse_trigger
 
 TopicLinks = Collection[tuple[str, str]]
-"""Roles, each with a topic."""
+"""The links of a node, as (role, topic) pairs."""
 _MAX_VISITED_NODES = _REPLAY_BATCH_SIZE = 2_000
 _MAX_COMPARED_DATASETS, _MAX_SUGGESTION_CANDIDATES = 10, 100
 
 
 def get_workflow_links(project: str, definition: Mapping[str, Json]) -> TopicLinks:
-    """Return the links of a checked definition."""
+    """Return the links of a validated definition."""
     found = {
         ("consumes", split_data_path(project, item)[0]) for item in parse_trigger(definition, []).get("datasets", ())
     }
@@ -52,14 +52,14 @@ def get_workflow_links(project: str, definition: Mapping[str, Json]) -> TopicLin
 
 
 def get_window_link(project: str, condition: Mapping[str, Json]) -> tuple[str, str] | None:
-    """Return the link of a window that needs the present; one over the past cannot close a circle."""
+    """Return the link for a window that requires the current period. A window in the past cannot form a cycle."""
     window = parse_window(condition["runs"])
     needs_present = window.last >= 0 and not window.counts_runs and "at_least" not in condition
     return ("awaits", format_topic("trigger", project, condition["workflow"])) if needs_present else None
 
 
 def find_shortest_cycle(start: str, get_successors: Callable[[str], Iterable[str]]) -> Sequence[str]:
-    """Return the shortest way from a node back to itself; none without one, or if the graph is very large."""
+    """Return the shortest cycle through `start`. The result is empty if there is none or the graph is very large."""
     paths, seen = [[start]], set[str]()
     for path in paths:
         for node in sorted({*get_successors(path[-1])} - seen) if len(seen) < _MAX_VISITED_NODES else ():
@@ -71,7 +71,7 @@ def find_shortest_cycle(start: str, get_successors: Callable[[str], Iterable[str
 
 
 def find_loops(rows: EventQueries, project: str, workflow: str, links: TopicLinks) -> Iterator[str]:
-    """Yield the loops that a workflow with these links would close among the deployed ones."""
+    """Yield a message for each kind of cycle that a workflow with these links would form with the deployed ones."""
     own_node = format_topic("trigger", project, workflow)
 
     def list_topics(node: str, role: str) -> list[str]:
@@ -96,7 +96,7 @@ def find_loops(rows: EventQueries, project: str, workflow: str, links: TopicLink
 
 
 def find_misspelled_datasets(rows: EventQueries, project: str, links: TopicLinks) -> Iterator[str]:
-    """Yield a warning for each data set that nothing has made or produces, and that resembles another one."""
+    """Yield a warning for each data set that has no versions and no producer, and resembles another data set."""
     referenced = [name for role, name in links if role in ("consumes", "awaits") and name.startswith("data:")][
         :_MAX_COMPARED_DATASETS
     ]
@@ -117,7 +117,7 @@ def find_misspelled_datasets(rows: EventQueries, project: str, links: TopicLinks
 
 
 def link_workflow(journal: EventJournal, deployed: DeploymentRow, definition: Mapping[str, Json] | None) -> None:
-    """Let the trigger and the links of a new version hold; without a definition, remove them."""
+    """Activate the trigger and links of a newly deployed version, or remove them if `definition` is None."""
     project, name = deployed.project, format_topic("trigger", deployed.project, deployed.workflow)
     rule = {} if definition is None else parse_trigger(definition, [])
     old = _replace_links(journal, name, () if definition is None else get_workflow_links(project, definition))
@@ -143,7 +143,7 @@ def link_workflow(journal: EventJournal, deployed: DeploymentRow, definition: Ma
 
 
 def link_source(journal: EventJournal, source: str, rule: Mapping[str, Json], actor: str) -> None:
-    """Let the rule of a source hold; an empty one removes the source."""
+    """Activate the rule of an event source. An empty rule removes the source."""
     name, project = format_source_topic(source), rule.get("project", "")
     links = [("consumes", name)] if rule else []
     if product := rule.get("map", {}).get("announce"):
@@ -153,7 +153,7 @@ def link_source(journal: EventJournal, source: str, rule: Mapping[str, Json], ac
 
 
 def _replace_links(journal: EventJournal, name: str, links: TopicLinks) -> Sequence[TopicLinkRow]:
-    """Replace links, and return the old ones. A new topic is consumed from now on."""
+    """Replace a node's links, and return the old ones. A new topic is consumed from the current offset on."""
     old = journal.rows.links.list_where_in("name", [name])
     journal.rows.links.delete(row[:3] for row in old if (row.role, row.topic) not in links)
     journal.rows.links.put(*(TopicLinkRow(name, *link, journal.offset) for link in links), keep_existing=True)
@@ -161,7 +161,7 @@ def _replace_links(journal: EventJournal, name: str, links: TopicLinks) -> Seque
 
 
 def _upsert_consumer(journal: EventJournal, new: ConsumerRow) -> None:
-    """Keep a consumer, with the offset and the pause that it has."""
+    """Create or update a consumer, keeping its offset and paused state. An empty rule deletes the consumer."""
     old = journal.rows.consumers.get_one(new.name)
     if new.rule != "{}":
         if old is not None and _get_batching_fields(old) != _get_batching_fields(new):
@@ -177,12 +177,12 @@ def _upsert_consumer(journal: EventJournal, new: ConsumerRow) -> None:
 
 
 def _get_batching_fields(row: ConsumerRow) -> list[Json]:
-    """Return the fields of a rule that say which entries go together, and when."""
+    """Return the fields of a rule that determine which entries are grouped, and when."""
     return [*map(json.loads(row.rule).get, ("datasets", "when", "key", "wait", "consume", "batch", "debounce"))]
 
 
 def _replay_held_entries(rows: EventQueries, consumer: str) -> None:
-    """Have the held entries of a consumer replayed. They lose their keys, or each would be its own double."""
+    """Mark a consumer's held entries for replay. Their keys are cleared, or each would be a duplicate of itself."""
     rows.pending_batches.delete_where(consumer=consumer)
     while held := rows.deliveries.find(_REPLAY_BATCH_SIZE, after=0, consumer=consumer, outcome=DeliveryOutcome.HELD):
         rows.deliveries.put(*(delivery._replace(outcome=DeliveryOutcome.REPLAYED, key=None) for delivery in held))
@@ -192,7 +192,7 @@ _MAX_VALIDATED_WINDOWS = 20
 
 
 def list_run_windows(definition: Mapping[str, Json]) -> list[DataReference]:
-    """Return the first different windows of a definition over other workflows, each with its zone."""
+    """Return the first few distinct windows of a definition over other workflows, each with its time zone."""
     schedule, self_names = definition.get("schedule"), (None, SELF_WORKFLOW, definition["workflow"])
     zone = schedule.get("zone", "UTC") if isinstance(schedule, dict) else "UTC"
     found = {
@@ -207,7 +207,7 @@ def list_run_windows(definition: Mapping[str, Json]) -> list[DataReference]:
 
 
 def validate_run_windows(tx: Transaction, run: RunRow, windows: Sequence[DataReference]) -> Iterator[str]:
-    """Yield the problems of windows that close a circle, name nothing, or have no fire."""
+    """Yield a message for each window that forms a cycle, names an unknown workflow or contains no occurrence."""
     links = {link for window_ref in windows if (link := get_window_link(run.project, window_ref.fields))}
     yield from find_loops(tx.events, run.project, run.workflow, links)
     for window_ref in windows:

@@ -1,8 +1,12 @@
-"""One turn at the journal: the lock, the next offsets, and the news for those that wait.
+"""The event journal, its retention, and subscriptions.
 
-Old entries and results leave the store. An entry stays while a consumer has not decided on it for good.
+`EventJournal` represents one pass. It holds the journal's lock, assigns offsets, and notifies the waits and consumers
+that new entries affect.
 
-Subscriptions: the events that a watcher asks for are kept for a day, in one order.
+Expired entries and cached results are deleted. An entry is retained until every consumer has reached a final outcome
+for it.
+
+A subscription receives a copy of the events that match its filter. They are kept for a day, in a single order.
 """
 
 from __future__ import annotations
@@ -24,23 +28,23 @@ from warrener.workflow.spec.data import EVENT_RETENTION
 from warrener.workflow.templates.filters import EvaluationBudget
 
 EXPRESSION_BUDGET = 2_000_000
-"""The budget of the expressions over one event, in characters that are looked through."""
+"""The budget for the expressions that are evaluated for one event, in `EvaluationBudget` units."""
 _MAX_TRANSACTION_COST = 200_000_000
 TIME_SLICE_S = 0.1
-"""The measured CPU time after which a turn ends: the backstop for what the estimates miss."""
+"""The measured CPU time after which a pass ends. It is a backstop for work that the cost estimates miss."""
 
 
 class EventJournal:
-    """The journal under its lock. Entries and `changes` are written at the end of the turn."""
+    """The locked journal during one pass. New entries and `changes` are written at the end of the pass."""
 
     def __init__(self, tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
         self.tx, self.rows, self.now = tx, tx.events, now
         self.offset = self.rows.lock()
         self.changes = ChangeSet()
         self.changed_keys: set[tuple[str, str]] = set()
-        """The topics and keys whose waits have to be looked at."""
+        """The (topic, key) pairs whose waits have to be checked again."""
         self.shards_to_wake: set[int] = set()
-        """The shards whose owners have something to do after the commit."""
+        """The shards whose leaders have work to do after the commit."""
         self.cache_stats: dict[str, Counter[str]] = defaultdict(Counter)
         self.cost = 0
         self.cpu_clock, self._started_s = cpu_clock, cpu_clock()
@@ -48,16 +52,16 @@ class EventJournal:
 
     @property
     def is_over_budget(self) -> bool:
-        """Whether the rest has to wait for another turn, by the estimated cost or by the measured CPU time."""
+        """Whether the estimated cost or the measured CPU time requires leaving the remaining work to the next pass."""
         return self.cost >= _MAX_TRANSACTION_COST or self.cpu_clock() - self._started_s >= TIME_SLICE_S
 
     def reset_budget(self, cost: int) -> None:
-        """Start a new share of CPU time, and set the estimated cost back to `work`."""
+        """Start a new CPU time slice, and reset the estimated cost to `cost`."""
         self.cost, self._started_s = cost, self.cpu_clock()
 
     @contextmanager
     def open_budget(self) -> Iterator[EvaluationBudget]:
-        """Lend the budget for some expressions; their cost counts in this turn."""
+        """Provide a budget for evaluating expressions. Their cost is added to this pass."""
         eval_budget = EvaluationBudget(EXPRESSION_BUDGET)
         try:
             with CpuLimit(self.cpu_clock):
@@ -66,7 +70,7 @@ class EventJournal:
             self.cost += eval_budget.cost
 
     def append(self, topic: str, key: str, body: str, *, lines: int = 1, retention: timedelta = EVENT_RETENTION) -> int:
-        """Add an entry; return its offset."""
+        """Append an entry and return its offset."""
         self.offset += lines
         self._entries.append(JournalEntryRow(self.offset, topic, key, body, self.now, self.now + retention))
         return self.offset
@@ -92,7 +96,7 @@ class EventJournal:
 
 @contextmanager
 def open_journal(tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> Iterator[EventJournal]:
-    """Lend the journal; the lock is held until the transaction ends."""
+    """Lock the journal, and flush it when the block succeeds. The lock is held until the transaction ends."""
     journal = EventJournal(tx, now, cpu_clock)
     yield journal
     journal.flush()
@@ -102,12 +106,12 @@ _PENDING_OUTCOMES = (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome
 
 
 def delete_expired_results(journal: EventJournal, limit: int) -> None:
-    """Drop results whose time is over."""
+    """Delete cached results that have expired."""
     journal.rows.results.delete(result.key for result in journal.rows.results.list_due(journal.now, limit))
 
 
 def delete_expired_entries(journal: EventJournal, limit: int) -> None:
-    """Drop entries whose time is over, with the decisions on them; look at those that have to stay in a week."""
+    """Delete expired entries and their deliveries. Entries that are still needed are reconsidered after a week."""
     rows, expired = journal.rows, journal.rows.entries.list_due(journal.now, limit)
     links = rows.links.list_where_in("topic", (row.topic for row in expired), role="consumes")
     consumers, deliveries = (
@@ -135,7 +139,7 @@ LINES_PER_ENTRY = 200
 
 
 class EventFilter(NamedTuple):
-    """The events that a subscription asks for. An empty field takes all."""
+    """The events that a subscription selects. An empty field matches everything."""
 
     about: frozenset[str]
     workflows: frozenset[str]
@@ -149,13 +153,13 @@ class EventFilter(NamedTuple):
 
 @lru_cache(maxsize=2 * MAX_SUBSCRIPTIONS)
 def parse_event_filter(rule: str) -> EventFilter:
-    """Read the filter of a subscription."""
+    """Parse the filter of a subscription."""
     fields = json.loads(rule)
     return EventFilter(*(frozenset(fields.get(name, ())) for name in EventFilter._fields))
 
 
 def append_subscription_events(journal: EventJournal, subscription: str, lines: Sequence[str]) -> None:
-    """Keep events, each a line of JSON."""
+    """Append events to a subscription. Each event is one line of JSON."""
     for first in range(0, len(lines), LINES_PER_ENTRY):
         chunk = lines[first : first + LINES_PER_ENTRY]
         journal.append(subscription, "", "\n".join(chunk), lines=len(chunk), retention=SUBSCRIPTION_RETENTION)

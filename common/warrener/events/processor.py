@@ -1,6 +1,8 @@
-"""The steps of the dispatcher. Memos, waits and each consumer have turns of their own, so none starves another.
+"""The main loop of the event processor, and the handler for its inbox.
 
-The memos of ticks. Those of one run are heeded in their order, because a run has one writer.
+The inbox, the waits and each consumer are processed in separate passes, so that none of them can starve the others.
+
+Scheduler ticks write the inbox items. The items of one run are handled in order, because each run has a single writer.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ _TASK_ITEM_TYPES = (InboxItemType.STOP, InboxItemType.TASK_ENDED, InboxItemType.
 
 
 class InboxHandler:
-    """One turn at the memos."""
+    """Handles the inbox items of one pass."""
 
     def __init__(self, journal: EventJournal, items: Sequence[InboxItemRow]) -> None:
         self._journal, self._items = journal, items
@@ -57,7 +59,7 @@ class InboxHandler:
         self._announcements: dict[str, list[Announcement]] = defaultdict(list)
 
     def handle_all(self) -> bool:
-        """Handle and remove as many memos as fit into the turn; return whether those were all."""
+        """Handle and delete as many inbox items as the pass's budget allows. Return whether all were handled."""
         journal, rows = self._journal, self._journal.rows
         handled: list[InboxItemRow] = []
         for item in self._items:
@@ -101,7 +103,8 @@ class InboxHandler:
             case InboxItemType.RUNS:
                 journal.changed_keys.update(map(tuple, json.loads(item.body)))
             case InboxItemType.EVENTS:
-                self._flush_announcements()  # watchers hear of data before the end of the task that made it
+                # Subscribers must see the data before they see the end of the task that produced it.
+                self._flush_announcements()
                 append_subscription_events(journal, subject, item.body.split("\n"))
             case InboxItemType.DOWN:
                 record_failure(journal, subject, item.body)
@@ -115,7 +118,7 @@ class InboxHandler:
             announce(self._journal, *self._announcements.popitem())
 
     def _start_wait(self, item: InboxItemRow) -> None:
-        """Begin a wait. One that a rerun repeats keeps the members of its windows."""
+        """Start a wait. If a rerun repeats an identical wait, the members of its windows are kept."""
         fields = json.loads(item.body)
         fields |= {
             "at": datetime.fromisoformat(fields["at"]) if "at" in fields else item.at,
@@ -133,7 +136,7 @@ class InboxHandler:
         self._waits.current[wait.name] = wait
 
     def _cancel_external_job(self, wait: WaitRow | None) -> bool:
-        """Have the job of a framework killed; return whether there is one."""
+        """Request the cancellation of a wait's external job. Return whether there is such a job."""
         if wait is None or not wait.is_open or "id" not in json.loads(wait.conditions)[0]:
             return False
         now = self._journal.now
@@ -167,7 +170,7 @@ _MAINTENANCE_STEPS = {
 
 
 class EventProcessor:
-    """Takes turns at the journal. Several may run at a time; one is enough."""
+    """Runs passes over the event journal. Several processors may run concurrently, but one is sufficient."""
 
     def __init__(
         self, store: Store, now: Callable[[], datetime], shards: int, rng: Random,
@@ -177,23 +180,27 @@ class EventProcessor:
         self._store, self._now, self._run_factory = store, now, RunFactoryState(shards, rng)
         self.sensors = SensorCache()
         self.shards_to_wake: set[int] = set()
-        """The shards whose owners should be woken."""
+        """The shards whose leaders should be woken."""
         self._batch_sizes, self._is_behind = dict(_BATCH_SIZES), False
         self._quarantined_until: dict[str, datetime] = {}
         self._busy_waits: dict[tuple[str, str], datetime] = {}
-        """The owners and runs whose waits have recently filled a turn, with the time until which others go first."""
+        """The owners and runs whose waits recently used up a pass, each with the time until which others go first."""
         self._consumer_usage: dict[str, tuple[float, datetime]] = {}
-        """The CPU seconds that each owner's consumers have recently used, and when that is forgotten."""
+        """The CPU seconds that each owner's consumers have used recently, and when that record expires."""
         self._paused_owners: dict[str, datetime] = {}
-        """The owners whose waits or consumers have had a long turn, with the end of their pause."""
+        """The owners who are paused because their waits or consumers caused a long pass, with the end of the pause."""
         self._may_overtake = False
-        """Whether the next consumer may be chosen out of order. That happens in every second turn at most."""
+        """Whether the next consumer may be chosen out of order. This happens in at most every second pass."""
         self._last_consumer: str | None = None
 
     async def step(self) -> datetime | None:
-        """Take one turn at each table with work; return when the next step is due. Raises StoreUnavailable."""
+        """Run one pass for each table that has due work, and return when the next step is due.
+
+        Raises:
+            UnavailableError: If the database is unavailable.
+        """
         due_times, now = await self._store.read(lambda tx: tx.events.get_next_due_times()), self._now()
-        # A time that is further ahead means that the clock was set back.
+        # A time that is further in the future means that the clock was set back.
         self._quarantined_until = {
             table: until for table, until in self._quarantined_until.items() if until <= now + _QUARANTINE_DURATION
         }
@@ -205,18 +212,19 @@ class EventProcessor:
                 await self._run_transaction(partial(self._process_table, table))
                 self._batch_sizes[table] = min(2 * self._batch_sizes[table], _BATCH_SIZES[table])
             except UnavailableError:
-                self._batch_sizes[table] = self._batch_sizes[table] // 4 or 1  # the turn may have been too long
+                self._batch_sizes[table] = self._batch_sizes[table] // 4 or 1  # The pass may have taken too long.
                 raise
-            except Exception as error:  # noqa: BLE001 - a damaged row must not stop the others
+            except Exception as error:  # noqa: BLE001 - one corrupt row must not stop the others
                 await self._isolate_failure(table, error)
         if "inbox_items" in due_times and due_times["inbox_items"] <= now:
             due_times = await self._store.read(lambda tx: tx.events.get_next_due_times())
-            if not self._is_behind:  # nearly every tick writes a memo, and an urgent one calls
+            # Batch the inbox, because nearly every tick writes to it. Urgent items wake the processor.
+            if not self._is_behind:
                 due_times["inbox_items"] = now + _INBOX_BATCH_DELAY
         return min(due_times.values(), default=None)
 
     async def handle_sensor_results(self, results: Mapping[str, tuple[SensorRequest, SensorResult]]) -> None:
-        """Take in the sightings of workers, by the names of their looks."""
+        """Record sensor results from workers. They are keyed by the names of their checks."""
 
         def record(journal: EventJournal) -> None:
             recent = {
@@ -260,7 +268,7 @@ class EventProcessor:
                 _MAINTENANCE_STEPS[table](journal, limit)
 
     def _run_consumer(self, journal: EventJournal) -> None:
-        """Give one consumer a turn. The consumers of quiet owners can overtake those of busy owners."""
+        """Run a pass for one consumer. The consumers of quiet owners can overtake those of busy owners."""
         now, consumers = journal.now, journal.rows.consumers
         usage = self._consumer_usage = {owner: one for owner, one in self._consumer_usage.items() if now < one[1]}
         busy = [owner for owner, (used_s, _) in usage.items() if used_s >= TIME_SLICE_S]
@@ -283,9 +291,9 @@ class EventProcessor:
             self._pause_if_long(row.owner, now, used_s)
 
     def _check_due_waits(self, journal: EventJournal, limit: int) -> None:
-        """Check the waits that are due. Those of owners and runs that have recently filled a turn come last."""
+        """Check the waits that are due. Those of owners and runs that recently used up a pass come last."""
         busy = self._busy_waits = {key: until for key, until in self._busy_waits.items() if journal.now < until}
-        may_reorder = limit > 1  # with a limit of 1, `_narrow` is looking for the first row
+        may_reorder = limit > 1  # With a limit of 1, `_isolate_failure` needs the first row.
         paused = self._paused(journal.now) if may_reorder else []
         due = journal.rows.waits.list_due(journal.now, limit, ("owner", paused) if paused else None)
         if busy and may_reorder:
@@ -308,24 +316,25 @@ class EventProcessor:
         return [*self._paused_owners]
 
     def _pause_if_long(self, owner: str, started_at: datetime, used_s: float) -> None:
-        """Pause an owner after a long turn. Other runs need several turns, and so wait for one long turn at most."""
+        """Pause an owner after a long pass, so that other runs, which need several passes, wait for at most one."""
         if used_s >= LONG_S:
             self._paused_owners[owner] = started_at + timedelta(seconds=2 * used_s)
 
     async def _isolate_failure(self, table: str, error: Exception) -> None:
-        """Take fewer rows after a turn that has raised, until one is to blame."""
+        """Shrink the batch after a pass has raised an exception, and quarantine the row once only one is left."""
         if self._batch_sizes[table] > 1:
             self._batch_sizes[table] = self._batch_sizes[table] // 4 or 1
             return
         log.error("the dispatcher cannot work with a row", table=table, exc_info=error)
-        self._quarantined_until[table] = self._now() + _QUARANTINE_DURATION  # it holds if not even this can be done
+        # This stays in effect if even quarantining the row fails.
+        self._quarantined_until[table] = self._now() + _QUARANTINE_DURATION
         await self._run_transaction(partial(_quarantine_first_row, table, describe_error(error), self._last_consumer))
         if table not in _MAINTENANCE_STEPS:
             del self._quarantined_until[table]
 
 
 def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None, journal: EventJournal) -> None:
-    """Get the first row of a table, or the consumer that had the last turn, out of the way, and tell the admins."""
+    """Quarantine the first row of a table, or the consumer of the last pass, and alert the administrators."""
     rows, message, name, excerpt = journal.rows, f"the dispatcher cannot work with it: {error_text}", table, ""
     for item in rows.list_inbox_items(1)[0] if table == "inbox_items" else ():
         rows.inbox_items.delete([item.id])

@@ -1,4 +1,4 @@
-"""The data of a task with its templates filled in: conditions, products, and the key of the cache."""
+"""Renders the templates in a task's data fields: wait conditions, produced data sets and the cache key."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ _MAX_TEXT_LENGTH, _MAX_CONDITIONS_LENGTH = 2_000, 256 * 1024
 _MAX_SUMMARY_LENGTH = 120
 _PATH_COST, _MAX_COST = 5_000, 200_000_000
 _CACHE_KEY_IGNORED_FIELDS = ("resources", "options", "checkpoint", "once")
-"""The fields of a section that do not change its result."""
+"""The fields of a task spec that do not affect its result."""
 
 
 @contextmanager
 def wrap_template_errors(location: str) -> Iterator[None]:
-    """Turn the problem of a template, or of its value, into TaskFailed(TEMPLATE) with its place."""
+    """Convert a template or value error to a `TaskFailedError` with the cause `TEMPLATE` and the given location."""
     try:
         yield
     except ValueError as problem:
@@ -40,7 +40,7 @@ def wrap_template_errors(location: str) -> Iterator[None]:
 
 
 def render_line(template: Template, context: TemplateContext, budget: RenderBudget, field: str) -> str:
-    """Compute a template that gives a short line of text; raises ValueError."""
+    """Render a template that must produce one short line of text. Otherwise raise `ValueError`."""
     value, max_length = template.render(context, budget), _MAX_FIELD_LENGTHS.get(field, _MAX_TEXT_LENGTH)
     if value is None or len(text := to_text(value, budget)) > max_length or not text.isprintable():
         raise ValueError(f"expected a line of at most {max_length:,} characters, got {describe_value(value)}")
@@ -48,7 +48,7 @@ def render_line(template: Template, context: TemplateContext, budget: RenderBudg
 
 
 def render_conditions(awaits: Json, context: TemplateContext, run: RunRow, eval_budget: EvaluationBudget) -> list[Json]:
-    """Return conditions as the dispatcher takes them; raises TaskFailed(TEMPLATE)."""
+    """Render wait conditions for the event processor. Raise `TaskFailedError` if a template fails."""
     found, budget = [], RenderBudget(eval_budget=eval_budget)
     for n, condition in enumerate(awaits):
         with wrap_template_errors(f"awaits[{n}].{get_condition_type(condition)}"):
@@ -77,7 +77,7 @@ def _render_condition(condition: Json, context: TemplateContext, run: RunRow, bu
             if window.counts_runs
             else window.get_interval(_get_logical_time(run), get_timezone(condition.get("zone", "UTC")))
         )
-        if workflow == run.workflow:  # a run waits only for those before it
+        if workflow == run.workflow:  # A run waits only for earlier runs of its own workflow.
             interval = interval[0], min(interval[1], _get_logical_time(run))
         return {
             "workflow": workflow,
@@ -128,7 +128,7 @@ def _get_logical_time(run: RunRow) -> datetime:
 def _list_partition_contexts(
     condition: Json, run: RunRow, context: TemplateContext, budget: RenderBudget
 ) -> list[TemplateContext]:
-    """Return the name that the template of a data set has for each partition of its window."""
+    """Return the template variable (`day` or `time`) for each partition in the window of a data set condition."""
     zone = get_timezone(condition.get("zone", "UTC"))
     if "days" in condition:
         return [
@@ -153,7 +153,7 @@ def _list_partition_contexts(
 def render_announcement(
     output_spec: Json, context: TemplateContext, budget: RenderBudget, location: str
 ) -> dict[str, Json]:
-    """Return the fields of an announcement; raises TaskFailed(TEMPLATE)."""
+    """Render the fields of an announcement. Raise `TaskFailedError` if a template fails."""
     found: dict[str, Json] = {"checks": {}}
     for field in ("dataset", "digest", "uri"):
         with wrap_template_errors(f"{location}.{field}"):
@@ -181,15 +181,15 @@ def compute_cache_key(
     """Compute the cache key of a task.
 
     Args:
-        packed: The packed section of the task, with the digest of its input files if it has any.
-        body: Its rendered section.
+        unresolved_spec: The task's unresolved spec, with the digest of its input files if it has any.
+        body: The task's rendered spec.
         context: The values for the template of an explicit key.
-        run: The outermost run.
-        callers: The workflow tasks and items between that run and this task. Only the scope `task` uses them.
-        budget: The budget for the template.
+        run: The top-level run.
+        callers: The sub-workflow tasks and items between that run and this task. Only the scope `task` uses them.
+        budget: The budget for rendering the template.
 
     Raises:
-        TaskFailed: The template of the key has no usable value.
+        TaskFailedError: If the key's template does not produce a usable value.
     """
     cache, item = unresolved_spec["data"]["cache"], unresolved_spec.get("item", {})
     if cache["key"] == "auto":
@@ -202,7 +202,8 @@ def compute_cache_key(
             template = compile_template(cache["key"])
             if not (key := render_line(template, context, budget, "text")):
                 raise ValueError("it is empty, and work that has nothing alike would share it")
-        # Whatever the scope, the items of a map share a result only if the key says which of them are alike.
+        # In any scope, the items of a map share a result only if the key refers to the item and so says which are
+        # equal.
         task_identity = [key, body.get("outputs"), {} if template.references.names & item.keys() else item]
     scopes: dict[str, Json] = {
         "project": [],
@@ -215,7 +216,7 @@ def compute_cache_key(
 
 
 def describe_conditions(conditions: Json) -> str:
-    """Name filled conditions in a short line."""
+    """Summarize rendered conditions in one short line."""
     line = f"it waits for {', '.join(map(_describe_condition, conditions))}"
     return line if len(line) <= _MAX_SUMMARY_LENGTH else f"{line[: _MAX_SUMMARY_LENGTH - 1]}…"
 

@@ -1,4 +1,4 @@
-"""The results in the cache: the end of a lead, and invalidation."""
+"""Stores and invalidates cached results, and ends a task's leadership of a cache key."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from warrener.events.journal import EventJournal
 from warrener.events.topics import CACHE_WAIT
 
 _MIN_RETENTION = timedelta(hours=1)
-"""Followers get the result that they have waited for, however short its `ttl` is."""
+"""The minimum retention of a result, so that waiting followers receive it however short its `ttl` is."""
 
 
 def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = None, attempt: int = 0) -> None:
-    """Keep the result of a wait if it leads its key; without an output, let the next follower lead."""
+    """Store the output if the wait's task leads its key. Without an output, the next follower becomes the leader."""
     if not any(item.get("counted") == "executed" for item in json.loads(wait.progress)):
         return
     (condition,) = json.loads(wait.conditions)
@@ -40,7 +40,7 @@ def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = Non
 
 
 def release_leader(journal: EventJournal, wait: WaitRow) -> WaitRow:
-    """Let the next follower lead in place of a blocked leader; return the leader's wait, now counted as waiting."""
+    """Release the key of a blocked leader to the next follower. Return the leader's wait, now counted as waiting."""
     (condition,) = json.loads(wait.conditions)
     result = journal.rows.results.get_one(condition["key"])
     if result is not None and result.ticket == wait.ticket and result.output is None:
@@ -51,14 +51,18 @@ def release_leader(journal: EventJournal, wait: WaitRow) -> WaitRow:
 
 
 def find_derived_results(journal: EventJournal, version: DatasetVersionRow) -> Sequence[CacheEntryRow]:
-    """Return the results of the runs that have taken a version."""
+    """Return the cached results of the runs that have read a data set version."""
     return journal.rows.results.list_where_in(
         "root", (read.run for read in journal.rows.reads.list_where_in("offset", [version.offset]))
     )
 
 
 def invalidate_results(journal: EventJournal, results: Sequence[CacheEntryRow]) -> int:
-    """Drop results, and count them. One that is being computed is dropped at its end, so that no two compute it."""
+    """Invalidate cached results, and return their number.
+
+    A result that is still being computed is discarded when its task finishes, so that two tasks never compute it at
+    once.
+    """
     journal.rows.results.delete(result.key for result in results if result.output is not None)
     journal.rows.results.put(*(result._replace(is_void=True) for result in results if result.output is None))
     return len(results)

@@ -1,4 +1,4 @@
-"""The waits that one turn changes, with their interests and their loans."""
+"""Tracks the waits that one pass changes, and updates their interests and the priorities that runs inherit."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from warrener.scheduling.alerts import Alert, AlertKind
 
 _MAX_DESCENDANT_RUNS = 50
 _MAX_INHERITANCE_DEPTH = 50
-"""Through how many runs that wait for one another a loan is passed on."""
+"""The maximum length of a chain of waiting runs through which a priority is inherited."""
 
 
 class WaitChangeSet:
-    """Some waits as the store has them, and in `now` as this turn leaves them."""
+    """A set of waits as stored in the database, and their modified versions in `current`."""
 
     def __init__(self, journal: EventJournal, stored: Iterable[WaitRow]) -> None:
         self._journal, self._stored = journal, {wait.name: wait for wait in stored}
         self.current = dict(self._stored)
 
     def close(self, wait: WaitRow) -> None:
-        """End a wait. Its row stays with its run."""
+        """Close a wait. Its row is kept as long as its run."""
         self.current[wait.name] = wait._replace(is_open=False, due_at=None, interests="[]", is_stuck=False)
         if wait.is_stuck:
             self._journal.add_alert(Alert(AlertKind.WAIT_STUCK, wait.run, "Its wait has ended.", resolved=True))
@@ -45,7 +45,7 @@ class WaitChangeSet:
 
 
 def list_open_waits(journal: EventJournal, run: str, limit: int) -> list[WaitRow]:
-    """Return open waits of a run, and of the first runs that work for it."""
+    """Return up to `limit` open waits of a run and of its first active descendant runs."""
     runs, found = [RunId(run)], list[WaitRow]()
     for run_id in islice(runs, _MAX_DESCENDANT_RUNS):
         found += journal.rows.waits.find(limit - len(found), run=run_id, is_open=True)
@@ -58,7 +58,10 @@ def _collect_interests(waits: Iterable[WaitRow]) -> set[WaitInterestRow]:
 
 
 def _propagate_priority(journal: EventJournal, heirs: Collection[str]) -> set[str]:
-    """Bring loans up to date, and tell the owners of their runs; return those that these runs lend to in turn."""
+    """Update the inherited priorities of `heirs`, and notify the schedulers of their runs.
+
+    Return the runs and tasks that inherit from the changed runs in turn.
+    """
     rows = journal.rows
     old, new = (
         rows.inherited_urgencies.get(heirs),

@@ -1,4 +1,4 @@
-"""The look at the waits that are due: by news of their conditions, or by their time."""
+"""Checks the waits that are due, either because a condition's topic has changed or because their time has come."""
 
 from __future__ import annotations
 
@@ -40,16 +40,17 @@ _TOO_MANY_SEARCHES_MESSAGE = (
 def check_waits(
     journal: EventJournal, due: Sequence[WaitRow], sensors: SensorCache, deprioritized: Container[tuple[str, str]] = ()
 ) -> list[tuple[str, str]]:
-    """Look at waits, the oldest first, and wake the tasks of those that are over.
+    """Check waits, oldest first, and wake the tasks whose waits have ended.
 
     Args:
-        journal: The current turn.
+        journal: The journal of the current pass.
         due: The waits to check.
-        lookout: The sensor results.
-        last: The owners and top-level runs whose waits come after the others, as `("owner", …)` and `("root", …)`.
+        sensors: The pending sensor checks and their latest results.
+        deprioritized: The owners and top-level runs whose waits come last, as `("owner", …)` and `("root", …)`.
 
     Returns:
-        The owner and the top-level run that used the most CPU time, if the turn ended early; otherwise nothing.
+        The owner and the top-level run that used the most CPU time if the pass ran out of budget, and otherwise an
+        empty list.
     """
     by_owner_s, by_run_s = defaultdict[str, float](float), defaultdict[str, float](float)
     check_context, waits, reads = CheckContext(journal, sensors), WaitChangeSet(journal, due), set[DatasetReadRow]()
@@ -101,7 +102,7 @@ def check_waits(
 
 
 def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: WaitRow, result: ConditionResult) -> None:
-    """End a wait, and wake its task."""
+    """End a wait and wake its task."""
     reason, message, value = (
         result.reason or WakeReason.REFUSED,
         to_single_line(result.message, _MAX_MESSAGE_LENGTH),
@@ -153,7 +154,8 @@ def _check_condition(
     except TaskFailedError as error:
         return ConditionResult(WakeReason(error.cause), str(error))
     now = check_context.journal.now
-    is_behind = condition["sort"] == "event" and found.recheck_at is not None  # its event may be on the next page
+    # The awaited event may be on the next page.
+    is_behind = condition["sort"] == "event" and found.recheck_at is not None
     if (
         found.reason is None
         and not is_behind
@@ -168,7 +170,10 @@ def _check_condition(
 def _update_pending_wait(
     journal: EventJournal, wait: WaitRow, conditions: Sequence[JsonObject], results: Sequence[ConditionResult]
 ) -> WaitRow:
-    """Return a wait that goes on. A condition stays met, unless it is one of data, which can be retracted."""
+    """Return the updated row of a wait that is still pending.
+
+    A condition that has been met stays met, unless it is a data set condition, because data can be retracted.
+    """
     unmet = [
         (condition, checked) for condition, checked in zip(conditions, results, strict=True) if checked.reason is None
     ]

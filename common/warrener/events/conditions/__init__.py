@@ -1,1 +1,1 @@
-"""The conditions of waits. Each sort has a function that looks at one, and returns a finding."""
+"""The types of wait conditions. Each type has a function that checks a condition and returns a `ConditionResult`."""

@@ -1,4 +1,4 @@
-"""The finding of a look at a condition, and the inquiry that all looks of one turn share."""
+"""The result of checking a wait condition, and the context that all checks in one pass share."""
 
 from __future__ import annotations
 
@@ -15,16 +15,26 @@ from warrener.messages.sensors import SensorCheck, SensorResult
 T = TypeVar("T")
 JsonObject = Mapping[str, Json]
 MAX_INTEREST_KEYS = 50
-"""A condition with more keys has an interest in their whole topic, and lends to no more runs than these."""
+"""A condition with more keys than this subscribes to their whole topic.
+
+This is also the maximum number of runs that inherit a waiting task's priority through one condition.
+"""
 _MAX_LISTED_NAMES = 5
 _QUERY_COST = 500_000
 
 
 class ConditionResult(NamedTuple):
-    """The state of a condition: it is open without a `reason`.
+    """The result of checking one condition.
 
-    `progress` is given to the next look, which comes at `recheck_at`, or by one of the `interests`. `reads`: the offsets
-    of the versions in its value. `searches`: how often the look may have asked a rhythm for a time.
+    Attributes:
+        reason: Why the wait for the condition has ended, or None if it is still pending.
+        message: A description of the condition's state, for users.
+        value: The value that the task receives in `awaited`.
+        progress: State that is passed to the next check.
+        interests: The (topic, key) pairs whose changes trigger the next check.
+        recheck_at: When to check again even if nothing has changed.
+        read_offsets: The journal offsets of the data set versions in `value`.
+        search_count: An upper bound for the number of schedule searches that the check performed.
     """
 
     reason: WakeReason | None
@@ -38,7 +48,7 @@ class ConditionResult(NamedTuple):
 
 
 class SensorRequest(NamedTuple):
-    """A look, the workers that can take it, and the circuit that hears of its faults."""
+    """A sensor check, the task queue and site whose workers can run it, and the circuit that counts its failures."""
 
     check: SensorCheck
     task_queue: str
@@ -48,7 +58,7 @@ class SensorRequest(NamedTuple):
 
 @dataclass(slots=True)
 class SensorCache:
-    """The looks that workers should take, and their last sightings. If it is lost, they look again."""
+    """The pending sensor checks for workers, and their latest results. If this is lost, the checks are repeated."""
 
     requests: dict[str, SensorRequest] = field(default_factory=dict)
     results: dict[str, tuple[datetime, SensorResult]] = field(default_factory=dict)
@@ -56,7 +66,7 @@ class SensorCache:
 
 @dataclass(slots=True)
 class CheckContext:
-    """One turn at the waits. Thousands may wait for the same, so each question is asked once."""
+    """The context for one pass over the waits. It caches queries, because thousands of waits may need the same one."""
 
     journal: EventJournal
     sensors: SensorCache
@@ -71,7 +81,7 @@ class CheckContext:
 
 
 def format_names(names: Sequence[str]) -> str:
-    """Name the first few."""
+    """Join the first few names, and summarize the rest as "and N more"."""
     return ", ".join(names[:_MAX_LISTED_NAMES]) + (
         f" and {len(names) - _MAX_LISTED_NAMES:,} more" if len(names) > _MAX_LISTED_NAMES else ""
     )

@@ -1,6 +1,6 @@
-"""Waiting for events. Those of the look-back count too, so an answer may come before its question.
+"""The conditions that wait for events and for data set partitions.
 
-Waiting for partitions of a data set.
+Events within a condition's `look_back` period count too, so an event may arrive before the task starts waiting for it.
 """
 
 from __future__ import annotations
@@ -28,9 +28,12 @@ _EVENT_COST, _CHARACTER_COST = 20_000, 50
 def check_events(
     check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
 ) -> ConditionResult:
-    """Look through the events behind the offset of a wait. Raises TaskFailed(TEMPLATE) if `match` has no value.
+    """Scan the events after the wait's last offset.
 
-    `progress["taken"]` has the events that other conditions of the wait have taken.
+    `progress["taken"]` holds the offsets of the events that other conditions of the same wait have consumed.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`, if `match` cannot be evaluated.
     """
     journal, topics = (
         check_context.journal,
@@ -76,9 +79,9 @@ def check_events(
 def _read_next_entries(
     check_context: CheckContext, wait: WaitRow, condition: JsonObject, after: int | None, start_offset: int
 ) -> tuple[list[JournalEntryRow], int]:
-    """Return the next entries in their order, and the offset up to which these are all.
+    """Return the next entries in offset order, and the offset up to which the list is complete.
 
-    Those behind the offset `began` have come during the wait, whatever a clock has said.
+    Entries after `start_offset` arrived during the wait, so they are included regardless of their timestamps.
     """
     rows, since, key, pages = (
         check_context.journal.rows,
@@ -127,14 +130,17 @@ def _format_excerpt(entry: JournalEntryRow) -> str:
 
 
 EXPECTED_TOPIC_PREFIX = "promised:"
-"""Before the topic of a data set: the tasks that will produce it."""
+"""The prefix for a data set's topic, under which the tasks that will produce the data set are registered."""
 _PARTITION_COST = 30_000
 
 
 def check_partitions(
     check_context: CheckContext, wait: WaitRow, condition: JsonObject, _: JsonObject
 ) -> ConditionResult:
-    """Look whether enough partitions have a usable version; lend to the runs that will make the others."""
+    """Check whether enough partitions have a usable version.
+
+    The runs that are expected to produce the missing partitions inherit the waiting task's priority.
+    """
     return check_context.get_or_compute(
         (wait.project, dump_json(condition)), partial(_evaluate_partitions, check_context, wait.project, condition)
     )

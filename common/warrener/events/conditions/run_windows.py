@@ -1,11 +1,12 @@
-"""Waiting for the runs in a window. Its members are resolved at the first look, and stored.
+"""The condition that waits for the runs of a workflow within a window.
 
-A member is a logical time of a schedule, or one run of a workflow without a schedule. Ticks write while this reads, so
-it reads the cursor, then the fires, then the runs: each is at least as new as the one before.
+The members of the window are resolved at the first check, and then stored. A member is one logical time of a schedule,
+or one run of a workflow that has no schedule. Scheduler ticks write concurrently, so a check reads the schedule's
+cursor first, then the occurrences, and then the runs. Each is thus at least as recent as the previous one.
 
-Only a run that succeeded satisfies a member, unless the author says otherwise. Housekeeping must not change that
-decision, so the outcomes of archived runs and the times of folded fires count like the rows that they replace. A
-member whose outcome is no longer known never satisfies the window.
+Only a successful run satisfies a member, unless the condition says otherwise. Retention must not change that decision,
+so the outcomes of archived runs and the times of compacted occurrences count like the rows that they replace. A member
+whose outcome is no longer known never satisfies the window.
 """
 
 from __future__ import annotations
@@ -40,23 +41,30 @@ _RESTARTING = "about to run again"
 _FAILED_STATES = (RunState.FAILED, RunState.CANCELLED)
 _ADVICE = {_BEFORE_FIRST: "before_first: ignore", _SKIPPED: "skipped: ok"}
 _RESTART_POLL = 5 * SECOND
-"""A restart that is refused causes no event, so the window is checked again after this time."""
+"""A rejected restart produces no event, so the window is checked again after this interval."""
 _MAX_ROWS = 5 * MAX_WINDOW_MEMBERS
 _MEMBER_COST, _SEARCH_COST = 50_000, 10_000
 _MEMBERS_PENDING = {"to_come": True}
-"""In place of members. The end of the interval changes nothing: a run may come late, with a logical time within."""
+"""The placeholder for members that have not appeared yet.
+
+It does not expire at the end of the interval, because a run with a logical time in the interval may be submitted late.
+"""
 _MemberState = tuple[str, RunId | None]
 
 
 def get_time_key(logical: datetime | None) -> str:
-    """Return the key under which the waits for a run hear of it."""
+    """Return the interest key through which waits are notified about a run with this logical time."""
     return "" if logical is None else format_timestamp(logical)
 
 
 def check_run_window(
     check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
 ) -> ConditionResult:
-    """Look at the members of a window. Raises TaskFailed(REFUSED) for one that can never be met."""
+    """Check the members of a run window.
+
+    Raises:
+        TaskFailedError: With the cause `REFUSED`, if the window can never be satisfied.
+    """
     cache_key = wait.project, dump_json(condition), dump_json(progress.get("members"))
     found = check_context.get_or_compute(
         cache_key, partial(_evaluate_window, check_context.journal, wait.project, condition, progress.get("members"))
@@ -106,7 +114,7 @@ def _evaluate_window(
     )
     searches = len(recurrences) * len(member_states)
     journal.cost += _MEMBER_COST * len(member_states) + _SEARCH_COST * searches
-    # The events of a run without a logical time have the empty key.
+    # The events of a run without a logical time use the empty key.
     keys = {
         *members.get("times", ()),
         *(key for run in runs.values() for key in (get_time_key(run.time), get_time_key(None))),
@@ -137,7 +145,7 @@ def _evaluate_window(
 
 
 def _was_rescheduled(row: ScheduleRow, texts: Sequence[str]) -> bool:
-    """Tell whether a deploy has moved an expected fire. The waiter then follows the new times."""
+    """Return whether a new deployment has moved an expected occurrence. The wait then follows the new times."""
     if row.deployed.rule is None:
         return False
     timetable = load_schedule(row.deployed.rule).timetable.with_bounds()
@@ -189,7 +197,7 @@ def _resolve_members(
 def _resolve_last_runs(
     journal: EventJournal, name: str, window: TimeWindow, before: datetime, *, is_scheduled: bool
 ) -> JsonObject:
-    """Resolve `LAST_RUN` or `LAST_SUCCESS`. The runs of one logical time of a schedule are one member."""
+    """Resolve `LAST_RUN` or `LAST_SUCCESS`. All runs for one logical time of a schedule form one member."""
     states, wanted = FINAL_RUN_STATES if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}, 1 - window.first
     found: dict[object, TimedRun] = {}
     while len(found) < wanted:
@@ -206,7 +214,7 @@ def _resolve_last_runs(
 
 
 def _list_logical_times(journal: EventJournal, row: ScheduleRow, start: datetime, end: datetime) -> list[str]:
-    """Return the logical times of an interval: those in the ledger, those to come, and those before the ledger."""
+    """Return the logical times in an interval: recorded ones, future ones, and those before the recorded history."""
     timetable = load_schedule(row.deployed.rule or "").timetable
     span = row.name, start, end, _MAX_ROWS
     recorded = {
@@ -219,14 +227,15 @@ def _list_logical_times(journal: EventJournal, row: ScheduleRow, start: datetime
     scheduled = islice(
         timetable.with_bounds(start, min(end, timetable.ends_at)).iter_times(start - EPSILON), MAX_WINDOW_MEMBERS + 1
     )
-    times = {time for time in scheduled if not first <= time <= row.deployed.since}  # there, another timetable held
+    # An earlier timetable was in effect between `first` and the latest deployment.
+    times = {time for time in scheduled if not first <= time <= row.deployed.since}
     return [*map(format_timestamp, sorted(times | recorded))]
 
 
 def _get_run_states(
     journal: EventJournal, row: ScheduleRow | None, members: Sequence[RunId], runs: Mapping[RunId, TimedRun]
 ) -> dict[str, _MemberState]:
-    """Return the states of members that are runs. A later run of the same logical time replaces a failed one."""
+    """Return the states of members that are runs. A later run with the same logical time replaces a failed one."""
     member_states = {run: (_get_run_state(runs[run]) if run in runs else _PURGED, run) for run in members}
     failed = {
         item.time.isoformat(): item.run for item in sorted(runs.values()) if _get_run_state(item) in _FAILED_STATES
@@ -272,7 +281,7 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
 
 
 def _is_pending_in_backfill(backfill: BackfillRow, time: datetime) -> bool:
-    """Return whether a backfill has yet to reach a logical time of its range."""
+    """Return whether `time` is within a backfill's range and the backfill has not reached it yet."""
     is_pending = time < backfill.cursor if backfill.newest_first else time > backfill.cursor
     return is_pending and backfill.begins_at <= time < backfill.ends_at
 
@@ -292,7 +301,7 @@ def _get_run_state(run: TimedRun) -> str:
 
 
 def _get_run_rank(run: TimedRun) -> tuple[bool, bool, datetime, str]:
-    """Rank the runs of one logical time: an unfinished run counts, else the last to end that was not cancelled."""
+    """Rank the runs of one logical time. An unfinished run wins, and otherwise the last that was not cancelled."""
     return (
         _get_run_state(run) not in FINAL_RUN_STATES,
         run.state != RunState.CANCELLED,
@@ -321,7 +330,7 @@ def _get_state_without_run(
 
 
 def _decide_window(condition: JsonObject, member_states: Mapping[str, _MemberState]) -> ConditionResult:
-    """Decide on a window by the states of its members."""
+    """Determine from the states of its members whether a window is satisfied, has failed or is still pending."""
     outcomes: dict[str, str] = {
         RunState.SUCCEEDED: "met",
         RunState.FAILED: condition["failed"],

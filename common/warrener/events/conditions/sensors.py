@@ -1,9 +1,10 @@
-"""Waiting for files and URLs. Workers take the looks, and all waits for one place share them.
+"""The conditions that wait for files, for URLs and for the results of deferred tasks.
 
-Waiting for the answer to a deferred task. The first one counts.
+Workers run the sensor checks for files and URLs. All waits for the same location share these checks.
 
-The job of a framework is also looked at, and may end by a notification. At a timeout or a cancel it is killed by its
-id, and the wait goes on until it is seen gone.
+A deferred task ends with the first result that it receives. An external job is also polled, and may end through a
+notification. On a timeout or cancellation, the job is cancelled by its ID, and the wait continues until a poll confirms
+that the job has ended.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from warrener.scheduling.circuits import MAX_PROBE_DELAY, Circuit, get_circuit_n
 from warrener.scheduling.retries import format_duration
 
 SENSOR_TOPIC = "look"
-"""The topic of sightings."""
+"""The topic through which waits are notified of sensor results."""
 _REQUEST_RETRY_INTERVAL = timedelta(seconds=10)
 _MIN_FAILURES_TO_BLOCK = 2
 
@@ -35,7 +36,10 @@ _MIN_FAILURES_TO_BLOCK = 2
 def poll_sensor(
     check_context: CheckContext, wait: WaitRow, request: SensorRequest, interval: timedelta, progress: JsonObject
 ) -> tuple[SensorResult | None, ConditionResult]:
-    """Return a sighting that a wait has not had yet, and its finding if it goes on. Ask for a look when it is time."""
+    """Return a sensor result that the wait has not seen yet (or None), and the result to use if it keeps waiting.
+
+    A new check is requested if one is due.
+    """
     journal, now, name = check_context.journal, check_context.journal.now, compute_short_digest(repr(request))
     last = datetime.fromisoformat(progress["seen_at"]) if "seen_at" in progress else None
     message = progress.get("says", f"no worker of {request.task_queue} has looked yet")
@@ -69,10 +73,10 @@ def poll_sensor(
 
 
 def _is_blocked_by_circuit(circuit: Circuit, progress: JsonObject, now: datetime) -> bool:
-    """Tell whether a look has to wait for a circuit.
+    """Return whether a sensor check has to wait for a circuit.
 
-    One broken URL or job can open a circuit, and can take all of its probes. So the circuit holds only waits whose own
-    looks have failed lately, unless a person has opened it.
+    A single broken URL or job can open a circuit and use up all of its probes. Unless an operator opened it, a circuit
+    therefore blocks only the waits whose own checks have failed recently.
     """
     if circuit.next_try_at is None:
         return circuit.opened_at is not None
@@ -85,7 +89,7 @@ def _is_blocked_by_circuit(circuit: Circuit, progress: JsonObject, now: datetime
 def check_sensor(
     check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
 ) -> ConditionResult:
-    """Look whether a file or a URL is there, and has rested for long enough."""
+    """Check whether a file or URL exists and has been unchanged for long enough."""
     location = condition[condition["sort"]]
     check, display_location = (
         SensorCheck(what=condition["sort"], at=location, done=condition.get("done", "")),
@@ -119,7 +123,10 @@ _CANCEL_POLL_INTERVAL, _CANCEL_TIMEOUT = timedelta(seconds=2), timedelta(hours=1
 def check_deferred_result(
     check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
 ) -> ConditionResult:
-    """Look for an answer, `{"output": …}` or `{"error": …}`; `progress["ends"]` says why a job is being killed."""
+    """Check for the result of a deferred task, which is `{"output": …}` or `{"error": …}`.
+
+    If the external job is being cancelled, `progress["ends"]` holds the reason.
+    """
     rows, subjects = check_context.journal.rows, [(format_deferred_topic(TaskRef(wait.run, wait.n)), condition["key"])]
     if "id" in condition:
         subjects.append((format_topic("jobs", wait.project, condition["framework"]), condition["id"]))
@@ -127,7 +134,8 @@ def check_deferred_result(
         check_context.get_or_compute((name, key), partial(rows.entries.find, 1, backwards=True, topic=name, key=key))
         for name, key in subjects
     )
-    since = datetime.fromisoformat(condition["since"])  # a framework may use an id again
+    # An external system may reuse a job ID, so older entries are ignored.
+    since = datetime.fromisoformat(condition["since"])
     entries = sorted(entry for page in found for entry in page if entry.key == condition["key"] or entry.at >= since)
     if entries and "ends" not in progress:
         result = json.loads(entries[0].body)
@@ -141,7 +149,7 @@ def check_deferred_result(
 
 
 def build_cancel_progress(reason: str, now: datetime) -> JsonObject:
-    """Return the progress of a job that has to be killed."""
+    """Return the progress value that marks an external job for cancellation."""
     return {"ends": reason, "ends_since": now.isoformat()}
 
 

@@ -1,11 +1,14 @@
-"""Asking the cache: a key has one row, so exactly one task leads it, and the others follow.
+"""Result cache lookups, with single-flight execution.
 
-A leader that cannot work must not hold up a follower that could. When a follower has seen its leader idle for a few
-seconds, it requests a handover. The leader's scheduler decides, because only it knows whether an attempt has started
-in the meantime, and whether the leader is blocked or merely queued for a busy worker. If it agrees, it releases the
-key, and the oldest follower leads. So two attempts never work on one key.
+Each cache key has one row, so exactly one task is the leader for the key and computes the result. All other tasks with
+that key are followers and wait for it.
 
-Followers are notified when their leader becomes idle, and poll only for as long as it stays idle.
+A leader that cannot run must not hold up a follower that could. When a follower has seen its leader idle for a few
+seconds, it requests a handover. The leader's scheduler decides, because only it knows whether an attempt has started in
+the meantime, and whether the leader is blocked or merely queued for a busy worker. If it agrees, it releases the key,
+and the oldest follower becomes the leader. Two attempts therefore never work on the same key.
+
+Followers are notified when their leader becomes idle, and poll only while it stays idle.
 """
 
 from __future__ import annotations
@@ -23,17 +26,17 @@ from warrener.events.journal import EventJournal
 from warrener.events.topics import CACHE_WAIT, format_task_key
 
 _MIN_IDLE, _MAX_IDLE = timedelta(seconds=5), timedelta(minutes=5)
-"""How long a follower waits for an idle leader. The time doubles whenever the follower itself has handed over."""
+"""The range of a follower's wait for an idle leader. The wait doubles each time the follower has itself handed over."""
 
 
 def check_cache(
     check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
 ) -> ConditionResult:
-    """Return the result of a key, or follow its leader, or lead.
+    """Return the cached result for a key, or wait for the key's leader, or become its leader.
 
-    `asked["gone"]` names a result whose files are gone, and `asked["counted"]` how its hit was counted.
-    `asked["queue"]` is the same for tasks that would wait for the same workers and limits. `asked["handovers"]` counts
-    how often the task has given up the lead.
+    `condition["gone"]` identifies a cached result whose files are missing, and `condition["counted"]` records how the
+    hit on it was counted. `condition["queue"]` is equal for tasks that would wait for the same workers and limits.
+    `condition["handovers"]` is the number of times that the task has given up leadership.
     """
     journal, key, counted = check_context.journal, condition["key"], progress.get("counted", condition.get("counted"))
     result = check_context.get_or_compute((CACHE_WAIT, key), partial(journal.rows.results.get_one, key))
@@ -91,13 +94,13 @@ def _follow_leader(
 
 
 def _get_leader_status(journal: EventJournal, result: CacheEntryRow) -> tuple[bool, str | None]:
-    """Return whether a leader is idle, and the queue in which it waits, unless something else holds it."""
+    """Return whether a leader is idle, and the queue that it waits in (None if something else is holding it up)."""
     ref = TaskRef(result.run, result.n)
     leader = journal.tx.tasks.load([ref]).get(ref)
     if leader is None or leader.state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         return False, None
     if leader.state is TaskState.DEFERRED and leader.cause != CACHE_WAIT:
-        return False, None  # an external system does its work
+        return False, None  # An external system is doing the leader's work.
     wait = (
         None
         if leader.state is TaskState.WAITING
@@ -118,7 +121,7 @@ def _request_handover(journal: EventJournal, result: CacheEntryRow) -> None:
 
 
 def _update_stats(check_context: CheckContext, wait: WaitRow, previous: str | None, outcome: str) -> JsonObject:
-    """Count a question under exactly one word."""
+    """Count a cache lookup under exactly one outcome, replacing the `previous` outcome if there is one."""
     stats = check_context.journal.cache_stats[wait.project]
     stats.update({"asked": 1} if previous is None else {previous: -1})
     stats[outcome] += 1
