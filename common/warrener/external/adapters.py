@@ -1,8 +1,8 @@
-"""The adapter `http`: a POST starts a job, which calls back or is polled.
+"""The built-in adapters for external jobs.
 
-The adapter `command`: three scripts of an admin launch, look at and end the jobs of a framework.
+The `http` adapter starts a job with a POST request. The job then calls back or is polled.
 
-The words of a framework for the ends of its jobs.
+The `command` adapter launches, polls and cancels jobs with three scripts that an administrator provides.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from warrener.transfers.http import HttpResponse, RestrictedHttpClient, parse_ur
 
 
 class JobStateMapping(BaseModel):
-    """Any other word means that a job goes on. Upper and lower case are alike."""
+    """Maps an external system's state names to job outcomes, ignoring case. Any other state means "running"."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -41,7 +41,7 @@ class JobStateMapping(BaseModel):
     absent: tuple[str, ...] = ("absent",)
 
     def to_sensor_result(self, state: str, output: Json, error: str) -> SensorResult:
-        """Return the meaning of a word."""
+        """Convert a state that the external system reported to a sensor result."""
         if state.lower() in map(str.lower, self.succeeded):
             return SensorResult(state="succeeded", output=output)
         if state.lower() in map(str.lower, self.failed):
@@ -56,7 +56,7 @@ _ID_PLACEHOLDER = "{id}"
 
 
 class HttpOptions(JobStateMapping):
-    """The addresses of a service, and the fields of its answers; a dot leads into a mapping."""
+    """The URLs of a service, and the fields of its responses. A dot in a field name selects a nested field."""
 
     launch: str = Field(min_length=1)
     look: str = ""
@@ -69,7 +69,10 @@ class HttpOptions(JobStateMapping):
 
 
 class HttpAdapter(ExternalAdapter):
-    """Only admins write its addresses, so the secrets in its headers go to no host of a user's choice."""
+    """Runs external jobs through an HTTP API.
+
+    Only administrators configure the URLs, so the secrets in the headers are never sent to a host that a user chooses.
+    """
 
     def __init__(self, options: Mapping[str, Json], settings: Settings) -> None:
         super().__init__(options, settings)
@@ -116,7 +119,11 @@ class HttpAdapter(ExternalAdapter):
         await self._send("POST" if options.end else "DELETE", _format_job_url(options.end or options.look, job), {})
 
     async def _send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None) -> HttpResponse:
-        """Return a good answer, or that of a GET for a job that is gone; raises TaskFailed for any other."""
+        """Send a request, and return the response if it succeeded or is a 404 or 410 for a GET.
+
+        Raises:
+            TaskFailedError: For any other response.
+        """
         configured_headers, secrets_dir = self._options.headers, self.settings.secrets_dir
         secrets = {
             name: read_secret(value, secrets_dir)
@@ -133,7 +140,7 @@ class HttpAdapter(ExternalAdapter):
             return response
         text = response.body.decode(errors="replace")
         for secret in secrets.values():
-            text = text.replace(secret.split()[-1], "***")  # also without its scheme, such as Bearer
+            text = text.replace(secret.split()[-1], "***")  # Redact the token even without its scheme, such as Bearer.
         message = (
             f"{parse_url(url).host} has answered HTTP {response.status}{': ' * bool(text)}{text[:_MAX_BODY_EXCERPT]}"
         )
@@ -145,7 +152,7 @@ def _format_job_url(pattern: str, job: LaunchedJob) -> str:
 
 
 def _get_response_field(response: HttpResponse, path: str) -> Json:
-    """Return a field of an answer, or all of it for an empty path; None if it is missing."""
+    """Return a field of a JSON response, or None if it is missing. An empty path returns the whole body."""
     try:
         value = from_json(response.body, allow_inf_nan=False)
     except ValueError:
@@ -160,7 +167,7 @@ _MAX_SCRIPT_OUTPUT_BYTES, _MAX_STDERR_EXCERPT = 2 * MAX_OUTPUT_BYTES, 500
 
 
 class CommandOptions(JobStateMapping):
-    """The scripts, which run like the `shell` of a job, and their environment variables."""
+    """The adapter's scripts, which run like the `shell` of a job, and their environment variables."""
 
     launch: str = Field(min_length=1)
     look: str = Field(min_length=1)
@@ -169,7 +176,11 @@ class CommandOptions(JobStateMapping):
 
 
 class CommandAdapter(ExternalAdapter):
-    """The values of users reach the scripts as variables with a prefix, and never as their text."""
+    """Runs external jobs through shell scripts.
+
+    Values from users reach the scripts only as prefixed environment variables, and never become part of the script
+    text.
+    """
 
     def __init__(self, options: Mapping[str, Json], settings: Settings) -> None:
         super().__init__(options, settings)
@@ -203,7 +214,7 @@ class CommandAdapter(ExternalAdapter):
         await self._run_script("end", {"JOB_ID": job.id})
 
     async def _run_script(self, script: str, variables: Mapping[str, str], *, from_end: bool = False) -> str:
-        """Run a script, and return the beginning of its output, or the end."""
+        """Run a script, and return the beginning of its output, or the end if `from_end` is true."""
         configured_env, secrets_dir = self._options.env, self.settings.secrets_dir
         secrets = {
             name: read_secret(value, secrets_dir)
@@ -217,7 +228,8 @@ class CommandAdapter(ExternalAdapter):
             **secrets,
         }
         argv = add_shell_fallback(build_script_command(getattr(self._options, script)))
-        with TemporaryFile() as out, TemporaryFile() as err:  # a job in the background would hold pipes open
+        # Use files, because a background job would keep pipes open.
+        with TemporaryFile() as out, TemporaryFile() as err:
             process = await asyncio.create_subprocess_exec(
                 *argv, env=env, start_new_session=True,
                 stdin=asyncio.subprocess.DEVNULL, stdout=out, stderr=err,

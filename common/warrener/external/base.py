@@ -1,7 +1,7 @@
-"""The contract of adapters, which hand work to other systems, and of the converters between their formats.
+"""The plug-in interfaces for external jobs: adapters for other systems, and converters between their data formats.
 
-Packages offer a subclass of `Adapter` as an entry point of `warrener.frameworks`, and a `Converter` as one of
-`warrener.converters`. docs/frameworks.md has an example.
+A package registers a subclass of `ExternalAdapter` in the entry point group `warrener.frameworks`, and a
+`FormatConverter` in the group `warrener.converters`. See docs/frameworks.md for an example.
 """
 
 from __future__ import annotations
@@ -40,9 +40,10 @@ def _validate_line(text: str) -> str:
 
 
 def validate_output(value: Json) -> Json:
-    """Return a value that can be the output of a task; raises ValueError."""
+    """Return `value` if it is valid as a task's output, and otherwise raise `ValueError`."""
     size_bytes = 0
-    with suppress(RecursionError, TypeError, ValueError):  # refused below; the size is the cheaper check
+    # Such values are rejected below. The size is checked first because that is cheaper.
+    with suppress(RecursionError, TypeError, ValueError):
         size_bytes = len(dump_json_unicode(value).encode(errors="replace"))
     if size_bytes > MAX_OUTPUT_BYTES:
         advice = "send the address of larger data"
@@ -60,9 +61,14 @@ _StoredJson = Annotated[Json, AfterValidator(validate_output)]
 
 @dataclass(frozen=True, slots=True)
 class ExternalJobRequest:
-    """One try of a task. `key` is the same whenever its launch is repeated, and is no secret.
+    """A request to launch the external job for one try of a task.
 
-    `token` ends the task, and so does a POST to `callback`, which is empty if no gateway has an HTTP address.
+    Attributes:
+        key: An idempotency key, which is the same each time this launch is repeated. It is not secret.
+        project: The project of the task's run.
+        args: The arguments for the job, from the workflow.
+        token: The secret token with which the task can be completed.
+        callback: The URL to which a POST completes the task. It is empty if no gateway has an HTTP address.
     """
 
     key: str
@@ -77,14 +83,19 @@ class _AdapterModel(BaseModel):
 
 
 class LaunchedJob(_AdapterModel):
-    """A job by the framework's own id. `note` is stored for `look` and `end`, so it holds no secret."""
+    """A job that has been launched in an external system.
+
+    Attributes:
+        id: The external system's ID for the job.
+        note: Additional data for `poll` and `cancel`. It is stored in the database, so it must not contain secrets.
+    """
 
     id: _JobId
     note: _StoredJson = None
 
 
 class JobEnded(_AdapterModel):
-    """The notification that a job has succeeded, or has failed with an `error`."""
+    """A notification that an external job has succeeded, or has failed if `error` is set."""
 
     id: _JobId
     output: _StoredJson = None
@@ -92,7 +103,7 @@ class JobEnded(_AdapterModel):
 
 
 class DataAnnounced(_AdapterModel):
-    """The notification of a new version of the partition `dataset`."""
+    """A notification that the partition `dataset` has a new version."""
 
     dataset: Annotated[str, Field(max_length=2_000), AfterValidator(validate_partition_path)]
     digest: Annotated[str, Field(max_length=200), AfterValidator(_validate_line)] = ""
@@ -100,40 +111,84 @@ class DataAnnounced(_AdapterModel):
 
 
 class ExternalAdapter(ABC):
-    """The way to one framework. Any worker may be asked for any job, so an adapter remembers none.
+    """The base class for adapters, which run jobs in an external system.
 
-    Its coroutines share the loop of their worker, and raise TargetDown while the framework cannot be used.
+    Any worker may be asked about any job, so an adapter must not keep state about jobs. Its coroutines run on the
+    worker's event loop. They should raise `TargetDownError` while the external system is unavailable.
     """
 
     reads: ClassVar[tuple[str, ...]] = ()
-    """The formats that its jobs can read; without one, all fit."""
+    """The data formats that the system's jobs can read. If empty, any format is compatible."""
     writes: ClassVar[tuple[str, ...]] = ()
-    """The formats in which its jobs leave their results; without one, all fit."""
+    """The data formats in which the system's jobs write their results. If empty, any format is compatible."""
 
     def __init__(self, options: Mapping[str, Json], settings: Settings) -> None:
-        """Take the options of the frameworks file; raises ValueError for wrong ones."""
+        """Create the adapter.
+
+        Args:
+            options: The options for this system, from the file that `WARRENER_FRAMEWORKS` names.
+            settings: The settings of the service.
+
+        Raises:
+            ValueError: If the options are invalid.
+        """
         self.options, self.settings = options, settings
 
     @abstractmethod
     async def launch(self, request: ExternalJobRequest) -> LaunchedJob | None:
-        """Start a job, or return the one that has this key. None: it has no id, and only its callback ends it."""
+        """Start a job, or return the existing job if one was already started with `request.key`.
+
+        Args:
+            request: The job's arguments, idempotency key and callback.
+
+        Returns:
+            The launched job, or None if it has no ID. A job without an ID can be completed only through its callback.
+        """
 
     @abstractmethod
     async def poll(self, job: LaunchedJob) -> SensorResult:
-        """Tell whether a job is `running`, has `succeeded` or `failed`, or is `absent`."""
+        """Return the current state of a job.
+
+        Args:
+            job: The job that `launch` returned.
+
+        Returns:
+            A result with the state `running`, `succeeded`, `failed` or `absent`.
+        """
 
     @abstractmethod
     async def cancel(self, job: LaunchedJob) -> None:
-        """Ask the framework to kill a job, which may be gone. This is repeated until `look` sees it end."""
+        """Request the external system to cancel a job.
+
+        The call is repeated until `poll` reports that the job has ended, so the job may already be gone.
+
+        Args:
+            job: The job that `launch` returned.
+        """
 
     @classmethod
-    def filter(cls, event: Json, headers: Mapping[str, str]) -> bool:  # noqa: ARG003 - for subclasses
-        """Tell whether an event of a source matters. The dispatcher calls it under its lock: quick, and no I/O."""
+    def filter(cls, event: Json, headers: Mapping[str, str]) -> bool:  # noqa: ARG003 - subclasses may use the headers
+        """Return whether an event from an event source is relevant to this adapter.
+
+        The event processor calls this method while it holds the journal lock, so it must be fast and must not perform
+        I/O.
+
+        Args:
+            event: The parsed JSON body of the event.
+            headers: The headers of the event.
+        """
         return event.get("state") in ("succeeded", "failed") or "announce" in event
 
     @classmethod
     def parse_notifications(cls, event: Json) -> Iterable[JobEnded | DataAnnounced]:
-        """Tell the meaning of an event that has passed `filter`; no I/O either."""
+        """Convert an event that has passed `filter` to notifications. Like `filter`, this must not perform I/O.
+
+        Args:
+            event: The parsed JSON body of the event.
+
+        Yields:
+            A notification for each job that has ended and for each partition that is announced.
+        """
         announced = event.get("announce", [])
         for entry in announced if isinstance(announced, list) else [announced]:
             yield DataAnnounced.model_validate({"dataset": entry} if isinstance(entry, str) else entry)
@@ -145,10 +200,14 @@ class ExternalAdapter(ABC):
 
 @dataclass(frozen=True, slots=True)
 class FormatConverter:
-    """Turns one format into another.
+    """Converts the output of an external job from one data format to another.
 
-    `task` gets the expression for the output to convert, such as `tasks['a'].output`. It returns a task as workflows
-    write it, without `needs`, whose output stands in for that one.
+    Attributes:
+        reads: The input format.
+        writes: The output format.
+        task: Builds the converting task. It receives the expression for the output to convert, such as
+            `tasks['a'].output`, and returns a task in workflow syntax, without `needs`. That task's output replaces the
+            original output.
     """
 
     reads: str

@@ -1,10 +1,10 @@
-"""The adapters and converters that are installed on this host. A program looks for them once.
+"""Finds the adapters and converters that are installed on this host. Each process discovers them only once.
 
-The bound on the time in which an adapter reads events: the dispatcher's lock and its scheduler wait meanwhile.
-
-A thread cannot be ended, so a late call is left behind. Its framework rests until the call has returned, and for a
-minute at least. So a flood of such events costs one wait and one thread. A call that holds Python's global lock, as a
-regular expression does, is noticed only at its end; the rest keeps the next turn from repeating it.
+This module also limits the time that an adapter may spend on events, because the journal lock is held and the scheduler
+waits in the meantime. A thread cannot be killed, so a call that times out is abandoned. The external system then enters
+a cooldown, which lasts until the call has returned and for at least a minute. A flood of slow events thus costs only
+one timeout and one thread. A call that holds the GIL, as a regular expression match does, is detected only when it
+returns, and the cooldown keeps the next pass from repeating it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _BUILT_IN_ADAPTERS = (
 
 @cache
 def get_entry_points(group: str) -> Mapping[str, EntryPoint]:
-    """Return the entry points of a group by name."""
+    """Return the entry points of a group, by name."""
     return {
         entry_point.name: entry_point
         for entry_point in (*entry_points(group=group), *_BUILT_IN_ADAPTERS)
@@ -42,7 +42,11 @@ def get_entry_points(group: str) -> Mapping[str, EntryPoint]:
 
 
 def find_adapter(system: str) -> type[ExternalAdapter] | None:
-    """Return the adapter with which a name begins: `http` for `http-archive`. Raises TaskFailed if it is broken."""
+    """Return the adapter whose name is the longest prefix of `system`, such as `http` for `http-archive`, or None.
+
+    Raises:
+        TaskFailedError: If the adapter cannot be loaded.
+    """
     name = max(
         (prefix for prefix in get_entry_points(ADAPTER_GROUP) if f"{system}-".startswith(f"{prefix}-")),
         key=len,
@@ -58,7 +62,7 @@ def find_adapter(system: str) -> type[ExternalAdapter] | None:
 
 
 def get_adapter(system: str) -> type[ExternalAdapter]:
-    """Return the adapter of a framework; raises TaskFailed without one."""
+    """Return the adapter for an external system. Raise `TaskFailedError` if none is installed."""
     if (found := find_adapter(system)) is None:
         advice = (
             "install its package and restart, "
@@ -71,7 +75,7 @@ def get_adapter(system: str) -> type[ExternalAdapter]:
 
 
 def iter_converters() -> Iterator[tuple[str, FormatConverter]]:
-    """Yield the converters in the order of their names; raises TaskFailed at a broken one."""
+    """Yield the installed converters in name order. Raise `TaskFailedError` if one cannot be loaded."""
     for name in sorted(get_entry_points(CONVERTER_GROUP)):
         with wrap_plugin_errors(f"the converter {name} cannot be loaded"):
             if not isinstance(found := get_entry_points(CONVERTER_GROUP)[name].load(), FormatConverter):
@@ -81,7 +85,7 @@ def iter_converters() -> Iterator[tuple[str, FormatConverter]]:
 
 @contextmanager
 def wrap_plugin_errors(location: str) -> Iterator[None]:
-    """Turn any failure of a plug-in into TaskFailed, with its place."""
+    """Convert any exception from a plug-in to a `TaskFailedError` whose message starts with `location`."""
     try:
         yield
     except TaskFailedError:
@@ -100,13 +104,19 @@ def wrap_plugin_errors(location: str) -> Iterator[None]:
 T = TypeVar("T")
 ADAPTER_TIMEOUT_S, ADAPTER_COOLDOWN_S = 1.0, 60.0
 _COST_PER_SECOND = 2_000_000_000
-"""In the units of a turn's work: a turn is long after a tenth of a second in adapters."""
+"""Converts adapter time to the cost units of a pass. A tenth of a second in adapters uses up one pass."""
 _cooldowns: dict[str, tuple[Thread, float]] = {}
-"""The late call of each framework, and the end of its rest. Like their threads, they belong to the process."""
+"""The timed-out thread and the end of the cooldown for each external system. Like threads, this is per process."""
 
 
 def call_with_timeout(system: str, call: Callable[[], T], charge: Callable[[int], None]) -> T:
-    """Return the result of an adapter's call, and charge its cost. Raises its error, or ValueError if it is late."""
+    """Call an adapter with a timeout, pass the cost of the call to `charge`, and return its result.
+
+    An exception from the call is raised again in the caller's thread.
+
+    Raises:
+        ValueError: If the call times out, or if the external system is in its cooldown.
+    """
     late_thread, until_s = _cooldowns.get(system, (None, 0.0))
     if late_thread is not None and (late_thread.is_alive() or monotonic() < until_s):
         raise ValueError("the adapter was too slow with an event, and rests; replay this event later")

@@ -1,1 +1,1 @@
-"""The program `frameworks`."""
+"""The service that launches, polls and cancels jobs in external systems."""

@@ -1,4 +1,4 @@
-"""The program `frameworks`: wiring only. Each framework has a worker, with slots of its own."""
+"""The entry point of the external jobs service. Each external system gets its own worker with its own slots."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from warrener_services.external.executor import load_external_executors
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:
-    """Run until cancelled."""
+    """Run the service until it is cancelled."""
     if not (executors := load_external_executors(settings)):
         raise InvalidSettingsError("WARRENER_FRAMEWORKS is not set: name the file with the frameworks to serve")
     name = settings.worker or f"frameworks-{settings.host}"[:64].strip("-")

@@ -1,6 +1,6 @@
-"""The work of one framework: launches, which are calls that defer, and the looks at their jobs.
+"""The task executor for one external system. It launches jobs as deferred calls, and polls and cancels them.
 
-The frameworks that this host serves, from the file WARRENER_FRAMEWORKS.
+The file that `WARRENER_FRAMEWORKS` names lists the external systems that this host serves.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ LAUNCH_TIMEOUT_S = 120.0
 
 
 class ExternalJobExecutor:
-    """`gateway`: the address at which jobs call back; empty for none."""
+    """Runs the tasks of one external system through its adapter.
+
+    `gateway` is the base URL for job callbacks, or an empty string if callbacks are not available.
+    """
 
     kind = TaskKind.CALL
 
@@ -46,13 +49,18 @@ class ExternalJobExecutor:
         self.name, self._adapter, self._gateway = name, adapter, gateway.rstrip("/")
 
     async def execute(self, assignment: Assignment) -> Json:
-        """Launch a job. A stop waits for its id: with that, the dispatcher has it killed until it is seen gone."""
+        """Launch an external job.
+
+        If the task is stopped during the launch, this still waits for the job's ID. The event processor needs the ID to
+        cancel the job and to confirm that it has ended.
+        """
         launching = asyncio.create_task(self._launch(self._build_request(assignment)))
         while not launching.done():
             try:
                 await asyncio.wait({launching})
             except asyncio.CancelledError:
-                if assignment.stop_reason is None:  # the worker ends, and the next attempt has the same key
+                # The worker is shutting down, and the next attempt will use the same key.
+                if assignment.stop_reason is None:
                     launching.cancel()
                     await asyncio.gather(launching, return_exceptions=True)
                     raise
@@ -67,7 +75,7 @@ class ExternalJobExecutor:
             try:
                 with wrap_plugin_errors("end"):
                     await self._adapter.cancel(job)
-            except TaskFailedError as error:  # many frameworks refuse to kill a job that is over
+            except TaskFailedError as error:  # Many systems refuse to cancel a job that has already ended.
                 cancel_error = f"it could not be ended: {error}"
         with wrap_plugin_errors("look"):
             result = SensorResult.model_validate(await self._adapter.poll(job))
@@ -108,7 +116,11 @@ class _ExternalSystemsSpec(SpecModel):
 
 
 def load_external_executors(settings: Settings) -> list[ExternalJobExecutor]:
-    """Make a performer for each framework; none without the file. Raises InvalidSettings with all problems."""
+    """Create an executor for each configured external system. The list is empty if no file is configured.
+
+    Raises:
+        InvalidSettingsError: If the file is invalid. The error lists all problems.
+    """
     found: list[ExternalJobExecutor] = []
     gateway = settings.gateway_url if settings.gateway_url.startswith(("http:", "https:")) else ""
 
