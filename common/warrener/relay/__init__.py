@@ -1,6 +1,5 @@
-"""Submissions within a transaction of the caller's own database, and the relay that delivers them.
+"""Transactional submissions: an outbox table in the application's own database, and the relay that delivers it.
 
-writing.py      `Submissions` adds a signed row to the caller's transaction
-table.py        the table of these rows, in SQLite and PostgreSQL
-delivery.py     the relay hands committed rows to a gateway
+submissions.py  `TransactionalSubmitter` adds a signed row to the caller's transaction
+delivery.py     the table in SQLite or PostgreSQL, and the relay that sends committed rows to a gateway
 """

@@ -1,9 +1,10 @@
-"""The table `warrener_submissions` in the database of another program. Each statement is a transaction of its own.
+"""The relay, which delivers the rows of an application's `warrener_submissions` table to a gateway.
 
-The relay: a committed row goes to the gateway, and is removed after the gateway's commit.
+The table is in the application's own database, and each statement on it runs in its own transaction. A committed row is
+sent to the gateway, and is deleted after the gateway has committed the run. After a crash between these two steps, or
+with a second relay, a row is delivered again, and its idempotency key returns the same run.
 
-A crash between the two, or a second relay, delivers a row again; its key gives the same run. Each round begins with the
-first row, because a transaction with an earlier number may commit later.
+Each round starts from the first row, because a transaction with a lower row ID may commit later.
 """
 
 from __future__ import annotations
@@ -44,7 +45,11 @@ _INVALID_URL_MESSAGE = (
 
 
 class SubmissionTable(AsyncCloseable):
-    """The rows that wait for the relay. Raises Refused for a wrong database, and Unavailable while it is away."""
+    """The table of submissions that are waiting for the relay.
+
+    Its methods raise `InvalidRequestError` if the database is misconfigured, and `UnavailableError` while it is
+    unavailable.
+    """
 
     def __init__(self, url: str) -> None:
         self._file = Path(url.removeprefix(_SQLITE_PREFIX)).absolute() if url.startswith(_SQLITE_PREFIX) else None
@@ -59,7 +64,7 @@ class SubmissionTable(AsyncCloseable):
             self._connection = None
 
     async def create(self) -> None:
-        """Make the table, unless it is there."""
+        """Create the table if it does not exist."""
         if self._file is not None and self._file.parent.is_dir() and not self._file.exists():
             self._file.touch()
         number = "BIGSERIAL PRIMARY KEY" if self._file is None else "INTEGER PRIMARY KEY AUTOINCREMENT"
@@ -67,7 +72,7 @@ class SubmissionTable(AsyncCloseable):
         await self._execute(f"CREATE TABLE IF NOT EXISTS warrener_submissions ({columns})")
 
     async def list_pending(self, after: int) -> Sequence[tuple[int, str, str]]:
-        """Return some rows without a problem behind a number: id, body and signature."""
+        """Return the ID, body and signature of up to 50 rows after the ID `after`, skipping failed rows."""
         rows = await self._execute(
             "SELECT id, body, signature FROM warrener_submissions WHERE problem IS NULL AND id > $1"
             " ORDER BY id LIMIT 50",
@@ -76,14 +81,14 @@ class SubmissionTable(AsyncCloseable):
         return [(row_id, str(body), str(signature)) for row_id, body, signature in rows]
 
     async def remove(self, row_id: int, signature: str) -> None:
-        """Remove a delivered row. In a table without AUTOINCREMENT, another row may have its number by now."""
+        """Delete a delivered row. The signature must match too, because without AUTOINCREMENT an ID can be reused."""
         await self._execute("DELETE FROM warrener_submissions WHERE id = $1 AND signature = $2", row_id, signature)
 
     async def mark_failed(self, row_id: int, problem: str) -> None:
         await self._execute("UPDATE warrener_submissions SET problem = $1 WHERE id = $2", problem, row_id)
 
     async def retry_failed(self) -> None:
-        """Let the rows that were set aside wait again."""
+        """Make the failed rows pending again."""
         await self._execute("UPDATE warrener_submissions SET problem = NULL WHERE problem IS NOT NULL")
 
     async def _execute(self, statement: str, *values: object) -> Sequence[Any]:
@@ -99,7 +104,7 @@ class SubmissionTable(AsyncCloseable):
             raise UnavailableError(
                 f"the database cannot be used: {explain_connection_error(describe_error(error))}"
             ) from error
-        except ValueError:  # its text may quote the password
+        except ValueError:  # The error's message may contain the password.
             raise InvalidRequestError(_INVALID_URL_MESSAGE) from None
 
 
@@ -122,7 +127,7 @@ _MAX_PROBLEM_LENGTH = 2_000
 
 
 class RelayResult(NamedTuple):
-    """The outcome of a row: the ids of its runs by their keys, or the problem for which it is set aside."""
+    """The outcome for one row: the IDs of its runs by key, or the problem for which it was marked as failed."""
 
     row_id: int
     runs: dict[str, str]
@@ -130,9 +135,12 @@ class RelayResult(NamedTuple):
 
 
 async def deliver_pending(table: SubmissionTable, client: AsyncClient, key: SubmitKey) -> AsyncIterator[RelayResult]:
-    """Go once through the waiting rows; raises Unavailable if some have to wait for another round.
+    """Deliver each pending row once, and yield the outcomes.
 
-    An owner at the end of a quota delays no other, if the client has no patience.
+    An owner who has reached a quota does not delay other owners, provided that the client does not wait and retry.
+
+    Raises:
+        UnavailableError: If some rows have to wait for another round.
     """
     row_id, overloaded = 0, dict[str, OverloadedError]()
     while rows := await table.list_pending(row_id):
@@ -161,7 +169,7 @@ def _parse_submission(body: str, signature: str, key: SubmitKey) -> SubmitMessag
 async def _submit(
     client: AsyncClient, message: SubmitMessage, overloaded: dict[str, OverloadedError]
 ) -> dict[str, str]:
-    """Return the runs of a submission; none while its owner has to wait."""
+    """Submit a message and return its run IDs by key, or an empty dictionary if its owner has to wait."""
     if message.owner in overloaded:
         return {}
     requests = [{**dict(run), "project": run.project or message.project} for run in message.runs]

@@ -1,4 +1,4 @@
-"""A submission as a row of the caller's own transaction: there is a run if, and only if, that commits."""
+"""Writes a submission as a row in the caller's own transaction, so that a run starts if and only if it commits."""
 
 from __future__ import annotations
 
@@ -28,14 +28,22 @@ if TYPE_CHECKING:
 _MAX_SUBMISSION_BYTES = 1024 * 1024
 _INSERT = "INSERT INTO warrener_submissions (body, signature) VALUES ({})"
 _PLACEHOLDERS = {"sqlite3": "?, ?", "aiosqlite": "?, ?", "asyncpg": "$1, $2"}
-"""The placeholders of drivers; psycopg and Django have `%s`."""
+"""The parameter placeholders by database driver. Other drivers, such as psycopg and Django, use `%s`."""
 
 
 class TransactionalSubmitter:
-    """Writes submissions into the transactions of its caller. It talks to no server, and never commits."""
+    """Writes submissions into the caller's database transactions. It never commits, and contacts no other server."""
 
     def __init__(self, keys: Path | str | None = None, *, owner: str | None = None) -> None:
-        """`keys`: the folder with `submit.key`; default: WARRENER_KEYS. Raises InvalidSettings."""
+        """Create a submitter.
+
+        Args:
+            keys: The directory that contains `submit.key`. Defaults to the setting `WARRENER_KEYS`.
+            owner: The owner of the submitted runs. If omitted, the client's default owner is used.
+
+        Raises:
+            InvalidSettingsError: If the key cannot be read.
+        """
         self._key = read_submit_key(Settings.read().keys_dir if keys is None else Path(keys))
         self._owner = owner or get_default_owner()
 
@@ -48,10 +56,18 @@ class TransactionalSubmitter:
         key: str,
         **options: Any,
     ) -> None:
-        """Add a submission to the transaction of a connection or cursor (sqlite3, psycopg), or of SQLAlchemy.
+        """Add a submission to the current transaction. Database errors are raised unchanged from the driver.
 
-        The same owner and key give the same run. `more`: `project`, `priority`, `tags` and so on, as `RunRequest` has
-        them. Raises InvalidWorkflow before anything is written; errors of the database are the driver's own.
+        Args:
+            connection: A sqlite3 or psycopg connection or cursor, or a SQLAlchemy connection or session.
+            workflow: The workflow to run.
+            params: The parameters of the run.
+            key: The idempotency key. Submissions with the same owner and key result in the same run.
+            **options: Further fields of `RunRequest`, such as `project`, `priority` and `tags`.
+
+        Raises:
+            InvalidWorkflowError: If the submission is invalid. Nothing has been written then.
+            InvalidRequestError: If the connection is asynchronous. Use `submit_async` instead.
         """
         result = connection.execute(*_build_statement(connection, *self._build_row(workflow, params, key, options)))
         if hasattr(result, "__await__"):
@@ -67,13 +83,13 @@ class TransactionalSubmitter:
         key: str,
         **options: Any,
     ) -> None:
-        """Do the same with a connection on asyncio: asyncpg, psycopg, aiosqlite, or SQLAlchemy."""
+        """Like `submit`, for an asynchronous connection from asyncpg, psycopg, aiosqlite or SQLAlchemy."""
         await connection.execute(*_build_statement(connection, *self._build_row(workflow, params, key, options)))
 
     def _build_row(
         self, workflow: _WorkflowSource, params: Mapping[str, Json] | None, key: str, options: Mapping[str, Any]
     ) -> tuple[str, str]:
-        """Return a checked `submit/1`, and its signature."""
+        """Return the body of a validated `submit/1` message, and its signature."""
         definition, request = (
             WorkflowDefinition.parse(load_definition(workflow)),
             build_run_request(params, key=key, **options),
@@ -98,7 +114,7 @@ class TransactionalSubmitter:
 
 
 def _build_statement(connection: Any, body: str, signature: str) -> tuple[Any, ...]:
-    """Return the arguments of `execute` for the driver of a connection."""
+    """Return the arguments for `execute` in the form that the connection's driver expects."""
     drivers = {kind.__module__.partition(".")[0] for kind in type(connection).__mro__}
     if "sqlalchemy" in drivers:
         from sqlalchemy import text
