@@ -22,8 +22,10 @@ WORKERLESS_KINDS = frozenset({TaskKind.SWITCH, TaskKind.WORKFLOW, TaskKind.APPRO
 """The kinds of tasks that run without a worker."""
 
 MAP_GROUP_SUFFIX = "[]"
-"""The items of a map `m` with `max_parallel` form the implicit group `m[]`. The map itself only bounds how many items
-it creates, so this group is what bounds the items that a retry or a rerun starts again."""
+"""The suffix of the implicit group `m[]`, which contains the items of a map `m` with `max_parallel`.
+
+The map itself limits only how many items it creates. The group also limits the items that a retry or a rerun restarts.
+"""
 
 SERVICE_BY_KIND: Mapping[str, str] = {
     TaskKind.ENV: "env_setup",
