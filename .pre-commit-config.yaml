@@ -17,11 +17,11 @@ repos:
         name: mypy
         entry: .venv/bin/mypy
         language: system
-        files: ^(common|services|trials)/.*\.py$
+        files: ^(common|services|benchmarks|tests/chaos|tests/support)/.*\.py$
         pass_filenames: false
       - id: lint-imports
         name: import contracts
         entry: .venv/bin/lint-imports
         language: system
-        files: ^(common|services|trials)/.*\.py$
+        files: ^(common|services)/.*\.py$
         pass_filenames: false

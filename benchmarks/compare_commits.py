@@ -35,7 +35,11 @@ def main(args: Sequence[str]) -> int:
     commit = resolve_commit(options.against_commit)
     with tempfile.TemporaryDirectory(prefix="warrener-commit-") as name:
         there = export_commit(commit, Path(name))
-        measure = there if options.own_measure else _ROOT
+        # The benchmarks import Warrener's internal modules, which had other names before `benchmarks/` existed.
+        use_own_benchmarks = options.own_measure or not (there / "benchmarks").is_dir()
+        if use_own_benchmarks:
+            _log(f"{commit} is measured with its own benchmarks")
+        measure = there if use_own_benchmarks else _ROOT
         sides = {"here": (_ROOT, _ROOT), commit: (there, measure)}
         seen: dict[str, list[ResultLines]] = {side: [] for side in sides}
         for number in range(options.rounds):
@@ -75,9 +79,17 @@ def _extract_metrics(line: Mapping[str, object], prefix: str = "") -> Iterator[t
                 yield from _extract_metrics(point, f"{name}.{index}.")
 
 
+def find_benchmark_package(checkout: Path) -> tuple[str, Path]:
+    """Return the name of a checkout's benchmark package, and the directory from which to import it."""
+    if (checkout / "benchmarks").is_dir():
+        return "benchmarks", checkout
+    if (checkout / "trials").is_dir():
+        return "trials.bench", checkout
+    return "benches", checkout / "scripts"
+
+
 def _run_benchmark(library: Path, measure: Path, bench: Sequence[str]) -> ResultLines:
-    is_old = not (measure / "trials").exists()  # before the proving code had a folder of its own
-    module, path = ("benches", measure / "scripts") if is_old else ("benchmarks", measure)
+    module, path = find_benchmark_package(measure)
     running = subprocess.Popen(
         [get_python(library), "-P", "-m", module, *bench],  # without -P, the measures in `cwd` would go first
         cwd=library, env={**os.environ, "PYTHONPATH": str(path)}, stdout=subprocess.PIPE,
@@ -111,9 +123,11 @@ def _parse_options(args: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
         "--rounds", type=int, default=MIN_ROUNDS, help=f"each measures both once (default and least {MIN_ROUNDS})"
     )
     parser.add_argument(
-        "--own-measure", action="store_true",
-        help="run the commit by its own benchmarks; else both are measured by those of this checkout",
-    )  # fmt: skip
+        "--own-measure",
+        action="store_true",
+        help="measure the commit with its own benchmarks, "
+        "not with those of this checkout (automatic for commits that have no benchmarks/ directory)",
+    )
     options, bench = parser.parse_known_args(args)
     if options.rounds < MIN_ROUNDS:
         parser.error(f"at least {MIN_ROUNDS} rounds are needed, for one figure of a busy machine says little")

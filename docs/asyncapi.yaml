@@ -1,4 +1,4 @@
-# Drawn by scripts/draw-messages from warrener.messages and warrener.broker.topology; do not edit.
+# Drawn by scripts/generate from warrener.messages and warrener.broker.topology; do not edit.
 asyncapi: 3.0.0
 info:
   title: Warrener

@@ -1,8 +1,9 @@
-# One image for every program of Warrener: `docker build -f services/Dockerfile -t warrener .`, from the top level.
+# One image for all Warrener services. Build it from the repository root:
+#   docker build -f services/Dockerfile -t warrener .
 #
-# It needs no BuildKit. What Python installs is checked against hashes; give the base by its digest to pin that as well:
+# BuildKit is not required. Python packages are checked against hashes. To pin the base image too, pass its digest:
 #   --build-arg BASE=python:3.11-slim-bookworm@sha256:…
-# Files carry one fixed time, and compiled modules none, so that two builds from the same base have the same content.
+# Files get a fixed timestamp and bytecode contains none, so two builds from the same base have the same content.
 ARG BASE=python:3.11-slim-bookworm
 
 FROM ${BASE} AS build
@@ -15,8 +16,8 @@ COPY LICENSE README.md pyproject.toml /build/
 COPY docs/warrener.1 /build/docs/
 COPY common/ /build/common/
 COPY services/ /build/services/
-COPY tests/chaos/compose/container/ /opt/warrener/inside/
-# What only building needs leaves again. Unchecked: the modules of an image do not change behind its back.
+COPY tests/chaos/compose/container/ /opt/warrener/tools/
+# The build tools are removed after use. Bytecode is not checked against its source, because the image never changes.
 RUN python -m pip --python /opt/warrener/bin/python install -q --no-deps --no-build-isolation --no-index /build \
  && python -m pip --python /opt/warrener/bin/python uninstall -q -y \
     hatchling editables pathspec pluggy trove-classifiers \
@@ -26,7 +27,7 @@ RUN python -m pip --python /opt/warrener/bin/python install -q --no-deps --no-bu
  && find /opt/warrener -exec touch --no-dereference --date=@0 {} +
 
 FROM ${BASE}
-# tini: the first process of a container must wait for what jobs leave behind, and pass signals on.
+# tini runs as PID 1. It forwards signals and reaps the orphaned processes of jobs.
 RUN apt-get update -q \
  && apt-get install -q -y --no-install-recommends serf tini \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/* /var/cache/ldconfig/aux-cache \
@@ -36,7 +37,7 @@ RUN apt-get update -q \
  && install -d -o warrener -g warrener -m 700 \
     /var/lib/warrener /site /data /mail
 COPY --from=build /opt/warrener /opt/warrener
-ENV PATH=/opt/warrener/bin:/opt/warrener/inside:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
+ENV PATH=/opt/warrener/bin:/opt/warrener/tools:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     HOME=/tmp LANG=C.UTF-8 PYTHONDONTWRITEBYTECODE=1 \
     WARRENER_STATE=/var/lib/warrener
 USER 10001:10001

@@ -28,7 +28,7 @@ _POLL_INTERVAL_S, _FAST_POLL_INTERVAL_S = 0.005, 0.001
 def main() -> int:
     options = _parse_options()
     counts = CounterReader(COUNTER_DIR)
-    with importlib.import_module(f"{__package__}.{options.app}").connected() as submit:
+    with importlib.import_module(f"{__package__}.{options.app}").connect() as submit:
         _submit_and_wait(counts, submit, 1)
         _submit_and_wait(counts, submit, _WARM_UP)
         starts_ms = [_measure_single_start_ms(counts, submit) for _ in range(options.singles)]

@@ -1,1 +1,1 @@
-"""The drawn parts of the documentation: each is made from the code that it describes, and a test holds it to it."""
+"""Generators for the parts of docs/ that are derived from the code. A test checks that their output is up to date."""

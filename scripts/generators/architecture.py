@@ -1,16 +1,15 @@
-"""Draws the layers of the code, in docs/architecture.md, from the lint contracts that hold them."""
+"""Generates the layer diagram and the package table in docs/architecture.md from the import contracts."""
 
 from __future__ import annotations
 
 import ast
 import re
-import sys
 import tomllib
 from pathlib import Path
 
-from generators.base import generate_files, replace_section
+from generators.base import replace_section
 
-PAGE = "architecture.md"
+FILE = "architecture.md"
 ROOT = Path(__file__).parents[2]
 SOURCES = {"warrener": ROOT / "common/warrener", "warrener_services": ROOT / "services/warrener_services"}
 
@@ -23,9 +22,9 @@ def get_layers(container: str) -> list[list[str]]:
 
 
 def render_diagram() -> str:
-    """Return one diagram: the programs, the layers of the scheduler, and those of the library below them."""
+    """Return one diagram: the services, the layers of the scheduler, and those of the library below them."""
     services = sorted(path.name for path in SOURCES["warrener_services"].iterdir() if (path / "__main__.py").exists())
-    lines = ["```mermaid", "flowchart TD", f'    programs["{" · ".join(services)}"]']
+    lines = ["```mermaid", "flowchart TD", f'    services["{" · ".join(services)}"]']
     for name, container in (("scheduler", "warrener_services.scheduler"), ("library", "warrener")):
         lines.append(f"    subgraph {name}")
         layers = [layer for layer in get_layers(container) if layer != ["__main__"]]
@@ -34,7 +33,7 @@ def render_diagram() -> str:
         lines.append(f"        {' --> '.join(f'{name}{number}' for number in range(len(layers)))}")
         lines.append("    end")
     return "\n".join(
-        [*lines, "    programs --> scheduler", "    programs --> library", "    scheduler --> library", "```"]
+        [*lines, "    services --> scheduler", "    services --> library", "    scheduler --> library", "```"]
     )
 
 
@@ -52,9 +51,5 @@ def render_package_table() -> str:
 
 
 def render_page(current: str) -> str:
-    """Return the page with its drawn parts made anew."""
-    return replace_section(replace_section(current, "layers", render_diagram()), "rooms", render_package_table())
-
-
-if __name__ == "__main__":
-    sys.exit(generate_files("architecture", {PAGE: render_page}))
+    """Return the page with its generated sections updated."""
+    return replace_section(replace_section(current, "layers", render_diagram()), "packages", render_package_table())

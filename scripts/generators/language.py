@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import sys
-
-from generators.base import generate_files, replace_section
+from generators.base import replace_section
 from warrener.workflow.spec.base import UNSUPPORTED_FIELDS
 
-PAGE = "workflows.md"
+FILE = "workflows.md"
 _PLACES = {"workflow": "at the top", "task": "in a task or in `defaults`"}
 
 
@@ -21,9 +19,5 @@ def render_unimplemented_fields() -> str:
 
 
 def render_page(current: str) -> str:
-    """Return the page with its drawn part made anew."""
+    """Return the page with its generated section updated."""
     return replace_section(current, "not built", render_unimplemented_fields())
-
-
-if __name__ == "__main__":
-    sys.exit(generate_files("language", {PAGE: render_page}))

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from typing import Any
 
 import typer
 from rich.markup import render
 
-from generators.base import generate_files
 from warrener_services.cli.__main__ import app
 
 FILE = "warrener.1"
@@ -63,7 +61,3 @@ def _escape_roff(line: str) -> str:
     r"""Write a line so that roff takes nothing in it for a request; `\-` can be copied as a hyphen."""
     line = line.replace("\\", r"\e").replace("-", r"\-")
     return rf"\&{line}" if line.startswith((".", "'")) else line
-
-
-if __name__ == "__main__":
-    sys.exit(generate_files("manual", {FILE: render_page}))

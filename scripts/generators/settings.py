@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import sys
-
-from generators.base import generate_files, replace_section
+from generators.base import replace_section
 from warrener.config.reference import SETTING_GROUPS, format_default, get_descriptions, list_setting_names
 
-PAGE = "operating/settings.md"
+FILE = "operating/settings.md"
 
 
 def render_tables() -> str:
@@ -26,9 +24,5 @@ def _render_table(group: str) -> str:
 
 
 def render_page(current: str) -> str:
-    """Return the page with the tables made anew."""
+    """Return the page with its generated section updated."""
     return replace_section(current, "settings", render_tables())
-
-
-if __name__ == "__main__":
-    sys.exit(generate_files("settings", {PAGE: render_page}))

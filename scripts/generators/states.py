@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from enum import StrEnum
 from typing import TypeVar
 
-from generators.base import generate_files, replace_section
+from generators.base import replace_section
 from warrener.core import run_states
 from warrener.core.run_states import RUN_TRANSITIONS, RunState, RunTransition
 from warrener.core.task_states import (
@@ -21,7 +20,7 @@ from warrener.core.task_states import (
 )
 from warrener.scheduling.joins import EDGE_VERDICTS, JOIN_RULES, ON_CASE, EdgeVerdict, JoinDecision
 
-PAGE = "states.md"
+FILE = "states.md"
 S = TypeVar("S", bound=StrEnum)
 M = TypeVar("M", bound=StrEnum)
 
@@ -91,7 +90,7 @@ def render_joins() -> str:
 
 
 def render_page(current: str) -> str:
-    """Return the page with its drawn parts made anew."""
+    """Return the page with its generated sections updated."""
     sections = {
         "diagram": render_diagram(TRANSITIONS, TaskState.WAITING, FINAL_TASK_STATES, {Transition.REOPEN}),
         "sets": render_state_sets(),
@@ -109,7 +108,3 @@ def render_page(current: str) -> str:
     for name, part in sections.items():
         current = replace_section(current, name, part)
     return current
-
-
-if __name__ == "__main__":
-    sys.exit(generate_files("states", {PAGE: render_page}))

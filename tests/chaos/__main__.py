@@ -19,9 +19,9 @@ from warrener.runtime.logs import configure_logs
 
 _STANDALONE_CAMPAIGNS = {
     "batch": (slurm.run_campaign, slurm.DESCRIPTION, slurm.MINUTES),
-    "doubles": (duplicate_jobs.run_campaign, duplicate_jobs.DESCRIPTION, duplicate_jobs.MINUTES),
+    "duplicates": (duplicate_jobs.run_campaign, duplicate_jobs.DESCRIPTION, duplicate_jobs.MINUTES),
     "sharing": (shared_resources.run_campaign, shared_resources.DESCRIPTION, shared_resources.MINUTES),
-    "keepers": (failover.run_campaign, failover.DESCRIPTION, failover.MINUTES),
+    "failover": (failover.run_campaign, failover.DESCRIPTION, failover.MINUTES),
     "sites": (remote_site.run_campaign, remote_site.DESCRIPTION, remote_site.MINUTES),
 }
 """The campaigns with a deployment of their own."""

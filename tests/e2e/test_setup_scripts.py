@@ -23,6 +23,7 @@ from benchmarks import checkout as commit
 ROOT = Path(__file__).parents[2]
 PLACES = [
     ".ci",
+    "benchmarks",
     "docker-compose.yml",
     "docs",
     "examples",
@@ -31,7 +32,8 @@ PLACES = [
     "requirements",
     "scripts",
     "services",
-    "trials",
+    "tests/chaos",
+    "tests/support",
 ]
 NEEDED = ("scripts/setup", "common/warrener/environments/pip_config.py")
 

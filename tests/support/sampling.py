@@ -1,6 +1,6 @@
 """The seed of the test suite, and samples of parameter lists that would take too long in full.
 
-The seed is fixed unless `TEST_SEED` is set. `TEST_ALL=1` (as in `scripts/trials tests`) turns sampling off.
+The seed is fixed unless `TEST_SEED` is set. `TEST_ALL=1` (as in `scripts/campaigns tests`) turns sampling off.
 The fast and standard tiers try fewer random cases than a run without `--tier`: see `case_count`.
 """
 

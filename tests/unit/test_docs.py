@@ -109,11 +109,11 @@ def test_the_drawn_parts_are_up_to_date(part: object) -> None:
 
 
 def test_the_amqp_contract_is_up_to_date() -> None:
-    assert asyncapi.render_page("") == (DOCS / asyncapi.FILE).read_text(), "run scripts/draw-messages"
+    assert asyncapi.render_page("") == (DOCS / asyncapi.FILE).read_text(), "run scripts/generate"
 
 
 def test_the_manual_page_is_up_to_date() -> None:
-    assert man_page.render_page("") == (DOCS / man_page.FILE).read_text(), "run scripts/draw-manual"
+    assert man_page.render_page("") == (DOCS / man_page.FILE).read_text(), "run scripts/generate"
 
 
 def test_the_amqp_contract_describes_every_kind_and_refers_to_what_it_has() -> None:

@@ -1,7 +1,7 @@
 """The state machine of a run, which is one execution of a workflow.
 
 Every change of a run's state is a row of `RUN_TRANSITIONS`, and `apply_run_transition` applies it. The final state of a
-run is derived from the states of its tasks. `scripts/draw-states` draws the table as a diagram.
+run is derived from the states of its tasks. `scripts/generate` documents the table as a diagram.
 """
 
 from __future__ import annotations

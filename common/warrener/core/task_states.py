@@ -1,7 +1,7 @@
 """The state machine of a task, defined as one table and free of I/O.
 
 Every change of a task's state is a row of `TRANSITIONS`, and `apply_transition` is the only way to apply one. The
-database update that follows is conditional on the task still being in its previous state. `scripts/draw-states` draws
+database update that follows is conditional on the task still being in its previous state. `scripts/generate` documents
 the table as a diagram.
 """
 

@@ -5,7 +5,7 @@ An edge leads from a task to one that needs it, and has a condition. Once the fi
 verdicts on its edges into a fate: the table `JOINS`.
 
 So a skip travels on through `all_succeeded`, and stops at a join that tolerates it. Only `any` lets a task run before
-all of its needs are final. `scripts/draw-states` draws both tables.
+all of its needs are final. `scripts/generate` documents both tables.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`doubles`: no job runs twice, and none is lost, whatever strikes while it is submitted or runs.
+"""`duplicates`: no job runs twice, and none is lost, whatever strikes while it is submitted or runs.
 
 Of 13 trials, ten are calls of `sbatch` that meet a frozen controller, two are kills of a keeper, and one is a cut of
 its SSH connection. A trial counts only if its fault has met a job.
@@ -235,7 +235,7 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
     directory.mkdir(parents=True, exist_ok=True)
     directory.chmod(0o755)
     history = HistoryLog(directory / "history.jsonl")
-    history.append("campaign", name="doubles", seed=options.seed)
+    history.append("campaign", name="duplicates", seed=options.seed)
     cuts, begun = math.ceil((options.trials or (13 if options.short else 1300)) / 13), time.monotonic()
     rngs, as_usual = [Random(f"doubles {options.seed} {n}") for n in range(3)], math.ceil(cuts / 5)
     # With more at a time, a small host cannot launch them within that time-out, and Slurm holds them.

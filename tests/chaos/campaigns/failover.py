@@ -1,4 +1,4 @@
-"""`keepers`: workers of one name take the jobs of an SSH host over from one another.
+"""`failover`: workers of one name take the jobs of an SSH host over from one another.
 
 Each worker seems to be on a host of its own: it does not see the processes of the others, and has its own way to the
 jobs. The one that works is killed, frozen, or cut off from the jobs alone. When another one has taken over, the first
@@ -234,7 +234,7 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
     """Carry the campaign out below a folder, and judge its history."""
     directory.mkdir(parents=True, exist_ok=True)
     history = HistoryLog(directory / "history.jsonl")
-    history.append("campaign", name="keepers", seed=options.seed)
+    history.append("campaign", name="failover", seed=options.seed)
     begun = time.monotonic()
     async with FailoverGroup(directory) as worker_group:
         campaign = FailoverCampaign(history=history, group=worker_group, rng=Random(options.seed))

@@ -1,8 +1,8 @@
-# Beside docker-compose.yml: publishes the servers on this host's loopback, for looking at them. The network of the database
-# is internal and publishes nothing, so it joins the other one.
+# An override for docker-compose.yml that publishes the servers' ports on the host's loopback address, for debugging.
+# An internal network cannot publish ports, so the database also joins the `services` network.
 services:
   broker:
     ports: ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672"]
   database:
-    networks: [records, inside]
+    networks: [storage, services]
     ports: ["127.0.0.1:5432:5432"]

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from benchmarks.__main__ import main
-from benchmarks.compare_commits import EXIT_GOAL_MISSED, compare_results
+from benchmarks.compare_commits import EXIT_GOAL_MISSED, compare_results, find_benchmark_package
 
 
 def lines(*tasks_per_s: float) -> list[list[dict[str, object]]]:
@@ -42,6 +44,12 @@ def test_a_commit_that_is_not_there_is_said_in_one_line(monkeypatch: pytest.Monk
     monkeypatch.setattr("sys.argv", ["bench", "latency", "--against-commit", "no-such-commit"])
     with pytest.raises(SystemExit, match="there is no commit no-such-commit"):
         main()
+
+
+@pytest.mark.parametrize(("root", "package"), [("", "benchmarks"), ("", "trials.bench"), ("scripts", "benches")])
+def test_benchmarks_are_found_in_every_past_layout(tmp_path: Path, root: str, package: str) -> None:
+    (tmp_path / root / package.replace(".", "/")).mkdir(parents=True)
+    assert find_benchmark_package(tmp_path) == (package, tmp_path / root)
 
 
 def test_the_points_of_a_curve_are_compared_one_by_one() -> None:

@@ -23,7 +23,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 
-_SEEDS = range(int(os.environ.get("TEST_COURSES", "2000")))
+_SEEDS = range(int(os.environ.get("TEST_WORKFLOWS", "2000")))
 _MAX_STEPS = 400
 _COMMANDS: tuple[CommandAction, ...] = ("cancel", "pause", "resume", "rerun", "rerun", "skip", "change")
 

@@ -90,7 +90,7 @@ def test_only_the_gateway_is_published_and_only_on_the_loopback() -> None:
 @pytest.mark.parametrize("name", WORKERS)
 def test_workers_reach_no_database_and_hold_no_key_that_signs(name: str) -> None:
     worker = SERVICES[name]
-    assert "records" not in worker["networks"]
+    assert not set(SERVICES["database"]["networks"]) & set(worker["networks"])
     assert set(worker["secrets"]) == {"broker", "orders.pub", "gossip.key"}
     assert any(volume.endswith(":/site") for volume in worker["volumes"])
 

@@ -303,7 +303,7 @@ def disturb(schedules_harness: SchedulesHarness, rng: Random, engines: list[Sche
         schedules_harness.deliver(schedules_harness.worker.heartbeat())
 
 
-@pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_FIRES", "400"))), case_count(40)))
+@pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_OCCURRENCES", "400"))), case_count(40)))
 def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, schedules_harness, engines = Random(seed), SchedulesHarness(seed=seed), list[SchedulerEngine]()
     for module, name in ((evaluator, "AT_ONCE"), (occurrences, "_MOST_FIRES"), (polling, "_AT_ONCE")):

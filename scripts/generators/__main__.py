@@ -1,0 +1,57 @@
+"""The command `scripts/generate [NAME...] [--check]`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from importlib import import_module
+
+from generators.base import DOCS
+
+GENERATORS = {
+    "architecture": "the layer diagram and the package table, from the import contracts",
+    "asyncapi": "the AMQP contract, from the message types and the topology",
+    "language": "the list of workflow fields that are not implemented yet",
+    "man_page": "the manual page, from the help texts of the CLI",
+    "settings": "the settings reference, from the settings classes",
+    "states": "the state diagrams and join tables, from the transition tables",
+}
+"""The modules of this package. Each has `FILE`, a path below docs/, and `render_page`, which returns its new text."""
+
+
+def main() -> int:
+    options = _parse_options()
+    status = 0
+    for name in options.names or GENERATORS:
+        generator = import_module(f"generators.{name}")
+        path = DOCS / generator.FILE
+        current = path.read_text() if path.exists() else ""
+        updated = generator.render_page(current)
+        if updated == current:
+            continue
+        if options.check:
+            print(f"docs/{generator.FILE} is out of date. Run: scripts/generate {name}", file=sys.stderr)
+            status = 1
+        else:
+            path.write_text(updated)
+            print(f"Updated docs/{generator.FILE}", file=sys.stderr)
+    return status
+
+
+def _parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="generate",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        description="Regenerate the parts of docs/ that are derived from the code.",
+        epilog="names:\n" + "\n".join(f"  {name:<14}{description}" for name, description in GENERATORS.items()),
+    )
+    parser.add_argument("names", nargs="*", metavar="NAME", help="what to generate (default: everything)")
+    parser.add_argument("--check", action="store_true", help="write nothing, and exit with 1 if a file is out of date")
+    options = parser.parse_intermixed_args()
+    if unknown := [name for name in options.names if name not in GENERATORS]:
+        parser.error(f"unknown name {unknown[0]!r}; choose from {', '.join(GENERATORS)}")
+    return options
+
+
+if __name__ == "__main__":
+    sys.exit(main())
