@@ -20,7 +20,7 @@ URL_PASSWORD_REGEX = r"""
       | (?!\d{1,5}[/?#]) [^\s/@"']*+ (?:/(?!/)[^\s/@"']*+)+
       | (?(store) (?:(?!://|\?\w{1,40}=)[^\s@"])+ | (?!) ) )
     @ (?:[^\s/@"']*+@)*
-"""
+"""  # noqa: S105
 """A verbose regular expression that matches the password of a URL inside a longer text.
 
 Digits and a `/` after the colon normally mean a port and a path. The database driver reads them as part of a password
@@ -73,7 +73,7 @@ def redact_passwords(text: str) -> str:
     return _URL_PASSWORD_PATTERN.sub(r"\1:***@", text)
 
 
-SECRET_PREFIX: Final = "secret://"
+SECRET_PREFIX: Final = "secret://"  # noqa: S105
 SECRET_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 SECRET_NAME_RULE: Final = "a name has 1 to 64 letters, digits, '.', '_', '-', and begins with a letter or digit"  # noqa: S105
 

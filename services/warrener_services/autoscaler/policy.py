@@ -145,8 +145,10 @@ def _apply_scale_up_cooldown(
     ):
         return (
             running,
-            f"{reason}; it grew {_format_seconds(now_s - history.scaled_up_s)} ago, "
-            f"and grows again after {_format_seconds(policy.up_after_s)}",
+            (
+                f"{reason}; it grew {_format_seconds(now_s - history.scaled_up_s)} ago, "
+                f"and grows again after {_format_seconds(policy.up_after_s)}"
+            ),
         )
     return desired, reason
 
@@ -161,8 +163,10 @@ def _apply_scale_down_cooldown(
     if quiet_s < policy.down_after_s:
         return (
             running,
-            f"{reason}; it shrinks {_format_seconds(policy.down_after_s)} after the last change, "
-            f"{_format_seconds(quiet_s)} ago",
+            (
+                f"{reason}; it shrinks {_format_seconds(policy.down_after_s)} after the last change, "
+                f"{_format_seconds(quiet_s)} ago"
+            ),
         )
     needed = max(sample.desired for sample in history.samples)
     busy = sum(sample.busy for sample in history.samples) / len(history.samples)
@@ -170,8 +174,10 @@ def _apply_scale_down_cooldown(
     if needed >= running:
         return (
             running,
-            f"{reason}; in the last {_format_seconds(policy.down_after_s)} it needed all "
-            f"{_format_worker_count(running)}",
+            (
+                f"{reason}; in the last {_format_seconds(policy.down_after_s)} it needed all "
+                f"{_format_worker_count(running)}"
+            ),
         )
     return max(needed, desired), reason
 

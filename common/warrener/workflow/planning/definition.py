@@ -336,15 +336,15 @@ class WorkflowDefinition:
 
 
 _parse_cached = LruCache(
-    lambda text: WorkflowDefinition._parse(json.loads(text), format_location, EvaluationBudget()),
+    lambda text: WorkflowDefinition._parse(json.loads(text), format_location, EvaluationBudget()),  # noqa: SLF001
     capacity_chars=_CACHE_CAPACITY_CHARS,
-)  # noqa: SLF001
+)
 _parse_json_cached = LruCache(
     lambda text: WorkflowDefinition.parse(json.loads(text)), capacity_chars=_CACHE_CAPACITY_CHARS
 )
 
 _load_stored_cached = LruCache(
-    lambda text: WorkflowDefinition._parse(json.loads(text), format_location, EvaluationBudget(), accepted=True),  # noqa: SLF001
+    lambda text: WorkflowDefinition._parse(json.loads(text), format_location, EvaluationBudget(), accepted=True),  # noqa: SLF001  # noqa: SLF001
     capacity_chars=_CACHE_CAPACITY_CHARS,
 )
 
@@ -440,9 +440,9 @@ def _parse_sub_workflows(
     for name in sort_sub_workflows(bodies, calls, problems):
         locate_inner = partial(lambda name, path: locate(("workflows", name, *path)), name)
         try:  # Sub-workflows share their parsed children, because a hundred copies would take a gigabyte.
-            found[name] = WorkflowDefinition._parse(
+            found[name] = WorkflowDefinition._parse(  # noqa: SLF001
                 build_sub_definition(name, bodies, calls), locate_inner, eval_budget, found, accepted=accepted
-            )  # noqa: SLF001
+            )
         except InvalidWorkflowError as error:
             child_errors.extend(problem for problem in error.problems if problem not in child_errors)
     return found, child_errors

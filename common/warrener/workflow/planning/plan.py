@@ -396,8 +396,10 @@ def render_concurrency_key(template: str, context: Mapping[str, Json], eval_budg
     if not key.strip() or len(key) > _MAX_CONCURRENCY_KEY_LENGTH or not key.isprintable():
         raise InvalidWorkflowError(
             [
-                f"concurrency.key: expected a text of 1 to {_MAX_CONCURRENCY_KEY_LENGTH} characters, "
-                f"got {describe_value(key)}"
+                (
+                    f"concurrency.key: expected a text of 1 to {_MAX_CONCURRENCY_KEY_LENGTH} characters, "
+                    f"got {describe_value(key)}"
+                )
             ]
         )
     return key

@@ -20,7 +20,7 @@ from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import iter_strings
 
 _SINGLE_PARAM_PATTERN = re.compile(r"""\{\{\s*params(?:\.(\w+)|\[\s*(?:'([\w-]+)'|"([\w-]+)")\s*\])\s*\}\}""")
-_SECRET_SYNTAX_HINT = 'write the literal secret://NAME, or "{{ params.NAME }}" for a parameter of type secret'
+_SYNTAX_HINT = 'write the literal secret://NAME, or "{{ params.NAME }}" for a parameter of type secret'
 
 
 def is_secret_parameter(value: Json, params: Mapping[str, ParamSpec]) -> bool:
@@ -79,7 +79,7 @@ def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path
         if is_secret_reference(value) or is_secret_parameter(value, params):
             secrets[name] = value
         elif TEMPLATE_OPEN in value and SECRET_PREFIX in value:
-            problems.append(Problem((*path, "env", name), f"a template cannot choose a secret; {_SECRET_SYNTAX_HINT}"))
+            problems.append(Problem((*path, "env", name), f"a template cannot choose a secret; {_SYNTAX_HINT}"))
         elif value.startswith(SECRET_PREFIX):
             problems.append(Problem((*path, "env", name), f"this is not a valid secret name: {SECRET_NAME_RULE}"))
     if secrets:
@@ -111,7 +111,7 @@ def validate_secret_params(
                 message = f"the value is a secret, and the parameter {name} is not; give that parameter the type secret"
                 yield Problem((*path, name), message)
         elif isinstance(value, str) and TEMPLATE_OPEN in value and not is_passed_on:
-            yield Problem((*path, name), f"{name} is a secret, which a template cannot choose; {_SECRET_SYNTAX_HINT}")
+            yield Problem((*path, name), f"{name} is a secret, which a template cannot choose; {_SYNTAX_HINT}")
 
 
 def find_secret_references(value: Json) -> set[str]:

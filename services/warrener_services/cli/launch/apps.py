@@ -41,7 +41,8 @@ def _find_workers(text: str) -> list[Worker]:
     found = [value for value in vars(module).values() if isinstance(value, Worker)]
     if not found:
         raise InvalidSettingsError(
-            f'--app {text}: {name} has no worker; it needs one at its top: worker = warrener.Worker("{_suggest_app_name(name)}")'
+            f"--app {text}: {name} has no worker; it needs one at its top: "
+            f'worker = warrener.Worker("{_suggest_app_name(name)}")'
         )
     return found
 

@@ -47,8 +47,10 @@ def describe_unclean_shutdown(site: SiteLayout) -> list[str]:
         return ["The last `warrener up` here ended without a goodbye; it had nothing in hand."]
     more = f" and {len(tasks) - _MAX_LISTED_ATTEMPTS} more" if len(tasks) > _MAX_LISTED_ATTEMPTS else ""
     return [
-        "The last `warrener up` here ended without a goodbye. "
-        f"In hand were {', '.join(tasks[:_MAX_LISTED_ATTEMPTS])}{more}.",
+        (
+            "The last `warrener up` here ended without a goodbye. "
+            f"In hand were {', '.join(tasks[:_MAX_LISTED_ATTEMPTS])}{more}."
+        ),
         "Jobs that still run go on, and all else is done again.",
         "A task that ends this process three times has failed, with the cause poison.",
     ]

@@ -15,7 +15,7 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import DEFAULT_PROJECT
 
 MIN_TOKEN_LENGTH = 32
-TOKEN_HINT = "make one with: openssl rand -hex 32"
+TOKEN_HINT = "make one with: openssl rand -hex 32"  # noqa: S105
 
 
 class TokenAuthenticator:

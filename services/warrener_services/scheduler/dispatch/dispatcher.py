@@ -187,14 +187,14 @@ class _QueueDispatcher:
         """Tell whether every task so far was ordered, and a line has another one, with credit for it."""
         return not self._steps and self._budget.dispatched < self._budget.credit.total and len(ready_queue.window) > 0
 
-    def _try_dispatch(
+    def _try_dispatch(  # noqa: PLR0911 - one for each check
         self,
         ready_queue: ReadyQueue,
         row: TaskRow | None,
         *,
         reserved_worker: str | None = None,
         boosted_priority: int | None = None,
-    ) -> bool:  # noqa: PLR0911 - one for each check
+    ) -> bool:
         """Order a task, or block its line; return whether the release goes on.
 
         `had`: its reserved worker. `lifted`: the floor has chosen it, before tasks of this priority.

@@ -5,6 +5,8 @@ strings, and its operators coerce them to the required type. Warrener's operator
 inserts explicit conversion filters.
 """
 
+# ruff: noqa: S105 - the tokens here come from the lexer; they are not credentials
+
 from __future__ import annotations
 
 import re

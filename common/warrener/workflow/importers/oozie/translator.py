@@ -358,8 +358,8 @@ class FlowTranslator:
 
 
 _NODE_TRANSLATORS: Mapping[NodeType, Callable[[FlowTranslator, int], dict[str, Json]]] = {
-    NodeType.ACTION: FlowTranslator._translate_action,
-    NodeType.DECISION: FlowTranslator._translate_decision,
+    NodeType.ACTION: FlowTranslator._translate_action,  # noqa: SLF001
+    NodeType.DECISION: FlowTranslator._translate_decision,  # noqa: SLF001
     NodeType.KILL: FlowTranslator._translate_kill,  # noqa: SLF001
     NodeType.END: FlowTranslator._translate_end,  # noqa: SLF001
 }
