@@ -36,7 +36,7 @@ def port() -> int:
 
 @pytest.fixture
 async def client(tmp_path: Path, port: int) -> AsyncIterator[AsyncClient]:
-    with mock.patch.object(connections, "PATIENCE_S", 1.0), mock.patch.object(connections, "_LOOK_S", 0.1):
+    with mock.patch.object(connections, "IO_TIMEOUT_S", 1.0), mock.patch.object(connections, "_SWEEP_INTERVAL_S", 0.1):
         async with run_gateway(make_settings(tmp_path, listen=f"http://127.0.0.1:{port}", token=TOKEN)) as client:
             yield client
 
@@ -62,7 +62,7 @@ async def closed_within(reader: asyncio.StreamReader, seconds: float) -> bool:
 async def test_a_client_may_open_a_hundred_connections_at_once(client: AsyncClient, port: int) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
-        with mock.patch.object(connections, "PATIENCE_S", 60.0):  # a busy machine takes seconds for so many requests
+        with mock.patch.object(connections, "IO_TIMEOUT_S", 60.0):  # a busy machine takes seconds for so many requests
             answers = await asyncio.gather(*(other.get("/runs") for _ in range(100)))
     assert [answer.status_code for answer in answers] == [200] * 100
 
@@ -135,7 +135,7 @@ async def test_a_proxy_may_carry_more_waiting_requests_than_its_address_may_have
     seen = (await client.get_status(run.id)).seen
     waiting = {"wait": "1", "seen": seen}
     headers = {"Authorization": f"Bearer {TOKEN}"}
-    with mock.patch.object(connections, "MAX_OF_ADDRESS", 3):
+    with mock.patch.object(connections, "MAX_PER_ADDRESS", 3):
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as proxy:
             answers = await asyncio.gather(*(proxy.get(f"/runs/{run.id}", params=waiting) for _ in range(12)))
     assert [answer.status_code for answer in answers] == [200] * 12
@@ -143,7 +143,7 @@ async def test_a_proxy_may_carry_more_waiting_requests_than_its_address_may_have
 
 async def test_whoever_sends_too_much_hears_of_it(client: AsyncClient, port: int) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
-    with mock.patch.object(connections, "PATIENCE_S", 30.0):
+    with mock.patch.object(connections, "IO_TIMEOUT_S", 30.0):
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
             answer = await other.put("/configuration/log", json={"value": "x" * 10_000_000})
             assert answer.status_code == 413

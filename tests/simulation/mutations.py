@@ -53,7 +53,7 @@ def _grant_twice() -> Sequence[Patch]:
             return None
         return original(tick, worker, message, claim)
 
-    return [(claims, "_refusal", refusal)]
+    return [(claims, "_check_claim", refusal)]
 
 
 def _apply_late_reports() -> Sequence[Patch]:
@@ -67,12 +67,12 @@ def _apply_late_reports() -> Sequence[Patch]:
 
         original(tick, message.model_copy(update={"reports": [current(report) for report in message.reports]}))
 
-    return [(engine._MESSAGE_HANDLERS, ReportBatch, on_reports), (reports, "proved", lambda *_: True)]
+    return [(engine._MESSAGE_HANDLERS, ReportBatch, on_reports), (reports, "verify_attempt_token", lambda *_: True)]
 
 
 def _skip_the_workers_fence() -> Sequence[Patch]:
     """Work on although nobody extends the lease."""
-    return [(LeaseTracker, "_lose_the_late", lambda self, lose: None)]
+    return [(LeaseTracker, "_expire_leases", lambda self, lose: None)]
 
 
 def _requeue_before_lease_ends() -> Sequence[Patch]:
@@ -89,19 +89,19 @@ def _settle_before_the_commit() -> Sequence[Patch]:
         deliveries = await original(self, limit)
         process = CURRENT_PROCESS.get()
         if process is not None and process.name.startswith("scheduler"):
-            await self._inner.settle(deliveries)
+            await self._inner.ack(deliveries)
         return deliveries
 
-    return [(SimSubscription, "take", take)]
+    return [(SimSubscription, "receive", take)]
 
 
 def _keep_state_after_failed_commit() -> Sequence[Patch]:
     """Go on with a book that is ahead of the store."""
     original = TickLoop._tick
 
-    async def tick(self: Any, deliveries: Any, thought: Any = None, **how: Any) -> None:
+    async def tick(self: Any, deliveries: Any, computed: Any = None, **how: Any) -> None:
         try:
-            await original(self, deliveries, thought, **how)
+            await original(self, deliveries, computed, **how)
         except StoreUnavailableError:
             return
 
@@ -114,9 +114,9 @@ def _finish_what_is_lost() -> Sequence[Patch]:
 
     def lease(tick: Any, row: Any) -> None:
         if not due._persist_extended_lease(tick, row) and row.state in (TaskState.RUNNING, TaskState.UNREACHABLE):
-            tick.move(row, Transition.SUCCEED, output="null")
+            tick.transition(row, Transition.SUCCEED, output="null")
 
-    return [(due, "_lease", lease)]
+    return [(due, "_handle_lease_expiry", lease)]
 
 
 def _skip_the_schedulers_fence() -> Sequence[Patch]:
@@ -128,14 +128,14 @@ def _skip_the_schedulers_fence() -> Sequence[Patch]:
 
 def _accept_forged_reports() -> Sequence[Patch]:
     """Apply reports whose tokens prove nothing."""
-    return [(reports, "proved", lambda *_: True)]
+    return [(reports, "verify_attempt_token", lambda *_: True)]
 
 
 def _trust_every_row() -> Sequence[Patch]:
     """Work with whatever the store has."""
     from warrener_services.scheduler.state import validation as soundness
 
-    return [(soundness, "fault_of", lambda row: None)]
+    return [(soundness, "find_row_fault", lambda row: None)]
 
 
 def _catch_exceptions_only() -> Sequence[Patch]:
@@ -147,42 +147,44 @@ def _catch_exceptions_only() -> Sequence[Patch]:
             raise error
         return original(error, seconds)
 
-    return [(results, "failed_by", failed_by)]
+    return [(results, "build_failure_from_error", failed_by)]
 
 
 def _add_nothing() -> Sequence[Patch]:
     """Let a task succeed without the tasks that it adds."""
-    return [(reports, "add_tasks", lambda *_: "")]
+    return [(reports, "insert_generated_tasks", lambda *_: "")]
 
 
 def _skip_approvals() -> Sequence[Patch]:
     """Begin tasks that wait for a person."""
-    return [(successors, "may_begin", lambda *_: True)]
+    return [(successors, "check_delay_and_approval", lambda *_: True)]
 
 
 def _throttle_nothing() -> Sequence[Patch]:
     """Let all tasks of a run, and of a group, go on at once."""
-    return [(RunThrottle, "room", lambda self, row: float("inf"))]
+    return [(RunThrottle, "get_capacity", lambda self, row: float("inf"))]
 
 
 def _fail_at_checkpoints() -> Sequence[Patch]:
     """Take it for a failure when a job asks to be continued."""
-    return [(reports, "asks_to_go_on", lambda *_: False)]
+    return [(reports, "continue_if_requested", lambda *_: False)]
 
 
 def _grow_nothing() -> Sequence[Patch]:
     """Give every try the timeout of the first one."""
-    return [(attempt_specs, "_grows", lambda *_: False)]
+    return [(attempt_specs, "_can_grow", lambda *_: False)]
 
 
 def _ignore_skip_commands() -> Sequence[Patch]:
     """Call a skip, or a rescue, done, and leave its tasks as they are."""
-    return [(commands, "_pass_over", lambda *_: None)]
+    return [(commands, "_skip_task", lambda *_: None)]
 
 
 def _disable_single_flight() -> Sequence[Patch]:
     """Give each run keys of its own in the cache."""
-    return [(waits, "cache_key", lambda packed, body, context, run, **_: run.id + packed["data"]["cache"]["key"])]
+    return [
+        (waits, "compute_cache_key", lambda packed, body, context, run, **_: run.id + packed["data"]["cache"]["key"])
+    ]
 
 
 def _wake_no_wait() -> Sequence[Patch]:
@@ -193,18 +195,18 @@ def _wake_no_wait() -> Sequence[Patch]:
         journal.changed_keys.clear()
         original(journal)
 
-    return [(EventJournal, "close", close)]
+    return [(EventJournal, "flush", close)]
 
 
 def _drop_watched_events() -> Sequence[Patch]:
     """Keep only the first three events of a tick for a subscription."""
     original = processor.append_subscription_events
-    return [(processor, "keep_events", lambda journal, name, lines: original(journal, name, lines[:3]))]
+    return [(processor, "append_subscription_events", lambda journal, name, lines: original(journal, name, lines[:3]))]
 
 
 def _take_the_retracted() -> Sequence[Patch]:
     """Let triggers take a version in any state."""
-    return [(consumer, "grade", lambda state: 1)]
+    return [(consumer, "rank_version_state", lambda state: 1)]
 
 
 def _disable_debounce() -> Sequence[Patch]:
@@ -220,7 +222,7 @@ def _disable_debounce() -> Sequence[Patch]:
 def _meet_every_window() -> Sequence[Patch]:
     """Judge a window without its members."""
     original = run_windows._decide_window
-    return [(run_windows, "_judge", lambda request, standing: original(request, {}))]
+    return [(run_windows, "_decide_window", lambda request, standing: original(request, {}))]
 
 
 def _ignore_callbacks() -> Sequence[Patch]:
@@ -232,7 +234,7 @@ def _ignore_callbacks() -> Sequence[Patch]:
         journal.changed_keys.clear()
         return view
 
-    return [(callbacks, "_keep", keep)]
+    return [(callbacks, "_store_callback", keep)]
 
 
 MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {

@@ -593,10 +593,10 @@ def _maybe_force_chunking(rng: Random) -> Iterator[None]:
     """Perhaps write every run as if it were a large one, in parts of one or two tasks: new, or when it goes on."""
     with contextlib.ExitStack() as patches:
         if rng.random() < 0.5:
-            patches.enter_context(patch.object(commands, "LARGE_TASKS", 0))
-            patches.enter_context(patch.object(chunked_writes, "PART_TASKS", rng.choice((1, 2))))
+            patches.enter_context(patch.object(commands, "LARGE_RUN_TASKS", 0))
+            patches.enter_context(patch.object(chunked_writes, "CHUNK_TASKS", rng.choice((1, 2))))
         if rng.random() < 0.25:
-            patches.enter_context(patch.multiple(expansion, LARGE_TASKS=0, PART_ROWS=rng.choice((1, 2))))
+            patches.enter_context(patch.multiple(expansion, LARGE_RUN_TASKS=0, CHUNK_ROWS=rng.choice((1, 2))))
         yield
 
 

@@ -26,18 +26,20 @@ _MEASURE = "COVERAGE_PROCESS_START"
 _WITH_A_RACING_CLOCK = """
 import itertools, runpy, time
 time.monotonic = itertools.count(1000.0, 1000.0).__next__
-runpy.run_module("simulation", run_name="__main__")
+runpy.run_module("tests.simulation", run_name="__main__")
 """
 """The real clock of a machine that is far too busy: a replay must not depend on it."""
 
 
-def simulate(*arguments: object, program: Sequence[str] = ("-m", "simulation")) -> subprocess.CompletedProcess[str]:
+def simulate(
+    *arguments: object, program: Sequence[str] = ("-m", "tests.simulation")
+) -> subprocess.CompletedProcess[str]:
     """Run the simulation as `scripts/simulate` does: the order of sets of text must not depend on the process."""
-    tests = Path(__file__).parents[1]
+    root = Path(__file__).parents[2]
     process = subprocess.Popen(
         [sys.executable, *program, *map(str, arguments)],
         env={name: value for name, value in os.environ.items() if name != _MEASURE}
-        | {"PYTHONHASHSEED": "0", "PYTHONPATH": str(tests)},
+        | {"PYTHONHASHSEED": "0", "PYTHONPATH": str(root)},
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True,
     )  # fmt: skip
     try:

@@ -28,7 +28,7 @@ def test_a_program_starts_without_what_it_does_not_need(program: str) -> None:
 
 @pytest.mark.parametrize("worker", ["warrener_services.job_submission.__main__", "warrener.worker.startup"])
 def test_a_worker_of_jobs_or_calls_loads_nothing_that_only_other_programs_need(worker: str) -> None:
-    others = ("warrener.store", "warrener.environments.venv", "httpx")
+    others = ("warrener.db", "warrener.environments.venv", "httpx")
     poll = f"import sys, {worker}; print([name for name in {others} if name in sys.modules])"
     assert printed_by(poll) == "[]"
 

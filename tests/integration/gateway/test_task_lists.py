@@ -60,7 +60,7 @@ async def test_an_impossible_page_is_refused_by_the_name_of_its_field(client: As
 
 
 async def test_a_look_at_a_task_or_its_log_reads_no_other_task(client: AsyncClient, run: RunId) -> None:
-    with patch.object(queries, "_task", wraps=queries._to_task_row) as read:
+    with patch.object(queries, "_to_task_row", wraps=queries._to_task_row) as read:
         assert (await client.get_task(run, "last")).needs == ["m"]
         await client.get_log_page(run, "last")
     assert [call.args[0].name for call in read.call_args_list] == ["last", "last"]

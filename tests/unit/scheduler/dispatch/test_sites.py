@@ -138,6 +138,6 @@ def test_the_words_of_a_worker_on_a_lost_attempt_are_kept(harness: SchedulerHarn
 def test_the_demand_names_only_the_sites_with_the_most_work(harness: SchedulerHarness) -> None:
     for part in "ab":
         harness.submit({f"t{n}": job(site=f"{part}{n}") for n in range(600)} | {"real": job(site="west")})
-    tick = SimpleNamespace(book=harness.engine.state, now=harness.now)
+    tick = SimpleNamespace(state=harness.engine.state, now=harness.now)
     sites = _add_scaling_details(tick, "job", QueueDemand(in_flight=0, ready=0), 1).sites
     assert (len(sites), sites["west"]) == (1_000, 2)

@@ -37,13 +37,13 @@ class _Inlet:
     def __len__(self) -> int:
         return len(self.waiting)
 
-    def pick(self, limit: int, _light_bytes: int = 0) -> list[Delivery]:
+    def take_batch(self, limit: int, _light_bytes: int = 0) -> list[Delivery]:
         picked, self.waiting = self.waiting[:1], self.waiting[1:]
         if SECOND in picked:
             self.second_round.set()
         return picked if limit else []
 
-    async def settle(self, deliveries: list[Delivery]) -> None:
+    async def ack(self, deliveries: list[Delivery]) -> None:
         self.settled += deliveries
 
 
@@ -71,7 +71,7 @@ class _Store:
 class _Hung(_Inlet):
     """Never comes to the end of its settling."""
 
-    async def settle(self, deliveries: list[Delivery]) -> None:
+    async def ack(self, deliveries: list[Delivery]) -> None:
         if deliveries:
             await asyncio.Event().wait()
 
@@ -85,8 +85,12 @@ def rounds_over(store: Any, inlet: _Inlet, updates: asyncio.Event) -> Any:
 
     async def capacity(_until: object) -> None: ...
 
-    engine: Any = SimpleNamespace(book=SimpleNamespace(look_at=None), tick=tick, blame=lambda _: None)
-    emitter: Any = SimpleNamespace(take_confirmed=list, give_back=lambda _: None, emit=lambda *_: None, room=capacity)
+    engine: Any = SimpleNamespace(
+        state=SimpleNamespace(next_poll_at=None), tick=tick, quarantine_failed_row=lambda _: None
+    )
+    emitter: Any = SimpleNamespace(
+        take_confirmed=list, restore_confirmed=lambda _: None, publish=lambda *_: None, wait_for_capacity=capacity
+    )
     clock: Any = SimpleNamespace(now=lambda: datetime.now(UTC))
     reported, submitted = cast("Any", inlet), cast("Any", _Inlet())
     return TickLoop(
@@ -132,7 +136,7 @@ async def test_many_rows_that_ticks_fail_at_are_left_aside_one_after_another() -
     inlet, updates, until = _Inlet(), asyncio.Event(), asyncio.Event()
     left = list(range(2_000))
     active = rounds_over(_Store(inlet), inlet, updates)
-    active._engine.blame = lambda _: left.pop()
+    active._engine.quarantine_failed_row = lambda _: left.pop()
 
     async def tick(_: object) -> None:
         if left:
@@ -146,8 +150,8 @@ async def test_many_rows_that_ticks_fail_at_are_left_aside_one_after_another() -
 
 async def test_no_row_is_blamed_by_a_scheduler_that_has_lost_its_shards(harness: SchedulerHarness) -> None:
     active, blamed = rounds_over(harness.store, _Inlet(), asyncio.Event()), list[Exception]()
-    active._engine.book.epochs = {shard: epoch - 1 for shard, epoch in harness.epochs.items()}
-    active._engine.blame = blamed.append
+    active._engine.state.epochs = {shard: epoch - 1 for shard, epoch in harness.epochs.items()}
+    active._engine.quarantine_failed_row = blamed.append
     with pytest.raises(FencedError):
         await active._handle_failed(AssertionError("the book is out of date"), [])
     assert not blamed
@@ -181,10 +185,10 @@ async def test_a_submission_that_a_tick_put_off_is_settled_by_the_next_one() -> 
         return TickEffects(postponed=[one for one in seen if one is SECOND and FIRST in seen])
 
     updates, until = asyncio.Event(), asyncio.Event()
-    submitted = InputBuffer(cast("Any", SimpleNamespace(settle=settle)), updates)
+    submitted = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
     submitted.add([FIRST, SECOND])
     updates.set()
-    active = rounds_over(SimpleNamespace(apply=apply, book_is_ahead=False), _Inlet(), updates)
+    active = rounds_over(SimpleNamespace(apply=apply, state_is_ahead=False), _Inlet(), updates)
     active._submissions = submitted
     running = asyncio.create_task(active.run(until))
     async with asyncio.timeout(5):
@@ -209,10 +213,10 @@ async def test_beside_a_round_only_an_urgent_submission_begins_while_such_ones_c
     async def settle(_: object) -> None: ...
 
     urgent, another = replace(FIRST, priority=9), replace(SECOND, priority=9)
-    submitted = InputBuffer(cast("Any", SimpleNamespace(settle=settle)), updates)
+    submitted = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
     submitted.add([urgent])
     updates.set()
-    active = rounds_over(SimpleNamespace(apply=apply, book_is_ahead=False), _Inlet(FIRST, SECOND), updates)
+    active = rounds_over(SimpleNamespace(apply=apply, state_is_ahead=False), _Inlet(FIRST, SECOND), updates)
     active._submissions = submitted
     running = asyncio.create_task(active.run(until))
     for _ in range(20):
