@@ -1,5 +1,6 @@
-"""The programs of Warrener."""
+"""The Warrener services and the command-line interface."""
 
 from warrener.runtime.gc_tuning import set_gc_thresholds
 
-set_gc_thresholds()  # here, before a program loads its modules: they make many objects, and hardly any garbage
+# Tune the garbage collector before a service imports its modules, which creates many objects but hardly any garbage.
+set_gc_thresholds()

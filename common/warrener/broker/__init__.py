@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""The message broker interface and its RabbitMQ and in-process implementations."""

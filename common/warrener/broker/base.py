@@ -1,18 +1,17 @@
-"""The broker carries messages, and never is the truth.
+"""The message broker interface.
 
-The promises of an implementation:
+The broker only delivers messages; the database is the source of truth. Every implementation guarantees the following:
 
-* `publish` returns when the broker has the message safely (RabbitMQ: confirmed, after the queues took it). It raises
-  `Unroutable` when no queue takes a mandatory message, `QueueFullError` when its queue refuses more, and `BrokerUnavailableError`
-  when there is no confirm in time; the message may have arrived all the same, so every receiver is idempotent.
-* A broker that is short of memory or disk blocks publishers: `publish` waits for a while, then raises `BrokerBlockedError`
-  with the broker's reason. Waiting messages are not sent meanwhile, so none pile up in the connection. Taking and
-  settling go on.
-* Many publishes may be in flight at a time; each waits for its own confirm only.
-* An unsettled delivery comes back, marked `redelivered`, when its subscription closes or its connection is lost.
-  Settling it after the loss of its connection does nothing.
-* A lost connection heals by itself, and subscriptions go on over the new one. `take` just waits longer.
-* Queues are priority queues (0-9, higher first), durable; messages of equal priority keep their order.
+* `publish` returns once the broker has accepted the message (in RabbitMQ, after the publisher confirm). If the confirm
+  times out, the message may still have arrived, so every consumer must be idempotent.
+* A broker that is low on memory or disk space blocks publishers. `publish` then waits for a limited time and raises
+  `BrokerBlockedError` with the broker's reason. Nothing is sent during the wait, so messages do not pile up in the
+  connection. Consuming and acknowledging keep working.
+* Many publishes can be in flight concurrently. Each one waits only for its own confirm.
+* An unacknowledged message is delivered again, marked `redelivered`, when its subscription closes or its connection is
+  lost. Acknowledging or requeueing a delivery from a lost connection has no effect.
+* A lost connection is restored automatically, and subscriptions continue on the new one. `receive` just waits longer.
+* Queues are durable priority queues (0-9, highest first). Messages of equal priority keep their order.
 """
 
 from __future__ import annotations
@@ -25,17 +24,21 @@ from typing import Protocol
 from warrener.core.closeable import AsyncCloseable
 
 MAX_BODY_BYTES = 1024 * 1024
-"""The largest body of a message: references travel, not data."""
+"""The maximum size of a message body. Messages carry references to data, not the data itself."""
 
 MAX_PRIORITY = 9
 
 QueueLostCallback = Callable[[str], None]
-"""Hears the name of a durable queue that is gone, or was made anew, with the loss of its messages."""
+"""Called with the name of a durable queue that was deleted or had to be recreated, and has therefore lost its messages.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A message to publish. `message_id` is new for every publish; `kind` is the versioned kind of the body."""
+    """A message to publish.
+
+    `message_id` must be unique for each publish. `kind` is the versioned type of the body.
+    """
 
     exchange: str
     routing_key: str
@@ -53,7 +56,10 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """A message as a subscription hands it out. `tag` is the implementation's own handle."""
+    """A message received from a subscription.
+
+    `tag` is an opaque handle that the broker implementation uses to acknowledge the delivery.
+    """
 
     queue: str
     exchange: str
@@ -71,16 +77,22 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class QueueDeclaration:
-    """A queue and the routing keys that lead to it.
+    """The definition of a queue and its bindings.
 
-    `exclusive`: the queue lives and dies with its subscriber's connection, is not durable, and is declared anew after a
-    reconnection. `expires`: the queue goes away after this long without a consumer. `max_length`, `max_bytes` (of
-    bodies): a full queue drops its oldest messages, so that a slow reader stops no publisher. With `refuses`, a full
-    queue refuses new messages instead, and keeps the accepted ones.
+    Attributes:
+        name: The name of the queue.
+        bindings: Pairs of an exchange and a routing key or pattern.
+        exclusive: Whether the queue belongs to its subscriber's connection. Such a queue is not durable, is deleted
+            with the connection, and is declared again after a reconnection.
+        expires: How long the queue may be without a consumer before it is deleted.
+        max_length: The maximum number of messages in the queue.
+        max_bytes: The maximum total size of the message bodies in the queue.
+        rejects_when_full: Whether a full queue rejects new messages and keeps those it has accepted. By default it
+            drops its oldest messages, so that a slow consumer cannot block publishers.
     """
 
     name: str
-    bindings: Sequence[tuple[str, str]] = ()  # (exchange, routing key or pattern)
+    bindings: Sequence[tuple[str, str]] = ()
     exclusive: bool = False
     expires: timedelta | None = None
     max_length: int | None = None
@@ -89,87 +101,107 @@ class QueueDeclaration:
 
 
 class Subscription(Protocol):
-    """A flow of deliveries from one or more queues, over one channel."""
+    """A stream of deliveries from one or more queues, consumed over a single channel."""
 
     async def receive(self, limit: int) -> Sequence[Delivery]:
-        """Wait for a delivery; return all waiting ones, up to `limit`, in the order of arrival.
+        """Wait until at least one delivery is available, then return up to `limit` deliveries in arrival order.
 
-        Raises BrokerUnavailable only when the subscription was closed.
+        Raises:
+            BrokerUnavailableError: If the subscription is closed. A lost connection does not raise.
         """
         ...
 
     async def ack(self, deliveries: Iterable[Delivery]) -> None:
-        """Acknowledge these deliveries: they are done, and must not come back."""
+        """Acknowledge the deliveries, so that the broker does not deliver them again."""
         ...
 
     async def requeue(self, deliveries: Iterable[Delivery]) -> None:
-        """Return these deliveries to the front of their queues, for the next consumer."""
+        """Return the deliveries to the front of their queues for the next consumer."""
         ...
 
     async def pause(self) -> None:
-        """Stop pulling; pulled deliveries that were not taken go back to their queue."""
+        """Stop consuming, and requeue the prefetched messages that `receive` has not returned yet."""
         ...
 
     async def resume(self) -> None:
-        """Pull again."""
+        """Resume consuming after `pause`."""
         ...
 
     async def close(self) -> None:
-        """Stop for good; all unsettled deliveries go back to their queue. Closing twice does nothing."""
+        """Close the subscription and requeue all unacknowledged deliveries. Closing it again has no effect."""
         ...
 
 
 class Broker(AsyncCloseable, Protocol):
-    """A connection to a broker. An implementation's `connect` makes it, without waiting."""
+    """A connection to a message broker.
+
+    Create one with the `connect` method of an implementation, which returns without waiting for the server.
+    """
 
     async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
-        """Make sure that the exchanges of `warrener.broker.topology` and these queues exist; repeating is harmless.
+        """Declare the given queues and the exchanges in `warrener.broker.topology`. This is idempotent.
 
-        Returns the names of the durable queues that were missing. Raises BrokerUnavailable; a queue that exists with
-        other arguments raises it too, with the difference.
+        Returns:
+            The names of the durable queues that did not exist before.
+
+        Raises:
+            BrokerUnavailableError: If the broker is unavailable, or if a queue already exists with different arguments.
+                In that case, the error describes the difference.
         """
         ...
 
     async def publish(self, message: Message) -> None:
-        """Publish and wait for the confirm.
+        """Publish a message and wait until the broker confirms it.
 
-        Raises Unroutable, QueueFull, BrokerBlocked, BrokerUnavailable, or Refused when the body exceeds MAX_BODY_BYTES.
+        Raises:
+            UnroutableError: If the message is mandatory and matches no queue.
+            QueueFullError: If the destination queue is full and rejects new messages.
+            BrokerBlockedError: If the broker is low on memory or disk space.
+            BrokerUnavailableError: If no confirm arrives in time. The message may still have been delivered.
+            InvalidRequestError: If the message is invalid, for example because its body exceeds `MAX_BODY_BYTES`.
         """
         ...
 
     async def publish_best_effort(self, messages: Sequence[Message]) -> None:
-        """Publish messages that may get lost, all at once, and wait until the broker has taken the last one.
+        """Publish a batch of messages that may be lost, and wait until the broker has accepted the last one.
 
-        A message without a queue is lost. Raises BrokerUnavailable if all of them may be lost.
+        A message that matches no queue is dropped.
+
+        Raises:
+            BrokerUnavailableError: If the whole batch may have been lost.
         """
         ...
 
     async def subscribe(
         self, queues: Sequence[QueueDeclaration], *, prefetch: int, on_queue_lost: QueueLostCallback | None = None
     ) -> Subscription:
-        """Declare these queues and consume them; at most `prefetch` deliveries are handed out and not settled.
+        """Declare the given queues and start consuming from them.
 
-        A server may send that many from each of several queues. Those that are not handed out wait here, out of the
-        reach of other consumers. `lost` is called for every durable queue that is missing when it should be consumed,
-        also the first time, and for every one that is deleted meanwhile.
+        Args:
+            queues: The queues to consume from.
+            prefetch: The maximum number of deliveries that `receive` has returned and that are still unacknowledged.
+                The server may send this many from each queue. The excess is buffered in this process, where other
+                consumers cannot get it.
+            on_queue_lost: Called for each durable queue that is missing when consuming starts (including the first
+                time), and for each one that is deleted later.
         """
         ...
 
     async def is_ready(self) -> bool:
-        """Tell whether the broker is usable right now."""
+        """Return whether the broker is currently usable."""
         ...
 
     def get_error(self) -> str:
-        """Say why the broker cannot be used right now; empty if no trouble is known."""
+        """Return the reason why the broker is currently unusable, or an empty string if no problem is known."""
         ...
 
     def reconnect(self, reason: str) -> None:
-        """Replace the connections, because they do not work although they look healthy.
+        """Replace connections that look healthy but do not work. This method does not wait for the new connections.
 
-        Unsettled deliveries come back, and subscriptions go on over the new connections. Returns at once.
+        Unacknowledged messages are redelivered, and subscriptions continue on the new connections.
         """
         ...
 
     async def close(self) -> None:
-        """Close all subscriptions and the connections. Closing twice does nothing."""
+        """Close all subscriptions and connections. Closing the broker again has no effect."""
         ...

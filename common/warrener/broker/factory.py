@@ -1,4 +1,4 @@
-"""The brokers: one module each, behind `warrener.broker.base`; `open_broker` chooses by URL."""
+"""Select a broker implementation by URL."""
 
 from __future__ import annotations
 
@@ -10,10 +10,14 @@ from warrener.core.errors import InvalidSettingsError
 
 
 def open_broker(url: str, *, name: str) -> Broker:
-    """Return a connection to the broker of this URL, without waiting for it; a loop must be running.
+    """Create a broker connection for the URL, without waiting for the server. This requires a running event loop.
 
-    `name` is shown to the broker's administrators: the program and its host. All `memory://` connections of a process
-    share one broker. Raises InvalidSettings.
+    Args:
+        url: An `amqp://`, `amqps://` or `memory://` URL. All `memory://` connections in a process share one broker.
+        name: The connection name that the broker's administrators see, made up of the service and its host.
+
+    Raises:
+        InvalidSettingsError: If the URL is invalid.
     """
     scheme = url.partition(":")[0]
     if scheme == "memory":
@@ -32,7 +36,11 @@ def open_broker(url: str, *, name: str) -> Broker:
 
 @asynccontextmanager
 async def use_or_open_broker(existing: Broker | None, url: str, *, name: str) -> AsyncIterator[Broker]:
-    """Lend the given broker, or one of our own until the context ends. Raises InvalidSettings."""
+    """Yield `existing` if it is given. Otherwise, open a broker connection for the duration of the context.
+
+    Raises:
+        InvalidSettingsError: If the URL is invalid.
+    """
     if existing is not None:
         yield existing
         return

@@ -1,9 +1,8 @@
-"""The queues of the in-process broker: routing, priorities, and returned messages.
+"""An in-process broker that implements `warrener.broker.base` without a server, threads, tasks or timers.
 
-Consumers pull: a message leaves its queue when it is taken, never before, so the order of priorities is exact and a
-paused consumer holds nothing. There are no tasks and no timers: expired messages are dropped when they are met.
-
-The broker within one process: the promises of `warrener.broker.base`, without server, threads or timers.
+Consumers pull messages, and nothing is prefetched: a message leaves its queue only when `receive` returns it. Priority
+order is therefore exact, and a paused consumer holds no messages. Expired messages are dropped when they reach the head
+of their queue.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, Un
 
 
 class Consumer(Protocol):
-    """A consumer of a queue."""
+    """The interface through which a `MemoryQueue` notifies its subscriptions."""
 
     def mark_nonempty(self, queue: MemoryQueue) -> None:
-        """Note that this queue may have a message."""
+        """Record that the queue may contain a message."""
         ...
 
     def wake(self) -> bool:
-        """Let one waiting `take` look again; return whether one was waiting that can take a message."""
+        """Wake one waiting `receive` call. Return whether there was one that can accept a message."""
         ...
 
 
 class StoredMessage:
-    """A message in a queue, or on its way to a consumer."""
+    """A message that is queued, or delivered but not yet acknowledged."""
 
     __slots__ = ("expires_at", "message", "number", "redelivered")
 
@@ -48,7 +47,7 @@ class StoredMessage:
 
 
 class MemoryQueue:
-    """One queue: a lane for each priority, each in the order of arrival."""
+    """A priority queue, stored as one FIFO deque per priority."""
 
     def __init__(self, queue: QueueDeclaration, owner: object | None) -> None:
         self.name = queue.name
@@ -61,7 +60,7 @@ class MemoryQueue:
         self.rejects_when_full = queue.rejects_when_full
         self.consumers: deque[Consumer] = deque()
         self._by_priority: list[deque[StoredMessage]] = [deque() for _ in range(MAX_PRIORITY + 1)]
-        self._nonempty_mask = 0  # bit p is set when lane p has something
+        self._nonempty_mask = 0  # Bit p is set if there are messages of priority p.
         self._length = 0
         self._bytes = 0
         self._unused_since = _get_loop_time() if queue.expires is not None else 0.0
@@ -70,7 +69,7 @@ class MemoryQueue:
         return self._length
 
     def is_full_for(self, message: Message) -> bool:
-        """Tell whether a message is one too many, or too large for the rest of the room."""
+        """Return whether adding the message would exceed the queue's maximum length or size."""
         too_long = self.max_length is not None and self._length >= self.max_length
         return too_long or (self.max_bytes is not None and self._bytes + len(message.body) > self.max_bytes)
 
@@ -81,12 +80,12 @@ class MemoryQueue:
         return _get_loop_time() - self._unused_since >= self.expires.total_seconds()
 
     def touch(self) -> None:
-        """Count the time without consumers from now."""
+        """Restart the period after which the queue expires if it has no consumers."""
         if self.expires is not None:
             self._unused_since = _get_loop_time()
 
     def push(self, stored: StoredMessage) -> None:
-        """Add a message at the end of its lane."""
+        """Add a message behind all others of the same priority."""
         priority = stored.message.priority
         self._by_priority[priority].append(stored)
         self._nonempty_mask |= 1 << priority
@@ -95,7 +94,7 @@ class MemoryQueue:
         self._notify_consumers()
 
     def requeue(self, stored: StoredMessage) -> None:
-        """Return a message to its place: before all messages of its priority that arrived later."""
+        """Put a message back in its original position, ahead of later messages of the same priority."""
         stored.redelivered = True
         priority = stored.message.priority
         messages = self._by_priority[priority]
@@ -124,7 +123,7 @@ class MemoryQueue:
         return None
 
     def wake(self) -> None:
-        """Wake one consumer that waits; in turn, so that all get their share."""
+        """Wake one waiting consumer, in round-robin order so that all consumers get a share of the messages."""
         for _ in range(len(self.consumers)):
             consumer = self.consumers[0]
             self.consumers.rotate(-1)
@@ -138,7 +137,11 @@ class MemoryQueue:
 
 
 def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[int]) -> None:
-    """Put a message into its queues, which drop their oldest ones to make room; raises QueueFull if one refuses."""
+    """Add a message to each of the queues, dropping their oldest messages if they are full.
+
+    Raises:
+        QueueFullError: If a full queue rejects new messages. In that case, no queue receives the message.
+    """
     for queue in queues:
         if queue.rejects_when_full and queue.is_full_for(message):
             raise build_queue_full_error(queue.declared)
@@ -149,12 +152,13 @@ def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[i
 
 
 class MemoryNode:
-    """All queues and bindings, shared by the connections to one in-process broker."""
+    """The queues and bindings of an in-process broker, shared by all connections to it."""
 
     def __init__(self) -> None:
         self.numbers = itertools.count(1)
         self._queues: dict[str, MemoryQueue] = {}
-        self._bindings: dict[str, dict[tuple[str, str], None]] = {name: {} for name in EXCHANGES}  # (key, queue)
+        # For each exchange, an ordered set of (routing key, queue name) pairs.
+        self._bindings: dict[str, dict[tuple[str, str], None]] = {name: {} for name in EXCHANGES}
         self._routes: dict[tuple[str, str], tuple[MemoryQueue, ...]] = {}
 
     def __contains__(self, queue: str) -> bool:
@@ -162,7 +166,10 @@ class MemoryNode:
         return existing is not None and not existing.expired
 
     def declare(self, queue: QueueDeclaration, owner: object) -> MemoryQueue:
-        """Make sure that a queue exists with these arguments and bindings; `owner` is the connection."""
+        """Create the queue if it is missing, check its arguments, and add its bindings.
+
+        `owner` is the connection that declares the queue.
+        """
         existing = self._queues.get(queue.name)
         if existing is not None and existing.expired:
             self.delete(existing)
@@ -191,11 +198,11 @@ class MemoryNode:
         return [queue for queue in self._queues.values() if queue.exclusive and queue.owner is owner]
 
     def route(self, exchange: str, key: str) -> tuple[MemoryQueue, ...]:
-        """Return the queues that a message of this exchange and routing key goes to, each once."""
+        """Return the distinct queues that match the exchange and routing key."""
         queues = self._routes.get((exchange, key))
         if queues is None:
             queues = tuple(self._queues[name] for name in dict.fromkeys(self._iter_matching_queues(exchange, key)))
-            if queues:  # keys that lead nowhere are not remembered: their number has no end
+            if queues:  # Unroutable keys are not cached, because their number is unbounded.
                 self._routes[exchange, key] = queues
         for queue in queues:
             if queue.expired:
@@ -214,8 +221,11 @@ class MemoryNode:
 
 
 def matches_topic(pattern: str, key: str) -> bool:
-    """Tell whether a topic pattern fits a routing key: `*` is one word, `#` any number, dots between."""
-    reached = {0}  # how many words of the key may be matched
+    """Return whether an AMQP topic pattern matches a routing key.
+
+    Keys consist of dot-separated segments. `*` matches exactly one segment, and `#` matches zero or more.
+    """
+    reached = {0}  # The possible numbers of key segments that the pattern has consumed so far.
     segments = key.split(".") if key else []
     for part in pattern.split(".") if pattern else []:
         if part == "#":
@@ -250,13 +260,13 @@ def _get_loop_time() -> float:
 
 
 _YIELD_AFTER = 64
-"""How many calls are answered at once before other tasks of the loop get their turn."""
+"""The number of calls that may complete without suspending before control is yielded to the event loop."""
 
 _nodes: WeakValueDictionary[str, MemoryNode] = WeakValueDictionary()
 
 
 class MemoryBroker(AsyncCloseable):
-    """A connection to an in-process broker; without a node given, to a new one of its own."""
+    """A connection to an in-process broker. If no node is given, the connection gets a new, private one."""
 
     def __init__(self, node: MemoryNode | None = None) -> None:
         self.node = node or MemoryNode()
@@ -266,7 +276,7 @@ class MemoryBroker(AsyncCloseable):
 
     @classmethod
     def connect(cls, url: str) -> MemoryBroker:
-        """Join the in-process broker of this URL; it lives as long as one connection is open."""
+        """Connect to the in-process broker with this URL, which exists for as long as it has a connection."""
         node = _nodes.get(url)
         if node is None:
             node = _nodes[url] = MemoryNode()
@@ -297,7 +307,11 @@ class MemoryBroker(AsyncCloseable):
     async def subscribe(
         self, queues: Sequence[QueueDeclaration], *, prefetch: int, on_queue_lost: QueueLostCallback | None = None
     ) -> MemorySubscription:
-        """Declare these queues and consume them. `lost` is called here only: nobody can delete one that is consumed."""
+        """Declare the given queues and start consuming from them.
+
+        `on_queue_lost` is called only during this call, because an in-process queue cannot be deleted while it has a
+        consumer.
+        """
         self._check_open()
         missing = self._find_missing_queues(queues)
         declared = [self.node.declare(queue, self) for queue in queues]
@@ -315,7 +329,7 @@ class MemoryBroker(AsyncCloseable):
         return "this connection to the in-process broker was closed" if self._closed else ""
 
     def reconnect(self, reason: str) -> None:
-        """Change nothing: within a process no connection can look healthy and fail."""
+        """Do nothing, because an in-process connection cannot fail silently."""
 
     async def close(self) -> None:
         self._closed = True
@@ -343,7 +357,7 @@ class MemoryBroker(AsyncCloseable):
 
 
 class MemorySubscription:
-    """A flow of deliveries from the queues of a `MemoryNode`."""
+    """A subscription to queues of a `MemoryNode`."""
 
     def __init__(
         self,
@@ -353,7 +367,7 @@ class MemorySubscription:
         prefetch: int,
         closed: Callable[[MemorySubscription], object],
     ) -> None:
-        """`closed` hears of its end."""
+        """Start consuming from the queues. The `closed` callback is called when the subscription closes."""
         self._node = node
         self._on_closed = closed
         self._queues = queues
@@ -452,7 +466,7 @@ class MemorySubscription:
         return taken
 
     def _rotate_queues(self) -> None:
-        """Let the next `take` begin at another queue, and let other subscriptions have the rest."""
+        """Make the next `receive` start at another queue, and offer the remaining messages to other subscriptions."""
         if self._nonempty_queues:
             queue = next(iter(self._nonempty_queues))
             if len(queue):
@@ -468,10 +482,10 @@ class MemorySubscription:
             await waiting
         except asyncio.CancelledError:
             if waiting.cancelled():
-                if waiting in self._waiting:  # else a waker passed it over meanwhile
+                if waiting in self._waiting:  # `wake` may already have removed the cancelled future.
                     self._waiting.remove(waiting)
             else:
-                self._wake_other_consumers()  # it was woken for a message that another one should have now
+                self._wake_other_consumers()  # This call was woken for a message, which another consumer must now get.
             raise
         self._calls_since_yield = 0
 

@@ -1,4 +1,4 @@
-"""The checks of every broker before it publishes, and the errors of a failed publish."""
+"""Message validation and publishing errors shared by all broker implementations."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from warrener.broker.base import MAX_BODY_BYTES, MAX_PRIORITY, Message, QueueDec
 from warrener.broker.topology import EXCHANGES
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 
-_MAX_KEY_BYTES = 255  # of AMQP
+_MAX_KEY_BYTES = 255  # The AMQP limit for routing keys.
 
 
 def check_publishable(message: Message) -> None:
-    """Raise Refused for a message that no broker takes."""
+    """Raise `InvalidRequestError` if the message's size, exchange, routing key or priority is invalid."""
     if len(message.body) > MAX_BODY_BYTES:
         raise InvalidRequestError(
             f"a {message.kind} message of {len(message.body)} bytes; at most {MAX_BODY_BYTES} are published: "
@@ -25,7 +25,7 @@ def check_publishable(message: Message) -> None:
 
 
 def is_publishable(message: Message) -> bool:
-    """Tell whether a broker takes this message."""
+    """Return whether the message passes `check_publishable`."""
     try:
         check_publishable(message)
     except InvalidRequestError:
@@ -34,13 +34,17 @@ def is_publishable(message: Message) -> bool:
 
 
 def build_unroutable_error(message: Message) -> UnroutableError:
-    """Return the error for a mandatory message that no queue takes."""
+    """Build the error for a mandatory message that matches no queue."""
     where = message.exchange or "the default exchange"
     return UnroutableError(f"no queue takes a {message.kind} message from {where} with the key {message.routing_key!r}")
 
 
 def build_nack_error(message: Message, queue: QueueDeclaration | None) -> BrokerUnavailableError:
-    """Return the error for a message that the broker did not keep without a reason; most likely a queue refused it."""
+    """Build the error for a negative confirm.
+
+    The broker gives no reason. If the message was routed to `queue`, which rejects messages when it is full, that is
+    the most likely cause.
+    """
     if queue is not None:
         return build_queue_full_error(queue)
     where = message.exchange or "the default exchange"
@@ -50,7 +54,7 @@ def build_nack_error(message: Message, queue: QueueDeclaration | None) -> Broker
 
 
 def build_queue_full_error(queue: QueueDeclaration) -> QueueFullError:
-    """Return the error for a message that its queue refuses."""
+    """Build the error for a message that a full queue has rejected."""
     limits = [f"{queue.max_length:,} messages"] if queue.max_length is not None else []
     if queue.max_bytes is not None:
         limits.append(f"{queue.max_bytes:,} bytes")

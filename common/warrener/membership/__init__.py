@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""Cluster membership for fast failure detection: the interface and its Serf and static implementations."""

@@ -1,14 +1,14 @@
-"""Gossip tells which members seem alive.
+"""The cluster membership interface, which reports the members that appear to be alive.
 
-It is a hint, never the truth.
+Membership is only a hint that speeds up failure detection; the database is the source of truth. Every implementation
+guarantees the following:
 
-The promises of an implementation:
-
-* `members` returns the last known picture at once; `changes` yields every batch of changes after that, and the full
-  picture at least every ten seconds and after every reconnection, so that a lost event is harmless.
-* Without its agent, `changes` raises GossipUnavailable; the caller waits and begins again.
-* `tell` sets tags of the member beside this program; a tag of None is removed. All tags together have at most 512 bytes
-  (https://github.com/hashicorp/serf, enforced by the agent).
+* `list_members` immediately returns the last known state.
+* `watch_changes` yields each batch of changes. It also yields a full snapshot at least every ten seconds and after
+  every reconnection, so a lost event is harmless.
+* If the agent is unavailable, `watch_changes` raises `MembershipUnavailableError`. The caller should wait and call it
+  again.
+* The tags of a member may total at most 512 bytes. The agent enforces this limit (https://github.com/hashicorp/serf).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from warrener.core.closeable import AsyncCloseable
 
 
 class MemberStatus(StrEnum):
-    """The status of a member."""
+    """The status of a cluster member, as seen by the local agent."""
 
     ALIVE = "alive"
     LEAVING = "leaving"
@@ -32,7 +32,7 @@ class MemberStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One member of the pool."""
+    """A member of the gossip pool."""
 
     name: str
     status: MemberStatus
@@ -42,31 +42,39 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class MembershipChange:
-    """The members that changed at one moment. `full`: these are all members."""
+    """A batch of members that have changed. If `is_snapshot` is true, the batch is the complete member list."""
 
     members: Sequence[Member]
     is_snapshot: bool
 
 
 class Membership(AsyncCloseable, Protocol):
-    """One view of the pool, through one agent."""
+    """The gossip pool as seen through the local agent."""
 
     async def list_members(self) -> Sequence[Member]:
-        """Return all members as the agent knows them now; raises GossipUnavailable."""
+        """Return all members that the agent currently knows.
+
+        Raises:
+            MembershipUnavailableError: If the agent is unavailable.
+        """
         ...
 
     def watch_changes(self) -> AsyncIterator[MembershipChange]:
-        """Yield the full picture first, then changes as they come; raises GossipUnavailable when the agent goes."""
+        """Yield a full snapshot, and then changes as they happen.
+
+        Raises:
+            MembershipUnavailableError: If the agent is or becomes unavailable.
+        """
         ...
 
     async def get_local_name(self) -> str | None:
-        """Return the name of the member beside this program; None where there is no agent."""
+        """Return the member name of the local agent, or `None` if there is no agent."""
         ...
 
     async def get_local_tags(self) -> Mapping[str, str]:
-        """Return the tags of the member beside this program; none where there is no agent."""
+        """Return the tags of the local member, which are empty if there is no agent."""
         ...
 
     async def set_tags(self, tags: Mapping[str, str | None]) -> None:
-        """Set (or, with None, remove) tags of the member beside this program."""
+        """Set tags on the local member. A value of `None` removes the tag."""
         ...

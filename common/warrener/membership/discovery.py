@@ -1,8 +1,9 @@
-"""Gossip as the naming service: one member's address is enough to find broker, store and gateway.
+"""Service discovery through gossip: find the broker, database and gateway from the address of one member.
 
-A program of the deployment that has `orders.key` answers the query `warrener-find` with signed addresses, without users
-and passwords. The signature is needed because every member knows the gossip key: any of them could answer, and collect
-the passwords of others. The asking program checks the answer with `orders.pub`, and joins its own login to the address.
+A service that has the signing key (`orders.key`) replies to the Serf query `warrener-find` with signed addresses that
+contain no credentials. The signature is needed because every member knows the gossip key, so any member could otherwise
+reply with its own address and collect other members' passwords. The querying service verifies the reply with
+`orders.pub` and adds its own credentials to the addresses.
 """
 
 from __future__ import annotations
@@ -32,18 +33,18 @@ from warrener.messages.signing import DispatchSigner, DispatchVerifier, decode_s
 
 DISCOVERY_QUERY = "warrener-find"
 MAX_REPLY_BYTES = 900
-"""The largest answer: Serf carries 1024 bytes, with its own words around it."""
+"""The maximum size of a reply. Serf's limit of 1024 bytes includes its own envelope."""
 
 _MAX_SEEDS = 5
 _QUERY_TIMEOUT = timedelta(seconds=2)
 _MAX_BACKOFF_S = 10.0
-"""Between the questions of one program: each reaches the whole pool."""
+"""The maximum delay between the queries of one service. Each query reaches the whole pool."""
 
 log = structlog.get_logger("warrener.agent")
 
 
 class InstallationAddresses(MessageBody):
-    """The addresses of a deployment's parts; empty if an address is not to be told."""
+    """The addresses of an installation's servers. An empty string means that the address is not advertised."""
 
     kind: Literal["found/1"] = "found/1"
     broker: str = ""
@@ -53,9 +54,9 @@ class InstallationAddresses(MessageBody):
 
 
 def get_installation_addresses(settings: Settings, members: Sequence[str] = ()) -> InstallationAddresses:
-    """Return the addresses in the settings: servers only, without files of this host and without logins.
+    """Return the server addresses from the settings, without credentials and without URLs of local files.
 
-    Addresses of living members stand in for seeds that are not set.
+    If no seeds are configured, the addresses in `members` (the live members) are used instead.
     """
     return InstallationAddresses(
         broker=_get_public_url(settings.broker, "amqp"),
@@ -66,7 +67,7 @@ def get_installation_addresses(settings: Settings, members: Sequence[str] = ()) 
 
 
 def encode_discovery_reply(addresses: InstallationAddresses, signer: DispatchSigner) -> bytes:
-    """Write an answer; seeds beyond its room are left out."""
+    """Encode and sign a reply, dropping seeds until it fits into `MAX_REPLY_BYTES`."""
     while True:
         reply = encode_signed(addresses, signer)
         if len(reply) <= MAX_REPLY_BYTES:
@@ -77,7 +78,7 @@ def encode_discovery_reply(addresses: InstallationAddresses, signer: DispatchSig
 
 
 async def serve_discovery(membership: SerfMembership, build_reply: Callable[[], bytes]) -> None:
-    """Answer each question for the deployment, until cancelled."""
+    """Reply to discovery queries until cancelled."""
     backoff = Backoff()
     while True:
         try:
@@ -88,7 +89,10 @@ async def serve_discovery(membership: SerfMembership, build_reply: Callable[[], 
 
 
 async def discover_installation(membership: Membership, verifier: DispatchVerifier) -> InstallationAddresses:
-    """Ask until an answer has its proof. Log the wait once, and each member that answers without proof."""
+    """Query the pool until a reply has a valid signature, and return its addresses.
+
+    The wait is logged once, and so is each member whose reply cannot be verified.
+    """
     if not isinstance(membership, SerfMembership):
         raise InvalidSettingsError(
             "WARRENER_GOSSIP: without a Serf agent there is no member to ask where the deployment is"
@@ -115,9 +119,10 @@ async def discover_installation(membership: Membership, verifier: DispatchVerifi
 
 
 async def discover_settings(settings: Settings) -> Settings:
-    """Return the settings with the deployment that WARRENER_JOIN leads to; unchanged without it.
+    """Return the settings with the addresses discovered through `WARRENER_JOIN`, or unchanged if it is not set.
 
-    Raises InvalidSettings.
+    Raises:
+        InvalidSettingsError: If the settings do not allow discovery.
     """
     if not settings.join:
         return settings
@@ -131,9 +136,10 @@ async def discover_settings(settings: Settings) -> Settings:
 
 
 def apply_discovered_addresses(settings: Settings, addresses: InstallationAddresses) -> Settings:
-    """Return the settings with found addresses for those not set, and with this program's own logins.
+    """Return the settings with discovered addresses in place of unset ones, adding this service's credentials.
 
-    Raises InvalidSettings.
+    Raises:
+        InvalidSettingsError: If a login is not in the form `user:password`.
     """
     updates: dict[str, object] = {}
     if settings.broker == Settings.model_fields["broker"].default and addresses.broker:
@@ -146,7 +152,7 @@ def apply_discovered_addresses(settings: Settings, addresses: InstallationAddres
 
 
 def _get_public_url(url: str, scheme: str) -> str:
-    """Return a URL without its login; empty for a URL of another kind."""
+    """Return the URL without credentials, or an empty string if it has a different scheme."""
     address = strip_credentials(url)
     return address if address.startswith(scheme) else ""
 

@@ -1,4 +1,4 @@
-"""The gossips: one module each, behind `warrener.membership.base`; `open_membership` chooses by URL."""
+"""Select a membership implementation by URL."""
 
 from __future__ import annotations
 
@@ -17,8 +17,12 @@ _URL_FORMAT_HINT = (
 
 
 def open_membership(url: str) -> Membership:
-    """Return the gossip of this URL, waiting for nothing. Raises InvalidSettings, which shows no key."""
-    directory = Path(url.removeprefix(_AGENT_SCHEME))  # as it is: nothing in it is quoted or has a meaning
+    """Create the membership implementation for the URL, without connecting to the agent.
+
+    Raises:
+        InvalidSettingsError: If the URL is invalid. The error message never contains the RPC key.
+    """
+    directory = Path(url.removeprefix(_AGENT_SCHEME))  # The path is taken literally, without URL decoding.
     if url.startswith(f"{_AGENT_SCHEME}/") and directory != Path("/"):
         from warrener.membership.serf.membership import SerfMembership
 
@@ -26,7 +30,7 @@ def open_membership(url: str) -> Membership:
     try:
         parts = urlsplit(url)
     except ValueError:
-        # Its text may quote the key: the cause is not kept.
+        # The original exception is discarded because its message may contain the key.
         raise InvalidSettingsError(f"WARRENER_GOSSIP: this is no URL; {_URL_FORMAT_HINT}") from None
     if parts.scheme == "static" and not parts.netloc and not parts.path:
         from warrener.membership.static import StaticMembership

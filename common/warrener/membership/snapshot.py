@@ -1,13 +1,13 @@
-"""The members that seem alive, by the news of gossip; pure.
+"""Track the member list and derive events from membership changes. This module does no I/O.
 
-A partial change replaces the members that it names; a full one replaces all. So the order, the loss and the repetition
-of partial changes do not matter: the next full one makes the picture right.
+A partial change replaces the members that it lists, and a full snapshot replaces all members. Partial changes can
+therefore be reordered, lost or repeated without lasting effect, because the next snapshot corrects the list.
 
-    unknown ──joined──▶ here ──failed──▶ gone ──back──▶ here        here: alive or leaving
-                        here ──left────▶ gone                       gone: failed, left, or forgotten
+    unknown ──JOINED──▶ up ──FAILED──▶ down ──RECOVERED──▶ up        up:   alive or leaving
+                        up ──LEFT────▶ down                          down: failed, left or forgotten
 
-A member that is missing from a full picture may still live: Serf forgets members after days, and a restarted agent
-never knew them.
+A member that is missing from a snapshot may still be running. Serf forgets members after some days, and a restarted
+agent may never have known them.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from warrener.membership.base import Member, MembershipChange, MemberStatus
 
 
 class MembershipEventType(StrEnum):
-    """The news of a member."""
+    """The ways in which a member can change."""
 
     JOINED = "joined"
     FAILED = "failed"
     LEFT = "left"
     RECOVERED = "back"
-    FORGOTTEN = "forgotten"  # it is missing from a full picture
-    UPDATED = "tags"  # its tags or address changed, or it began to leave; it stays here or gone
+    FORGOTTEN = "forgotten"  # The member is missing from a full snapshot.
+    UPDATED = "tags"  # The member's tags or address changed, or it started leaving. It remains up or down as before.
 
 
 @dataclass(frozen=True, slots=True)
 class MembershipEvent:
-    """One piece of news, with the member as it is now. A forgotten member is shown as `left`."""
+    """A change to one member, with the member's current state. A forgotten member has the status `left`."""
 
     type: MembershipEventType
     member: Member
@@ -41,25 +41,25 @@ class MembershipEvent:
 
 @dataclass(frozen=True, slots=True)
 class MembershipSnapshot:
-    """The last known members, by name."""
+    """The last known members, keyed by name."""
 
     members: Mapping[str, Member] = field(default_factory=lambda: MappingProxyType({}))
 
     @property
     def alive_names(self) -> frozenset[str]:
-        """The names of the members that are alive or just leaving."""
+        """The names of the members that are alive or still in the process of leaving."""
         return frozenset(name for name, member in self.members.items() if is_alive(member))
 
 
 def is_alive(member: Member) -> bool:
-    """Tell whether a member seems to run; a leaving one still does."""
+    """Return whether a member appears to be running. A member that is leaving still counts as running."""
     return member.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
 
 
 def apply_membership_change(
     snapshot: MembershipSnapshot, change: MembershipChange
 ) -> tuple[MembershipSnapshot, tuple[MembershipEvent, ...]]:
-    """Return the picture after a change, and the news: at most one notice for each member."""
+    """Apply a change, and return the new snapshot and the resulting events (at most one per member)."""
     reported = {member.name: member for member in change.members}
     old = snapshot.members
     events = [

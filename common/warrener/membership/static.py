@@ -1,4 +1,4 @@
-"""Gossip without agents: the members are given. Leases alone tell whether they live."""
+"""A fixed member list for running without Serf. Failures are then detected only through leases."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from warrener.core.errors import InvalidRequestError, MembershipUnavailableError
 from warrener.membership.base import Member, MembershipChange
 
 MAX_TAGS_BYTES = 512
-"""The same limit as Serf's, so that all that works here also works in a fleet."""
+"""The same limit as in Serf, so that anything that works here also works in a fleet."""
 
 
 class StaticMembership(AsyncCloseable):
-    """A pool that changes only by `tell`; without members given, an empty one."""
+    """A fixed pool of members, empty by default. Only the local member's tags can change."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class StaticMembership(AsyncCloseable):
 async def _iter_until_deadline(
     inbox: asyncio.Queue[MembershipChange | None], seconds: float
 ) -> AsyncIterator[MembershipChange]:
-    """Yield changes until the time of the next full picture, or until the gossip is closed."""
+    """Yield changes until the next snapshot is due or the membership is closed."""
     deadline = asyncio.get_running_loop().time() + seconds
     while True:
         try:
@@ -97,7 +97,7 @@ async def _iter_until_deadline(
 
 
 def _check_size(name: str, tags: Mapping[str, str]) -> None:
-    size = 1 + len(msgpack.packb(dict(tags), use_bin_type=False))  # Serf writes one byte before them
+    size = 1 + len(msgpack.packb(dict(tags), use_bin_type=False))  # Serf prefixes the encoded tags with one byte.
     if size > MAX_TAGS_BYTES:
         raise InvalidRequestError(
             f"the tags of {name} take {size} bytes; gossip carries at most {MAX_TAGS_BYTES}: tell less"

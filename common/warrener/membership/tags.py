@@ -1,12 +1,14 @@
-"""The tags of workers and agents in the gossip pool; pure.
+"""Format and parse the Serf tags that describe workers and agents. This module does no I/O.
 
-A member has one tag for each worker beside it, `w:<name>`, and all its tags together have 512 bytes. So a tag is short:
+A member has one tag named `w:<name>` for each worker that uses its agent. All tags of a member may total only 512
+bytes, so the format is compact:
 
     ju local 0kf3q0v9n2x5t8ab 3/4 0.5 8f3ak2q1
 
-kind and state (a letter each), site, boot, free slots of all, load per core, digest of the attributes. A `-` stands for
-a value that did not fit. An agent of Warrener's own has one more tag, its site. Tags are hints: any member of the pool
-can write anything there.
+The fields are the task kind and worker state (one character each), the site, the instance ID, the free and total slots,
+the load per core, and a digest of the worker's attributes. A `-` replaces a value that did not fit. An agent that
+Warrener supervises also has a tag with its site. Tags are only hints, because any member of the pool can put arbitrary
+values in them.
 """
 
 from __future__ import annotations
@@ -18,9 +20,9 @@ from warrener.core.kinds import TaskKind
 
 WORKER_TAG_PREFIX = "w:"
 SITE_TAG = "site"
-"""The tag with the site of an agent's host, which may have no worker."""
+"""The tag that holds the site of an agent's host. It is needed because a host may have no workers."""
 QUERY_ONLY_TAG = "asks"
-"""The tag of an agent that only asks the pool a question (`warrener find`), and is no host of it."""
+"""The tag of an agent that joins only to send a query (`warrener find`), and that does not count as a host."""
 UNKNOWN = "-"
 _STATES = {"u": "up", "d": "draining", "l": "leaving"}
 _KINDS = {"e": TaskKind.ENV, "s": TaskKind.STAGE, "j": TaskKind.JOB, "c": TaskKind.CALL}
@@ -32,7 +34,7 @@ _MAX_LOAD = 1e6
 
 @dataclass(frozen=True, slots=True)
 class WorkerTag:
-    """The facts of one worker in its tag; `site`, `load` and `digest` may be unknown."""
+    """The worker information stored in a tag. `site`, `load` and `digest` are `None` if unknown."""
 
     kind: TaskKind
     state: str
@@ -45,12 +47,12 @@ class WorkerTag:
 
 
 def get_worker_tag_key(worker: str) -> str:
-    """Return the name of a worker's tag."""
+    """Return the tag name for a worker."""
     return f"{WORKER_TAG_PREFIX}{worker}"
 
 
 def format_worker_tag(tag: WorkerTag, *, short: bool = False) -> str:
-    """Write a tag; the short form leaves out site, load and digest."""
+    """Format the value of a worker tag. The short form omits the site, load and digest."""
     codes = _CODES[tag.kind] + _CODES[tag.state]
     template = f"{codes} {{}} {tag.instance_id} {tag.free}/{tag.slots} {{}} {{}}"
     if short:
@@ -60,15 +62,15 @@ def format_worker_tag(tag: WorkerTag, *, short: bool = False) -> str:
 
 
 def get_site_from_tags(tags: Mapping[str, str]) -> str:
-    """Return the site in a member's tags, its own or that of a worker beside it; empty without one."""
+    """Return a member's site from its site tag or else from a worker tag, or an empty string if it has none."""
     workers = (parse_worker_tag(text) for name, text in sorted(tags.items()) if name.startswith(WORKER_TAG_PREFIX))
     return tags.get(SITE_TAG) or next((tag.site for tag in workers if tag is not None and tag.site), "")
 
 
 def parse_worker_tag(text: str) -> WorkerTag | None:
-    """Read a tag; None if it is not a worker's."""
+    """Parse the value of a worker tag. Return `None` if it is malformed."""
     parts = text.split(" ")
-    if len(parts) != _FIELD_COUNT or len(parts[0]) != 2:  # noqa: PLR2004 - kind and state
+    if len(parts) != _FIELD_COUNT or len(parts[0]) != 2:  # noqa: PLR2004 - one character each for kind and state
         return None
     codes, site, instance_id, slots, load, digest = parts
     kind, state = _KINDS.get(codes[0]), _STATES.get(codes[1])
@@ -79,7 +81,7 @@ def parse_worker_tag(text: str) -> WorkerTag | None:
         parsed_load = None if load == UNKNOWN else float(load)
     except ValueError:
         return None
-    if parsed_load is not None and not 0 <= parsed_load <= _MAX_LOAD:  # also refuses NaN
+    if parsed_load is not None and not 0 <= parsed_load <= _MAX_LOAD:  # This also rejects NaN.
         return None
     return WorkerTag(
         kind, state, instance_id, int(free), int(count),

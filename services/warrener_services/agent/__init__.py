@@ -1,1 +1,1 @@
-"""The program `agent`: a Serf agent for all programs of a host, kept running."""
+"""The agent service, which supervises one Serf agent for all services on a host."""

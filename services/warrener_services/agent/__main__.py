@@ -1,4 +1,4 @@
-"""The program `agent`: wiring only."""
+"""The entry point of the agent service."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ log = structlog.get_logger("warrener.agent")
 
 
 async def run(settings: Settings) -> None:
-    """Log the address of the agent that runs around this, and wait until cancelled."""
+    """Log the agent's URL and wait until cancelled. The agent itself is run by `run_service`."""
     log.info("other programs of this host and user find the agent", WARRENER_GOSSIP=settings.gossip)
     await asyncio.get_running_loop().create_future()
 
 
 def prepare_settings(settings: Settings) -> Settings:
-    """Have the agent gossip on every address unless a setting names one; WARRENER_GOSSIP is for other programs."""
+    """Enable the agent, binding to all interfaces unless an address is configured.
+
+    `WARRENER_GOSSIP` is ignored, because it is meant for the other services on the host.
+    """
     default_url = Settings.model_fields["gossip"].default
     return settings.model_copy(
         update={"gossip": default_url, "agent": settings.agent or f"0.0.0.0:{DEFAULT_GOSSIP_PORT}"}

@@ -1,9 +1,8 @@
-"""The program `elastic`: it starts and stops workers by rules, as the backlog requires.
+"""The autoscaler (`warrener serve elastic`), which starts and stops workers according to the task backlog.
 
-rules.py     the file of rules, as people write it
-decision.py  how many workers a pool should have: pure
-fleet.py     the schedulers and workers, as a pool sees them
-driver.py    the contract of drivers, which start and stop workers; drivers/ has them
-turn.py      the turn: of several elastic programs one acts for a pool
-service.py   all of these together
+* `config` parses and validates the configuration file.
+* `metrics` derives each pool's backlog and capacity from scheduler and worker messages.
+* `policy` computes how many workers a pool should have, without I/O.
+* `drivers` start and stop the workers.
+* `service` runs the control loop, and ensures that only one autoscaler manages each pool.
 """

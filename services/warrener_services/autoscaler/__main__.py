@@ -1,4 +1,4 @@
-"""The program `elastic`: wiring only."""
+"""The entry point of the autoscaler service."""
 
 from __future__ import annotations
 
@@ -19,7 +19,11 @@ from warrener_services.autoscaler.service import AutoscalerService
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:
-    """Run until cancelled. Raises InvalidSettings without a file of rules, or for a wrong one."""
+    """Run the autoscaler until cancelled.
+
+    Raises:
+        InvalidSettingsError: If the configuration file is not set or is invalid.
+    """
     if settings.elastic is None:
         raise InvalidSettingsError(
             "WARRENER_ELASTIC is not set: it names the file of rules; docs/elastic.md has an example"

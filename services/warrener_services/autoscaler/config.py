@@ -1,4 +1,4 @@
-"""The file of rules, as people write it: checked strictly, with the line of every problem."""
+"""The autoscaler's configuration file. Validation is strict, and reports the line number of every problem."""
 
 from __future__ import annotations
 
@@ -32,36 +32,40 @@ def _wrap_in_list(value: object) -> object:
 
 
 class ProcessDriverConfig(_StrictModel):
-    """Processes of this host, each running a program of its own; they live on when `elastic` ends."""
+    """Run workers as local processes. They keep running when the autoscaler exits."""
 
     argv: tuple[str, ...] = ()
-    """The command to start; default: the program of the lanes, `warrener serve …`. A worker of calls must be named
-    here."""
+    """The command that starts a worker.
+
+    The default is `warrener serve …` for the pool's task queues. A pool of Python workers must set the command.
+    """
     environment: dict[str, str] = {}
-    """Settings and other variables, added to those of `elastic` itself."""
+    """Settings and other environment variables for the workers, added to those of the autoscaler."""
 
 
 class ComposeDriverConfig(_StrictModel):
-    """Containers of one service of docker compose."""
+    """Run workers as the containers of a Docker Compose service."""
 
     service: str = Field(min_length=1)
     folder: Path = Path()
-    """The folder of the compose file."""
+    """The directory that contains the Compose file."""
     compose: tuple[str, ...] = Field(default=("docker", "compose"), min_length=1)
-    """The command for compose; `[docker-compose]` for version 1."""
+    """The Compose command. Use `[docker-compose]` for Compose version 1."""
     docker: tuple[str, ...] = Field(default=("docker",), min_length=1)
 
 
 class CommandDriverConfig(_StrictModel):
-    """A user's command, which gets the wanted number of workers."""
+    """Scale workers with a user-supplied command that receives the desired number of workers."""
 
     argv: tuple[str, ...] = Field(min_length=1)
-    """`{count}` and `{pool}` are filled in."""
+    """The scaling command. The placeholders `{count}` and `{pool}` are substituted in its arguments."""
     count: tuple[str, ...] = ()
-    """A command that prints the number of workers. Without it, a program that takes over cannot know it, or that some
-    have died."""
+    """A command that prints the current number of workers.
+
+    Without it, an autoscaler that takes over the pool could not know that number, and dead workers would go unnoticed.
+    """
     timeout: PositiveDuration = timedelta(minutes=2)
-    """How long either command may take; then it is killed, with all its processes."""
+    """The time limit for either command. After that, the command is killed together with its child processes."""
 
     @model_validator(mode="after")
     def _require_count_command(self) -> Self:
@@ -74,26 +78,26 @@ class CommandDriverConfig(_StrictModel):
 
 
 class PoolConfig(_StrictModel):
-    """The rule of one pool."""
+    """The scaling configuration of one worker pool."""
 
     serves: Annotated[tuple[str, ...], BeforeValidator(_wrap_in_list)] = Field(min_length=1)
-    """The lanes whose backlog counts: `env`, `stage`, `job`, `call.APP`."""
+    """The task queues whose backlog drives this pool: `env`, `stage`, `job` or `call.APP`."""
     site: str | None = None
-    """The site of its workers; work that is bound to another site does not count. Default: WARRENER_SITE."""
+    """The site of the pool's workers (default: `WARRENER_SITE`). Tasks pinned to other sites are not counted."""
     minimum: int = Field(default=0, ge=0, le=10_000)
     maximum: int = Field(ge=0, le=10_000)
     slots: int | None = Field(default=None, ge=1, le=100_000)
-    """The slots of one worker; default: WARRENER_SLOTS."""
+    """The number of slots per worker (default: `WARRENER_SLOTS`)."""
     drain_within: PositiveDuration = timedelta(seconds=30)
-    """The time within which the backlog should be gone. Shorter: more workers, for a shorter while."""
+    """The target time for clearing the backlog. A shorter time starts more workers for a shorter period."""
     wait_at_most: PositiveDuration | None = None
-    """If the oldest ready task has waited longer, there is one worker more."""
+    """If the oldest ready task has waited longer than this, one more worker is started."""
     up_after: Duration = timedelta(seconds=5)
-    """How long after growing the pool may grow again. Longer: new workers can show what they do first."""
+    """The cooldown between scale-ups. A longer cooldown gives new workers time to affect the backlog."""
     down_after: PositiveDuration = timedelta(minutes=1)
-    """How long fewer workers must have sufficed before the pool shrinks. Longer: calmer, and dearer."""
+    """How long fewer workers must have been enough before scaling down. Longer is more stable but more expensive."""
     patience: PositiveDuration = timedelta(hours=1)
-    """How long a draining worker may take; then it is stopped, and its attempts are placed anew."""
+    """How long a worker may take to drain. After that, it is stopped and its attempts are requeued."""
     processes: ProcessDriverConfig | None = None
     compose: ComposeDriverConfig | None = None
     command: CommandDriverConfig | None = None
@@ -101,7 +105,7 @@ class PoolConfig(_StrictModel):
     @model_validator(mode="before")
     @classmethod
     def _default_empty_driver(cls, value: object) -> object:
-        """Let `processes:` with nothing behind it be all defaults."""
+        """Treat an empty `processes:` key as the process driver with default options."""
         if isinstance(value, dict) and "processes" in value and value["processes"] is None:
             return {**value, "processes": {}}
         return value
@@ -131,7 +135,7 @@ class PoolConfig(_StrictModel):
         return self
 
     def build_policy(self, slots: int) -> ScalingPolicy:
-        """Return the rule, with the deployment's slots of a worker if the file has none."""
+        """Build the pool's scaling policy. `slots` is the number of slots per worker if the pool does not set one."""
         return ScalingPolicy(
             minimum=self.minimum, maximum=self.maximum, slots=self.slots or slots,
             drain_within_s=self.drain_within.total_seconds(),
@@ -141,17 +145,21 @@ class PoolConfig(_StrictModel):
 
 
 class AutoscalerConfig(_StrictModel):
-    """A file of rules."""
+    """The top level of the autoscaler's configuration file."""
 
     elastic: Literal[1] = 1
-    """The version of the file."""
+    """The version of the file format."""
     every: PositiveDuration = timedelta(seconds=1)
-    """How often the pools are checked. Shorter: bursts are answered sooner."""
+    """How often the pools are evaluated. A shorter interval reacts to bursts sooner."""
     pools: dict[str, PoolConfig] = Field(min_length=1)
 
 
 def read_autoscaler_config(path: Path) -> AutoscalerConfig:
-    """Read a file of rules; raises InvalidSettings with every problem, each with its line."""
+    """Read and validate the configuration file.
+
+    Raises:
+        InvalidSettingsError: If the file is unreadable or invalid. The error lists every problem with its line number.
+    """
     try:
         text = path.read_text(encoding="utf-8-sig")
     except OSError as error:
@@ -174,7 +182,7 @@ def read_autoscaler_config(path: Path) -> AutoscalerConfig:
 
 
 def _validate_config(value: dict[str, Json]) -> tuple[AutoscalerConfig | None, list[Problem]]:
-    """Check pool by pool, so that the known fields of each problem's place are at hand."""
+    """Validate each pool separately, so that error messages can refer to the valid fields of a pool."""
     raw_pools = value.get("pools")
     pools: dict[str, PoolConfig] = {}
     problems: list[Problem] = []
@@ -205,7 +213,7 @@ def _build_locator(path: Path, lines: dict[JsonPath, int]) -> Callable[[JsonPath
 
 
 def _check_across_pools(config: AutoscalerConfig) -> Iterator[Problem]:
-    """Yield the problems between pools, and those of their names."""
+    """Yield problems with pool names, and conflicts between pools."""
     served: dict[tuple[str, str | None], str] = {}
     for name, pool in config.pools.items():
         if not is_valid_name(name) or len(name) > _MAX_POOL_NAME_CHARS:
@@ -223,4 +231,4 @@ def _check_across_pools(config: AutoscalerConfig) -> Iterator[Problem]:
 
 
 _MAX_POOL_NAME_CHARS = 24
-"""The longest name: those of its workers, which have 64 letters, begin with it."""
+"""A pool's name is the prefix of its workers' names, which are limited to 64 characters."""

@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""The RabbitMQ implementation of the broker interface, built on aio-pika and aiormq."""

@@ -1,7 +1,8 @@
-"""RabbitMQ, as `warrener.broker.base` wants it.
+"""The RabbitMQ implementation of `warrener.broker.base.Broker`.
 
-There are two connections. When the broker runs out of memory or disk, it blocks connections that publish, and consuming
-and settling must go on. Publishing uses one channel with confirms, with many messages in flight.
+Publishing and consuming use separate connections. When RabbitMQ is low on memory or disk space, it blocks connections
+that publish, and consuming and acknowledging must keep working. All publishing uses a single channel in confirm mode,
+with many messages in flight.
 """
 
 from __future__ import annotations
@@ -33,15 +34,18 @@ from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import BrokerUnavailableError
 
 _REBIND_INTERVAL_S = 3.0
-"""How often bindings are renewed. Shorter: deleted ones are whole again sooner; the broker looks at each binding of
-each program as often."""
+"""How often queue bindings are declared again.
+
+A shorter interval restores deleted bindings sooner, but the broker has to check every binding of every service each
+time.
+"""
 
 T = TypeVar("T")
 log = structlog.get_logger(__name__)
 
 
 class RabbitMQBroker(AsyncCloseable):
-    """A connection to RabbitMQ that heals by itself; made by `connect`."""
+    """A RabbitMQ client that reconnects automatically. Create it with `connect`."""
 
     def __init__(self, url: str, *, name: str, timeout_s: float, heartbeat_s: int) -> None:
         nodes = parse_broker_url(url)
@@ -73,12 +77,17 @@ class RabbitMQBroker(AsyncCloseable):
 
     @classmethod
     def connect(cls, url: str, *, name: str, timeout_s: float = 10.0, heartbeat_s: int = 5) -> Self:
-        """Begin to connect, and try for ever: an outage is logged once, and ends by itself.
+        """Start connecting in the background, and keep retrying indefinitely. Each outage is logged once.
 
-        `url` may name the nodes of a cluster, as `amqp_place` says; raises InvalidSettings.
+        Args:
+            url: The broker URL. It may list several cluster nodes; see `warrener.broker.rabbitmq.connection`.
+            name: The connection name that the broker's administrators see.
+            timeout_s: How long a call waits for the broker.
+            heartbeat_s: The AMQP heartbeat interval. An unresponsive broker is detected after three intervals plus
+                three seconds. Smaller values cause slightly more traffic.
 
-        `timeout_s`: how long a call waits for the broker. `heartbeat_s`: a frozen broker is noticed after three of
-        these and three seconds; smaller values cost a little traffic.
+        Raises:
+            InvalidSettingsError: If the URL is invalid.
         """
         return cls(url, name=name, timeout_s=timeout_s, heartbeat_s=heartbeat_s)
 
@@ -88,7 +97,7 @@ class RabbitMQBroker(AsyncCloseable):
             connection = await self._wait_for_connection(self._consume_connection)
             async with asyncio.timeout(self._timeout_s):
                 missing = await find_missing_queues(connection, queues)
-                # A channel of its own: the broker closes it when a queue differs.
+                # Use a separate channel, because the broker closes it if a queue has different arguments.
                 channel = await open_channel(connection)
                 try:
                     await declare_queues(channel, queues, quorum=self._quorum)
@@ -116,7 +125,7 @@ class RabbitMQBroker(AsyncCloseable):
                 )
 
     async def _send_and_confirm(self, kind: str, send: Callable[[ConfirmPublisher], asyncio.Future[None]]) -> None:
-        """Send messages and wait for their confirm."""
+        """Call `send` and wait for the publisher confirm, first waiting for any resource alarm to clear."""
         with translate_errors(f"publishing a {kind} message at {self._publish_connection.address}"):
             publisher = await self._wait_for_connection(self._publish_connection)
             try:
@@ -132,9 +141,10 @@ class RabbitMQBroker(AsyncCloseable):
     async def subscribe(
         self, queues: Sequence[QueueDeclaration], *, prefetch: int, on_queue_lost: QueueLostCallback | None = None
     ) -> AmqpSubscription:
-        """Declare these queues and consume them, as `Broker.subscribe` says.
+        """Declare the given queues and start consuming from them. See `Broker.subscribe`.
 
-        If the broker is away, this returns after a while all the same, and deliveries come when the broker is back.
+        If the broker is unavailable, this method still returns after the timeout. Deliveries start once the broker is
+        available again.
         """
         self._check_open()
         queues = self._register_queues(queues)
@@ -177,7 +187,7 @@ class RabbitMQBroker(AsyncCloseable):
         await cancel_and_wait(*self._tasks)
 
     async def _rebind_periodically(self) -> None:
-        """Bind the consumed queues again and again: a binding may be removed, or an exchange with all of its own."""
+        """Periodically rebind the consumed queues, because someone may delete a binding or a whole exchange."""
         while True:
             await asyncio.sleep(_REBIND_INTERVAL_S)
             queues = [queue for subscription in self._subscriptions for queue in subscription.queues]
@@ -203,7 +213,7 @@ class RabbitMQBroker(AsyncCloseable):
         self._subscriptions.pop(subscription, None)
 
     def _register_queues(self, queues: Iterable[QueueDeclaration]) -> list[QueueDeclaration]:
-        """Remember which of these queues refuse messages when they are full: the broker's refusal names no queue."""
+        """Record which of the queues reject messages when full, because the broker's nack does not name the queue."""
         queue_list = list(queues)
         self._rejecting_queues.update(
             (binding, queue) for queue in queue_list if queue.rejects_when_full for binding in queue.bindings
@@ -214,7 +224,7 @@ class RabbitMQBroker(AsyncCloseable):
         await declare_exchanges(connection)
         channel = await open_channel(connection, confirms=True)
         self._alarm.watch(connection)
-        # The broker closes the channel when an exchange was deleted: a new connection declares it again.
+        # The broker closes the channel if an exchange has been deleted. Reconnecting declares the exchange again.
         channel.closing.add_done_callback(
             lambda closing: self._publish_connection.reconnect(_describe_close_reason(closing))
         )
@@ -223,7 +233,7 @@ class RabbitMQBroker(AsyncCloseable):
     async def _wait_for_connection(self, connection: ReconnectingConnection[T]) -> T:
         self._check_open()
         if connection.is_connected:
-            return await connection.get()  # at once
+            return await connection.get()  # This returns immediately, so no timeout is needed.
         try:
             async with asyncio.timeout(self._timeout_s):
                 return await connection.get()

@@ -1,17 +1,17 @@
-"""One connection to RabbitMQ that is made again, for ever, whenever it is lost.
+"""RabbitMQ connection management: URL parsing, automatic reconnection and resource alarms.
 
-The library's own self-restoring connection is not used. If it fails once to restore a channel (because a queue has
-other arguments, say), the consumer is gone for good, while the connection still looks healthy. Here the rule is plain:
-after any failure, drop the whole connection and build everything anew.
+A broker URL lists one or more cluster nodes, and may select the queue type:
 
-The broker's alarms: out of memory or disk, the broker stops reading from publishers, and says so.
+    amqp://user:password@one:5672,two:5672,three:5672/vhost?queues=quorum
 
-Messages that are written into such a connection lie in its buffers until the alarm is over, and then arrive all at
-once. So no more are written: publishers wait for the end of the alarm, as long as they may, and then get its reason.
+aio-pika's `RobustConnection` is deliberately not used. If it fails once to restore a channel (for example, because a
+queue has different arguments), the consumer is lost permanently while the connection still looks healthy.
+`ReconnectingConnection` instead drops the whole connection after any failure and rebuilds everything.
 
-The address of RabbitMQ: a URL with one address or several, and the kind of its queues.
-
-amqp://user:password@one:5672,two:5672,three:5672/vhost?queues=quorum
+When RabbitMQ is low on memory or disk space, it raises an alarm, notifies publishers and stops reading from their
+connections. Messages written to a blocked connection would sit in its buffers and then all arrive together when the
+alarm clears. Publishers therefore write nothing during an alarm. They wait for it to clear, and if they time out first,
+they get an error with the alarm's reason.
 """
 
 from __future__ import annotations
@@ -45,23 +45,26 @@ _URL_ENCODING_HINT = (
 
 @dataclass(frozen=True, slots=True)
 class BrokerNodes:
-    """The nodes of a broker, tried in turn, and whether its durable queues are quorum queues."""
+    """A parsed broker URL: the nodes to try in turn, and whether durable queues are quorum queues."""
 
     urls: Sequence[URL]
     quorum: bool = False
 
     @property
     def display_address(self) -> str:
-        """All addresses, for people: without user and password."""
+        """The addresses of all nodes without credentials, for use in messages."""
         return ", ".join(f"{url.host}:{url.port or (5671 if url.scheme == 'amqps' else 5672)}" for url in self.urls)
 
 
 def parse_broker_url(text: str) -> BrokerNodes:
-    """Read WARRENER_BROKER; raises InvalidSettings, which shows no password."""
+    """Parse the value of `WARRENER_BROKER`.
+
+    Raises:
+        InvalidSettingsError: If the URL is invalid. The error message never contains the password.
+    """
     scheme, _, rest = text.partition("://")
-    rest, query_separator, query = rest.partition(
-        "?"
-    )  # first: without a path, it would stay with the last address alone
+    # Split off the query first. In a URL without a path, it would otherwise apply only to the last address.
+    rest, query_separator, query = rest.partition("?")
     authority, slash, path = rest.partition("/")
     credentials, at, hosts = authority.rpartition("@")
     try:
@@ -70,7 +73,7 @@ def parse_broker_url(text: str) -> BrokerNodes:
             for host in hosts.split(",")
         ]
     except ValueError:
-        urls = []  # its text may quote the password: the cause is not kept
+        urls = []  # The exception is discarded because its message may contain the password.
     if scheme not in ("amqp", "amqps") or not urls or not all(url.host for url in urls):
         raise InvalidSettingsError(
             f"WARRENER_BROKER is not a valid RabbitMQ URL; {_URL_FORMAT_HINT}. {_URL_ENCODING_HINT}"
@@ -90,10 +93,10 @@ _INITIAL_BACKOFF_S = 0.1
 _MAX_BACKOFF_S = 3.0
 _CLOSE_TIMEOUT_S = 5.0
 _CONNECT_TIMEOUT_S = 5.0
-"""A try that met a silent network must not outlast the silence by much."""
+"""Kept short, so that an attempt made during a network outage does not delay reconnecting after the outage."""
 _LIVENESS_INTERVAL_S = 1.0
 _MAX_MISSED_HEARTBEATS = 3
-"""The broker sends two in that time; the library itself gives up later, and looks seldom."""
+"""The broker sends two heartbeats per interval. aiormq's own check has a longer timeout and runs rarely."""
 _MIN_IDLE_TIMEOUT_S = 5.0
 _LAST_FRAME_TIME_ATTR = "_Connection__last_frame_time"
 
@@ -105,9 +108,10 @@ T = TypeVar("T")
 
 
 class ReconnectingConnection(Generic[T]):
-    """A connection, and the object that `prepare` makes on it (a channel, say) each time it comes up.
+    """A connection that is reopened whenever it is lost.
 
-    `run` is its life and belongs into a task; all else may be called at any time.
+    After each connect, `prepare` creates the resource (such as a channel) that `get` returns. `run` maintains the
+    connection and must run in a task. The other methods can be called at any time.
     """
 
     def __init__(
@@ -131,31 +135,30 @@ class ReconnectingConnection(Generic[T]):
         self._last_error = "not connected yet"
         self._failures = 0
         self._rng = SystemRandom()
-        self._node_index = self._rng.randrange(
-            len(self._urls)
-        )  # the connections of a fleet begin at different addresses
+        # Start at a random node, to spread the connections of all services across the cluster.
+        self._node_index = self._rng.randrange(len(self._urls))
 
     @property
     def is_connected(self) -> bool:
         return self._connected.is_set()
 
     async def get(self) -> T:
-        """Wait until the connection is up; return its prepared object. The caller limits the time."""
+        """Wait until the connection is open and return its resource. The caller must apply a timeout."""
         while self._resource is None:
             await self._connected.wait()
         return self._resource
 
     def build_unavailable_error(self) -> BrokerUnavailableError:
-        """Return the error for a caller that could not wait any longer."""
+        """Build the error for a caller that timed out waiting for the connection."""
         return BrokerUnavailableError(f"no connection to the broker at {self.address}: {self._last_error}")
 
     def reconnect(self, reason: str) -> None:
-        """Give up the present connection, because it does not work; a new one follows."""
+        """Drop the current connection because it does not work. `run` then opens a new one."""
         if self._lost is not None and not self._lost.done():
             self._lost.set_result(reason)
 
     async def run(self) -> None:
-        """Connect, and connect again, until cancelled."""
+        """Connect, and reconnect after every failure, until cancelled."""
         while True:
             try:
                 await self._run_connection()
@@ -164,18 +167,18 @@ class ReconnectingConnection(Generic[T]):
                     raise
                 self._on_disconnected(
                     describe_error(error)
-                )  # the library cancels its own waiters when a connection breaks
+                )  # aiormq cancels its own pending calls when a connection breaks.
             except (BrokerUnavailableError, *AMQP_ERRORS) as error:
                 self._on_disconnected(describe_error(error))
-            except Exception as error:  # a surprise must not end the reconnecting
+            except Exception as error:  # An unexpected error must not stop the reconnection loop.
                 log.exception("broker connection failed unexpectedly", broker=self.address, connection=self._name)
                 self._on_disconnected(describe_error(error))
             await asyncio.sleep(self._get_backoff_s())
 
     async def _run_connection(self) -> None:
-        """Live through one connection, from its beginning to its loss."""
-        # Made by hand, to be closed even if it never opens: a connection that the garbage collector finds unclosed
-        # tries to close itself, in whatever thread that happens.
+        """Open one connection and keep it until it is lost."""
+        # Create the object before connecting, so that it can be closed even if connecting fails. An unclosed connection
+        # tries to close itself when it is garbage collected, which can happen in any thread.
         connection = AmqpConnection(make_url(self._urls[self._node_index % len(self._urls)]))
         try:
             async with asyncio.timeout(min(self._timeout_s, _CONNECT_TIMEOUT_S)):
@@ -193,13 +196,13 @@ class ReconnectingConnection(Generic[T]):
             await _close_connection(connection)
 
     async def _wait_for_disconnect(self, connection: AmqpConnection, lost: asyncio.Future[str]) -> str:
-        """Wait for the end of a connection; return the reason."""
+        """Wait until the connection is closed or has been silent for too long, and return the reason."""
         loop = asyncio.get_running_loop()
         checked_at_s = loop.time()
         while not (await asyncio.wait([lost], timeout=_LIVENESS_INTERVAL_S))[0]:
             late_s, checked_at_s = loop.time() - checked_at_s - _LIVENESS_INTERVAL_S, loop.time()
             if late_s > _LIVENESS_INTERVAL_S or connection.transport is None:
-                continue  # this program itself stood still; frames that came meanwhile are not read yet
+                continue  # This process was stalled, so frames that arrived in the meantime have not been read yet.
             silent_s = checked_at_s - getattr(connection.transport.connection, _LAST_FRAME_TIME_ATTR, checked_at_s)
             if silent_s > self._idle_timeout_s:
                 return f"nothing was heard from it for {silent_s:.0f} s"
@@ -244,25 +247,25 @@ _ALARM_NAMES = {
     "low on disk": "disk alarm",
     "low on memory & disk": "memory and disk alarm",
 }
-"""RabbitMQ's words for a short resource, and those of its own tools."""
+"""Maps the reasons in `connection.blocked` frames to the alarm names that RabbitMQ's own tools use."""
 
 _BLOCKED_HANDLER_ATTR = "_Connection__handle_connection_blocked"
 _UNBLOCKED_HANDLER_ATTR = "_Connection__handle_connection_unblocked"
-"""The library keeps the broker's words to itself: only these methods of its connections hear them."""
+"""aiormq does not expose the reason for an alarm. Only these private methods of its connection receive it."""
 
 
 class ResourceAlarm:
-    """The alarm of the present connection, if there is one, and its reason."""
+    """Tracks whether the broker has blocked the current connection because of a memory or disk alarm."""
 
     def __init__(self, address: str) -> None:
         self._address = address
         self._cleared = asyncio.Event()
         self._cleared.set()
         self.reason = ""
-        """Empty while there is no alarm."""
+        """The broker's reason for the alarm, or an empty string if there is no alarm."""
 
     def watch(self, connection: AbstractConnection) -> None:
-        """Hear of alarms on a new connection, which begins without one."""
+        """Start tracking alarms on a new connection, which is initially unblocked."""
         self._clear()
         assert connection.transport is not None
         aiormq_connection = connection.transport.connection
@@ -283,11 +286,11 @@ class ResourceAlarm:
         setattr(aiormq_connection, _UNBLOCKED_HANDLER_ATTR, on_unblocked)
 
     async def wait_until_cleared(self) -> None:
-        """Wait until there is no alarm. The caller limits the time."""
+        """Wait until there is no alarm. The caller must apply a timeout."""
         await self._cleared.wait()
 
     def describe(self) -> str:
-        """Name the alarm and its remedy; empty without an alarm."""
+        """Describe the alarm and how to resolve it. Return an empty string if there is no alarm."""
         if not self.reason:
             return ""
         name = _ALARM_NAMES.get(self.reason, "alarm")
@@ -298,7 +301,7 @@ class ResourceAlarm:
         )
 
     def build_blocked_error(self, kind: str) -> BrokerBlockedError:
-        """Return the error for a publisher that could not wait any longer."""
+        """Build the error for a publisher that timed out waiting for the alarm to clear."""
         return BrokerBlockedError(f"publishing a {kind} message: {self.describe()}")
 
     def _activate(self, reason: str) -> None:

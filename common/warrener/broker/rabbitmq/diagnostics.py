@@ -1,4 +1,4 @@
-"""A look at a RabbitMQ broker from outside, to see whether programs can use it; the look changes nothing."""
+"""Check whether services can use a RabbitMQ broker, without changing its state. Used by `warrener doctor`."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
 
 _TIMEOUT_S = 10.0
-_HEARTBEAT_S = 5  # the same that programs ask for
+_HEARTBEAT_S = 5  # The same interval that the services request.
 _ROUND_TRIP_TIMEOUT_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class QueueDiagnostics:
-    """A queue as it is now."""
+    """The current number of messages and consumers of a queue."""
 
     name: str
     messages: int
@@ -39,29 +39,38 @@ class QueueDiagnostics:
 
 @dataclass(frozen=True, slots=True)
 class BrokerDiagnostics:
-    """A broker that accepts our login."""
+    """The results of checking a broker node that accepted the credentials."""
 
     address: str
     product: str
     version: str
     heartbeat_s: int
     round_trip_s: float | None
-    """How long a message took there and back; None if it did not come back, or was not sent."""
+    """The round-trip time of a test message, or `None` if the message was not sent or not received."""
     access_error: str
-    """Why this user may not send itself a message; empty if allowed."""
+    """The reason why this user may not send the test message, or an empty string if it is allowed."""
     missing_exchanges: Sequence[str]
-    """The missing exchanges of Warrener."""
+    """The exchanges that Warrener needs and that do not exist."""
     queues: Mapping[str, QueueDiagnostics | None]
     alarm: str
-    """The alarm that stops it from taking messages; empty without one."""
+    """A description of the resource alarm that blocks publishers, or an empty string if there is none."""
 
 
 async def diagnose_broker(
     url: str, queues: Sequence[str], owners: Sequence[str]
 ) -> list[BrokerDiagnostics | BrokerUnavailableError]:
-    """Look at each node of a broker, and at some queues; an unusable node is returned as its error.
+    """Check each node of a broker and inspect the given queues.
 
-    `owners`: programs by whose names the user may make a queue `control.<owner>.…`. Raises InvalidSettings.
+    Args:
+        url: The broker URL.
+        queues: The names of the queues to inspect.
+        owners: Service names for which the user may be allowed to create a test queue named `control.<owner>.…`.
+
+    Returns:
+        For each node, its diagnostics or the error that makes it unusable.
+
+    Raises:
+        InvalidSettingsError: If the URL is invalid.
     """
     nodes = parse_broker_url(url)
     async with asyncio.TaskGroup() as group:
@@ -140,7 +149,11 @@ async def _inspect_queue(connection: AbstractConnection, name: str) -> QueueDiag
 
 
 async def _try_round_trip(connection: AbstractConnection, owners: Sequence[str]) -> tuple[float | None, str]:
-    """Send a message in the name of the first permitted owner; return its time, and the reason if none is permitted."""
+    """Send a test message through a queue named after the first owner that the user has permission for.
+
+    Returns:
+        The round-trip time in seconds, and the broker's error if access was refused for every owner.
+    """
     refused = ""
     for owner in owners:
         try:
@@ -151,16 +164,15 @@ async def _try_round_trip(connection: AbstractConnection, owners: Sequence[str])
 
 
 async def _measure_round_trip(connection: AbstractConnection, queue: str) -> float | None:
-    """Send a message through the real exchange to a queue of our own."""
+    """Send a message through the control exchange to a temporary queue, and return the time it took in seconds."""
     channel = await open_channel(connection, confirms=True)
     await channel.queue_declare(queue, exclusive=True, auto_delete=True)
     await channel.queue_bind(queue, CONTROL_EXCHANGE, queue)
     started_s = time.monotonic()
     try:
         async with asyncio.timeout(_ROUND_TRIP_TIMEOUT_S):
-            await channel.basic_publish(
-                b"{}", exchange=CONTROL_EXCHANGE, routing_key=queue, mandatory=True
-            )  # confirmed: it is there
+            # Once the publish is confirmed, the message is in the queue.
+            await channel.basic_publish(b"{}", exchange=CONTROL_EXCHANGE, routing_key=queue, mandatory=True)
             received = await channel.basic_get(queue, no_ack=True)
     except TimeoutError:
         return None

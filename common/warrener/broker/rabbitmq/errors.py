@@ -1,10 +1,9 @@
-"""The AMQP library's errors, as sentences about the broker, without passwords.
+"""Translate AMQP library errors into readable messages without passwords, and cancel tasks reliably.
 
-Ending tasks that wait within the AMQP library, for which one cancellation is not always enough.
-
-Before Python 3.12 `asyncio.wait_for` may swallow a cancellation that comes in the same turn as its result
-(https://github.com/python/cpython/issues/86296), and the library waits by it. The task then goes on, and a caller that
-waits for its end waits for ever.
+One cancellation is not always enough to stop a task that is waiting inside the AMQP library. The library uses
+`asyncio.wait_for`, which before Python 3.12 can swallow a cancellation that arrives in the same event loop iteration as
+the result (https://github.com/python/cpython/issues/86296). The task then keeps running, and a caller that awaits it
+hangs. `cancel_and_wait` and `raise_if_cancelled` work around this.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ from aiormq.exceptions import (
 
 from warrener.core.errors import BrokerUnavailableError, explain_connection_error
 
-# The library logs each try of an outage; our own log has one line per outage.
+# aiormq logs every connection attempt during an outage. Warrener logs one line per outage instead.
 logging.getLogger("aiormq.connection").setLevel(logging.CRITICAL)
 
 AMQP_ERRORS = (AMQPError, ChannelInvalidStateError, OSError, EOFError, TimeoutError)
-"""The library's errors for a broker, a connection or a channel that does not work."""
+"""The exceptions that the AMQP library raises when a broker, connection or channel fails."""
 
 
 @contextmanager
 def translate_errors(operation: str) -> Iterator[None]:
-    """Turn the library's errors into BrokerUnavailable; `doing` begins the sentence.
+    """Convert AMQP library errors into `BrokerUnavailableError`, with `operation` at the start of the message.
 
-    A pending call on a connection that breaks may end with CancelledError although nobody cancelled the
-    caller's task; that one is translated too, and a real cancellation passes.
+    When a connection breaks, a pending call can raise `CancelledError` even though the calling task was not cancelled.
+    Such an error is converted too. A real cancellation propagates unchanged.
     """
     task = asyncio.current_task()
     cancel_count = task.cancelling() if task is not None else 0
@@ -51,7 +50,7 @@ def translate_errors(operation: str) -> Iterator[None]:
 
 
 def describe_error(error: BaseException) -> str:
-    """Return the reason, for people."""
+    """Return a human-readable description of a broker error."""
     if isinstance(error, BrokerUnavailableError):
         return str(error)
     if isinstance(error, ProbableAuthenticationError):
@@ -59,7 +58,7 @@ def describe_error(error: BaseException) -> str:
     if isinstance(error, TimeoutError):
         return "no answer in time"
     if isinstance(error, InvalidFrameError) and "Connection.OpenOk" in _get_error_text(error):
-        # The library drops the broker's own words here; there are no other reasons than these.
+        # The library discards the broker's message here, but these are the only possible causes.
         return "the broker refused the virtual host (missing, or not this user's); check WARRENER_BROKER"
     if isinstance(error, asyncio.CancelledError):
         return "the connection was lost"
@@ -69,17 +68,17 @@ def describe_error(error: BaseException) -> str:
 def _get_error_text(error: BaseException) -> str:
     cause = error.__cause__
     if isinstance(cause, OSError) and cause.errno and "Connect call failed" in str(cause):
-        return os.strerror(cause.errno)  # asyncio says the same of every reason
+        return os.strerror(cause.errno)  # asyncio uses the same message for every errno.
     parts = [str(part) for part in error.args if part not in (None, "") and not isinstance(part, int)]
     return " ".join(parts) or type(error).__name__
 
 
 _RECANCEL_INTERVAL_S = 7.0
-"""Longer than the clean-up of a task, which must not be cancelled."""
+"""Longer than a task's cleanup can take, because the cleanup itself must not be cancelled."""
 
 
 async def cancel_and_wait(*tasks: asyncio.Task[None], retry_interval_s: float = _RECANCEL_INTERVAL_S) -> None:
-    """Cancel tasks until they are done."""
+    """Cancel the tasks repeatedly until all of them have finished."""
     while pending := [task for task in tasks if not task.done()]:
         for task in pending:
             task.cancel()
@@ -87,7 +86,7 @@ async def cancel_and_wait(*tasks: asyncio.Task[None], retry_interval_s: float = 
 
 
 def raise_if_cancelled() -> None:
-    """Raise the CancelledError that a cancelled task has not received."""
+    """Raise `CancelledError` if the current task was cancelled but the cancellation was swallowed."""
     task = asyncio.current_task()
     if task is not None and task.cancelling() > 0:
         raise asyncio.CancelledError

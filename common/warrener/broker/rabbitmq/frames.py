@@ -1,16 +1,14 @@
-"""The short way of the frames that come with every message: deliveries, confirms and returns.
+"""A fast path for the AMQP frames that accompany every message: deliveries, confirms and returns.
 
-The library reads a frame with a dozen calls, looks its fields up by name, and hands it from task to task: some 100 µs
-for a delivery. So a taker gets the frames of its channel before the library does, straight from the bytes that arrived.
-The library reads all other frames of the connection.
+aiormq makes a dozen calls to read a frame, looks up its fields by name, and passes it between tasks, which costs about
+100 µs per delivery. To avoid that, a `ChannelFrameHandler` parses these frames for its channel directly from the
+received bytes. All other frames on the connection are passed on to the library. The frame layout is defined by AMQP
+0-9-1 (https://www.rabbitmq.com/resources/specs/amqp0-9-1.pdf, sections 2.3.5 and 4.2).
 
-The layout of frames is that of AMQP 0-9-1 (https://www.rabbitmq.com/resources/specs/amqp0-9-1.pdf, 2.3.5 and 4.2).
-
-Reading words that are not UTF-8, which the AMQP library refuses.
-
-The library then closes the connection, and the broker delivers the message again. So one such message, from any program
-that may write to the broker, would stop its readers for ever. Here wrong bytes of a word become `?`, and unreadable
-headers are left out. The message comes in, and is parked like any other without a sense.
+This module also makes decoding lenient. If a string in a frame is not valid UTF-8, the library closes the connection
+and the broker redelivers the message. A single such message, from any client that may publish, would therefore block
+the queue's consumers forever. Here, invalid bytes are replaced with `?` and unreadable headers are dropped, so the
+message is received and becomes a dead letter like any other invalid message.
 """
 
 from __future__ import annotations
@@ -32,11 +30,11 @@ from yarl import URL
 from warrener.broker.base import Message
 
 _MAX_TABLE_BYTES = 8 * 1024
-"""Bytes in the longest table that is read: for each of its values the library copies all that follows."""
+"""The maximum size of a header table to decode. For each value, the library copies the whole rest of the table."""
 
 
 def install_lenient_decoders() -> None:
-    """Patch the library with these readers, for this whole process."""
+    """Replace the AMQP library's string and table decoders with lenient ones, for the whole process."""
     decode.METHODS["shortstr"] = _unpack_short_string
     decode.METHODS["table"] = parse_table
 
@@ -49,7 +47,11 @@ def _unpack_short_string(value: bytes) -> tuple[int, str]:
 
 
 def decode_lenient(raw: bytes) -> str:
-    """Read a short text, and keep it short enough to be written again: parked messages keep such words."""
+    """Decode a short string, replacing invalid bytes with `?`.
+
+    The result is never longer than the input, so it still fits into a short string when it is republished with a dead
+    letter.
+    """
     try:
         return raw.decode()
     except UnicodeDecodeError:
@@ -57,18 +59,19 @@ def decode_lenient(raw: bytes) -> str:
 
 
 def parse_table(value: bytes) -> tuple[int, dict[str, Any]]:
-    """Return the length and the values of a table of headers; no values if it is unreadable or too long."""
+    """Return the size in bytes and the contents of a header table. An invalid or oversized table is read as empty."""
     size = 4 + int.from_bytes(value[:4], "big")
     if size > _MAX_TABLE_BYTES:
         return size, {}
     try:
         return decode.field_table(value)
-    except (ValueError, OverflowError, OSError, RecursionError):  # also for moments that no calendar has
+    # These include the errors for out-of-range timestamps.
+    except (ValueError, OverflowError, OSError, RecursionError):
         return size, {}
 
 
 _METHOD, _HEADER, _BODY, _HEARTBEAT = 1, 2, 3, 8
-_FRAME_HEAD = Struct(">BHI")  # kind, channel, length; behind so many bytes one ends the frame
+_FRAME_HEAD = Struct(">BHI")  # Frame type, channel and payload length. One end byte follows the payload.
 _FRAME_END = 0xCE
 _HEARTBEAT_FRAME = b"\x08\0\0\0\0\0\0\xce"
 _HEARTBEAT_INTERVAL_S = 1.0
@@ -82,7 +85,7 @@ _HEADER_PREFIX = Struct(">HHQH")
 
 
 class MessageProperties(NamedTuple):
-    """The properties of a message that we use."""
+    """The AMQP message properties that Warrener uses."""
 
     kind: str
     message_id: str
@@ -94,10 +97,14 @@ class MessageProperties(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class IncomingMessage:
-    """A message that arrived. `words`: the names that its method frame begins or ends with, in their order."""
+    """A delivered or returned message.
+
+    `method_fields` holds the strings of the method frame: the consumer tag (for a delivery) or reply text (for a
+    return), the exchange, and the routing key.
+    """
 
     delivery_tag: int
-    """Of the delivery, on its channel."""
+    """The number of the delivery on its channel."""
     redelivered: bool
     method_fields: tuple[str, ...]
     properties: MessageProperties
@@ -105,7 +112,7 @@ class IncomingMessage:
 
 
 class ChannelFrameHandler:
-    """Takes the frames of one channel."""
+    """Parses the delivery, return and confirm frames of one channel."""
 
     def __init__(
         self,
@@ -114,21 +121,26 @@ class ChannelFrameHandler:
         on_return: Callable[[IncomingMessage], None] | None = None,
         on_confirm: Callable[[int, bool, bool], None] | None = None,
     ) -> None:
-        """Hear of delivered and returned messages, and of confirms; frames without a hearer are the library's.
+        """Set the callbacks. Frames that have no callback are left to the library.
 
-        A confirm is a number, whether it stands for all up to it, and whether the broker has these messages.
+        Args:
+            on_deliver: Called with each delivered message.
+            on_return: Called with each message that the broker returns as unroutable.
+            on_confirm: Called with a sequence number, whether the confirm also covers all earlier numbers, and whether
+                it is an ack rather than a nack.
         """
         self._on_confirm = on_confirm
         self._callbacks = {
             method: callback for method, callback in ((_DELIVER, on_deliver), (_RETURN, on_return)) if callback
         }
-        self._current_callback: Callable[[IncomingMessage], None] | None = None  # of the message that is arriving
+        # The callback for the message that is currently being received.
+        self._current_callback: Callable[[IncomingMessage], None] | None = None
         self._method = self._header = b""
         self._missing_bytes = 0
         self._parts: list[bytes] = []
 
     def handle_frame(self, kind: int, payload: bytes) -> bool:
-        """Take a frame; return False if it is the library's."""
+        """Process a frame. Return `False` if the library must handle it instead."""
         if kind == _METHOD:
             return self._handle_method_frame(payload)
         if self._current_callback is None:
@@ -160,7 +172,7 @@ class ChannelFrameHandler:
 
 
 def _parse_method_frame(payload: bytes) -> tuple[int, bool, tuple[str, ...]]:
-    """Read the number and the words of a delivery (consumer, exchange, key), or of a return (why, exchange, key)."""
+    """Return the delivery tag, the redelivered flag and the string fields of a deliver or return method frame."""
     if payload.startswith(_RETURN):
         first_field, at = _read_short_string(payload, 6)
         number, redelivered = 0, False
@@ -192,11 +204,11 @@ _LAYOUT = (
     (0x0040, "timestamp", 8),
     (0x0020, "kind", _SHORT_STRING),
 )
-"""The bits of the flags for each property, and its length; properties behind these are not read."""
+"""The flag bit, name and size of each message property, in wire order. Later properties are not parsed."""
 
 
 def parse_properties(header: bytes) -> MessageProperties:
-    """Read the payload of a header frame."""
+    """Parse the message properties from the payload of a content header frame."""
     _, flags = _SIZE_AND_FLAGS.unpack_from(header)
     found: dict[str, Any] = {}
     at = _SIZE_AND_FLAGS.size
@@ -219,14 +231,17 @@ def parse_properties(header: bytes) -> MessageProperties:
 
 
 def encode_content_frames(message: Message, channel: int, max_frame_bytes: int) -> list[bytes]:
-    """Write the frames that follow the method frame of a publish; `most`: how much of a body one of them holds."""
+    """Encode the header and body frames that follow a publish method frame.
+
+    Each body frame holds at most `max_frame_bytes` of the body.
+    """
     body = message.body
     optional_fields = (
         (0x0400, message.correlation_id),
         (0x0200, message.reply_to),
         (0x0100, _format_expiration(message)),
     )
-    flags = 0x98A0  # content type, delivery mode, priority, message id and kind
+    flags = 0x98A0  # Content type, delivery mode, priority, message ID and type are always present.
     encoded_fields = b""
     for bit, value in optional_fields:
         if value is not None:
@@ -273,11 +288,11 @@ def _format_expiration(message: Message) -> str | None:
 
 
 class _FrameFilter:
-    """The library reads this instead of the stream: it has all frames without a taker."""
+    """Wraps the socket's stream reader, so that the library sees only the frames that no handler has consumed."""
 
     def __init__(self, stream: asyncio.StreamReader, frame_handlers: dict[int, ChannelFrameHandler]) -> None:
         self._stream, self._frame_handlers = stream, frame_handlers
-        self._partial_frame = b""  # a frame that has arrived in part
+        self._partial_frame = b""  # The start of a frame that has not fully arrived yet.
         self._buffer = bytearray()
         self._last_heartbeat_s = 0.0
 
@@ -300,7 +315,7 @@ class _FrameFilter:
             kind, channel, length = _FRAME_HEAD.unpack_from(data, at)
             first, last = at + _FRAME_HEAD.size, at + _FRAME_HEAD.size + length
             if kind not in (_METHOD, _HEADER, _BODY, _HEARTBEAT):
-                last = len(data) - 1  # this is no AMQP: the library names the fault
+                last = len(data) - 1  # This is not valid AMQP. Pass it on, so that the library reports the error.
             if last >= len(data):
                 break
             frame_handler = self._frame_handlers.get(channel)
@@ -318,7 +333,7 @@ class _FrameFilter:
             self._inject_heartbeat()
 
     def _inject_heartbeat(self) -> None:
-        """Let the library know that the broker lives: it gives up a connection without incoming frames."""
+        """Pass a synthetic heartbeat to the library, which drops a connection on which it sees no frames."""
         now_s = asyncio.get_running_loop().time()
         if now_s - self._last_heartbeat_s >= _HEARTBEAT_INTERVAL_S:
             self._last_heartbeat_s = now_s
@@ -326,7 +341,7 @@ class _FrameFilter:
 
 
 class AmqpConnection(aio_pika.Connection):
-    """A connection of the library; `takers` take frames by the numbers of their channels."""
+    """An aio-pika connection with the fast path. `frame_handlers` maps channel numbers to their handlers."""
 
     def __init__(self, url: URL) -> None:
         super().__init__(url)

@@ -1,8 +1,8 @@
-"""Publishing over one channel with confirms: all messages of one turn of the loop leave in one write.
+"""Publish on one channel in confirm mode, with a single write for all messages of an event loop iteration.
 
-The library's own publish sends every message by itself, behind a lock, with a task and some callbacks each; the sends
-alone cost more than everything else here. So the frames of one turn are collected and handed to the library's writer as
-one piece, and the confirms are taken where they arrive.
+aiormq sends each message separately, under a lock, with its own task and several callbacks. Those sends alone cost more
+than all the rest of publishing. This module instead collects the frames of one iteration and passes them to the
+library's writer as a single batch. Confirms are handled directly by the fast path in `frames`.
 """
 
 from __future__ import annotations
@@ -24,32 +24,34 @@ from warrener.broker.rabbitmq.frames import AmqpConnection, ChannelFrameHandler,
 
 
 class MessageReturnedError(Exception):
-    """A mandatory message came back: no queue takes it."""
+    """The broker returned a mandatory message because it matched no queue."""
 
 
 class MessageNackedError(Exception):
-    """The broker did not keep a message."""
+    """The broker rejected a message with a negative confirm."""
 
 
 class ConfirmPublisher:
-    """Publishes on a channel that was opened with confirms, and on which nobody else publishes."""
+    """Publishes messages on a channel in confirm mode. Nothing else may publish on that channel."""
 
     def __init__(self, connection: AmqpConnection, channel: Channel) -> None:
         self._channel = channel
         self._frame_batch: _FrameBatch | None = None
         self._sequence = 0
-        self._unconfirmed: dict[int, tuple[asyncio.Future[None], str]] = {}  # ascending; with the id of the message
-        self._sequence_by_message_id: dict[str, int] = {}  # mandatory messages by their ids: only these can come back
+        # Maps sequence numbers, in ascending order, to the confirm future and the message ID.
+        self._unconfirmed: dict[int, tuple[asyncio.Future[None], str]] = {}
+        # Contains only mandatory messages, because the broker returns no others.
+        self._sequence_by_message_id: dict[str, int] = {}
         connection.frame_handlers[channel.number] = ChannelFrameHandler(
             on_return=self._on_return, on_confirm=self._on_confirm
         )
         channel.closing.add_done_callback(self._on_channel_closed)
 
     def publish(self, message: Message) -> asyncio.Future[None]:
-        """Send with the others of this turn; the future ends with the confirm.
+        """Add the message to the current batch, and return a future that completes when the broker confirms it.
 
-        It ends with Nacked when the broker refuses the message, with Returned when it was mandatory and came back, and
-        with ConnectionResetError when the channel is closed first.
+        The future fails with `MessageNackedError` if the broker rejects the message, with `MessageReturnedError` if the
+        message is mandatory and unroutable, and with `ConnectionResetError` if the channel closes first.
         """
         self._send(message)
         confirmed = self._register_confirm(message)
@@ -58,7 +60,7 @@ class ConfirmPublisher:
         return confirmed
 
     def publish_best_effort(self, messages: Sequence[Message]) -> asyncio.Future[None]:
-        """Send messages whose fate does not matter; the future ends with the last confirm."""
+        """Send messages that may be lost, and return a future that completes when the last one is confirmed."""
         for message in messages:
             self._send(message)
         return self._register_confirm(messages[-1])
@@ -70,13 +72,16 @@ class ConfirmPublisher:
         self._sequence += 1
 
     def _register_confirm(self, message: Message) -> asyncio.Future[None]:
-        """Return the future of the message that was sent last."""
+        """Create the confirm future for the most recently sent message."""
         confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._unconfirmed[self._sequence] = confirmed, message.message_id
         return confirmed
 
     def _get_frame_batch(self) -> _FrameBatch:
-        """Return the parcel that the writer has not taken yet. There is at most one, so the queue keeps room."""
+        """Return the batch that the library's writer has not taken yet, creating it if necessary.
+
+        At most one batch is pending, so the write queue cannot fill up.
+        """
         if self._frame_batch is None or self._frame_batch.taken:
             self._frame_batch = _FrameBatch()
             self._channel.write_queue.put_nowait(cast("ChannelFrame", self._frame_batch))
@@ -90,9 +95,11 @@ class ConfirmPublisher:
     def _on_return(self, content: IncomingMessage) -> None:
         number = self._sequence_by_message_id.get(content.properties.message_id, 0)
         if number in self._unconfirmed:
-            _resolve_future(self._unconfirmed[number][0], MessageReturnedError())  # its confirm follows
+            # The broker still sends a confirm after the return.
+            _resolve_future(self._unconfirmed[number][0], MessageReturnedError())
 
-    def _on_confirm(self, number: int, multiple: bool, acked: bool) -> None:  # noqa: FBT001 - as the frame has it
+    # the flags mirror the frame's fields
+    def _on_confirm(self, number: int, multiple: bool, acked: bool) -> None:  # noqa: FBT001
         while multiple and self._unconfirmed and (first := next(iter(self._unconfirmed))) < number:
             self._resolve_confirm(first, acked=acked)
         self._resolve_confirm(number, acked=acked)
@@ -111,7 +118,7 @@ class ConfirmPublisher:
 
 
 def _resolve_future(confirmed: asyncio.Future[None], error: Exception | None) -> None:
-    """End a future with an outcome, unless its message came back before, or no caller waits."""
+    """Complete a confirm future, unless the message was already returned or the caller stopped waiting."""
     if confirmed.done():
         return
     if error is None:
@@ -121,7 +128,7 @@ def _resolve_future(confirmed: asyncio.Future[None], error: Exception | None) ->
 
 
 class _FrameBatch:
-    """A `ChannelFrame` that grows until the library's writer takes it."""
+    """A stand-in for aiormq's `ChannelFrame` that collects frames until the library's writer reads its payload."""
 
     should_close = False
     should_drain = False
@@ -137,5 +144,6 @@ class _FrameBatch:
 
 
 @lru_cache(maxsize=1000)
-def _encode_publish_method(exchange: str, routing_key: str, mandatory: bool, channel: int) -> bytes:  # noqa: FBT001 - the cache's key
+# the arguments form the cache key
+def _encode_publish_method(exchange: str, routing_key: str, mandatory: bool, channel: int) -> bytes:  # noqa: FBT001
     return marshal(spec.Basic.Publish(exchange=exchange, routing_key=routing_key, mandatory=mandatory), channel)

@@ -1,4 +1,4 @@
-"""A flow of deliveries over a RabbitMQ channel. A lost channel, or one with a lost connection, is opened anew."""
+"""Consume from RabbitMQ queues over one channel, which is reopened if it fails or its connection is lost."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError
 
 _TIMEOUT_PER_QUEUE_S = 0.5
-"""The extra time for declaring each queue: a busy broker that has lost all queues makes many anew."""
+"""Extra time allowed for each queue declaration. A busy broker that has lost its queues must recreate many of them."""
 _HEALTH_CHECK_INTERVAL_S = 10.0
 _MAX_STALLED_CHECKS = 2
 _CLOSE_TIMEOUT_S = 5.0
@@ -37,9 +37,10 @@ log = structlog.get_logger(__name__)
 
 
 class AmqpSubscription:
-    """A subscription, made by `RabbitMQBroker.subscribe`.
+    """A RabbitMQ subscription, created by `RabbitMQBroker.subscribe`.
 
-    A call concerns the present channel: tags of an older one are void.
+    All methods act on the current channel. Deliveries from an earlier channel are ignored, because their tags are no
+    longer valid.
     """
 
     def __init__(
@@ -53,7 +54,7 @@ class AmqpSubscription:
         lost: QueueLostCallback | None = None,
         on_closed: Callable[[AmqpSubscription], object],
     ) -> None:
-        """`closed` hears of its end."""
+        """Start consuming in a background task. `on_closed` is called when the subscription closes."""
         self._connection = connection
         self._queues = {queue.name: queue for queue in queues}
         self._prefetch = prefetch
@@ -62,32 +63,32 @@ class AmqpSubscription:
         self._quorum = quorum
         self._on_queue_lost = lost
         self._on_closed = on_closed
-        self._delivery_count = 0  # of deliveries, ever
+        self._delivery_count = 0  # The total across all channels.
         self._channel: Channel | None = None
-        self._consuming: set[str] = set()  # queues; a consumer's tag is the name of its queue
+        self._consuming: set[str] = set()  # Queue names, which also serve as consumer tags.
         self._arrived: deque[IncomingMessage] = deque()
-        self._unacked: dict[int, None] = {}  # tags that were taken, ascending
+        self._unacked: dict[int, None] = {}  # The tags that `receive` has returned, in ascending order.
         self._lock = asyncio.Lock()
         self._changed = asyncio.Event()
         self._broken = asyncio.Event()
         self._paused = False
         self._closed = False
-        self._last_logged_error = ""  # the last failure in the log: each is told once
+        self._last_logged_error = ""  # Used to log a repeated failure only once.
         self._first_try: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._task = asyncio.create_task(self._run(), name=f"subscription to {', '.join(self._queues)}")
 
     @property
     def queues(self) -> Iterable[QueueDeclaration]:
-        """The consumers that it has now."""
+        """The queues of this subscription, or no queues while it has no open channel."""
         return () if self._channel is None else self._queues.values()
 
     async def wait_until_started(self) -> None:
-        """Wait for the first try to declare and consume, but not for ever; raises its error."""
+        """Wait, up to the timeout, for the first attempt to declare and consume. Raise its error if it fails."""
         await asyncio.wait([self._first_try], timeout=self._timeout_s)
         if self._first_try.done():
             self._first_try.result()
         else:
-            self._first_try.set_result(None)  # later errors are logged
+            self._first_try.set_result(None)  # Later errors are logged instead of raised.
 
     async def receive(self, limit: int) -> Sequence[Delivery]:
         while True:
@@ -125,12 +126,11 @@ class AmqpSubscription:
 
     @asynccontextmanager
     async def _lock_channel(self) -> AsyncIterator[Channel | None]:
-        """Have the channel alone, for a while.
+        """Lock the channel for a limited time and yield it. Yield `None` if the lock is not acquired in time.
 
-        A channel that fails or is stuck is left, and its deliveries go back.
-
-        On a connection that just ended, the library waits for ever for its own writer, or cancels the waiting task. A
-        caller that does not get the channel in time has None.
+        If the channel fails or hangs, it is abandoned and the broker requeues its deliveries. The timeout is needed
+        because, on a connection that has just closed, the library either waits forever for its own writer or cancels
+        the waiting task.
         """
         acquired = False
         try:
@@ -143,7 +143,7 @@ class AmqpSubscription:
         if not acquired:
             yield None
 
-    # ── the life of the channel ─────────────────────────────────────────────────────────────────────────
+    # Channel lifecycle
 
     async def _run(self) -> None:
         backoff = Backoff()
@@ -155,18 +155,18 @@ class AmqpSubscription:
                 task = asyncio.current_task()
                 if task is None or task.cancelling():
                     raise
-                # otherwise the library cancelled its own waiters, because the connection broke
+                # Otherwise, the library cancelled its own pending calls because the connection broke.
             except (BrokerUnavailableError, *AMQP_ERRORS) as error:
                 self._record_failure(error)
                 if isinstance(error, TimeoutError):
                     self._connection.reconnect("a channel did not answer in time")
                 await backoff.wait()
-            except Exception:  # a surprise must not end the subscription
+            except Exception:  # An unexpected error must not stop the subscription.
                 log.exception("subscription failed unexpectedly", queues=list(self._queues))
                 await backoff.wait()
 
     async def _run_channel(self, connection: AmqpConnection) -> None:
-        """Open a channel, declare and consume; return when the channel has failed."""
+        """Open a channel, declare the queues, and consume until the channel fails."""
         self._broken.clear()
         channel: Channel | None = None
         frame_handler: ChannelFrameHandler | None = None
@@ -193,31 +193,31 @@ class AmqpSubscription:
             self._consuming.clear()
             self._arrived.clear()
             self._unacked.clear()
-            self._changed.set()  # there may be room again
+            self._changed.set()  # The prefetch window is empty again.
             if channel is not None:
                 await self._close_channel(channel)
-                if (
-                    connection.frame_handlers.get(channel.number) is frame_handler
-                ):  # else the number is another channel's by now
+                # Another channel may already have reused the number.
+                if connection.frame_handlers.get(channel.number) is frame_handler:
                     del connection.frame_handlers[channel.number]
 
     async def _report_missing_queues(self, connection: AmqpConnection) -> None:
-        """Tell of missing durable queues, because their messages are lost."""
+        """Call the queue-lost callback for each missing durable queue, because its messages have been lost."""
         if self._on_queue_lost is not None:
             for name in await find_missing_queues(connection, self._queues.values()):
                 self._on_queue_lost(name)
 
     def _on_cancelled(self, frame: spec.Basic.Cancel | spec.Basic.CancelOk) -> None:
-        """Note that the broker ended a consumer: its queue was deleted, or went away with its node."""
+        """Handle the broker cancelling a consumer, which means that its queue was deleted or its node went down."""
         queue = self._queues.get(frame.consumer_tag or "")
         if isinstance(frame, spec.Basic.Cancel) and queue is not None and not queue.exclusive and self._on_queue_lost:
             self._on_queue_lost(queue.name)
         self._broken.set()
 
     async def _monitor_channel(self, channel: Channel) -> None:
-        """Wait until the channel has failed; check the queues now and then, because a broker may say nothing.
+        """Wait until the channel fails. Also poll the queues, because the broker does not report every failure.
 
-        Raises the fault: a queue that is gone, a channel that does not answer, or deliveries that stay away.
+        This method raises an exception if a queue is missing, the channel does not respond, or messages are waiting but
+        are not being delivered.
         """
         stalled_checks = 0
         while not await self._wait_for_failure():
@@ -238,7 +238,10 @@ class AmqpSubscription:
         return True
 
     async def _close_channel(self, channel: Channel) -> None:
-        """Close a channel: unsettled deliveries go back. An exclusive queue goes with its subscription."""
+        """Close the channel, which requeues its unacknowledged deliveries.
+
+        If the subscription itself is closing, its exclusive queues are deleted first.
+        """
         with suppress(*AMQP_ERRORS):
             async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                 if self._closed and not channel.is_closed:
@@ -266,11 +269,11 @@ class AmqpSubscription:
             self._arrived.append(content)
             self._changed.set()
 
-    # ── settling ────────────────────────────────────────────────────────────────────────────────────────
+    # Acknowledgements
 
     async def _settle_deliveries(self, deliveries: Iterable[Delivery], *, requeue: bool) -> None:
         tags = [delivery.tag for delivery in deliveries]
-        # One at a time keeps the order on the wire: "all up to 5" after "all up to 8" would close the channel.
+        # The lock keeps acks in order on the wire. "Ack up to 5" after "ack up to 8" would close the channel.
         async with self._lock_channel() as channel:
             numbers = {
                 tag.number
@@ -284,7 +287,7 @@ class AmqpSubscription:
 
     async def _settle_tags(self, channel: Channel, numbers: set[int], *, requeue: bool) -> None:
         prefix = []
-        for number in self._unacked:  # in ascending order
+        for number in self._unacked:  # The tags are in ascending order.
             if number not in numbers:
                 break
             prefix.append(number)
@@ -306,7 +309,7 @@ class AmqpSubscription:
             correlation_id, text_headers, _DeliveryTag(self._channel, content.delivery_tag),
         )  # fmt: skip
 
-    # ── telling ─────────────────────────────────────────────────────────────────────────────────────────
+    # Error reporting
 
     def _record_success(self) -> None:
         self._last_logged_error = ""
@@ -316,25 +319,24 @@ class AmqpSubscription:
     def _record_failure(self, error: BaseException) -> None:
         if isinstance(error, BrokerUnavailableError) and not self._first_try.done():
             self._first_try.set_exception(error)
-        elif self._connection.is_connected and self._last_logged_error != describe_error(
-            error
-        ):  # of a lost connection the link tells
+        # `ReconnectingConnection` already logs a lost connection.
+        elif self._connection.is_connected and self._last_logged_error != describe_error(error):
             self._last_logged_error = describe_error(error)
             log.warning("cannot consume, retrying", queues=list(self._queues), why=self._last_logged_error)
 
 
 async def _count_messages(channel: Channel, queue: str) -> int:
-    """Return how many messages wait in a queue."""
+    """Return the number of messages waiting in a queue."""
     answer = await channel.queue_declare(queue, passive=True)
     return answer.message_count or 0
 
 
 async def _ignore_delivery(message: DeliveredMessage) -> None:
-    """Stand in the library's list of consumers; deliveries take another way."""
+    """Serve as the consumer callback that the library requires. Deliveries arrive through the frame handler instead."""
 
 
 class _DeliveryTag:
-    """The number of a delivery, which is valid on its own channel only."""
+    """A delivery tag together with the only channel on which it is valid."""
 
     __slots__ = ("channel", "number")
 

@@ -1,4 +1,4 @@
-"""Exchanges and queues, declared on a RabbitMQ channel."""
+"""Declare exchanges, queues and bindings in RabbitMQ."""
 
 from __future__ import annotations
 
@@ -27,19 +27,23 @@ from warrener.core.errors import BrokerUnavailableError
 _CLOSE_TIMEOUT_S = 2.0
 _MAX_PRIORITY = 10
 _DELIVERY_LIMIT = 100
-"""How often a message may come back before a quorum queue puts it aside. The number is larger than the returns of full
-workers, which RabbitMQ 4.0 to 4.2 count as well. It is set explicitly, because 3.10 has no limit, and 4.0 drops
-messages after 20 returns."""
+"""How many times a message may be requeued before a quorum queue dead-letters it.
+
+The value must exceed the number of requeues by workers without free slots, which RabbitMQ 4.0 to 4.2 also count. It is
+set explicitly because 3.10 has no limit, while 4.0 drops a message after 20 requeues.
+"""
 _NO_QUEUE_TEXT = "no queue"
-"""The broker's answers for a missing queue; a queue whose node is down is NOT_FOUND too, but comes back."""
+"""Identifies the broker's error for a missing queue. A queue whose node is down also gives NOT_FOUND, but is not lost.
+"""
 _NO_LIMIT = 1_000_000_000
-"""-1 would say so, but only from 4.0 on."""
+"""RabbitMQ accepts -1 for "unlimited" only from version 4.0."""
 
 
 async def open_channel(connection: AbstractConnection, *, confirms: bool = False) -> Channel:
-    """Open a channel of the lower library, whose calls cost half as much.
+    """Open a plain aiormq channel, whose calls cost half as much as those of an aio-pika channel.
 
-    Arrived frames wait for their readers without a bound of their own: the prefetch and the publishers set one.
+    The channel's buffer of incoming frames has no limit of its own. The prefetch count and the publishers bound its
+    size.
     """
     transport = connection.transport
     if transport is None:
@@ -48,7 +52,7 @@ async def open_channel(connection: AbstractConnection, *, confirms: bool = False
         channel = await transport.connection.channel(
             publisher_confirms=confirms, on_return_raises=confirms, frame_buffer_size=0
         )
-    except RuntimeError as error:  # the library's error for a connection that has just been closed
+    except RuntimeError as error:  # aiormq raises this if the connection has just been closed.
         raise ChannelInvalidStateError("the connection was closed") from error
     assert isinstance(channel, Channel)
     return channel
@@ -56,7 +60,7 @@ async def open_channel(connection: AbstractConnection, *, confirms: bool = False
 
 @asynccontextmanager
 async def _open_temporary_channel(connection: AbstractConnection) -> AsyncIterator[Channel]:
-    """Open a channel for a few questions, and close it in any case."""
+    """Open a channel for a few operations, and always close it afterwards."""
     channel = await open_channel(connection)
     try:
         yield channel
@@ -68,11 +72,11 @@ async def _open_temporary_channel(connection: AbstractConnection) -> AsyncIterat
 
 
 async def declare_exchanges(connection: AbstractConnection) -> None:
-    """Make sure that the exchanges of `warrener.broker.topology` exist."""
+    """Declare the exchanges in `warrener.broker.topology`."""
     try:
         await _declare_exchanges(connection, passive=False)
     except ChannelAccessRefused:
-        await _declare_exchanges(connection, passive=True)  # this user may only use what is there
+        await _declare_exchanges(connection, passive=True)  # This user may only use existing exchanges.
 
 
 async def _declare_exchanges(connection: AbstractConnection, *, passive: bool) -> None:
@@ -82,15 +86,18 @@ async def _declare_exchanges(connection: AbstractConnection, *, passive: bool) -
 
 
 async def rebind_queues(connection: AbstractConnection, queues: Iterable[QueueDeclaration]) -> None:
-    """Make sure that these existing queues are bound; raises ChannelNotFoundEntity if a queue or exchange is missing.
+    """Declare the bindings of existing queues again.
 
-    The broker is not asked for each binding: many programs do this every few seconds.
+    This function does not wait for a response to each binding, because many services call it every few seconds.
+
+    Raises:
+        ChannelNotFoundEntity: If a queue or an exchange is missing.
     """
     async with _open_temporary_channel(connection) as channel:
         for queue in queues:
             for exchange, key in queue.bindings:
                 await channel.queue_bind(queue.name, exchange, key, nowait=True)
-        await channel.basic_qos(prefetch_count=1)  # this answer comes after any error
+        await channel.basic_qos(prefetch_count=1)  # The response arrives after any error from the bindings.
 
 
 async def find_missing_queues(connection: AbstractConnection, queues: Iterable[QueueDeclaration]) -> list[str]:
@@ -100,7 +107,8 @@ async def find_missing_queues(connection: AbstractConnection, queues: Iterable[Q
     while remaining:
         async with _open_temporary_channel(
             connection
-        ) as channel:  # the broker closes the channel at each missing queue
+            # The broker closes the channel at each missing queue, so a new channel is needed for the remaining ones.
+        ) as channel:
             try:
                 while remaining:
                     await channel.queue_declare(remaining[0], passive=True)
@@ -113,9 +121,11 @@ async def find_missing_queues(connection: AbstractConnection, queues: Iterable[Q
 
 
 async def declare_queues(channel: Channel, queues: Iterable[QueueDeclaration], *, quorum: bool = False) -> None:
-    """Make sure that these queues and bindings exist; BrokerUnavailable names a difference in arguments.
+    """Declare the given queues and their bindings.
 
-    The broker closes the channel in that case.
+    Raises:
+        BrokerUnavailableError: If a queue exists with different arguments or belongs to another connection. The broker
+            closes the channel in that case.
     """
     for queue in queues:
         try:
@@ -153,11 +163,11 @@ def _build_queue_arguments(queue: QueueDeclaration, *, quorum: bool) -> Argument
 
 
 def _build_quorum_arguments(queue: QueueDeclaration) -> ArgumentsType:
-    """Return the arguments of a quorum queue.
+    """Return the declaration arguments for a quorum queue.
 
-    Its priorities are two (5 and more, 4 and less), from 4.0 on.
+    Quorum queues support priorities from RabbitMQ 4.0, with only two levels: 5 and above, and 4 and below.
     """
     arguments: ArgumentsType = {"x-queue-type": "quorum", "x-queue-leader-locator": "balanced"}
     if any(exchange == DEAD_LETTER_EXCHANGE for exchange, _ in queue.bindings):
-        return {**arguments, "x-delivery-limit": _NO_LIMIT}  # there is nowhere to put it aside again
+        return {**arguments, "x-delivery-limit": _NO_LIMIT}  # A dead letter cannot be dead-lettered again.
     return {**arguments, "x-delivery-limit": _DELIVERY_LIMIT, "x-dead-letter-exchange": DEAD_LETTER_EXCHANGE}

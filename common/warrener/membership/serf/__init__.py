@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""Membership based on Serf: the agent supervisor, the RPC client, service discovery and live configuration."""

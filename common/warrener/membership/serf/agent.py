@@ -1,15 +1,15 @@
-"""A Serf agent that Warrener starts beside its programs, and keeps running.
+"""Start and supervise a Serf agent alongside a Warrener service.
 
-    async with agent_of(settings) as told:       # `told.gossip` is the agent's URL, if an agent was asked for
-        ...
+    async with run_configured_agent(settings) as settings:
+        ...  # If an agent is configured, `settings.gossip` is now its URL.
 
-The agent is a child of this process and dies with it, so that its silence tells of the program's death. An agent that
-ends, or does not answer three times, is started again. The pauses between starts grow, because faults mostly last for a
-while. The agent joins its seeds again every minute: after a split longer than Serf's own patience (72 hours) no other
-member would. Its faults are read from its log, and each is told in one sentence, once. No fault of the agent stops the
-program, because gossip is a hint.
+The agent is a child process that dies with this process, so a failed member indicates that the service has died. If the
+agent exits or misses three health checks, it is restarted with increasing backoff, because most problems last for a
+while. It also rejoins its seeds every minute, because after a network partition longer than Serf's reconnect timeout
+(72 hours), no other member would try to reconnect.
 
-The log of a Serf agent, in sentences for people; pure. The lines are those of Serf 0.8 to 0.10.
+The supervisor recognizes known problems in the agent's log (as written by Serf 0.8 to 0.10) and logs each of them once,
+as a plain sentence. A failing agent never stops the service, because membership is only a hint.
 """
 
 from __future__ import annotations
@@ -46,21 +46,21 @@ from warrener.membership.serf.rpc.protocol import SerfError
 
 
 class AgentProblemKind(StrEnum):
-    """A fault of an agent."""
+    """The kinds of problems that can be recognized in a Serf agent's log."""
 
-    KEY = "key"  # this host and a member have different gossip keys
-    STRANGER = "stranger"  # a member without this pool's key knocks
-    SEED = "seed"  # a seed cannot be reached
-    PORT = "port"  # the port is taken
-    ADDRESS = "address"  # the address is none of this host
-    NAME = "name"  # another member has this member's name
-    SLOW = "slow"  # others thought this member dead
+    KEY = "key"  # This host and another member have different gossip keys.
+    STRANGER = "stranger"  # An agent without this pool's key is trying to connect.
+    SEED = "seed"  # A seed is unreachable.
+    PORT = "port"  # The port is in use or not permitted.
+    ADDRESS = "address"  # The bind address does not belong to this host.
+    NAME = "name"  # Another member has the same name.
+    SLOW = "slow"  # Other members suspected that this member was dead.
     OTHER = "other"
 
 
 @dataclass(frozen=True, slots=True)
 class AgentProblem:
-    """One sentence about one trouble."""
+    """A problem found in the agent's log, with a one-sentence explanation for the operator."""
 
     kind: AgentProblemKind
     message: str
@@ -138,9 +138,9 @@ _LOG_PATTERNS: tuple[tuple[re.Pattern[str], AgentProblemKind, str], ...] = tuple
 
 
 def parse_agent_problem(line: str) -> AgentProblem | None:
-    """Read one line; None if it names no fault."""
+    """Return the problem that a line of the agent's log reports, or `None` if it reports none."""
     line = " ".join(line.split())
-    if "error joining" in line or "Join failed" in line:  # the reason follows, in a line of its own
+    if "error joining" in line or "Join failed" in line:  # The reason follows on a separate line.
         return None
     for pattern, kind, template in _LOG_PATTERNS:
         if (found := pattern.search(line)) is not None:
@@ -149,7 +149,7 @@ def parse_agent_problem(line: str) -> AgentProblem | None:
 
 
 def parse_joined_count(line: str) -> int | None:
-    """Return how many members an agent has just joined; None if the line does not say so."""
+    """Return the number of members joined according to a log line, or `None` if the line is not about a join."""
     found = re.search(r"agent: joined: (\d+) nodes", line)
     return int(found.group(1)) if found else None
 
@@ -157,7 +157,7 @@ def parse_joined_count(line: str) -> int | None:
 log = structlog.get_logger("warrener.agent")
 
 LEAVE_TIMEOUT_S = 4.0
-"""How long a planned end may take: the others are told, and pass it on."""
+"""The time allowed for a graceful leave, during which the agent notifies other members and they spread the message."""
 
 _READY_TIMEOUT_S = 10.0
 _EXIT_TIMEOUT_S = 5.0
@@ -167,7 +167,7 @@ _LOG_TAIL_LINES = 5
 
 @dataclass(frozen=True, slots=True)
 class AgentTimeouts:
-    """How long an agent may take, in seconds; tests are less patient."""
+    """Timeouts and intervals for supervising the agent. Tests use shorter values."""
 
     check_interval_s: float = 10.0
     response_timeout_s: float = 5.0
@@ -179,9 +179,12 @@ class AgentTimeouts:
 
 @asynccontextmanager
 async def run_configured_agent(settings: Settings) -> AsyncIterator[Settings]:
-    """Run the agent that the settings ask for, if any; lend settings whose gossip is that agent.
+    """Run a Serf agent if the settings require one, and yield settings whose `gossip` URL points to it.
 
-    Raises InvalidSettings. Leaving takes a few seconds, which are taken from `stop_timeout`.
+    Leaving the pool takes a few seconds, which are subtracted from `stop_timeout` in the yielded settings.
+
+    Raises:
+        InvalidSettingsError: If the agent's settings are invalid.
     """
     if not settings.agent and not settings.join:
         yield settings
@@ -201,7 +204,11 @@ async def run_configured_agent(settings: Settings) -> AsyncIterator[Settings]:
 async def run_agent(
     config: SerfAgentConfig, *, timeouts: AgentTimeouts | None = None, rng: Random | None = None
 ) -> AsyncIterator[SerfAgentSupervisor]:
-    """Run an agent for as long as the context lasts; waits a moment for its first answer. Raises InvalidSettings."""
+    """Run a Serf agent for the duration of the context, first waiting a limited time for it to respond.
+
+    Raises:
+        InvalidSettingsError: If `serf` is not installed, or the agent's directory is unusable or locked.
+    """
     agent = SerfAgentSupervisor(config, find_serf_binary(), timeouts or AgentTimeouts(), rng or SystemRandom())
     with agent.directory.lock():
         running = asyncio.create_task(agent.run(), name="the Serf agent")
@@ -218,7 +225,7 @@ async def run_agent(
 
 
 def find_serf_binary() -> str:
-    """Return the path of the program `serf` on this host; raises InvalidSettings."""
+    """Return the path of the `serf` executable. Raise `InvalidSettingsError` if it is not on the PATH."""
     found = shutil.which("serf")
     if found is None:
         raise InvalidSettingsError(
@@ -229,15 +236,15 @@ def find_serf_binary() -> str:
 
 
 class SerfAgentSupervisor:
-    """One agent and its supervisor; `run` keeps it running."""
+    """Runs a Serf agent as a child process, and restarts it when it fails."""
 
     def __init__(self, config: SerfAgentConfig, binary: str, timeouts: AgentTimeouts, rng: Random) -> None:
         self.config = config
         self.directory = AgentDirectory(config.directory)
         self.ready = asyncio.Event()
-        """Set once the agent has answered."""
+        """Set once the agent has responded for the first time."""
         self.name = ""
-        """The member's name."""
+        """The agent's member name."""
         self._binary = binary
         self._timeouts = timeouts
         self._rng = rng
@@ -247,11 +254,11 @@ class SerfAgentSupervisor:
 
     @property
     def url(self) -> str:
-        """The value of WARRENER_GOSSIP for programs of this host and user."""
+        """The value of `WARRENER_GOSSIP` with which services of the same host and user can reach this agent."""
         return f"agent://{self.directory.path}"
 
     async def run(self) -> None:
-        """Keep the agent running until cancelled; then have it leave."""
+        """Keep the agent running until cancelled, and then make it leave the pool."""
         timeouts = self._timeouts
         backoff = Backoff(self._rng, initial_s=timeouts.initial_backoff_s, max_s=timeouts.max_backoff_s)
         while True:
@@ -263,7 +270,7 @@ class SerfAgentSupervisor:
             await backoff.wait()
 
     async def _run_once(self) -> str:
-        """Run the agent until it ends or must be ended; return the reason."""
+        """Run the agent until it exits or fails its health checks, and return the reason."""
         self._log_tail.clear()
         try:
             child = await self._start()
@@ -287,7 +294,7 @@ class SerfAgentSupervisor:
                 with suppress(ProcessLookupError):
                     child.kill()
             checking.cancel()
-            # The last lines first: a child counts as ended when its output has been read.
+            # Read the remaining output first, because asyncio considers a child finished only after that.
             await asyncio.wait([reading, ending], timeout=_EXIT_TIMEOUT_S)
             reading.cancel()
             ending.cancel()
@@ -306,7 +313,7 @@ class SerfAgentSupervisor:
         child = await asyncio.create_subprocess_exec(
             *_build_pdeathsig_prefix(), self._binary, "agent", f"-config-file={directory.config_path}",
             stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
-            env={"PATH": os.environ.get("PATH", "")},  # the agent gets no secret of the program
+            env={"PATH": os.environ.get("PATH", "")},  # Keep the service's secrets out of the agent's environment.
             cwd=directory.path, start_new_session=True,
         )  # fmt: skip
         directory.write_pid(child.pid)
@@ -316,10 +323,10 @@ class SerfAgentSupervisor:
         )  # fmt: skip
         return child
 
-    # ── whether it lives ─────────────────────────────────────────────────────────────────────────────────────────
+    # Health checks
 
     async def _run_health_checks(self) -> str:
-        """Return when the agent has missed several answers; join the seeds now and then."""
+        """Check the agent and periodically rejoin the seeds. Return once several consecutive checks have failed."""
         timeouts, loop = self._timeouts, asyncio.get_running_loop()
         misses, rejoin_at_s = 0, loop.time() + timeouts.rejoin_interval_s
         first, pause_s = True, 0.05
@@ -337,7 +344,8 @@ class SerfAgentSupervisor:
                         await serf.join(self.config.seeds)
             except SerfError as error:
                 log.debug("the Serf agent did not answer", reason=str(error))
-                # While the agent starts, it does not listen yet. Its end, or a longer silence, is noticed anyway.
+                # A starting agent is not listening yet, so early failures do not count. An exit or a longer silence is
+                # still detected.
                 misses += not first or pause_s >= timeouts.check_interval_s
             pause_s = min(2 * pause_s, timeouts.check_interval_s) if first else timeouts.check_interval_s
         return f"it did not answer {misses} times"
@@ -347,14 +355,14 @@ class SerfAgentSupervisor:
         within = timedelta(seconds=self._timeouts.response_timeout_s)
         return await SerfClient.connect(LOOPBACK, port, auth_key=auth, response_timeout=within)
 
-    # ── what it says ─────────────────────────────────────────────────────────────────────────────────────────────
+    # Log processing
 
     async def _read_log(self, child: asyncio.subprocess.Process) -> None:
         assert child.stdout is not None
         while True:
             try:
                 raw = await child.stdout.readline()
-            except ValueError:  # a line without an end; the next piece begins anew
+            except ValueError:  # The line exceeded the buffer limit. The rest is read as a new line.
                 continue
             if not raw:
                 return
@@ -372,7 +380,7 @@ class SerfAgentSupervisor:
             self._log_problem(problem)
 
     def _log_problem(self, problem: AgentProblem) -> None:
-        """Log a sentence once, and again after ten minutes if it is still true."""
+        """Log a problem once, and again every ten minutes while it persists."""
         now_s = asyncio.get_running_loop().time()
         message, at_s = self._logged_problems.get(problem.kind, ("", float("-inf")))
         if message != problem.message or now_s - at_s > _REPEAT_WARNING_S:
@@ -395,10 +403,10 @@ class SerfAgentSupervisor:
             return found[-1].message
         return f"it ended with {code}; its last words: {self._log_tail[-1] if self._log_tail else 'none'}"
 
-    # ── its end ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # Shutdown
 
     async def _leave(self, child: asyncio.subprocess.Process, ending: asyncio.Task[int]) -> None:
-        """Have the agent tell the others that this end is planned; after a while, end it anyway."""
+        """Make the agent leave the pool gracefully, and terminate it if it does not exit in time."""
         with suppress(SerfError, TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT_S - 1), await self._connect() as serf:
                 await serf.leave()
@@ -412,9 +420,9 @@ class SerfAgentSupervisor:
 
 
 def _build_pdeathsig_prefix() -> list[str]:
-    """Return the means by which a child dies with this process, however that ends.
+    """Return a command prefix that makes a child process die with this process, however this process ends.
 
-    Without it, the next start ends the child.
+    The prefix is empty if `setpriv` is not installed. In that case, the next start kills the leftover agent.
     """
     setpriv = shutil.which("setpriv")
     return [setpriv, "--pdeathsig", "KILL", "--"] if setpriv else []

@@ -1,6 +1,7 @@
-"""The configuration of a Serf agent: its address, its seeds, its key.
+"""Build the configuration of a Serf agent: its address, seeds and encryption key.
 
-Source: the options of `serf agent`, https://github.com/hashicorp/serf/blob/master/docs/agent/options.html.markdown
+The options of `serf agent` are documented at
+https://github.com/hashicorp/serf/blob/master/docs/agent/options.html.markdown
 """
 
 from __future__ import annotations
@@ -20,17 +21,20 @@ from warrener.membership.tags import QUERY_ONLY_TAG, SITE_TAG
 from warrener.messages.signing import read_gossip_key
 
 DEFAULT_GOSSIP_PORT = 7946
-"""Serf's own port, for TCP and UDP."""
+"""Serf's default port, for both TCP and UDP."""
 
 LOOPBACK = "127.0.0.1"
 
 MAX_EVENT_BYTES = 1024
-"""The largest event. A signed configuration with every setting that can change has about 540; a packet holds 1400."""
+"""The maximum size of a user event.
+
+A signed configuration with all live settings takes about 540 bytes, and a gossip packet holds 1400.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class GossipAddress:
-    """The address to gossip on; `host` is an IP address as text."""
+    """An address for gossip traffic. `host` is an IP address."""
 
     host: str
     port: int
@@ -41,7 +45,7 @@ class GossipAddress:
 
 @dataclass(frozen=True, slots=True)
 class SerfAgentConfig:
-    """The plan of an agent. `key` encrypts gossip; `host` begins the member's name."""
+    """The configuration of a Serf agent. `key` encrypts gossip traffic, and `host` is the prefix of the member name."""
 
     bind: GossipAddress
     host: str
@@ -57,7 +61,11 @@ class SerfAgentConfig:
 
 
 async def build_agent_config(settings: Settings) -> SerfAgentConfig:
-    """Make the plan of an agent; raises InvalidSettings, naming the variable."""
+    """Build the agent's configuration from the settings.
+
+    Raises:
+        InvalidSettingsError: If a setting is invalid. The error names the environment variable.
+    """
     if settings.gossip != Settings.model_fields["gossip"].default:
         raise InvalidSettingsError(
             f"WARRENER_{'AGENT' if settings.agent else 'JOIN'} and WARRENER_GOSSIP are both set: the first runs an"
@@ -78,9 +86,14 @@ async def build_agent_config(settings: Settings) -> SerfAgentConfig:
 
 
 async def build_query_agent_config(settings: AgentSettings, member: str, directory: Path) -> SerfAgentConfig:
-    """Make the plan of an agent that only asks the pool of a member; raises InvalidSettings."""
+    """Build the configuration of an agent that joins the pool through `member` only to send queries.
+
+    Raises:
+        InvalidSettingsError: If the address or the gossip key is invalid.
+    """
     seed = await _resolve_address("HOST:PORT", member)
-    bind_host = LOOPBACK if ipaddress.ip_address(seed.host).is_loopback else "0.0.0.0"  # noqa: S104 - UDP answers come here
+    # UDP replies arrive at this address
+    bind_host = LOOPBACK if ipaddress.ip_address(seed.host).is_loopback else "0.0.0.0"  # noqa: S104
     return SerfAgentConfig(
         bind=GossipAddress(bind_host, find_free_port()),
         host=f"find-{settings.host}",
@@ -93,17 +106,22 @@ async def build_query_agent_config(settings: AgentSettings, member: str, directo
 
 
 def parse_seed(text: str) -> str:
-    """Read `host[:port]`; the host is looked up at each join. Raises InvalidSettings."""
+    """Normalize `host[:port]` to `host:port`. The host is not resolved here, because Serf resolves it at each join.
+
+    Raises:
+        InvalidSettingsError: If the text is not a valid address.
+    """
     host, port = _split_host_port("WARRENER_SEEDS", text)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _split_host_port(variable: str, text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":") if not text.endswith("]") else (text, "", "")
-    if not colon or (":" in host and not host.startswith("[")):  # an IPv6 address without a port
+    # There is no port, or the colons belong to an IPv6 address.
+    if not colon or (":" in host and not host.startswith("[")):
         host, port = text, str(DEFAULT_GOSSIP_PORT)
     host = host.removeprefix("[").removesuffix("]")
-    if not host or not port.isdecimal() or not 0 < int(port) < 65_536:  # noqa: PLR2004 - what a port is
+    if not host or not port.isdecimal() or not 0 < int(port) < 65_536:  # noqa: PLR2004 - the range of valid ports
         raise InvalidSettingsError(
             f"{variable}: {text!r} is no address; give host:port, or a host alone for port {DEFAULT_GOSSIP_PORT}"
         )
@@ -122,7 +140,7 @@ async def _resolve_address(variable: str, text: str) -> GossipAddress:
 def render_config_file(
     config: SerfAgentConfig, name: str, *, rpc_port: int, rpc_auth: str, snapshot: Path
 ) -> Mapping[str, Any]:
-    """Write an agent's configuration, in the form of its file."""
+    """Return the contents of the agent's JSON configuration file."""
     return {
         "node_name": name,
         "bind": str(config.bind),
@@ -147,9 +165,9 @@ def render_config_file(
 
 
 def find_free_port() -> int:
-    """Return a port of the loopback that is free now.
+    """Return a port that is currently free on the loopback interface.
 
-    An agent that loses it meanwhile is started again with another one.
+    If another process takes the port before the agent binds it, the agent is restarted with a different one.
     """
     with socket.socket() as probe:
         probe.bind((LOOPBACK, 0))

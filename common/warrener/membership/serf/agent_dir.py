@@ -1,11 +1,13 @@
-"""The folder of an agent of Warrener's own: its name, its configuration, and the URL for programs of the host.
+"""The state directory of a Serf agent that Warrener supervises.
 
-<folder>/lock         held by the program that runs the agent
-<folder>/name         the member's name; it stays, so that a restarted agent is the same member
-<folder>/agent.json   Serf's configuration, new at every start, with its keys
-<folder>/url          serf://key@127.0.0.1:port of the agent that runs now, for `WARRENER_GOSSIP=agent://<folder>`
-<folder>/snapshot     Serf's own: whom it knew, so that it finds back without seeds
-<folder>/pid          the agent's process
+It contains these files:
+
+    lock         Locked by the process that runs the agent.
+    name         The member name. It is kept, so that a restarted agent is the same member.
+    agent.json   Serf's configuration, including its keys. It is rewritten at every start.
+    url          The running agent's `serf://key@127.0.0.1:port`, read for `WARRENER_GOSSIP=agent://<directory>`.
+    snapshot     Serf's list of known members, which lets the agent rejoin without seeds.
+    pid          The agent's process ID.
 """
 
 from __future__ import annotations
@@ -32,14 +34,18 @@ _MAX_FILE_BYTES = 1 << 12
 
 
 class AgentDirectory:
-    """One agent's folder. Failures raise OSError, unless a method says otherwise."""
+    """The state directory of one agent. Methods raise `OSError` on failure unless documented otherwise."""
 
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
 
     @contextmanager
     def lock(self) -> Iterator[None]:
-        """Hold the folder, and make it if needed; raises InvalidSettings if another program's agent lives there."""
+        """Create the directory if necessary, and lock it for the duration of the context.
+
+        Raises:
+            InvalidSettingsError: If the directory is unusable, or another process is already running an agent in it.
+        """
         try:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
             descriptor = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -67,7 +73,7 @@ class AgentDirectory:
         return self.path / "snapshot"
 
     def get_member_name(self, host: str, rng: Random) -> str:
-        """Return the member's name: that of the host, with a suffix that belongs to this folder alone."""
+        """Return the member name, which is the host name plus a random suffix stored in this directory."""
         file = self.path / "name"
         with contextlib.suppress(FileNotFoundError):
             known = _read(file)
@@ -78,7 +84,10 @@ class AgentDirectory:
         return name
 
     def delete_name(self) -> None:
-        """Take a new name at the next start: another member has this one, for example after a copy of the disk."""
+        """Delete the member name, so that the next start generates a new one.
+
+        This is needed if another member has the same name, for example because a disk was cloned.
+        """
         (self.path / "name").unlink(missing_ok=True)
 
     def write_configuration(self, configuration: Mapping[str, Any], url: str) -> None:
@@ -86,7 +95,7 @@ class AgentDirectory:
         _write(self.path / "url", url)
 
     def delete_url(self) -> None:
-        """Remove the address of an agent that has ended: another program may have its port, and would get the key."""
+        """Delete the URL of an agent that has exited. Another process could reuse its port and would receive the key."""
         with contextlib.suppress(OSError):
             (self.path / "url").unlink()
 
@@ -94,7 +103,7 @@ class AgentDirectory:
         _write(self.path / "pid", str(pid))
 
     def kill_leftover_agent(self) -> None:
-        """End the agent of an earlier life of this program that was killed."""
+        """Kill the agent left behind by a previous process that was killed, if it is still running."""
         try:
             pid = int(_read(self.path / "pid"))
             arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
@@ -106,12 +115,12 @@ class AgentDirectory:
 
 
 def read_agent_url(directory: Path) -> str:
-    """Return the URL of the agent that runs in a folder; raises OSError without one."""
+    """Return the URL of the agent running in the directory. Raise `OSError` if there is none."""
     return _read(directory / "url")
 
 
 def _sanitize_host(host: str) -> str:
-    """Return a name that Serf takes. Serf also takes dots, which mean nothing here."""
+    """Convert a host name into a valid Serf member name. Dots are replaced too, although Serf allows them."""
     return re.sub(r"[^A-Za-z0-9-]+", "-", host).strip("-")[:_MAX_HOST_CHARS] or "host"
 
 
@@ -120,7 +129,7 @@ def _read(path: Path) -> str:
 
 
 def _write(path: Path, text: str) -> None:
-    """Replace a file as a whole, readable by its owner only: it may hold keys."""
+    """Replace a file atomically. Only its owner can read it, because it may contain keys."""
     temp_path = path.with_name(f".{path.name}.new")
     temp_path.unlink(missing_ok=True)
     descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

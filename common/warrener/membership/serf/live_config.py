@@ -1,10 +1,9 @@
-"""The configuration that can change while programs run.
+"""Distribute the live configuration, which consists of the settings that can change while services are running.
 
-The program `gossip` spreads it, and every program with an agent follows.
-
-The table in the store is the truth. Its version and values travel in a user event, which may get lost. So the version
-is also in a tag (`cfg`) of the member that spreads it. A program that finds a newer version there asks for it. Events
-and answers are signed, and versions older than the known one are ignored.
+The gossip service broadcasts the configuration, and every service with a Serf agent subscribes to it. The table in the
+database is the source of truth. Its version and values are sent in a Serf user event, which can be lost, so the
+broadcasting member also publishes the version in its `cfg` tag. A service that sees a newer version in that tag queries
+for the values. Events and replies are signed, and outdated versions are ignored.
 """
 
 from __future__ import annotations
@@ -28,10 +27,10 @@ from warrener.messages.base import MessageBody
 from warrener.messages.signing import DispatchSigner, DispatchVerifier, decode_signed, encode_signed
 
 CONFIG_EVENT_NAME = "warrener-config"
-"""The name of the event and of the query."""
+"""The name of both the Serf user event and the Serf query."""
 CONFIG_VERSION_TAG = "cfg"
 POLL_INTERVAL_S = 5.0
-"""How often the table and the tags are read."""
+"""How often the configuration table and the member tags are polled."""
 
 _REPUBLISH_EVERY_ROUNDS = 12
 
@@ -39,7 +38,7 @@ log = structlog.get_logger("warrener.agent")
 
 
 class ConfigBroadcast(MessageBody):
-    """All configured values; for any other setting each program's own value holds."""
+    """All values of the live configuration. For a setting that is not listed, each service uses its local value."""
 
     kind: Literal["configuration/1"] = "configuration/1"
     version: int = Field(ge=0)
@@ -49,7 +48,7 @@ class ConfigBroadcast(MessageBody):
 async def broadcast_config(
     membership: SerfMembership, read: Callable[[], Awaitable[ConfigBroadcast]], signer: DispatchSigner
 ) -> None:
-    """Tell the pool each change of the configuration, until cancelled. `read` may not raise."""
+    """Broadcast each configuration change to the pool until cancelled. `read` must not raise."""
     published = ConfigBroadcast(version=0)
     rounds = 0
 
@@ -72,9 +71,8 @@ async def broadcast_config(
                 if is_newer:
                     log.info("telling the pool a new configuration", version=latest.version)
                     await membership.broadcast_event(CONFIG_EVENT_NAME, encode_signed(latest, signer))
-                if latest.version and (
-                    is_newer or rounds % _REPUBLISH_EVERY_ROUNDS == 0
-                ):  # a restarted agent has lost its tags
+                # Republish the tag periodically, because an agent loses its tags when it restarts.
+                if latest.version and (is_newer or rounds % _REPUBLISH_EVERY_ROUNDS == 0):
                     await membership.set_tags({CONFIG_VERSION_TAG: str(latest.version)})
             except (MembershipUnavailableError, InvalidRequestError) as error:
                 log.warning("the configuration cannot be told; it is tried again", reason=str(error))
@@ -84,7 +82,7 @@ async def broadcast_config(
 
 
 class ConfigSubscriber:
-    """Follows the configuration for one program; `take` gets the values of each newer version."""
+    """Follows the live configuration for one service, calling `on_change` with the values of each newer version."""
 
     def __init__(
         self, membership: SerfMembership, verifier: DispatchVerifier, on_change: Callable[[Mapping[str, str]], None]
@@ -93,7 +91,7 @@ class ConfigSubscriber:
         self.version = 0
 
     async def run(self) -> None:
-        """Follow until cancelled."""
+        """Receive configuration updates until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._consume_events())
             tasks.create_task(self._poll_version())
@@ -119,7 +117,7 @@ class ConfigSubscriber:
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _get_latest_version(self) -> int:
-        """Return the newest version in a tag of a living member."""
+        """Return the highest configuration version in the tags of the live members."""
         tags = [
             member.tags.get(CONFIG_VERSION_TAG, "")
             for member in await self._membership.list_members()

@@ -1,8 +1,8 @@
-"""Gossip through the Serf agent beside this program.
+"""The membership implementation that uses the local Serf agent.
 
-Two connections: a stalled stream would stall the commands of its connection. The agent drops events for a
-slow reader without a sign, so the full picture is fetched every ten seconds, and again after every
-reconnection.
+Commands and event streams use separate connections, because a stalled stream would block the commands on its
+connection. The agent silently drops events for a slow reader, so the full member list is fetched every ten seconds and
+after every reconnection.
 """
 
 from __future__ import annotations
@@ -28,13 +28,16 @@ from warrener.membership.serf.rpc.protocol import CommandRejectedError, KeyRejec
 T = TypeVar("T")
 
 AgentLocator: TypeAlias = Callable[[], tuple[str, int, str | None]]
-"""Finds an agent's RPC address and key; raises GossipUnavailable if there is none now."""
+"""Returns an agent's RPC host, port and key. Raises `MembershipUnavailableError` if no agent is running."""
 
 _MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
 
 
 class SerfMembership(AsyncCloseable):
-    """The pool as one agent sees it. It connects at the first question, and again at the next one after a loss."""
+    """The gossip pool as seen by one Serf agent.
+
+    The connection is opened on first use. If it is lost, the next call reopens it.
+    """
 
     def __init__(
         self,
@@ -56,7 +59,7 @@ class SerfMembership(AsyncCloseable):
 
     @classmethod
     def from_locator(cls, locate: AgentLocator, description: object) -> Self:
-        """Return a gossip whose agent is looked for at every connection; `where` is for people."""
+        """Create an instance that calls `locate` before each connection. `description` names the agent in messages."""
         membership = cls("", 0)
         membership._locate, membership._address = locate, str(description)
         return membership
@@ -69,7 +72,7 @@ class SerfMembership(AsyncCloseable):
 
     async def watch_changes(self) -> AsyncIterator[MembershipChange]:
         loop = asyncio.get_running_loop()
-        # The stream begins before the picture is taken, so no change is missed between the two.
+        # Open the stream before taking the snapshot, so that no change is missed in between.
         async with self._open_stream(*_MEMBER_EVENTS) as (_, events):
             while True:
                 yield MembershipChange(await self.list_members(), is_snapshot=True)
@@ -81,16 +84,17 @@ class SerfMembership(AsyncCloseable):
         return (await self.get_stats()).get("agent", {}).get("name")
 
     async def get_stats(self) -> dict[str, dict[str, str]]:
-        """Return the agent's own figures, by section; raises GossipUnavailable."""
+        """Return the agent's statistics by section. Raise `MembershipUnavailableError` if the agent is unavailable."""
         return await self._run_command(SerfClient.get_stats)
 
     async def get_local_tags(self) -> Mapping[str, str]:
         return (await self.get_stats()).get("tags", {})
 
     async def query(self, name: str, *, within: timedelta = timedelta(seconds=2)) -> Sequence[tuple[str, bytes]]:
-        """Ask the pool; return the members that have heard the query, and the answers.
+        """Send a best-effort query to the pool, and return a (member name, payload) pair for each response.
 
-        Best effort; raises GossipUnavailable.
+        Raises:
+            MembershipUnavailableError: If the agent is unavailable.
         """
         with self._translate_errors():
             client = await self._connect()
@@ -104,23 +108,33 @@ class SerfMembership(AsyncCloseable):
         return [(response.member, response.payload) for response in responses]
 
     async def serve_queries(self, name: str, payload: Callable[[], bytes]) -> None:
-        """Answer the pool's queries of this name until cancelled; raises GossipUnavailable when the agent goes."""
+        """Respond to all queries with this name until cancelled.
+
+        Raises:
+            MembershipUnavailableError: If the agent becomes unavailable.
+        """
         async with self._open_stream(f"query:{name}") as (client, events):
             with self._translate_errors():
                 async for query in events:
                     if isinstance(query, QueryEvent):
-                        with suppress(CommandRejectedError):  # the answer came too late
+                        with suppress(CommandRejectedError):  # The response missed the query's deadline.
                             await client.respond(query, payload())
 
     async def broadcast_event(self, name: str, payload: bytes) -> None:
-        """Send a user event to the pool: best effort.
+        """Send a user event to the pool. Delivery is not guaranteed.
 
-        Raises GossipUnavailable, and Refused if the event is too large.
+        Raises:
+            MembershipUnavailableError: If the agent is unavailable.
+            InvalidRequestError: If the event is too large.
         """
         await self._run_command(lambda serf: serf.send_event(name, payload), rejection_error=InvalidRequestError)
 
     async def iter_events(self, name: str) -> AsyncIterator[bytes]:
-        """Yield the payloads of user events of this name; raises GossipUnavailable when the agent goes."""
+        """Yield the payloads of the user events with this name.
+
+        Raises:
+            MembershipUnavailableError: If the agent becomes unavailable.
+        """
         async with self._open_stream(f"user:{name}") as (_, events):
             with self._translate_errors():
                 async for event in events:
@@ -153,7 +167,7 @@ class SerfMembership(AsyncCloseable):
             except CommandRejectedError:
                 raise
             except SerfError:
-                # A silent agent may hang on this connection only: begin with a fresh one.
+                # The problem may affect only this connection, so use a new one for the next command.
                 await client.close()
                 raise
 
@@ -185,7 +199,7 @@ class SerfMembership(AsyncCloseable):
             await client.close()
 
     async def _wait_for_change(self, events: EventStream, deadline: float) -> MembershipChange | None:
-        """Wait for a change; None when it is time for the full picture."""
+        """Wait for the next change. Return `None` if a full snapshot is due instead."""
         try:
             with self._translate_errors():
                 async with asyncio.timeout_at(deadline):
@@ -214,7 +228,7 @@ def _describe_error(error: SerfError) -> str:
 
 
 def _to_change(event: SerfEvent) -> MembershipChange | None:
-    """Read an event; None asks for the full picture, because only that shows a forgotten member."""
+    """Convert a Serf event to a change. Return `None` to request a snapshot, which alone can show a reaped member."""
     if isinstance(event, MemberEvent) and event.event != "member-reap":
         return MembershipChange(_to_members(event.members), is_snapshot=False)
     return None
@@ -225,5 +239,5 @@ def _to_members(members: Sequence[SerfMember]) -> tuple[Member, ...]:
     return tuple(
         Member(member.name, MemberStatus(member.status), member.address, member.tags)
         for member in members
-        if member.status in known  # `none` is the status of a member that the agent knows by hearsay only
+        if member.status in known  # Skip the status `none`, which marks a member that the agent knows only indirectly.
     )

@@ -1,4 +1,4 @@
-"""The drivers of pools; none uses another."""
+"""Drivers that start and stop the workers of a pool. The drivers are independent of each other."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ from warrener_services.autoscaler.drivers.processes import ProcessDriver, build_
 
 
 def create_driver(name: str, pool: PoolConfig, settings: Settings) -> PoolDriver:
-    """Return the driver that a pool's rule names; raises InvalidSettings for workers that could not start."""
+    """Create the driver that a pool's configuration selects.
+
+    Raises:
+        InvalidSettingsError: If workers could not start with this configuration.
+    """
     drain_timeout_s = pool.patience.total_seconds()
     if pool.compose is not None:
         return ComposeDriver(name, pool.compose, drain_timeout_s=drain_timeout_s)

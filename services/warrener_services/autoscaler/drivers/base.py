@@ -1,13 +1,14 @@
-"""Running a user's command, within a time; a failure has its last words.
+"""The interface of pool drivers, and a helper for running external commands.
 
-A driver starts and stops the workers of one pool.
+A driver starts and stops the workers of one pool. Every implementation guarantees the following:
 
-The promises of an implementation:
-
-* `look` returns the members, also those that an earlier life of this program started; it changes only its memory.
-* `scale` brings the number of working members to `count`; a member that has only just begun may need another call. A
-  superfluous member is drained: it takes no more work, and ends after its last attempt. Meanwhile it counts as leaving.
-* Both raise DriverFailed, with a sentence for people; the caller tries again later. Repeating either does no harm.
+* `list_members` returns all members, including those started by a previous autoscaler process. It does not change the
+  size of the pool.
+* `scale` brings the number of active members to `count`. A member that has only just started may need a second call.
+  Surplus members are drained: they accept no new work, and exit after their last attempt. Until then, they are listed
+  as draining.
+* Both methods are idempotent. On failure, they raise `PoolDriverError` with a readable message, and the caller retries
+  later.
 """
 
 from __future__ import annotations
@@ -26,15 +27,19 @@ from warrener.messages.heartbeats import Heartbeat
 
 
 class PoolDriverError(UnavailableError):
-    """Workers could not be counted, started or stopped."""
+    """A driver failed to count, start or stop workers."""
 
 
 @dataclass(frozen=True, slots=True)
 class PoolMembers:
-    """The members of a pool: how many work, and how many are on their way out.
+    """The members of a pool, as reported by its driver.
 
-    `find_member` returns the name of the member that sent a heartbeat; None if it is not of this pool. `owns_all_workers`: the
-    driver cannot tell its own members from others, so that all workers of the lanes count as its own.
+    Attributes:
+        active: The names of the members that accept work.
+        draining: The names of the members that are finishing their work before they exit.
+        find_member: Returns the name of the member that sent a heartbeat, or `None` if the sender is not in this pool.
+        owns_all_workers: True if the driver cannot identify its own workers. All workers of the pool's task queues then
+            count as members.
     """
 
     active: frozenset[str] = frozenset()
@@ -48,7 +53,10 @@ class PoolMembers:
 
 
 class PoolDriver(Protocol):
-    """The driver of a pool's workers. `lock_name` names a thing that two programs must not drive at once."""
+    """Starts and stops the workers of one pool.
+
+    `lock_name` identifies the resource that the driver manages. Two autoscalers must not manage it at the same time.
+    """
 
     @property
     def lock_name(self) -> str: ...
@@ -56,7 +64,7 @@ class PoolDriver(Protocol):
     async def list_members(self) -> PoolMembers: ...
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
-        """Start or drain members; if there is a choice, those with the least load go first."""
+        """Start or drain members until `count` are active. If possible, drain those with the lowest `load` first."""
         ...
 
 
@@ -65,9 +73,13 @@ _KILL_TIMEOUT_S = 5.0
 
 
 async def run_command(argv: Sequence[str], *, timeout_s: float, directory: Path | None = None) -> str:
-    """Run a command and return its output; raises DriverFailed.
+    """Run a command and return its standard output.
 
-    A command that takes too long, or that is not waited for any more, is killed with all its processes.
+    If the command times out or the caller is cancelled, the command's whole process group is killed.
+
+    Raises:
+        PoolDriverError: If the command cannot be started, times out or fails. The error for a failed command includes
+            the last lines of its standard error.
     """
     command_text = " ".join(argv)[:120]
     try:
@@ -96,9 +108,9 @@ async def run_command(argv: Sequence[str], *, timeout_s: float, directory: Path 
 
 
 async def _kill_process_group(process: asyncio.subprocess.Process) -> None:
-    """Kill a command and its processes, which may hold its output open after its end."""
-    with contextlib.suppress(ProcessLookupError, PermissionError):  # started by sudo, so it is not ours to kill
+    """Kill a command and its child processes, which could otherwise keep its output pipes open."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):  # A command run with sudo cannot be killed.
         os.killpg(process.pid, signal.SIGKILL)
-    with contextlib.suppress(TimeoutError):  # a process outside the command's session still has its output
+    with contextlib.suppress(TimeoutError):  # A process outside the command's session may still hold the pipes.
         async with asyncio.timeout(_KILL_TIMEOUT_S):
             await process.wait()

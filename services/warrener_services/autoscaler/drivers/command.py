@@ -1,4 +1,4 @@
-"""Workers by a user's commands: one gets the number that there should be, the other prints how many there are."""
+"""A driver that runs two user-supplied commands: one sets the number of workers, and the other prints it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ log = structlog.get_logger(__name__)
 
 
 class CommandDriver:
-    """The command chooses how to change the number of workers, and which ones go."""
+    """Delegates scaling to a user-supplied command, which also decides which workers to stop."""
 
     def __init__(self, pool: str, config: CommandDriverConfig) -> None:
         self._pool, self._config = pool, config
@@ -26,7 +26,7 @@ class CommandDriver:
         count = await self._count_workers()
         return PoolMembers(frozenset(f"{self._pool}-{number}" for number in range(count)), owns_all_workers=True)
 
-    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - the contract's
+    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `PoolDriver`
         await self._run(self._config.argv, count)
         log.info("told the command how many workers there should be", pool=self._pool, count=count)
 

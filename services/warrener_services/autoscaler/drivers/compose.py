@@ -1,7 +1,7 @@
-"""Workers as containers of one service of docker compose.
+"""A driver that runs workers as the containers of a Docker Compose service.
 
-Growing is compose's own `--scale`. Shrinking is not: compose would stop the container with the highest number at once.
-So the driver first drains that container, by the signal that drains a worker, and removes it after its end.
+Scaling up uses `docker compose up --scale`. Scaling down does not, because Compose would immediately stop the container
+with the highest number. The driver instead sends that container the drain signal, and removes it after it has exited.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembe
 
 _COMMAND_TIMEOUT_S = 120.0
 _HOST_NAME_CHARS = 12
-"""A container's host name, by default, is the beginning of its id."""
+"""By default, a container's host name is this many leading characters of its ID."""
 _INSPECT_FORMAT = (
     "{{.Id}} {{.State.Running}} {{.State.StartedAt}}"
     ' {{with index .Config.Labels "com.docker.compose.container-number"}}{{.}}{{else}}0{{end}}'
     ' {{eq (index .Config.Labels "com.docker.compose.oneoff") "True"}}'
 )
-"""The last label marks a container of `docker compose run`, which is a person's own."""
+"""The `oneoff` label marks containers that a person started with `docker compose run`. The driver ignores them."""
 
 log = structlog.get_logger(__name__)
 
@@ -34,7 +34,7 @@ class _Container:
     id: str
     running: bool
     started: str
-    """The start of this life of the container, as Docker writes it."""
+    """The time of the container's most recent start, as formatted by Docker."""
     number: int
     one_off: bool
 
@@ -44,12 +44,12 @@ class _Container:
 
 
 class ComposeDriver:
-    """The containers of one service. `patience_s`: how long a draining one may take."""
+    """Manages the containers of one Compose service. `drain_timeout_s` is how long a container may take to drain."""
 
     def __init__(self, pool: str, config: ComposeDriverConfig, *, drain_timeout_s: float) -> None:
         self._pool, self._config, self._drain_timeout_s = pool, config, drain_timeout_s
         self._draining: dict[str, tuple[str, float]] = {}
-        """By container: the start of the life that is to end, and since when it drains."""
+        """Maps the ID of each draining container to its start time and the time at which the drain began."""
 
     @property
     def lock_name(self) -> str:
@@ -72,10 +72,10 @@ class ComposeDriver:
 
         return PoolMembers(working, leaving, find_member)
 
-    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - the contract's
+    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `PoolDriver`
         members = await self.list_members()
         if count > members.count:
-            # Compose counts ended containers: it would start them again, or remove running ones in their place.
+            # Compose counts exited containers too. It would restart them, or remove running containers instead of them.
             await self._remove([container for container in await self._list_containers() if not container.running])
             total = count + len(members.draining)
             await self._run_compose("up", "-d", "--no-recreate", "--scale", f"{self._config.service}={total}",
@@ -84,13 +84,14 @@ class ComposeDriver:
             return
         working = [container for container in await self._list_containers() if container.host in members.active]
         for container in sorted(working, key=lambda container: -container.number)[: members.count - count]:
-            await self._run_docker("update", "--restart=no", container.id)  # it must not start again after its end
+            # The container must not restart after it exits.
+            await self._run_docker("update", "--restart=no", container.id)
             await self._run_docker("kill", "--signal=USR1", container.id)
             self._draining[container.id] = container.started, asyncio.get_running_loop().time()
             log.info("drains a container", pool=self._pool, container=container.host, number=container.number)
 
     def _is_draining(self, container: _Container) -> bool:
-        """Tell whether the container was drained in this life."""
+        """Return whether the container has been sent the drain signal since it last started."""
         return container.id in self._draining and self._draining[container.id][0] == container.started
 
     async def _remove(self, ended: Sequence[_Container]) -> None:
@@ -107,7 +108,7 @@ class ComposeDriver:
     async def _list_containers(self) -> list[_Container]:
         try:
             return await self._inspect_containers()
-        except PoolDriverError:  # one of them may have gone between the two questions
+        except PoolDriverError:  # A container may have been removed between `ps` and `inspect`.
             return await self._inspect_containers()
 
     async def _inspect_containers(self) -> list[_Container]:

@@ -1,10 +1,11 @@
-"""Workers as processes of this host.
+"""A driver that runs workers as local processes.
 
-Each has a number, and three files in the pool's folder: a lock that it holds while it lives, its process id with its
-start time, which it writes itself, and its log. So the next life of this program knows the living processes, whatever
-has happened: a held lock belongs to one, and no second process gets its name.
+Each worker has a number and three files in the pool's directory: a lock file that it holds while it runs, a file with
+its process ID and start time that it writes itself, and its log. A restarted autoscaler can therefore always find the
+running workers: a held lock means that the worker is alive, and no other process is given its name.
 
-The environment of a process: that of `elastic` without the variables of its own, and with those of the rule.
+Workers inherit the autoscaler's environment, without the settings that two services cannot share, and with the
+variables from the pool's configuration added.
 """
 
 from __future__ import annotations
@@ -40,14 +41,14 @@ from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembe
 
 _KILL_AFTER_S = 60.0
 _STARTUP_FAILURE_WINDOW_S = 30.0
-"""A worker that fails within this time has a faulty start, and the next one would fail too."""
+"""A worker that fails within this time counts as a startup failure, which the next worker would probably repeat."""
 _MAX_HOST_CHARS = 24
 _LOG_TAIL_BYTES, _MAX_LOG_LINE_CHARS = 4096, 200
 _PER_PROCESS_FILES = ("pid", "leaving", "stopped", "killed")
-"""The old files that a new process must not find; the last three mark the signals that the former one got."""
+"""The files to delete before a worker number is reused. The last three record the signals sent to the worker."""
 _PID_BYTES = 100
 _MAX_LOG_BYTES = 8 * 1024 * 1024
-# Its own id and start time come first, so that they are right whatever happens to its parent.
+# The child writes its own process ID and start time first, so that they are recorded even if the parent dies.
 _WRAPPER_SCRIPT = (
     'printf "%s %s\\n" "$$" "$(cut -d " " -f 22 /proc/$$/stat)" > "$0.new" && mv "$0.new" "$0" && exec "$@"'
 )
@@ -57,7 +58,7 @@ log = structlog.get_logger(__name__)
 
 
 def build_worker_argv(task_queues: Sequence[str]) -> tuple[str, ...]:
-    """Return the command of a worker of these kinds."""
+    """Return the command that starts a worker for these task queues."""
     serve = (sys.executable, "-m", "warrener_services.cli", "serve")
     if len(task_queues) == 1:
         return (*serve, SERVICE_BY_KIND[task_queues[0]])
@@ -66,7 +67,7 @@ def build_worker_argv(task_queues: Sequence[str]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class _ProcessIdentity:
-    """A process by its id and the time when it started: another one with the same id started at another time."""
+    """Identifies a process by its ID and start time. The start time protects against reuse of the ID."""
 
     pid: int
     started: str
@@ -78,14 +79,14 @@ class _ProcessIdentity:
 
 @dataclass(frozen=True, slots=True)
 class _ChildProcess:
-    """A process that this life of the program started."""
+    """A worker that the current autoscaler process started."""
 
     number: int
     started_s: float
 
 
 class ProcessDriver:
-    """The processes of one pool. `environment` is theirs, and each one's name is added to it."""
+    """Manages the worker processes of one pool. Each process gets `environment` plus its own worker name."""
 
     def __init__(
         self,
@@ -101,7 +102,8 @@ class ProcessDriver:
         self._environment, self._drain_timeout_s = environment, drain_timeout_s
         self._children: dict[int, _ChildProcess] = {}
         self._signalled: set[int] = set()
-        """Children that were told to end: their marks are gone once another child has their number."""
+        """The IDs of children that have been signalled. Their marker files disappear if a new child reuses the number.
+        """
 
     @property
     def lock_name(self) -> str:
@@ -131,19 +133,19 @@ class ProcessDriver:
         except OSError as error:
             raise PoolDriverError(f"{self._argv[0]} cannot be started or stopped: {error.strerror or error}") from error
 
-    # ── one process ──────────────────────────────────────────────────────────────────────────────────────────────
+    # Managing a single process
 
     def _start(self, number: int) -> None:
         lock = self._try_lock(number)
         if lock is None:
-            return  # another program was quicker
+            return  # Another process took this number first.
         try:
             for kind in _PER_PROCESS_FILES:
                 self._get_path(number, kind).unlink(missing_ok=True)
             self._rotate_log(self._get_path(number, "log"))
             wrapped = ["/bin/sh", "-c", _WRAPPER_SCRIPT, str(self._get_path(number, "pid")), *self._argv]
             environment = {**self._environment, "WARRENER_WORKER": self._get_worker_name(number)}
-            os.set_inheritable(lock, True)  # the child holds it from now on, whatever happens to us
+            os.set_inheritable(lock, True)  # The child inherits the lock, and keeps it even if the autoscaler dies.
             with open_directory(self._directory) as directory:
                 log_fd = open_for_append(self._get_path(number, "log").name, dir_fd=directory)
             try:
@@ -167,9 +169,9 @@ class ProcessDriver:
             log.info("drains a worker", pool=self._pool, worker=self._get_worker_name(number))
 
     def _stop_overdue(self, leaving: Sequence[int]) -> None:
-        """Stop processes that drain for longer than the patience, and kill those that do not stop.
+        """Terminate workers that exceed the drain timeout, and kill those that still do not exit.
 
-        Each signal is sent once, because a second one to stop ends a worker at once.
+        Each signal is sent only once, because a second SIGTERM makes a worker exit immediately.
         """
         for number in leaving:
             with contextlib.suppress(OSError):
@@ -186,10 +188,10 @@ class ProcessDriver:
                     )
 
     def _send_signal_once(self, number: int, marker: str, signal_number: int) -> bool:
-        """Send a process a signal, once in its life; return whether it was sent now."""
+        """Send a signal to a worker unless it has already received it. Return whether this call sent it."""
         identity, path = self._read_identity(number), self._get_path(number, marker)
         if identity is None or not identity.is_alive or path.exists():
-            return False  # the process has not begun yet, or has just ended, or has the signal
+            return False  # The process has not started yet, has just exited, or already got the signal.
         path.touch(mode=0o600)
         if identity.pid in self._children:
             self._signalled.add(identity.pid)
@@ -197,24 +199,24 @@ class ProcessDriver:
         return True
 
     def _get_signal_age_s(self, number: int, marker: str) -> float:
-        """Return how long ago a process got a signal, by its mark."""
+        """Return the seconds since a signal was sent, based on its marker file, or `-inf` if it was not sent."""
         try:
             return get_filesystem_time_s(self._directory) - self._get_path(number, marker).stat().st_mtime
         except FileNotFoundError:
             return float("-inf")
 
     def _reap(self) -> None:
-        """Forget the children that have ended; raises DriverFailed if one failed soon after its start."""
+        """Reap the children that have exited. Raise `PoolDriverError` if one failed shortly after starting."""
         failed = [failure for pid in list(self._children) if (failure := self._reap_child(pid)) is not None]
         if failed:
             raise PoolDriverError(failed[0])
 
     def _reap_child(self, pid: int) -> str | None:
-        """Forget a child if it has ended; return the failure if it ended too soon."""
+        """Reap a child if it has exited. Return an error message if it failed shortly after starting."""
         try:
             ended, status = os.waitpid(pid, os.WNOHANG)
         except ChildProcessError:
-            ended, status = pid, 0  # another waiter has the exit code
+            ended, status = pid, 0  # Something else has already reaped the child, so its exit code is unknown.
         if not ended:
             return None
         child, was_signalled = self._children.pop(pid), pid in self._signalled
@@ -233,10 +235,10 @@ class ProcessDriver:
             f" {_read_last_line(log_path)}"
         )
 
-    # ── files ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Worker files
 
     def _list_live_numbers(self) -> Iterator[int]:
-        """Yield the numbers of living processes."""
+        """Yield the numbers of the running workers."""
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         for path in sorted(self._directory.iterdir()):
             match = _LOCK_FILE_PATTERN.fullmatch(path.name)
@@ -253,7 +255,7 @@ class ProcessDriver:
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
     def _try_lock(self, number: int) -> int | None:
-        """Return the open lock of a number, now ours; None if a process holds it."""
+        """Acquire the lock for a worker number and return its descriptor, or `None` if another process holds it."""
         lock = os.open(self._get_path(number, "lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -270,7 +272,7 @@ class ProcessDriver:
             return None
 
     def _rotate_log(self, path: Path) -> None:
-        """Keep one earlier log beside a new one if it has grown large."""
+        """Rotate the log if it has grown too large, keeping one older file."""
         with contextlib.suppress(FileNotFoundError):
             if path.stat().st_size > _MAX_LOG_BYTES:
                 path.replace(path.with_suffix(".log.1"))
@@ -283,7 +285,7 @@ class ProcessDriver:
 
 
 def _shorten_host_name(host: str) -> str:
-    """Return the part of a host's name for a worker's name: short, but different for each host."""
+    """Return a short form of a host name for use in worker names. A hash keeps truncated names distinct."""
     plain = re.sub(r"[^a-z0-9]+", "-", host.lower()).strip("-") or "host"
     if len(plain) <= _MAX_HOST_CHARS:
         return plain
@@ -292,14 +294,14 @@ def _shorten_host_name(host: str) -> str:
 
 
 def _find_member(heartbeat: Heartbeat, names: frozenset[str]) -> str | None:
-    """Return the process that sent a heartbeat; a worker of several kinds puts the kind before its name."""
+    """Return the name of the process that sent a heartbeat. A multi-kind worker prefixes its name with the kind."""
     kinds = [heartbeat.task_kind.value, *(f"call-{app}" for app in heartbeat.apps)]
     candidates = [heartbeat.worker, *(heartbeat.worker.removeprefix(f"{kind}-") for kind in kinds)]
     return next((name for name in candidates if name in names), None)
 
 
 def _read_last_line(path: Path) -> str:
-    """Return the last line of a log."""
+    """Return the last non-empty line of a log file."""
     try:
         with open_regular_file(path) as file:
             file.seek(max(0, path.stat().st_size - _LOG_TAIL_BYTES))
@@ -310,7 +312,7 @@ def _read_last_line(path: Path) -> str:
 
 
 def _read_start_time(pid: int) -> str | None:
-    """Return the start of a process, in the kernel's ticks; None if only its remains are there."""
+    """Return a process's start time in clock ticks, or `None` if the process is gone or is a zombie."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
     except OSError:
@@ -324,15 +326,16 @@ _UNSHARED_VARIABLES = frozenset(
     for name in ("HEALTH", "WORKER", "AGENT", "AGENT_ADVERTISE", "SEEDS", "JOIN")
     for suffix in ("", FILE_SUFFIX)
 )
-"""Settings that two programs of a host cannot share: above all the agent's folder and port."""
+"""Settings that two services on one host cannot share, in particular the Serf agent's directory and port."""
 _DISCOVERED_SETTINGS = ("broker", "store", "gateway")
-"""Settings that gossip may have told, if they are not set."""
+"""Settings that may have been discovered through gossip if they were not set explicitly."""
 
 
 def build_worker_env(inherited: Mapping[str, str], settings: Settings, pool: PoolConfig) -> dict[str, str]:
-    """Return the environment of a pool's processes, but for their names.
+    """Return the environment for a pool's workers, except for their individual names.
 
-    `settings` are those of `elastic`. The processes share its agent, and the addresses that WARRENER_JOIN has found.
+    `settings` are the autoscaler's settings. The workers share its Serf agent, and the addresses that it discovered
+    through `WARRENER_JOIN`.
     """
     assert pool.processes is not None
     overrides = {"WARRENER_SLOTS": str(pool.slots or settings.slots), "WARRENER_SITE": pool.site or settings.site}
@@ -348,7 +351,7 @@ def build_worker_env(inherited: Mapping[str, str], settings: Settings, pool: Poo
 
 
 def _merge_env(base: Mapping[str, str], overrides: Mapping[str, str]) -> dict[str, str]:
-    """Lay variables over others; a setting also replaces the same one in a file, and the other way round."""
+    """Merge `overrides` into `base`. Overriding a setting also removes its `_FILE` variant, and vice versa."""
     hidden = {_get_counterpart_variable(name) for name in overrides if name.startswith(_PREFIX)}
     return {name: value for name, value in base.items() if name not in hidden} | dict(overrides)
 

@@ -1,11 +1,11 @@
-"""An asyncio client of Serf's RPC protocol, usable without the rest of Warrener.
+"""An asyncio client for Serf's RPC protocol. It does not depend on the rest of Warrener.
 
     async with await SerfClient.connect("127.0.0.1", 7373, auth_key="…") as serf:
-        print(await serf.members())
+        print(await serf.list_members())
         async for event in await serf.stream("member-failed"):
             ...
 
-The protocol: https://github.com/hashicorp/serf/blob/master/docs/agent/rpc.html.markdown
+The protocol is documented at https://github.com/hashicorp/serf/blob/master/docs/agent/rpc.html.markdown
 """
 
 from warrener.membership.serf.rpc.client import EventStream, LogStream, QueryReplyStream, SerfClient

@@ -1,13 +1,12 @@
-"""A connection to a Serf agent.
+"""The Serf RPC client and its streams of events, log lines and query replies.
 
-Answers and stream records share the socket. One task reads it and only sorts: an answer goes to the call with its Seq,
-a record to the stream with its Seq. A Seq is never used twice, so late answers for a call that gave up are dropped.
+Responses and stream records share one socket. A single task reads the socket and routes each item by its sequence
+number (`Seq`) to the pending call or open stream. Sequence numbers are never reused, so a late response to a call that
+has timed out is dropped.
 
-The agent gives a slow reader 512 events of grace and then drops events without a sign in the stream, and a stalled
-stream stalls the commands of its connection. A program that needs both for long opens two connections, and takes a full
-picture now and then.
-
-The records of one Seq after its answer: events, lines of a log, answers to a query.
+The agent buffers 512 events for a slow reader and then drops events silently. A stalled stream also blocks the commands
+on its connection. A long-running client that needs both streams and commands should therefore open two connections, and
+fetch the full member list periodically.
 """
 
 from __future__ import annotations
@@ -61,10 +60,10 @@ _MAX_BUFFERED_RECORDS = 65_536
 
 
 class RecordStream(ABC, Generic[T]):
-    """The records of one stream; iterate over it, in one task at a time.
+    """An async iterator over the records of one stream. Only one task may iterate at a time.
 
-    Waiting for the next record may be cancelled without losing one. Iteration raises SerfError when the
-    connection is lost or the stream overruns, and ends quietly after `stop`.
+    Cancelling the wait for the next record does not lose a record. Iteration raises `SerfError` if the connection is
+    lost or the buffer overflows, and ends normally after `SerfClient.stop`.
     """
 
     def __init__(self, seq: int) -> None:
@@ -86,15 +85,19 @@ class RecordStream(ABC, Generic[T]):
 
     @property
     def ended(self) -> bool:
-        """Tell whether the stream has ended; records that have come may still wait."""
+        """Whether the stream has ended. Records that were already received may still be buffered."""
         return self._end is not None
 
     @abstractmethod
     def handle_body(self, body: ResponseBody) -> None:
-        """Read a record; only the reader of the connection calls this. Raises MalformedAnswer."""
+        """Parse and buffer a record. Only the connection's reader task calls this.
+
+        Raises:
+            SerfProtocolError: If the record is malformed.
+        """
 
     def put(self, record: T) -> None:
-        """Add a record; only the reader of the connection calls this."""
+        """Buffer a record. Only the connection's reader task calls this."""
         if len(self._records) >= _MAX_BUFFERED_RECORDS:
             self.end(
                 StreamOverflowError(f"{_MAX_BUFFERED_RECORDS} Serf events wait unread; take a full picture, start anew")
@@ -104,38 +107,38 @@ class RecordStream(ABC, Generic[T]):
             self._changed.set()
 
     def end(self, reason: SerfError | None = None) -> None:
-        """End the iteration after the waiting records; only the client calls this."""
+        """End the iteration after the buffered records. Only the client calls this."""
         if self._end is None:
             self._end = reason or StopAsyncIteration()
             self._changed.set()
 
 
 class EventStream(RecordStream[SerfEvent]):
-    """Events, as `stream` asked for them."""
+    """The events requested with `SerfClient.stream`."""
 
     def handle_body(self, body: ResponseBody) -> None:
         self.put(parse_event(body))
 
 
 class LogStream(RecordStream[str]):
-    """Lines of the agent's log, as `monitor` asked for them."""
+    """The agent's log lines requested with `SerfClient.monitor`."""
 
     def handle_body(self, body: ResponseBody) -> None:
         self.put(parse_log_line(body))
 
 
 class QueryReplyStream(RecordStream[QueryReply]):
-    """The members' answers to a query. Ends quietly when the query's time is over."""
+    """The members' replies to a query. Iteration ends normally at the query's deadline."""
 
     def handle_body(self, body: ResponseBody) -> None:
         record = parse_query_record(body)
         if isinstance(record, QueryDone):
             self.end()
-        elif record.member:  # at the end an agent may send many empty answers before it says that the time is over
+        elif record.member:  # At the deadline, an agent may send many empty replies before the `done` record.
             self.put(record)
 
     async def collect(self) -> tuple[tuple[QueryAck, ...], tuple[QueryResponse, ...]]:
-        """Wait until the query's time is over; return the members that have heard it, and the answers."""
+        """Wait until the query's deadline, and return the acknowledgements and the responses."""
         records = [record async for record in self]
         return (
             tuple(record for record in records if isinstance(record, QueryAck)),
@@ -145,7 +148,7 @@ class QueryReplyStream(RecordStream[QueryReply]):
 
 _CHUNK_BYTES = 64 * 1024
 _POOL_TIMEOUT_S = 30.0
-"""The least time for commands that the agent answers only after it has asked others."""
+"""The minimum timeout for commands that the agent answers only after contacting other members."""
 _EMPTY_BODY = ResponseBody({})
 _NS_PER_S = 1_000_000_000
 
@@ -160,7 +163,10 @@ class _PendingCall:
 
 
 class SerfClient:
-    """A connection, made by `connect`. Awaited calls raise SerfError, and none waits for ever."""
+    """A connection to a Serf agent. Create it with `connect`.
+
+    Every call has a timeout, and raises `SerfError` on failure.
+    """
 
     def __init__(
         self, address: str, streams: tuple[asyncio.StreamReader, asyncio.StreamWriter], timeout_s: float
@@ -184,7 +190,7 @@ class SerfClient:
         auth_key: str | None = None,
         response_timeout: timedelta = timedelta(seconds=5),
     ) -> Self:
-        """Connect and show the key, if there is one; `answer_within` holds for each step and call."""
+        """Connect to an agent, and authenticate if a key is given. `response_timeout` applies to each step and call."""
         address = f"{host}:{port}"
         timeout_s = response_timeout.total_seconds()
         try:
@@ -215,7 +221,7 @@ class SerfClient:
 
     @property
     def is_closed(self) -> bool:
-        """Tell whether the connection is gone, so that every call would raise."""
+        """Whether the connection is closed, in which case every call raises an error."""
         return self._close_reason is not None
 
     async def list_members(self) -> tuple[SerfMember, ...]:
@@ -224,43 +230,56 @@ class SerfClient:
     async def list_members_filtered(
         self, *, tags: Mapping[str, str] | None = None, status: str = "", name: str = ""
     ) -> tuple[SerfMember, ...]:
-        """Return the members that match all of these regular expressions, each against a whole value."""
+        """Return the members that match all filters. Each filter is a regular expression for the whole value."""
         body = {"Tags": dict(tags or {}), "Status": status, "Name": name}
         return parse_members(await self._request("members-filtered", body, has_body=True))
 
     async def set_tags(self, values: Mapping[str, str], *, delete: Iterable[str] = ()) -> None:
-        """Set and remove tags of the agent's own member; all its tags together have at most 512 bytes."""
+        """Set and delete tags of the agent's own member. Its tags may total at most 512 bytes."""
         await self._request("tags", {"Tags": dict(values), "DeleteTags": list(delete)})
 
     async def join(self, addresses: Iterable[str], *, replay: bool = False) -> int:
-        """Join pools through these members; return how many could be reached, CommandRejected if none."""
+        """Join a pool through the members at these addresses, and return how many of them were reached.
+
+        Raises:
+            CommandRejectedError: If no member could be reached.
+        """
         body = {"Existing": list(addresses), "Replay": replay}
         response = await self._request("join", body, has_body=True, min_timeout_s=_POOL_TIMEOUT_S)
         count = response.fields.get(b"Num")
         return count if isinstance(count, int) else 0
 
     async def leave(self) -> None:
-        """Let the agent leave its pool and end; the connection goes with it."""
+        """Make the agent leave its pool and exit, which also closes the connection."""
         await self._request("leave", min_timeout_s=_POOL_TIMEOUT_S)
 
     async def force_leave(self, name: str) -> None:
-        """Declare a failed member to have left."""
+        """Mark a failed member as having left."""
         await self._request("force-leave", {"Node": name})
 
     async def send_event(self, name: str, payload: bytes = b"", *, coalesce: bool = False) -> None:
-        """Send a user event: best effort, at most once. With `coalesce` only the latest of a name arrives."""
+        """Send a user event, which is delivered at most once.
+
+        With `coalesce`, only the latest of several events with the same name is delivered.
+        """
         await self._request("event", {"Name": name, "Payload": payload, "Coalesce": coalesce})
 
     async def get_stats(self) -> dict[str, dict[str, str]]:
-        """Return the agent's figures by section; its own name is at `["agent"]["name"]`."""
+        """Return the agent's statistics by section. The agent's own name is at `["agent"]["name"]`."""
         return parse_stats(await self._request("stats", has_body=True))
 
     async def stream(self, *types: str) -> EventStream:
-        """Begin a stream of these event types: `member-failed`, `user`, `user:deploy`, …; none: all."""
+        """Open a stream of events of the given types, or of all types if none is given.
+
+        Examples of types are `member-failed`, `user` and `user:deploy`.
+        """
         return await self._open_stream(EventStream(next(self._seqs)), "stream", {"Type": ",".join(types) or "*"})
 
     async def monitor(self, level: str = "INFO") -> LogStream:
-        """Follow the agent's log from this level on; the last lines come first. One at a time on a connection."""
+        """Stream the agent's log at this level and above, starting with its most recent lines.
+
+        A connection can have only one log stream at a time.
+        """
         return await self._open_stream(LogStream(next(self._seqs)), "monitor", {"LogLevel": level})
 
     async def query(
@@ -273,9 +292,15 @@ class SerfClient:
         ack: bool = False,
         within: timedelta | None = None,
     ) -> QueryReplyStream:
-        """Ask the members, or those of these names and tags (regular expressions); best effort, like events.
+        """Send a query to the members and return the stream of replies. As with events, delivery is not guaranteed.
 
-        Name and payload have 1024 bytes together. Without `within` the agent chooses by the size of the pool.
+        Args:
+            name: The name of the query.
+            payload: The query's payload. The name and the payload may total at most 1024 bytes.
+            nodes: If given, only the members with these names are queried.
+            tags: If given, only the members whose tags match these regular expressions are queried.
+            ack: Whether members should acknowledge that they received the query.
+            within: How long to wait for replies. By default, the agent chooses a time based on the size of the pool.
         """
         body = {
             "FilterNodes": list(nodes),
@@ -289,27 +314,31 @@ class SerfClient:
         return await self._open_stream(QueryReplyStream(next(self._seqs)), "query", body)
 
     async def respond(self, query: QueryEvent, payload: bytes) -> None:
-        """Answer a query of the stream, once, in its time; an answer has 1024 bytes."""
+        """Respond to a query from an event stream, once and before its deadline, with at most 1024 bytes."""
         await self._request("respond", {"ID": query.id, "Payload": payload})
 
     async def get_coordinate(self, name: str) -> Coordinate | None:
-        """Return a member's place in the space of round-trip times; None if that is unknown."""
+        """Return a member's network coordinate, or `None` if it is unknown."""
         return parse_coordinate(await self._request("get-coordinate", {"Node": name}, has_body=True))
 
     async def install_key(self, key: str) -> KeyReport:
-        """Let every member also read messages under this key, base 64. Raises CommandRejected if one fails."""
+        """Install a base64-encoded key on all members, so that they can also decrypt messages with it.
+
+        Raises:
+            CommandRejectedError: If any member fails to install the key.
+        """
         return await self._run_key_command("install-key", key)
 
     async def use_key(self, key: str) -> KeyReport:
-        """Let every member write with this key, which must be installed everywhere."""
+        """Make all members encrypt with this key, which must already be installed on all of them."""
         return await self._run_key_command("use-key", key)
 
     async def remove_key(self, key: str) -> KeyReport:
-        """Let every member forget this key, which must not be in use."""
+        """Remove a key from all members. It must not be the key that is used for encryption."""
         return await self._run_key_command("remove-key", key)
 
     async def list_keys(self) -> KeyReport:
-        """Return the keys of all members: a program that may ask this agent may read them."""
+        """Return the encryption keys of all members. Any client with RPC access to this agent can read them."""
         return await self._run_key_command("list-keys")
 
     async def _run_key_command(self, command: str, key: str | None = None) -> KeyReport:
@@ -326,14 +355,17 @@ class SerfClient:
         return stream
 
     async def stop(self, seq: int) -> None:
-        """End the stream of this Seq."""
+        """Stop the stream with this sequence number."""
         stream = self._streams.pop(seq, None)
         if stream is not None:
             stream.end()
         await self._request("stop", {"Stop": seq})
 
     async def close(self) -> None:
-        """Drop the connection; calls and streams end with ConnectionLost. Closing twice does nothing."""
+        """Close the connection. Closing it again has no effect.
+
+        Pending calls and open streams fail with `SerfConnectionError`.
+        """
         self._fail(SerfConnectionError(f"the connection to the Serf agent at {self._address} was closed here"))
         self._read_task.cancel()
         self._writer.close()
@@ -383,7 +415,7 @@ class SerfClient:
         except SerfProtocolError as error:
             self._fail(error)
         finally:
-            # However the reading ended: no call may wait for it any more.
+            # Whatever ended the reading, no call may be left waiting for a response.
             self._fail(SerfConnectionError(f"the answers of the Serf agent at {self._address} are no longer read"))
             self._writer.close()
 
@@ -394,14 +426,14 @@ class SerfClient:
         self._header_seq = part.seq
         call = self._calls.get(part.seq)
         if call is None:
-            return  # of a stream, whose body follows, or of a call that gave up
+            return  # The header belongs to a stream (its body follows) or to an abandoned call.
         if part.error:
             self._resolve_call(part.seq, build_rejection_error(call.command, part.error))
         elif not call.has_body:
             self._resolve_call(part.seq, _EMPTY_BODY)
 
     def _route_body(self, body: ResponseBody) -> None:
-        """Give a body to the call or stream of the header before it; drop it if that one gave up."""
+        """Pass a body to the call or stream named in the preceding header, or drop it if that was abandoned."""
         seq, self._header_seq = self._header_seq, None
         if seq is None:
             return
@@ -413,7 +445,8 @@ class SerfClient:
                 del self._streams[seq]
 
     def _resolve_call(self, seq: int, outcome: ResponseBody | SerfError) -> None:
-        # Remove the call at once, and not when its caller wakes: the next header with this Seq belongs to its stream.
+        # Remove the call now rather than when its caller wakes up, because the next header with this sequence number
+        # belongs to the call's stream.
         response = self._calls.pop(seq).response
         if response.done():
             return
@@ -434,6 +467,6 @@ class SerfClient:
 
 
 def _discard_future(response: asyncio.Future[ResponseBody]) -> None:
-    """Give up an answer. A failure in it counts as seen, because the caller has got another one."""
+    """Discard a response future. Its exception, if any, is marked as retrieved because the caller got another one."""
     if not response.cancel() and not response.cancelled():
         response.exception()

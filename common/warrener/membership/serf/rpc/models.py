@@ -1,4 +1,7 @@
-"""The bodies of answers and stream records: members and events."""
+"""Models and parsers for the bodies of Serf RPC responses and stream records.
+
+Every parser raises `SerfProtocolError` if the body is malformed.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ from warrener.membership.serf.rpc.protocol import ResponseBody, SerfProtocolErro
 
 @dataclass(frozen=True, slots=True)
 class SerfMember:
-    """One member; `status` is one of none, alive, leaving, left, failed. `host` is an IP address as text."""
+    """A member as reported by Serf.
+
+    `host` is an IP address. `status` is `none`, `alive`, `leaving`, `left` or `failed`.
+    """
 
     name: str
     host: str
@@ -27,7 +33,10 @@ class SerfMember:
 
 @dataclass(frozen=True, slots=True)
 class MemberEvent:
-    """`event` is member-join, member-leave, member-failed, member-update or member-reap."""
+    """A change in membership.
+
+    `event` is `member-join`, `member-leave`, `member-failed`, `member-update` or `member-reap`.
+    """
 
     event: str
     members: tuple[SerfMember, ...]
@@ -35,7 +44,7 @@ class MemberEvent:
 
 @dataclass(frozen=True, slots=True)
 class UserEvent:
-    """A user event; `ltime` is its Lamport time."""
+    """A user event. `ltime` is its Lamport timestamp."""
 
     name: str
     payload: bytes
@@ -45,7 +54,7 @@ class UserEvent:
 
 @dataclass(frozen=True, slots=True)
 class QueryEvent:
-    """A query that was asked; `id` is this agent's, for the answer."""
+    """An incoming query. `id` is assigned by the local agent and is needed to respond."""
 
     id: int
     name: str
@@ -55,7 +64,7 @@ class QueryEvent:
 
 @dataclass(frozen=True, slots=True)
 class OtherEvent:
-    """A record of a type that this package does not read."""
+    """An event of a type that this package does not parse."""
 
     event: str
 
@@ -65,14 +74,14 @@ SerfEvent: TypeAlias = MemberEvent | UserEvent | QueryEvent | OtherEvent
 
 @dataclass(frozen=True, slots=True)
 class QueryAck:
-    """A member has heard the query."""
+    """A member's acknowledgement that it received a query."""
 
     member: str
 
 
 @dataclass(frozen=True, slots=True)
 class QueryResponse:
-    """A member's answer."""
+    """A member's response to a query."""
 
     member: str
     payload: bytes
@@ -80,7 +89,7 @@ class QueryResponse:
 
 @dataclass(frozen=True, slots=True)
 class QueryDone:
-    """The time of the query is over."""
+    """The record that marks the end of a query, sent at its deadline."""
 
 
 QueryReply: TypeAlias = QueryAck | QueryResponse
@@ -88,7 +97,10 @@ QueryReply: TypeAlias = QueryAck | QueryResponse
 
 @dataclass(frozen=True, slots=True)
 class Coordinate:
-    """A place in the space of round-trip times (https://www.serf.io/docs/internals/coordinates.html); in seconds."""
+    """A network coordinate for estimating round-trip times, in seconds.
+
+    See https://www.serf.io/docs/internals/coordinates.html.
+    """
 
     vector: tuple[float, ...]
     height: float
@@ -98,9 +110,9 @@ class Coordinate:
 
 @dataclass(frozen=True, slots=True)
 class KeyReport:
-    """The answers of members to a command about keys.
+    """The combined responses of the members to a key management command.
 
-    `keys`: how many members have each key; `messages`: the complaints by member.
+    `keys` maps each key to the number of members that have it. `messages` maps member names to their error messages.
     """
 
     members: int
@@ -111,15 +123,15 @@ class KeyReport:
 
 
 def parse_members(body: ResponseBody) -> tuple[SerfMember, ...]:
-    """Read the members of an answer or record; raises MalformedAnswer."""
-    listed = body.fields.get(b"Members") or []  # an agent writes an empty list as nil
+    """Parse the member list of a response or stream record."""
+    listed = body.fields.get(b"Members") or []  # The agent encodes an empty list as nil.
     if not isinstance(listed, list):
         raise SerfProtocolError("the Serf agent sent Members that are no list")
     return tuple(_parse_member(fields) for fields in listed)
 
 
 def parse_event(body: ResponseBody) -> SerfEvent:
-    """Read a record of a stream; raises MalformedAnswer."""
+    """Parse a record of an event stream."""
     event = decode_text(body.fields.get(b"Event"))
     if event.startswith("member-"):
         return MemberEvent(event, parse_members(body))
@@ -141,12 +153,12 @@ def parse_event(body: ResponseBody) -> SerfEvent:
 
 
 def parse_log_line(body: ResponseBody) -> str:
-    """Read a line of the agent's log; raises MalformedAnswer."""
+    """Parse a record of a log stream."""
     return decode_text(body.fields.get(b"Log"))
 
 
 def parse_query_record(body: ResponseBody) -> QueryReply | QueryDone:
-    """Read a record of a query; raises MalformedAnswer."""
+    """Parse a record of a query's reply stream."""
     match decode_text(body.fields.get(b"Type")):
         case "ack":
             return QueryAck(decode_text(body.fields.get(b"From")))
@@ -159,7 +171,7 @@ def parse_query_record(body: ResponseBody) -> QueryReply | QueryDone:
 
 
 def parse_coordinate(body: ResponseBody) -> Coordinate | None:
-    """Read the answer of `get-coordinate`; raises MalformedAnswer."""
+    """Parse the response to `get-coordinate`. Return `None` if the coordinate is unknown."""
     if not body.fields.get(b"Ok"):
         return None
     fields = body.fields.get(b"Coord")
@@ -174,7 +186,7 @@ def parse_coordinate(body: ResponseBody) -> Coordinate | None:
 
 
 def parse_key_report(body: ResponseBody) -> KeyReport:
-    """Read the answer to a command about keys; raises MalformedAnswer."""
+    """Parse the response to a key management command."""
     keys = body.fields.get(b"Keys") or {}
     if not isinstance(keys, dict):
         raise SerfProtocolError("the Serf agent sent Keys that are no map")
@@ -188,7 +200,7 @@ def parse_key_report(body: ResponseBody) -> KeyReport:
 
 
 def parse_stats(body: ResponseBody) -> dict[str, dict[str, str]]:
-    """Read the sections of `stats`; raises MalformedAnswer."""
+    """Parse the response to `stats` into its sections."""
     return {decode_text(name): _parse_string_map(section) for name, section in body.fields.items()}
 
 
@@ -208,7 +220,7 @@ def _parse_ip(raw: Any) -> str:
     if not isinstance(raw, bytes) or len(raw) not in (4, 16):
         return ""
     address = ipaddress.ip_address(raw)
-    # Go writes an IPv4 address in 4 or in 16 bytes, as it happens to have it.
+    # Go encodes an IPv4 address in either 4 or 16 bytes, depending on how it is stored.
     mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
     return str(mapped or address)
 

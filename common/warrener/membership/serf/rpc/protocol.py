@@ -1,22 +1,23 @@
-"""Serf's RPC protocol as bytes: MessagePack objects one after another, without frames; no I/O in here.
+"""The wire format and the errors of Serf's RPC protocol. This module does no I/O.
 
-A request is a header {Command, Seq} and, for some commands, a body. An answer is a header {Seq, Error} and sometimes a
-body. The header does not say whether a body follows, and the command does not always tell either: a failed `join` has
-one, a `join` refused for want of a key has none. But no body has both fields of a header. So the shape of an object
-tells the two apart, and a body belongs to the header before it.
+The protocol is an unframed sequence of MessagePack objects. A request is a header `{Command, Seq}`, followed by a body
+for some commands. A response is a header `{Seq, Error}`, sometimes followed by a body. Neither the header nor the
+command reliably indicates whether a body follows: a failed `join` has one, but a `join` that is rejected for lack of a
+key does not. However, no body contains both header fields. The decoder therefore distinguishes headers from bodies by
+their fields, and assigns each body to the preceding header.
 
-The agent speaks the old MessagePack without a type for bytes: text arrives as bytes and is decoded where it is known to
-be text.
+The agent uses the old MessagePack format, which has no separate binary type. Strings arrive as bytes, and are decoded
+only where they are known to be text.
 
-The errors of a Serf agent, sorted by what the caller may do about them.
+The error classes correspond to what the caller can do next:
 
-SerfError
-├── ConnectionLost       the agent cannot be reached, or went away: connect anew
-├── NoAnswer             no answer in time; the command may have been carried out
-├── MalformedAnswer      this is not a Serf agent's protocol; the connection was closed
-├── TooSlow              events were not taken fast enough; the stream ended: take a full picture, start anew
-└── CommandRejected      the agent said no, in its own words: repeating is useless
-    └── KeyRejected      it wants another RPC key, or one at all
+    SerfError
+    ├── SerfConnectionError    The agent is unreachable or has disconnected. Reconnect.
+    ├── SerfTimeoutError       There was no response in time. The command may have been executed.
+    ├── SerfProtocolError      The peer does not speak Serf's protocol. The connection was closed.
+    ├── StreamOverflowError    Events were read too slowly. Fetch the full state and open a new stream.
+    └── CommandRejectedError   The agent rejected the command. Retrying will not help.
+        └── KeyRejectedError   The RPC key is wrong or missing.
 """
 
 from __future__ import annotations
@@ -29,27 +30,27 @@ import msgpack
 
 
 class SerfError(Exception):
-    """The root of this package's errors; none of them ever carries the RPC key."""
+    """The base class of this package's errors. No error message contains the RPC key."""
 
 
 class SerfConnectionError(SerfError):
-    """There is no connection to the agent (any more)."""
+    """The agent is unreachable, or the connection to it was lost."""
 
 
 class SerfTimeoutError(SerfError):
-    """The agent did not answer in time."""
+    """The agent did not respond in time."""
 
 
 class SerfProtocolError(SerfError):
-    """The agent's bytes are not of Serf's RPC protocol."""
+    """The agent sent data that does not follow Serf's RPC protocol."""
 
 
 class StreamOverflowError(SerfError):
-    """More events came than may wait in a stream."""
+    """A stream received more unread records than it can buffer."""
 
 
 class CommandRejectedError(SerfError):
-    """The agent refused a command; `reason` is its own sentence."""
+    """The agent rejected a command. `reason` is the agent's error message."""
 
     def __init__(self, command: str, reason: str) -> None:
         self.command = command
@@ -58,27 +59,27 @@ class CommandRejectedError(SerfError):
 
 
 class KeyRejectedError(CommandRejectedError):
-    """The agent refused the RPC key, or the lack of one."""
+    """The agent rejected a command because the RPC key is wrong or missing."""
 
 
 _KEY_REASONS = frozenset({"Invalid authentication token", "Authentication required"})
 
 
 def build_rejection_error(command: str, reason: str) -> CommandRejectedError:
-    """Make the error for an agent's refusal, in one line."""
+    """Build the error for a rejected command, with the agent's message collapsed to one line."""
     reason = " ".join(reason.split())
     return (KeyRejectedError if reason in _KEY_REASONS else CommandRejectedError)(command, reason)
 
 
 RPC_VERSION = 1
 MAX_RESPONSE_BYTES = 64 * 1024 * 1024
-"""The largest object read; the members of the largest known pools take a tenth of it."""
+"""The maximum size of a decoded object. The member lists of the largest known pools need a tenth of this."""
 _MAX_ITEMS = 200_000
 
 
 @dataclass(frozen=True, slots=True)
 class ResponseHeader:
-    """The beginning of an answer, or of a record of a stream; `error` is empty when all is well."""
+    """The header of a response or stream record. `error` is empty on success."""
 
     seq: int
     error: str
@@ -86,7 +87,7 @@ class ResponseHeader:
 
 @dataclass(frozen=True, slots=True)
 class ResponseBody:
-    """The body of the header before it."""
+    """A body, which belongs to the preceding header."""
 
     fields: Mapping[bytes, Any]
 
@@ -95,7 +96,7 @@ ResponsePart: TypeAlias = ResponseHeader | ResponseBody
 
 
 def encode_request(command: str, seq: int, body: Mapping[str, object] | None = None) -> bytes:
-    """Write one request."""
+    """Encode a request header and its optional body."""
     parts: list[Mapping[str, object]] = [{"Command": command, "Seq": seq}]
     if body is not None:
         parts.append(body)
@@ -103,16 +104,16 @@ def encode_request(command: str, seq: int, body: Mapping[str, object] | None = N
 
 
 def decode_text(raw: object) -> str:
-    r"""Read text that strangers may have written: bytes that are not UTF-8 show as \xNN and stay distinct."""
+    r"""Decode untrusted text. Bytes that are not valid UTF-8 become `\xNN`, so that they remain distinguishable."""
     if not isinstance(raw, bytes):
         raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} where text belongs")
     return raw.decode("utf-8", errors="backslashreplace")
 
 
 class ResponseDecoder:
-    """Turns the bytes of a connection into parts, however they are cut.
+    """Incrementally decodes a byte stream into headers and bodies, however the stream is split into chunks.
 
-    After MalformedAnswer nothing more can be read: where the next object begins is not known.
+    After a `SerfProtocolError`, the decoder is unusable, because the start of the next object is unknown.
     """
 
     def __init__(self) -> None:
@@ -125,7 +126,7 @@ class ResponseDecoder:
         self._broken = False
 
     def feed(self, data: bytes) -> list[ResponsePart]:
-        """Return the parts that these bytes complete; raises MalformedAnswer."""
+        """Add received bytes and return the parts that are now complete. Raise `SerfProtocolError` on invalid data."""
         if self._broken:
             raise SerfProtocolError("the Serf agent's answers cannot be read since an earlier fault")
         try:
