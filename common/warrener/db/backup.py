@@ -1,7 +1,7 @@
-"""Copies of a whole database: taken while programs use it, and brought back as a new incarnation.
+"""Backs up a database while services are using it, and restores a backup as a new incarnation of the installation.
 
-SQLite is copied by its online backup. PostgreSQL is copied by its own tools, of the server's version or a newer one.
-Either way a copy is one moment of the store, and comes back whole or not at all.
+SQLite is copied with its online backup API. PostgreSQL is copied with its client tools, which must be at least as new
+as the server. In both cases the backup is a consistent snapshot, and the restore is atomic.
 """
 
 # ruff: noqa: S603 - PostgreSQL's own programs, with words that we choose
@@ -34,7 +34,7 @@ _MAX_POLLS = 10
 
 @dataclass(frozen=True, slots=True)
 class BackupInfo:
-    """The source of a copy: the product, its version, and the migration of its tables."""
+    """The origin of a database backup: the database product, its version, and the schema revision."""
 
     product: str
     version: str
@@ -42,15 +42,18 @@ class BackupInfo:
 
 
 async def back_up_store(url: str, directory: Path) -> BackupInfo:
-    """Write the present state of a database into a folder, and check the copy.
+    """Write a snapshot of a database into a directory, and verify it.
 
-    Raises Refused if that is impossible here, and StoreUnavailable.
+    Raises:
+        InvalidRequestError: If the database is missing, corrupt or at another schema revision, or if a PostgreSQL tool
+            is missing or fails.
+        StoreUnavailableError: If the database is unreachable or cannot be read.
     """
     parsed = parse_database_url(url)
     migrations.import_alembic()
     newest, _ = migrations.get_known_revisions()
     is_file = parsed.get_backend_name() == "sqlite"
-    if is_file and not Path(parsed.database or "").is_file():  # noqa: ASYNC240 - one look
+    if is_file and not Path(parsed.database or "").is_file():  # noqa: ASYNC240 - a single stat call
         raise InvalidRequestError(f"there is no database {parsed.database}")
     async with open_store(url) as store:
         migration, version = await store.read_raw(
@@ -71,7 +74,7 @@ async def back_up_store(url: str, directory: Path) -> BackupInfo:
 
 
 async def require_store_unused(url: str) -> None:
-    """Raise Refused while programs use the database of a URL."""
+    """Raise `InvalidRequestError` if any process is using the database."""
     parsed = parse_database_url(url)
     if parsed.get_backend_name() == "sqlite":
         path = Path(parsed.database or "")
@@ -79,7 +82,7 @@ async def require_store_unused(url: str) -> None:
             raise InvalidRequestError(f"process {user} uses {path}: stop it first")
         return
     async with open_store(url) as store:
-        for _ in range(_MAX_POLLS):  # the server still shows a connection that was just closed
+        for _ in range(_MAX_POLLS):  # The server may still list a connection that was just closed.
             if not (users := await store.read_raw(_count_other_connections)):
                 return
             await asyncio.sleep(0.1)
@@ -90,9 +93,10 @@ async def require_store_unused(url: str) -> None:
 
 
 async def restore_store(url: str, directory: Path) -> int:
-    """Replace the database of a URL by the copy in a folder, as a new incarnation; return its number.
+    """Replace a database with the backup in a directory, and return the new incarnation number.
 
-    Raises Refused while programs use the database.
+    Raises:
+        InvalidRequestError: If the database is in use, or the backup is from the other database product.
     """
     await require_store_unused(url)
     parsed = parse_database_url(url)
@@ -116,14 +120,14 @@ async def restore_store(url: str, directory: Path) -> int:
     )
 
 
-# ── SQLite ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# SQLite
 
 
 def _back_up_sqlite(path: Path, copy: Path) -> None:
     try:
         with closing(sqlite3.connect(path, timeout=30)) as source, closing(sqlite3.connect(copy)) as target:
             source.backup(target)
-            target.execute("PRAGMA journal_mode = DELETE")  # one file, without others beside it
+            target.execute("PRAGMA journal_mode = DELETE")  # Keep the copy in one file, without WAL files.
             (found,) = target.execute("PRAGMA integrity_check(1)").fetchone()
     except sqlite3.Error as error:
         raise StoreUnavailableError(f"the database {path} cannot be copied: {error}") from error
@@ -132,7 +136,7 @@ def _back_up_sqlite(path: Path, copy: Path) -> None:
 
 
 def _restore_sqlite(path: Path, copy: Path, now: datetime) -> int:
-    """Make the copy ready beside the database, and put it in its place; the old one stays as `<name>.replaced`."""
+    """Prepare a copy next to the database and rename it into place. The old file is kept as `<name>.replaced`."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     draft = path.with_name(f".{path.name}.restored")
     shutil.copyfile(copy, draft)
@@ -156,7 +160,7 @@ def _restore_sqlite(path: Path, copy: Path, now: datetime) -> int:
 
 
 def _checkpoint_wal(path: Path) -> None:
-    """Bring the changes in the log beside a database into it, as far as they are readable."""
+    """Merge the write-ahead log into the database file, as far as the log is readable."""
     with suppress(sqlite3.Error), closing(sqlite3.connect(path, timeout=5)) as connection:
         connection.execute("PRAGMA journal_mode = DELETE")
 
@@ -168,7 +172,7 @@ def _read_last_restore_number(path: Path) -> int:
         with closing(sqlite3.connect(path, timeout=5)) as connection:
             return _query_last_restore_number(connection)
     except sqlite3.Error:
-        return 0  # damaged, or empty: backups are made for that
+        return 0  # The database is corrupt or empty, which is a normal reason for a restore.
 
 
 def _query_last_restore_number(connection: sqlite3.Connection) -> int:
@@ -177,7 +181,7 @@ def _query_last_restore_number(connection: sqlite3.Connection) -> int:
 
 
 def _find_processes_using(path: Path) -> Iterator[int]:
-    """Yield the processes of this host that have a file open, as far as we may know."""
+    """Yield the IDs of local processes that have the file open, among those that this user may inspect."""
     if not path.exists():
         return
     file_stat = path.stat()
@@ -190,11 +194,11 @@ def _find_processes_using(path: Path) -> Iterator[int]:
                         yield int(process.name)
 
 
-# ── PostgreSQL ──────────────────────────────────────────────────────────────────────────────────────────────────
+# PostgreSQL
 
 
 class _PostgresqlTools:
-    """PostgreSQL's client programs, for one database. Its password stands in no command line."""
+    """Runs PostgreSQL's client programs against one database. The password never appears on a command line."""
 
     def __init__(self, url: URL, version: int) -> None:
         self._version = version
@@ -205,7 +209,7 @@ class _PostgresqlTools:
         self._env = {name: str(value) for name, value in given.items() if value is not None}
 
     def run(self, name: str, *arguments: str) -> None:
-        """Run a program; raises Refused with the end of its output."""
+        """Run a client program. If it fails, raise `InvalidRequestError` with its last line of error output."""
         process = subprocess.run(
             [self._find(name), *arguments], env={**os.environ, **self._env}, capture_output=True, check=False
         )
@@ -216,7 +220,7 @@ class _PostgresqlTools:
             raise InvalidRequestError(f"{name} failed: {error_lines[-1]}")
 
     def _find(self, name: str) -> str:
-        """Return the program of the server's version, else the oldest of the newer ones."""
+        """Return the path of the oldest installed version of a client program that is not older than the server."""
         found: dict[int, str] = {}
         on_path = shutil.which(name)
         for path in (*Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), *([Path(on_path)] if on_path else [])):
@@ -233,7 +237,7 @@ class _PostgresqlTools:
 
 
 def _restore_postgresql(tools: _PostgresqlTools, dump: Path, last_number: int, now: datetime) -> int:
-    """Replace all tables in one transaction."""
+    """Replace all tables in one transaction, and return the new incarnation number."""
     number = _choose_restore_number(last_number, now)
     tables = ", ".join(f'"{name}"' for name in ("alembic_version", *metadata.tables))
     with TemporaryDirectory(prefix="warrener-restore-") as name:
@@ -256,27 +260,28 @@ def _get_server_version(connection: Connection) -> str:
 
 
 def _get_postgresql_restore_number(connection: Connection) -> int:
-    """Return the number of the last incarnation that a database knows, if it has tables."""
+    """Return the database's last incarnation number, or 0 if it has none or has no tables."""
     if connection.scalar(text("SELECT to_regclass('incarnations')")) is None:
         return 0
     return connection.scalar(select(func.max(restore_points.c.number))) or 0
 
 
 def _count_other_connections(connection: Connection) -> int:
-    """Count the connections of other programs of ours."""
+    """Count the other connections that Warrener's services have to this database."""
     query = """SELECT COUNT(*) FROM pg_stat_activity WHERE application_name = 'warrener'
                AND datname = current_database() AND pid <> pg_backend_pid()"""
     return int(connection.scalar(text(query)) or 0)
 
 
-# ── incarnations ────────────────────────────────────────────────────────────────────────────────────────────────
+# Incarnations
 
 
 def _choose_restore_number(last_number: int, now: datetime) -> int:
-    """Number an incarnation by its minute: a lost database may have had later ones."""
+    """Derive an incarnation number from the current minute, because a lost database may have used higher numbers."""
     return max(last_number + 1, int((now - _EPOCH).total_seconds() // 60))
 
 
 def _build_restore_point_insert(number: int, now: datetime) -> str:
     values = f"{number}, COALESCE(MAX(id), ''), {to_microseconds(now)}"
-    return f"INSERT INTO incarnations (number, last_run, at) SELECT {values} FROM runs"  # noqa: S608 - numbers
+    # only numbers are interpolated
+    return f"INSERT INTO incarnations (number, last_run, at) SELECT {values} FROM runs"  # noqa: S608

@@ -1,17 +1,20 @@
-"""The store is the truth: a committed change has happened, and no other has.
+"""The interface to the database, which is the source of truth: a change has happened only if it is committed.
 
-The promises of an implementation:
+Every implementation of `Store` guarantees the following:
 
-* `transact` runs a function in one transaction and returns its result after the commit; with fsync, so that the power
-  may fail the next moment. When the function raises, nothing is kept. The function is synchronous; it may run in
-  another thread and must not touch the event loop.
-* StoreUnavailable: the database is away. Whether a commit under way happened is unknown, so look again. StoreRefused: a
-  value or a duplicate was refused; nothing was kept. Fenced: an epoch is no longer the shard's.
-* A change of a task is guarded by the state and attempt that it came from; a guard that does not hold raises Fenced,
-  because another program has written the shard.
+* `transact` runs a function in one transaction and returns its result after a durable commit (with fsync). If the
+  function raises, the transaction is rolled back. The function is synchronous, may run in another thread, and must not
+  use the event loop.
+* `StoreUnavailableError` means that the database is unreachable. A commit in progress may or may not have succeeded, so
+  read the state again.
+* `StoreRejectedError` means that the database rejected a value or a duplicate key, and nothing was written.
+* `FencedError` means that a shard epoch is outdated.
+* An update of a task is conditional on the task's previous state and attempt. If they no longer match, another process
+  has written to the shard, and `FencedError` is raised.
 * Readers never wait for writers.
 
-Each subject has a file here, with its rows and its questions, and one of the same name in `warrener.db.store`.
+Each group of tables has a module in `warrener.db.rows` with its row types and query interface, and a module of the same
+name in `warrener.db.queries` with the SQL.
 """
 
 from __future__ import annotations
@@ -53,10 +56,10 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class ChangeSet:
-    """The changes that one unit of a scheduler's work leaves in the store; written as a whole, or not at all.
+    """The database changes produced by one unit of a scheduler's work. They are written atomically.
 
-    `epochs`: of every shard that is written to, besides the insertion of runs; they must hold at the commit. A tick
-    fills the lists while it works.
+    A scheduler tick fills the lists as it runs. `epochs` must contain the epoch of every shard that is written to,
+    except by inserting runs. The write fails unless these epochs are still current at the commit.
     """
 
     epochs: Mapping[int, int] = field(default_factory=dict)
@@ -64,53 +67,53 @@ class ChangeSet:
     new_runs: Sequence[RunRow] = ()
     new_tasks: Sequence[TaskRow] = ()
     needs: list[DependencyEdge] = field(default_factory=list)
-    revised_needs: list[DependencyEdge] = field(
-        default_factory=list
-    )  # of revised runs: new needs, or with another condition
-    removed_needs: list[tuple[RunId, int, int]] = field(default_factory=list)  # needs of revised runs that are gone
-    new_items: list[MapItemsRow] = field(default_factory=list)  # also in place of others
-    removed_items: list[tuple[RunId, int, int]] = field(default_factory=list)  # parts that a new list does not have
-    new_maps: Sequence[MapRow] = ()  # new, or begun anew
-    maps: Sequence[MapRow] = ()  # their counts, and whether they go on
-    runs: Sequence[RunRow] = ()  # their state, counts, site and end
+    revised_needs: list[DependencyEdge] = field(default_factory=list)  # Added or changed by a revision.
+    removed_needs: list[tuple[RunId, int, int]] = field(default_factory=list)  # Dependencies that a revision removed.
+    new_items: list[MapItemsRow] = field(default_factory=list)  # Replaces existing chunks.
+    # Chunks that a map's new item list lacks.
+    removed_items: list[tuple[RunId, int, int]] = field(default_factory=list)
+    new_maps: Sequence[MapRow] = ()  # New or restarted maps.
+    maps: Sequence[MapRow] = ()  # Updates their counts and whether they are open.
+    runs: Sequence[RunRow] = ()  # Updates their state, counts, site and end time.
     tasks: Sequence[TaskChange] = ()
     attempts: list[AttemptRow] = field(default_factory=list)
-    usage: Sequence[UsageRow] = ()  # the latest row of an attempt stays
-    annotations: list[AnnotationRow] = field(default_factory=list)  # of new runs
-    outbox_messages: Sequence[tuple[int, Message]] = ()  # into the outbox, by shard
-    sent_message_ids: Sequence[str] = ()  # ids of confirmed messages, out of the outbox
-    handled_messages: list[tuple[str, datetime]] = field(default_factory=list)  # ids of messages, for the inbox
-    forwarded_commands: list[NewRunCommand] = field(default_factory=list)  # intents for other owners
-    done_commands: list[int] = field(default_factory=list)  # intents that were carried out
-    deferred_commands: Sequence[tuple[int, bool]] = ()  # ids of intents, each with whether it is deferred from now on
-    audit_entries: list[AuditEntry] = field(default_factory=list)  # what came of them
+    usage: Sequence[UsageRow] = ()  # Replaces an attempt's earlier usage.
+    annotations: list[AnnotationRow] = field(default_factory=list)  # Tags and notes of new runs.
+    outbox_messages: Sequence[tuple[int, Message]] = ()  # Messages to add to the outbox, each with its shard.
+    sent_message_ids: Sequence[str] = ()  # Confirmed messages to remove from the outbox.
+    handled_messages: list[tuple[str, datetime]] = field(default_factory=list)  # Message IDs to add to the inbox.
+    forwarded_commands: list[NewRunCommand] = field(default_factory=list)  # Commands for other shard leaders.
+    done_commands: list[int] = field(default_factory=list)  # IDs of commands that were executed.
+    deferred_commands: Sequence[tuple[int, bool]] = ()  # Command IDs, each with its new `deferred` flag.
+    audit_entries: list[AuditEntry] = field(default_factory=list)  # The results of executed commands.
     logs: Sequence[LogChunkRow] = ()
     stale_reports: list[StaleReportRow] = field(default_factory=list)
     dead_letters: list[DeadLetterRow] = field(default_factory=list)
-    alerts: list[tuple[Alert, datetime]] = field(default_factory=list)  # raised or over, and when that was seen
+    alerts: list[tuple[Alert, datetime]] = field(default_factory=list)  # Raised or resolved, with the time.
     worker_crashes: list[WorkerCrashRow] = field(default_factory=list)
     revived_workers: list[InstanceId] = field(default_factory=list)
-    """Lives that were thought dead and have spoken again: their deaths are forgotten."""
+    """Worker instances that were presumed dead but have responded again. Their crash records are deleted."""
     cleared_crash_counts: list[RunId] = field(default_factory=list)
-    """Runs that a person retries: the suspicions against their tasks are forgotten."""
-    quarantines: Sequence[HostQuarantine] = ()  # new penalties, or others for hosts that have one
-    cleared_quarantines: Sequence[str] = ()  # hosts that lose their penalty
+    """Runs that a user is retrying. The crash records of their tasks are deleted."""
+    quarantines: Sequence[HostQuarantine] = ()  # New or updated host quarantines.
+    cleared_quarantines: Sequence[str] = ()  # Hosts whose quarantine record is deleted.
     retained_limits: list[RetainedLimitRow] = field(default_factory=list)
-    released_limits: list[tuple[RunId, int, str]] = field(default_factory=list)  # kept limits; none that is kept anew
-    expired_holds: Sequence[LimitHoldRow] = ()  # holds whose time is over, unless they are renewed meanwhile
+    # Retained limits to release. None of them is also in `retained_limits`.
+    released_limits: list[tuple[RunId, int, str]] = field(default_factory=list)
+    expired_holds: Sequence[LimitHoldRow] = ()  # Deleted unless they were renewed in the meantime.
     share_usage: Sequence[ShareUsageRow] = ()
-    schedules: list[ScheduleRow] = field(default_factory=list)  # their progress
-    backfills: list[BackfillRow] = field(default_factory=list)  # their progress
-    occurrences: list[OccurrenceRow] = field(default_factory=list)  # new, or in place of those that waited
-    schedule_refreshes: Sequence[tuple[int, str]] = ()  # schedules that their owners should look at, by shard
-    done_refreshes: list[int] = field(default_factory=list)  # stirs that are done with
+    schedules: list[ScheduleRow] = field(default_factory=list)  # Updates their progress.
+    backfills: list[BackfillRow] = field(default_factory=list)  # Updates their progress.
+    occurrences: list[OccurrenceRow] = field(default_factory=list)  # New rows, or updates of waiting ones.
+    schedule_refreshes: Sequence[tuple[int, str]] = ()  # Schedules that their leaders must reload, with shards.
+    done_refreshes: list[int] = field(default_factory=list)  # IDs of processed schedule refreshes.
     inbox_items: list[InboxItemRow] = field(default_factory=list)
     wakeups: list[WakeupRow] = field(default_factory=list)
-    done_wakeups: list[int] = field(default_factory=list)  # wakeups that are done with
+    done_wakeups: list[int] = field(default_factory=list)  # IDs of processed wakeups.
 
 
 class Transaction(Protocol):
-    """A transaction, as a function sees it."""
+    """The queries and writes that are available to a function running in a transaction."""
 
     shards: ShardQueries
     schedulers: SchedulerQueries
@@ -137,22 +140,25 @@ class Transaction(Protocol):
     events: EventQueries
 
     def write(self, changes: ChangeSet) -> None:
-        """Write changes within the transaction.
+        """Write a change set as part of this transaction.
 
-        Raises StoreRefused when the key or id of a new run is taken, and Fenced when an epoch does not hold, or the
-        guard of a task. A known definition or piece of a log stays as it is. A parked message gets its id from the
-        store.
+        A definition or a log chunk that already exists is left unchanged. The database assigns the IDs of dead letters.
+
+        Raises:
+            StoreRejectedError: If the ID or the idempotency key of a new run already exists.
+            FencedError: If a shard epoch is outdated, or a task is no longer in its expected state and attempt.
         """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class RestorePoint:
-    """A backup that was brought back.
+    """A record that a backup was restored. The database has no data from between the backup and the restore.
 
-    The store knows nothing of the time between the backup and its return.
-
-    `last_run`: the greatest id of a run that the backup had. Numbers grow.
+    Attributes:
+        number: The incarnation number, which increases with each restore.
+        last_run: The highest run ID in the backup.
+        at: The time of the restore.
     """
 
     number: int
@@ -162,39 +168,54 @@ class RestorePoint:
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """The facts of a deployment: its fixed number of shards, and the backups that were brought back."""
+    """Basic facts about an installation: its fixed number of shards and the backups that were restored."""
 
     shards: int = field(default=64)
     incarnations: tuple[RestorePoint, ...] = ()
 
 
 class Store(AsyncCloseable, Protocol):
-    """A database."""
+    """A connection to the database. The module docstring lists its guarantees and exceptions."""
 
     async def migrate(self, *, shards: int) -> Installation:
-        """Make or upgrade the tables; return the facts of the deployment (`shards` counts only the first time)."""
+        """Create or upgrade the schema.
+
+        Args:
+            shards: The number of shards. It is used only when the installation is first created.
+
+        Returns:
+            The installation's actual number of shards, and its restore points.
+        """
         ...
 
     async def now(self) -> datetime:
-        """Return the time of day by the database's clock, which all programs of a deployment share."""
+        """Return the current time from the database's clock, which all services of an installation share."""
         ...
 
     async def transact(self, work: Callable[[Transaction], T]) -> T:
-        """Run a function in one transaction that may write."""
+        """Run a function in one read-write transaction, and return its result after the commit."""
         ...
 
     async def apply(self, work: Callable[[Transaction], tuple[T, ChangeSet]]) -> T:
-        """Let a function read, then write the changes that it returns; its result is returned after the commit.
+        """Run a function that reads from the database, then write the change set that it returns.
 
-        Reads may come from different moments. Rely on a value only if no other program writes it, or if an epoch, a
-        guard or a unique key protects it. In return it costs one round trip, where `transact` costs several.
+        This costs one round trip, whereas `transact` costs several. However, the reads do not share a snapshot. Rely on
+        a value only if no other process writes it, or if an epoch, a conditional update or a unique key protects it.
 
-        Calls may overlap. They are carried out in the order in which they were made, and each reads the changes of
-        those before it. An implementation may call a function while the changes of the one before are being written. If
-        a call fails, the calls that were made before its end fail too, with Undone.
+        Calls may overlap. They take effect in the order in which they were made, and each one reads the changes of the
+        earlier ones. An implementation may call a function while the previous call's changes are still being written.
+
+        Args:
+            work: A function that returns a result and the changes to write.
+
+        Returns:
+            The function's result, after the commit.
+
+        Raises:
+            DependentWriteError: If an earlier call failed that had not finished when this call was made.
         """
         ...
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
-        """Run a function on one consistent picture, without writing."""
+        """Run a function on a consistent, read-only snapshot, and return its result."""
         ...

@@ -1,7 +1,8 @@
-"""Many rows as one parameter, so that the text of a statement does not depend on the number of rows.
+"""Passes many rows to a statement as parameters whose number does not depend on the number of rows.
 
-On PostgreSQL a derived table over `unnest` of one array per column, on SQLite one over `json_each` of a JSON array.
-Either keeps the statement cache small and a batch of a thousand rows one round trip.
+On PostgreSQL, the rows become a derived table over `unnest`, with one array per column. On SQLite, they become a
+derived table over `json_each` of one JSON array. The statement's text stays constant, which keeps the statement cache
+small, and a batch of a thousand rows needs only one round trip.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from warrener.core.json_utils import dump_json
 
 
 class RowsParameter:
-    """A table of values with named, typed columns."""
+    """A derived table with named, typed columns whose rows are bound when the statement is executed."""
 
     def __init__(self, dialect: str, columns: Mapping[str, TypeEngine[Any]]) -> None:
         self._dialect = dialect
@@ -26,7 +27,7 @@ class RowsParameter:
         self.table: FromClause = _build_unnest_table(columns) if dialect == "postgresql" else _build_json_table(columns)
 
     def bind(self, rows: Iterable[Sequence[Any]]) -> dict[str, Any]:
-        """Return the parameters for these rows, values in the order of the columns."""
+        """Return the statement parameters for these rows. Each row lists its values in column order."""
         if self._dialect != "postgresql":
             return {"rows": dump_json([list(row) for row in rows])}
         by_column = list(zip(*rows, strict=True)) or [()] * len(self._names)
@@ -35,14 +36,14 @@ class RowsParameter:
 
 @lru_cache
 def build_text_parameter(dialect: str) -> RowsParameter:
-    """Return rows of one column, `text`."""
+    """Return a `RowsParameter` with a single text column named `text`."""
     return RowsParameter(dialect, {"text": Text()})
 
 
 def build_in_texts_condition(
     connection: Connection, column_: ColumnElement[Any], values: Iterable[str]
 ) -> tuple[ColumnElement[bool], dict[str, Any]]:
-    """Return the condition that a column has one of these texts, however many they are, and its parameters."""
+    """Return a condition that a column equals one of any number of strings, together with its parameters."""
     bound = build_text_parameter(connection.dialect.name)
     return column_.in_(select(bound.table.c.text)), bound.bind((one,) for one in values)
 

@@ -1,17 +1,16 @@
-"""Writing the changes of a tick: the fewest statements that each database can do it in.
+"""Writes the `ChangeSet` of a scheduler tick with as few statements as each database allows.
 
-PostgreSQL gets one statement, whose parts are common table expressions over arrays: one round trip, one transaction by
-itself, its rows a parameter for each column (https://www.postgresql.org/docs/current/queries-with.html, 7.8.4). SQLite
-gets one prepared statement for each sort of rows. Both are written here, because SQLAlchemy's way of making parameters
-costs more than the rest of a scheduler's work.
+PostgreSQL receives a single statement that has one common table expression per kind of change
+(https://www.postgresql.org/docs/current/queries-with.html, section 7.8.4). It takes one round trip and is atomic
+without an explicit transaction. SQLite receives one prepared statement per kind of change. The SQL is built by hand,
+because SQLAlchemy's parameter processing would cost more than the rest of a scheduler's work.
 
-The database gives the tasks of a write their change number: PostgreSQL from a sequence, SQLite from a counter. The
-tasks of a run have one writer at a time, so their numbers grow in the order of the commits.
+For PostgreSQL, the values of each column are sent as one array literal, such as `{1,NULL}` or `{"a","b"}`
+(https://www.postgresql.org/docs/current/arrays.html#ARRAYS-IO). Given a list, asyncpg would convert each element
+separately, which costs more than the rest of the write.
 
-Arrays as texts that PostgreSQL reads: `{1,NULL}`, `{"a","b"}`.
-
-A text is one parameter, however many values it has. asyncpg would look at each value of an array by itself, which costs
-more than the rest of writing a tick. https://www.postgresql.org/docs/current/arrays.html#ARRAYS-IO
+The database assigns a change number to the tasks in each write. PostgreSQL takes it from a sequence, and SQLite from a
+counter. The tasks of a run have only one writer at a time, so their change numbers increase in commit order.
 """
 
 from __future__ import annotations
@@ -71,17 +70,17 @@ from warrener.db.tables import (
 )
 from warrener.scheduling.alerts import Alert
 
-_PLACEHOLDER = "\0"  # PostgreSQL takes no text with this character
+_PLACEHOLDER = "\0"  # PostgreSQL does not allow this character in text.
 _ARRAY_SEPARATOR = '","'
 
 
 def format_number_array(values: Sequence[float | None]) -> str:
-    """Write an array of numbers or truth values. PostgreSQL reads them as JSON spells them, `null` too."""
+    """Format numbers or booleans as an array literal. PostgreSQL accepts their JSON spelling, including `null`."""
     return f"{{{to_json(values, inf_nan_mode='constants').decode()[1:-1]}}}"
 
 
 def format_text_array(values: Sequence[str | None]) -> str:
-    """Write an array of texts. PostgreSQL itself refuses invalid ones."""
+    """Format strings as an array literal. Invalid strings are left for PostgreSQL to reject."""
     if None not in values:
         joined = _PLACEHOLDER.join(values)  # type: ignore[arg-type]
         if joined.count(_PLACEHOLDER) == len(values) - 1:
@@ -142,20 +141,27 @@ _MAP_CHANGES = ("size", "made", "ended", "failed", "is_open")
 _SPEC_COLUMNS = (
     "section", "templated", "kind", "policy", "priority", "weight", "deadline_at", "fanout", "minus_path_s",
 )  # fmt: skip
-"""Written when the section of a task, or its whole form, has changed; otherwise these columns stay as they are."""
+"""Columns that are written only when a task's spec or its whole definition has changed."""
 _REVISION_COLUMNS = ("digest", "params", "priority", "groups")
-"""The same for a run that was revised."""
+"""Columns that are written only when a run has been revised."""
 _COALESCED_COLUMNS = frozenset({"lane", *_SPEC_COLUMNS, *_REVISION_COLUMNS})
 
 
-@dataclass(frozen=True, slots=True, eq=False)  # caches find it by its identity
+@dataclass(frozen=True, slots=True, eq=False)  # Instances are hashed by identity, for use as cache keys.
 class _TableEdit:
-    """One field of `Changes`: rows of a table to insert, update, or delete.
+    """Describes how one field of `ChangeSet` is written to its table.
 
-    `columns`: those of the table that each given row has a value for; an update finds its row by the first `guards` of
-    them, and sets the others. `once`: a row that is there already stays as it is. `anew`: it is replaced; with
-    `longer`, only if that column is longer than before. `sparse`: groups of columns that most ticks have nothing for;
-    PostgreSQL is not given a group without a single value.
+    Attributes:
+        field: The name of the `ChangeSet` field.
+        operation: The kind of statement.
+        table: The table to change.
+        columns: The columns for which each row has a value.
+        values: Returns the values of one item of the field, in the order of `columns`.
+        guards: For an update, the number of leading columns that select the row. The other columns are set.
+        ignore_conflicts: Whether an insert leaves an existing row unchanged.
+        upsert: Whether an insert replaces an existing row.
+        only_if_longer: For an upsert, a column whose new value must be longer than the old one.
+        sparse: Groups of columns that are empty in most ticks. An empty group is not sent to PostgreSQL.
     """
 
     field: str
@@ -170,17 +176,17 @@ class _TableEdit:
     sparse: tuple[tuple[str, ...], ...] = ()
 
     def find_empty_columns(self, columns: Columns) -> frozenset[str]:
-        """Return the columns of the sparse groups without any value."""
+        """Return the columns of all sparse groups that contain only default values."""
         by_name = dict(zip(self.columns, columns, strict=True))
         groups = (group for group in self.sparse if all(_is_all_default(by_name[name], name) for name in group))
         return frozenset(name for group in groups for name in group)
 
     def get_change_number_column(self, number: str) -> dict[str, str]:
-        """Return the column of the change number with this expression, if the table has one."""
+        """Return an assignment of the SQL expression `number` to the change number column, if the table has one."""
         return {"changed": number} if self.table is tasks else {}
 
     def extract_columns(self, changes: ChangeSet) -> Columns:
-        """Return the rows by columns, in the databases' form; empty without rows."""
+        """Return the rows as one sequence of database values per column, or an empty list if there are no rows."""
         columns: Columns = list(zip(*map(self.values, getattr(changes, self.field)), strict=True))
         if columns:
             for index in _find_timestamp_columns(self.table, self.columns):
@@ -206,7 +212,7 @@ _get_task_change_values = attrgetter(
 
 
 def _build_task_getter(columns: Iterable[str]) -> Callable[[Any], tuple[Any, ...]]:
-    """Return what reads the columns of a task; `lane` has its whole line."""
+    """Return a getter for these columns of a task. The `lane` column stores the full name of the ready queue."""
     return attrgetter(*("ready_queue" if name == "lane" else name for name in columns))
 
 
@@ -252,7 +258,7 @@ def _build_alert_values(entry: tuple[Alert, datetime]) -> tuple[Any, ...]:
 def _build_insert_edit(
     field: str, table: Table, values: Callable[[Any], tuple[Any, ...]] | None = None, **options: Any
 ) -> _TableEdit:
-    """Insert rows; the database gives an id that counts up."""
+    """Return an edit that inserts all columns except an auto-incremented ID, which the database assigns."""
     names = tuple(column.name for column in table.c if column.autoincrement is not True)
     return _TableEdit(field, "insert", table, names, values or attrgetter(*names), **options)
 
@@ -350,8 +356,7 @@ _EDITS = (
     _TableEdit("done_wakeups", "delete", wakeups, ("id",), lambda one: (one,)),
 )
 TABLE_LOCK_ORDER = tuple(dict.fromkeys(["shards", *(part.table.name for part in _EDITS)]))
-"""The tables in the order in which a scheduler locks them. A program that needs several tables for itself locks them in
-this order."""
+"""The order in which a scheduler locks tables. Any process that locks several tables must use the same order."""
 _GUARDED_FIELD = "tasks"
 
 
@@ -366,13 +371,17 @@ def _iter_nonempty_edits(changes: ChangeSet) -> Iterator[tuple[_TableEdit, Colum
             yield edit, edit.extract_columns(changes)
 
 
-# ── PostgreSQL ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# PostgreSQL
 
-_NEXT_CHANGE = "(SELECT nextval('changes'))"  # as a subquery it is drawn once, not for each row
+_NEXT_CHANGE = "(SELECT nextval('changes'))"  # A subquery is evaluated once, not once per row.
 
 
 def write_to_postgresql(connection: Connection, changes: ChangeSet) -> None:
-    """Write in one statement. Raises Fenced; the statement has failed then, and the transaction with it."""
+    """Write a change set with a single statement.
+
+    Raises:
+        FencedError: If an epoch or a task's expected state does not match. The transaction is then aborted.
+    """
     epochs = changes.epochs
     arguments: list[Any] = [format_number_array([*epochs]), format_number_array([*epochs.values()])] if epochs else []
     edits: list[tuple[_TableEdit, frozenset[str]]] = []
@@ -399,31 +408,31 @@ def write_to_postgresql(connection: Connection, changes: ChangeSet) -> None:
 
 @lru_cache
 def _get_encoders(edit: _TableEdit) -> tuple[Callable[[Sequence[Any]], Any], ...]:
-    """Return the function that makes the parameter of each column."""
+    """Return, for each column, the function that converts its values to a statement parameter."""
     return tuple(_get_encoder(edit.table.c[name].type) for name in edit.columns)
 
 
 def _get_encoder(kind: TypeEngine[Any]) -> Callable[[Sequence[Any]], Any]:
     if isinstance(kind, LargeBinary):
-        return list  # few, and twice as long as text
+        return list  # Binary values are rare, and would double in size as text.
     return format_text_array if isinstance(kind, Text) else format_number_array
 
 
 def _format_array_parameter(number: int, kind: TypeEngine[Any]) -> str:
-    """Write the parameter of that number as an array of values of a type."""
+    """Format the placeholder of the numbered parameter, cast to an array of the given type."""
     as_text = "" if isinstance(kind, LargeBinary) else "::text"
     return f"${number}{as_text}::{kind.compile(_DIALECT)}[]"
 
 
 @lru_cache(maxsize=256)
 def _build_postgresql_statement(edits: tuple[tuple[_TableEdit, frozenset[str]], ...], *, fenced: bool) -> str:
-    """Write the statement for these sorts of rows. It divides by zero when a fence or a guard does not hold."""
+    """Build the statement for these edits. It fails with a division by zero if an epoch or a task does not match."""
     expressions: list[str] = []
     checks: list[str] = []
     number = 1
     if fenced:
-        # In the order of the shards, like schedulers that take them, and shared: the lock holds a new owner off until
-        # our commit, but not our own beat.
+        # Lock the rows in shard order, as schedulers do when they acquire shards. The shared lock blocks a new leader
+        # until this transaction commits, but does not block this scheduler's own lease renewal.
         expressions.append(
             "held AS (SELECT shard, epoch FROM shards WHERE shard = ANY($1::text::smallint[])"
             " ORDER BY shard FOR KEY SHARE)"
@@ -503,7 +512,7 @@ _STATEMENT_BUILDERS: dict[str, Callable[[_TableEdit, Sequence[str], str], str]] 
 }
 
 
-# ── SQLite ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# SQLite
 
 _CURRENT_CHANGE = "(SELECT changes FROM deployment)"
 _INCREMENT_CHANGE = (
@@ -513,15 +522,22 @@ _INCREMENT_CHANGE = (
 
 
 def increment_change_number(connection: Connection, epochs: Mapping[int, int]) -> bool:
-    """Draw the next change number if these epochs hold, and tell whether they do: one statement is the fence, too."""
+    """Increment the change number if all epochs are current, and return whether they are.
+
+    One statement therefore serves as both the counter update and the fencing check.
+    """
     return bool(connection.exec_driver_sql(_INCREMENT_CHANGE, (len(epochs), json.dumps(dict(epochs)))).rowcount)
 
 
 def write_to_sqlite(connection: Connection, changes: ChangeSet) -> None:
-    """Write one statement for each sort of rows. Raises Fenced when a guard does not hold."""
+    """Write a change set with one statement per kind of change.
+
+    Raises:
+        FencedError: If a task is no longer in its expected state and attempt.
+    """
     for edit, columns in _iter_nonempty_edits(changes):
         if edit.operation == "update":
-            columns = [*columns[edit.guards :], *columns[: edit.guards]]  # noqa: PLW2901 - SET stands before WHERE
+            columns = [*columns[edit.guards :], *columns[: edit.guards]]  # noqa: PLW2901 - SET precedes WHERE
         written = connection.exec_driver_sql(_build_sqlite_statement(edit), list(zip(*columns, strict=True)))
         if edit.field == _GUARDED_FIELD and written.rowcount != len(changes.tasks):
             missed = len(changes.tasks) - written.rowcount
@@ -530,7 +546,7 @@ def write_to_sqlite(connection: Connection, changes: ChangeSet) -> None:
 
 @lru_cache
 def _build_sqlite_statement(edit: _TableEdit) -> str:
-    pairs = [(name, "?") for name in edit.columns]  # never `?1`: Python 3.12.0 to 3.12.3 warns of it
+    pairs = [(name, "?") for name in edit.columns]  # Python 3.12.0 to 3.12.3 warns about `?1`.
     pairs += edit.get_change_number_column(_CURRENT_CHANGE).items()
     names, values = _format_columns([name for name, _ in pairs]), ", ".join(value for _, value in pairs)
     condition = " AND ".join(f'"{name}" = {value}' for name, value in pairs[: edit.guards or len(pairs)])

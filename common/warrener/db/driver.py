@@ -1,6 +1,6 @@
-"""The order of applied changes: each waits for the one before, and none is built on a failure.
+"""The interface to a database backend, and `PendingWrite`, which keeps overlapping `Store.apply` calls in order.
 
-A database runs functions on a connection.
+Each write waits for the previous one, and fails if that one failed.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from warrener.db.base import ChangeSet
 
 
 class PendingWrite:
-    """One application of changes. The context lasts while it is under way; an exception within makes it fail."""
+    """Tracks one `Store.apply` call. The call runs inside this context, and an exception marks it as failed."""
 
     def __init__(self) -> None:
         self._ended = asyncio.Event()
@@ -26,11 +26,11 @@ class PendingWrite:
 
     @property
     def is_done(self) -> bool:
-        """Whether no other has to wait for it: it has ended, or it begins the chain."""
+        """Whether the next write can proceed without waiting, because this one has finished or was never started."""
         return self._ended.is_set() or not self._started
 
     async def wait(self) -> None:
-        """Wait for its end; raises Undone if it failed."""
+        """Wait until this write has finished, and raise `DependentWriteError` if it failed."""
         await self._ended.wait()
         if self._failed:
             raise DependentWriteError("an earlier change, on which this one was built, could not be written")
@@ -46,21 +46,21 @@ class PendingWrite:
 
 T = TypeVar("T")
 TransactionMode = Literal["transact", "read"]
-"""A transaction that may write, or one that only reads."""
+"""Selects a read-write transaction (`transact`) or a read-only one (`read`)."""
 ChangeProducer = Callable[[Connection], tuple[T, ChangeSet]]
 
 
 class DatabaseDriver(Protocol):
-    """Runs functions on a connection."""
+    """Runs synchronous functions on a connection to one kind of database."""
 
     description: str
 
     async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
-        """Run a function in one transaction."""
+        """Run a function in one transaction of the given mode, and return its result."""
         ...
 
     async def apply(self, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
-        """Do as `Store.apply` says, behind the one before."""
+        """Implement `Store.apply`. `previous` is the unfinished write that must be committed first, if any."""
         ...
 
     async def close(self) -> None: ...

@@ -1,4 +1,4 @@
-"""A look at a database from outside, to see whether programs can use it; the look changes nothing."""
+"""Read-only diagnostics that show whether Warrener's services can use a database."""
 
 from __future__ import annotations
 
@@ -18,27 +18,33 @@ _CHECKED_SETTINGS = ("server_version", "synchronous_commit", "fsync", "full_page
 
 @dataclass(frozen=True, slots=True)
 class StoreDiagnostics:
-    """A database that accepts our login."""
+    """Information about a database that accepted the configured credentials."""
 
     product: str
     version: str
     migration: str | None
-    """The migration of its tables; None without tables."""
+    """The database's schema revision, or `None` if it has no tables."""
     latest_migration: str
-    """The newest migration of this version."""
+    """The newest schema revision of this version of Warrener."""
     is_migration_known: bool
-    """Whether this version knows that migration."""
+    """Whether this version of Warrener knows the database's schema revision."""
     settings: Mapping[str, str]
     clock_skew_s: float
-    """How far its clock is ahead of ours, in seconds."""
+    """How many seconds the database's clock is ahead of the local clock."""
 
 
 async def inspect_store(url: str) -> StoreDiagnostics:
-    """Look at a database; raises StoreUnavailable or InvalidSettings with the reason why it is unusable."""
+    """Collect diagnostics about a database.
+
+    Raises:
+        InvalidSettingsError: If the URL is invalid.
+        StoreUnavailableError: If the database cannot be used. The message gives the reason.
+    """
     parsed = parse_database_url(url)
-    if parsed.get_backend_name() == "sqlite" and not Path(parsed.database or "").exists():  # noqa: ASYNC240 - one look
+    # a single stat call
+    if parsed.get_backend_name() == "sqlite" and not Path(parsed.database or "").exists():  # noqa: ASYNC240
         raise StoreUnavailableError(f"there is no {parsed.database} yet; the first program that starts makes it")
-    migrations.import_alembic()  # before a transaction is open
+    migrations.import_alembic()  # The import is slow, so it must not happen inside a transaction.
     newest, known = migrations.get_known_revisions()
     async with open_store(url) as store:
         return await store.read_raw(lambda connection: _collect_diagnostics(connection, newest, known))
@@ -64,7 +70,7 @@ def _collect_diagnostics(connection: Connection, newest: str, known: Container[s
 
 
 def _measure_clock_skew_s(connection: Connection) -> float:
-    """Return how far the database's clock is ahead of ours, give or take half of the time for asking."""
+    """Return how far the database's clock is ahead of the local clock, accurate to half the round-trip time."""
     requested_at = datetime.now(UTC)
     database_time: datetime = connection.execute(text("SELECT clock_timestamp()")).scalar_one()
     return (database_time - requested_at - (datetime.now(UTC) - requested_at) / 2).total_seconds()

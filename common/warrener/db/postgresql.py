@@ -1,4 +1,4 @@
-"""PostgreSQL through asyncpg."""
+"""The PostgreSQL driver, which uses SQLAlchemy Core over asyncpg."""
 
 from __future__ import annotations
 
@@ -15,23 +15,24 @@ from warrener.db.driver import ChangeProducer, PendingWrite, T, TransactionMode
 from warrener.fs.threads import await_uninterruptibly
 
 _STATEMENT_TIMEOUT_S = 60.0
-"""How long the answer to a statement may take; SQLAlchemy leaves a connection whose answer did not come."""
+"""The timeout for a statement. SQLAlchemy discards a connection on which a statement timed out."""
 _APPLY_TIMEOUT_S = 15.0
-"""The time-out for the writes of a scheduler, which stands still meanwhile; migrations may take longer."""
+"""The timeout for a scheduler's writes. It is shorter than that for migrations, because the scheduler is blocked."""
 _SHORT_QUERY_SETTINGS = {"jit": "off", "max_parallel_workers_per_gather": "0"}
-"""Statements are many and short: compiling one, or starting processes for it, takes longer than running it."""
+"""Warrener runs many short statements, for which JIT compilation and parallel workers cost more than they save."""
 _INDEX_ONLY_SETTINGS = {
-    "plan_cache_mode": "force_generic_plan",  # to plan a statement with so many parts takes longer than to execute it
+    # Planning a statement with this many parts takes longer than executing it.
+    "plan_cache_mode": "force_generic_plan",
     "enable_seqscan": "off",
     "enable_hashjoin": "off",
     "enable_mergejoin": "off",
-    "join_collapse_limit": "1",  # tables are joined in the order in which a statement names them
+    "join_collapse_limit": "1",  # Join tables in the order in which the statement lists them.
 }
-"""Settings for a scheduler's statements: each finds its rows by an index, whatever their number and the statistics."""
+"""Settings that make a scheduler's statements always use indexes, regardless of table size and statistics."""
 
 
 class _DeferredConnection:
-    """A connection whose first use waits until the changes on another one are readable."""
+    """A connection proxy that delays every use until the previous write, on another connection, has committed."""
 
     def __init__(self, connection: Connection, previous: PendingWrite) -> None:
         self._connection, self._previous = connection, previous
@@ -47,7 +48,7 @@ def _defer_connection(connection: Connection, previous: PendingWrite | None) -> 
 
 
 class PostgresqlDriver:
-    """PostgreSQL through asyncpg."""
+    """A `DatabaseDriver` for PostgreSQL, with a separate connection pool for `apply`."""
 
     def __init__(self, url: URL, *, connections: int = 4) -> None:
         self.description = f"the database {url.set(query={}).render_as_string(hide_password=True)}"
@@ -59,7 +60,7 @@ class PostgresqlDriver:
         self._read_lock = asyncio.Lock()
 
     async def apply(self, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
-        """Let a function read and compute while the database writes the changes of the one before."""
+        """Run `read` while the previous call's changes are still being written, then write its own changes."""
         async with AsyncExitStack() as stack:
             async with self._read_lock:
                 connection = await stack.enter_async_context(_connect(self._apply_engine))
@@ -91,14 +92,14 @@ async def _connect(engine: Engine) -> AsyncIterator[Connection]:
     try:
         yield connection
     finally:
-        # A cancelled caller may close the store next: the pool must have the connection back by then.
+        # A cancelled caller may close the store next, so the connection must be back in the pool by then.
         await await_uninterruptibly(asyncio.ensure_future(_run_in_greenlet(connection.close)))
 
 
 async def _run_in_greenlet(work: Callable[..., T], *arguments: Any) -> T:
-    """Run a synchronous function on the loop's own thread; while it waits for the database, other tasks go on.
+    """Run a synchronous function on the event loop's thread. Other tasks run while it waits for the database.
 
-    SQLAlchemy's AsyncEngine does the same, but imports the whole ORM.
+    SQLAlchemy's `AsyncEngine` does the same, but it imports the entire ORM.
     """
     return await greenlet_spawn(work, *arguments, _require_await=False)
 
@@ -111,15 +112,16 @@ def _create_postgresql_engine(
         pool_size=connections,
         max_overflow=0,
         pool_timeout=10,
-        hide_parameters=True,  # errors are logged, and submitted values do not belong into the log
+        hide_parameters=True,  # Errors are logged, and submitted values must not appear in the log.
         connect_args={
-            "dsn": URL.create("postgresql", query=url.query).render_as_string(),  # how it is encrypted
+            "dsn": URL.create("postgresql", query=url.query).render_as_string(),  # Passes the TLS options.
             "timeout": 5,
             "command_timeout": timeout_s,
-            "prepared_statement_cache_size": 500,  # there are more statements than SQLAlchemy's default of 100
+            "prepared_statement_cache_size": 500,  # Warrener has more statements than the default of 100.
             "server_settings": {
                 "application_name": "warrener",
-                # A frozen program must not keep others from its shards by the locks of an open transaction.
+                # The locks of a frozen process's open transaction must not keep other schedulers from taking over its
+                # shards.
                 "idle_in_transaction_session_timeout": "4000",  # milliseconds
                 **_SHORT_QUERY_SETTINGS,
                 **settings,

@@ -1,6 +1,7 @@
-"""SQLite: in a file with threads of its own, or in memory without any.
+"""The SQLite drivers: one for a database file, which uses threads, and one without threads for simulations.
 
-The file of an SQLite database while it is open: after its deletion or replacement, further changes are lost.
+If the file is deleted or replaced while it is open, all further changes would be lost. `DatabaseFileGuard` detects
+this.
 """
 
 from __future__ import annotations
@@ -28,19 +29,19 @@ _CORRUPTION_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 class DatabaseFileGuard:
-    """Remembers the file at a path, and notices another one in its place."""
+    """Detects that the database file has been deleted or replaced."""
 
     def __init__(self, path: Path) -> None:
         self._path = path.absolute()
         self._identity: tuple[int, int] | None = None
 
     def record_identity(self) -> None:
-        """Remember the file that is there now, the first time."""
+        """Record the device and inode of the file, unless they are already recorded."""
         if self._identity is None:
             self._identity = self._read_identity()
 
     def check(self) -> None:
-        """Raise StoreUnavailable if the opened file is not there any more; it may come back."""
+        """Raise `StoreUnavailableError` if the opened file is no longer at its path. It may be moved back later."""
         if self._identity is None or (identity := self._read_identity()) == self._identity:
             return
         change = "was deleted or moved" if identity is None else "was replaced by another file"
@@ -58,7 +59,7 @@ class DatabaseFileGuard:
 
 
 def raise_if_corrupt(description: str, error: StoreUnavailableError) -> None:
-    """Raise StoreRefused if a database cannot be read because its file is damaged: waiting does not help."""
+    """Raise `StoreRejectedError` if the error was caused by a corrupt file, because retrying would not help."""
     cause = getattr(error.__cause__, "orig", None)
     if getattr(cause, "sqlite_errorcode", 0) & 0xFF in _CORRUPTION_CODES:
         raise StoreRejectedError(
@@ -75,17 +76,21 @@ _writers: WeakValueDictionary[tuple[int, Path], ThreadPoolExecutor] = WeakValueD
 
 
 def _get_writer_thread(path: Path) -> ThreadPoolExecutor:
-    """Return the one thread that writes to a file for all stores of this process; it ends with the last of them.
+    """Return the writer thread that all stores in this process share for a file. It ends with the last store.
 
-    SQLite's write lock is not fair: a waiting connection only polls for it. A busy scheduler takes the lock again at
-    once, and would keep the gateway from committing a submission for many seconds. A shared thread serves them in turn.
+    SQLite's write lock is not fair, because a waiting connection only polls for it. A busy scheduler reacquires the
+    lock immediately, and could keep the gateway from committing a submission for many seconds. A shared thread serves
+    the writers in order.
     """
-    unused = ThreadPoolExecutor(1, thread_name_prefix="sqlite-writer")  # it starts its thread with the first job
+    unused = ThreadPoolExecutor(1, thread_name_prefix="sqlite-writer")  # Its thread starts only with the first job.
     return _writers.setdefault((os.getpid(), path.resolve()), unused)
 
 
 class SqliteDriver:
-    """SQLite in a file, write-ahead log, fsync at every commit; one thread writes, another reads."""
+    """A `DatabaseDriver` for an SQLite file in WAL mode, with an fsync on every commit.
+
+    It uses one thread for writing and another for reading.
+    """
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -98,9 +103,7 @@ class SqliteDriver:
     async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
         thread = self._reader if mode == "read" else self._writer
         job = asyncio.get_running_loop().run_in_executor(thread, self._run_checked, work, mode)
-        return await await_uninterruptibly(
-            job
-        )  # the thread cannot be stopped; no other may go on while it still writes
+        return await await_uninterruptibly(job)  # The thread cannot be stopped, so wait for its write.
 
     def _run_checked(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
         self._file.check()
@@ -114,11 +117,11 @@ class SqliteDriver:
     async def close(self) -> None:
         await asyncio.get_running_loop().run_in_executor(self._writer, self._engine.dispose)
         self._reader.shutdown(wait=False)
-        self._writer = self._reader  # refuses further work, and releases the shared thread
+        self._writer = self._reader  # Reject further work, and release the shared writer thread.
 
 
 class InlineSqliteDriver:
-    """SQLite without a thread: the event loop stands still meanwhile. For simulations."""
+    """A `DatabaseDriver` for simulations. It runs SQLite without a thread, and therefore blocks the event loop."""
 
     description = "the database in memory"
 
@@ -132,24 +135,24 @@ class InlineSqliteDriver:
         return await _apply_after(self, read, previous)
 
     async def close(self) -> None:
-        """Close nothing: the engine belongs to its maker, and outlives simulated crashes."""
+        """Do nothing, because the engine belongs to its creator and must survive simulated crashes."""
 
 
 def create_sqlite_engine(path: str) -> Engine:
-    """Make an engine whose transactions begin when told to, and take the write lock at once."""
+    """Create an engine whose transactions begin explicitly, and take the write lock up front unless read-only."""
     engine = create_engine(
         URL.create("sqlite", database=path),
         connect_args={"timeout": 30, "check_same_thread": False},
-        hide_parameters=True,  # as above
+        hide_parameters=True,  # Errors are logged, and submitted values must not appear in the log.
     )
     enable_explicit_transactions(engine)
     return engine
 
 
 def _enable_wal(connection: Any) -> None:
-    """Let a file have a write-ahead log.
+    """Enable write-ahead logging, and retry while the database is locked.
 
-    SQLite does not wait for other programs that ask for one at the same moment.
+    SQLite's busy timeout does not apply when several processes enable it at the same time.
     """
     until_s = time.monotonic() + _WAL_TIMEOUT_S
     while True:
@@ -164,12 +167,14 @@ def _enable_wal(connection: Any) -> None:
 
 
 def enable_explicit_transactions(engine: Engine) -> None:
-    """Let the transactions of an SQLite engine begin as `create_sqlite_engine` says."""
+    """Configure an SQLite engine's connections and transactions as described for `create_sqlite_engine`."""
 
     @event.listens_for(engine, "connect")
     def _connect(connection: Any, _record: object) -> None:
-        connection.isolation_level = None  # sqlite3's own BEGIN comes too late; see SQLAlchemy's pysqlite notes
-        if connection.execute("PRAGMA page_count").fetchone() == (0,):  # in a file with content it waits for writers
+        # sqlite3's implicit BEGIN comes too late. See SQLAlchemy's notes on pysqlite.
+        connection.isolation_level = None
+        # On a non-empty file, this pragma would wait for writers.
+        if connection.execute("PRAGMA page_count").fetchone() == (0,):
             connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
         _enable_wal(connection)
         connection.execute("PRAGMA synchronous = FULL")
@@ -185,14 +190,15 @@ def _run_in_transaction(engine: Engine, work: Callable[[Connection], T], mode: T
         try:
             return work(connection)
         except OperationalError as error:
-            if "Could not decode to UTF-8" in str(error):  # from now on, this connection reads such a text all the same
+            # From now on, this connection replaces invalid UTF-8 instead of failing.
+            if "Could not decode to UTF-8" in str(error):
                 driver: Any = connection.connection.driver_connection
                 driver.text_factory = partial(str, encoding="utf-8", errors="replace")
             raise
 
 
 async def _apply_after(database: DatabaseDriver, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
-    """Let a function read and write in one transaction, after the one before."""
+    """Wait for the previous write, then run `read` and write its changes in one transaction."""
     if previous is not None:
         await previous.wait()
 

@@ -1,12 +1,9 @@
-"""One store for both databases: SQLAlchemy Core over asyncpg for PostgreSQL, over sqlite3 in a thread for SQLite.
+"""The `Store` implementation for both PostgreSQL and SQLite, and the parser for `WARRENER_STORE`.
 
-A transaction is one synchronous function. On PostgreSQL it runs on the event loop's own thread (SQLAlchemy's
-greenlet bridge): waiting for the server does not block the loop. On SQLite it runs as a whole in one thread, which
-costs one hop per transaction instead of one per statement.
-
-The URL of a database, as WARRENER_STORE has it.
-
-The stores: one code for PostgreSQL and SQLite, behind `warrener.db.base`.
+Queries use SQLAlchemy Core, over asyncpg for PostgreSQL and over sqlite3 for SQLite. A transaction is one synchronous
+function. On PostgreSQL, it runs on the event loop's thread through SQLAlchemy's greenlet bridge, so waiting for the
+server does not block the loop. On SQLite, the whole function runs in a separate thread, which costs one thread switch
+per transaction instead of one per statement.
 """
 
 from __future__ import annotations
@@ -45,13 +42,16 @@ from warrener.db.transaction import create_transaction
 
 _SQLITE_PREFIX = "sqlite:///"
 _URL_PARAMETERS = {"sslmode", "sslrootcert", "sslcert", "sslkey", "sslcrl"}
-"""Options of PostgreSQL's own URLs that are passed on; its client programs, which make backups, know them too."""
+"""The supported query parameters of a PostgreSQL URL. The client programs that create backups support them too."""
 
 
 def parse_database_url(text: str) -> URL:
-    """Read WARRENER_STORE; raises InvalidSettings, which shows no password.
+    """Parse the value of `WARRENER_STORE`.
 
-    The text behind `sqlite:///` is a path as it is, without quoting or options.
+    The text after `sqlite:///` is used as a literal path, without percent-decoding or options.
+
+    Raises:
+        InvalidSettingsError: If the URL is invalid. The message never contains the password.
     """
     path = text.removeprefix(_SQLITE_PREFIX)
     if path not in (text, "", ":memory:"):
@@ -60,11 +60,11 @@ def parse_database_url(text: str) -> URL:
         url = make_url(text)
         if url.get_backend_name() in ("postgresql", "postgres"):
             _reject_unknown_parameters(url)
-            if has_unescaped_at_sign(text):  # errors would show the rest of the password as the host
+            if has_unescaped_at_sign(text):  # Error messages would show the rest of the password as the host.
                 raise InvalidSettingsError("WARRENER_STORE has an @ in its password; write it as %40")
             return url
     except (ValueError, ArgumentError):
-        pass  # its text may quote the password: the cause is not kept
+        pass  # The exception's message may contain the password, so it is not chained.
     raise InvalidSettingsError(
         "WARRENER_STORE is no URL of a database; give postgresql://user:password@host:port/database or"
         " sqlite:///path/to/file"
@@ -81,7 +81,7 @@ def _reject_unknown_parameters(url: URL) -> None:
 
 
 class SqlStore(AsyncCloseable):
-    """The store over a database."""
+    """The implementation of `Store` on top of a `DatabaseDriver`."""
 
     def __init__(self, database: DatabaseDriver) -> None:
         self._database = database
@@ -118,7 +118,7 @@ class SqlStore(AsyncCloseable):
         return await self._run(lambda connection: work(create_transaction(connection)), "read")
 
     async def read_raw(self, work: Callable[[Connection], T]) -> T:
-        """Run a function on the bare connection, without writing; tables may be missing or newer."""
+        """Run a read-only function on the raw connection, for cases in which the tables may be missing or newer."""
         return await self._run(work, "read")
 
     async def close(self) -> None:
@@ -139,13 +139,13 @@ class SqlStore(AsyncCloseable):
                 f"{self._database.description} is not available: {_describe_cause(error)}"
             ) from error
         except StatementError as error:
-            if isinstance(error.orig, StoreRejectedError):  # by a column's type
+            if isinstance(error.orig, StoreRejectedError):  # A column type rejected the value.
                 raise error.orig from None
             raise
 
 
 def open_store(url: str) -> SqlStore:
-    """Make the store of a URL (`postgresql://…`, `sqlite:///path`); connects at the first use."""
+    """Create the store for a `postgresql://…` or `sqlite:///path` URL. It connects on first use."""
     parsed = parse_database_url(url)
     if parsed.get_backend_name() == "sqlite":
         path = Path(parsed.database or "")
@@ -155,7 +155,7 @@ def open_store(url: str) -> SqlStore:
 
 def _read_database_time(connection: Connection) -> datetime:
     if connection.dialect.name != "postgresql":
-        return datetime.now(UTC)  # SQLite has no clock but that of this host
+        return datetime.now(UTC)  # SQLite has no clock other than this host's.
     now: datetime = connection.execute(select(func.clock_timestamp())).scalar_one()
     return now
 
@@ -174,8 +174,8 @@ def _ensure_installation(connection: Connection, shard_count: int) -> Installati
 
 
 def _is_data_error(error: Exception) -> bool:
-    """Tell a value that the database will never take from an absent database."""
-    # asyncpg's bad values come as a plain DBAPIError: only their code tells (classes 22 and 23 of PostgreSQL's codes).
+    """Return whether the database rejected a value, as opposed to being unavailable."""
+    # asyncpg reports invalid values as a plain DBAPIError, which only the SQLSTATE classes 22 and 23 identify.
     code = getattr(error.orig, "sqlstate", None) if isinstance(error, DBAPIError) else None
     return isinstance(error, IntegrityError | BadValueError) or str(code or "")[:2] in ("22", "23")
 

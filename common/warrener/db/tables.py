@@ -1,10 +1,11 @@
-"""The tables, as queries use them.
+"""The database schema, as used by the queries.
 
-The migrations in `migrations/versions/` create them; a contract test checks that both describe the same schema.
+The migrations in `migrations/versions/` create the tables, and a contract test checks that both describe the same
+schema.
 
-JSON is kept as text: no query looks into it, and both databases keep it byte for byte. Moments are microseconds since
-1970, so that both databases order and index them alike. Ids are digits and lower-case letters only, which every
-collation orders alike.
+JSON is stored as text, because no query parses it and both databases then preserve it byte for byte. Timestamps are
+stored as microseconds since 1970, so that both databases sort and index them in the same way. IDs contain only digits
+and lowercase letters, which sort in the same order under every collation.
 """
 
 from __future__ import annotations
@@ -50,18 +51,22 @@ _MICROSECOND = timedelta(microseconds=1)
 _EARLIEST, _LATEST = ((moment - _EPOCH) // _MICROSECOND for moment in (MIN_DATETIME, MAX_DATETIME))
 
 
-@lru_cache(maxsize=8192)  # the rows of a tick share their moments
+@lru_cache(maxsize=8192)  # The rows written by one tick share their timestamps.
 def to_microseconds(moment: datetime) -> int:
-    """Return a moment in the database's form; raises StoreRefused for one that could not be read back."""
+    """Convert a datetime to microseconds since 1970.
+
+    Raises:
+        StoreRejectedError: If the value is so close to either end of the calendar that it could not be read back.
+    """
     if not MIN_DATETIME <= moment <= MAX_DATETIME and moment != NEVER:
         raise StoreRejectedError(f"the moment {moment.isoformat()} is too near to an end of the calendar to be kept")
     return (moment - _EPOCH) // _MICROSECOND
 
 
 class Timestamp(TypeDecorator[datetime]):
-    """An aware datetime, kept as microseconds since 1970.
+    """A column type for timezone-aware datetimes, which are stored as microseconds since 1970.
 
-    Reading never fails: a number outside the calendar becomes the nearest moment.
+    Reading never fails. A number outside the supported range is read as the nearest valid time.
     """
 
     impl = BigInteger
@@ -73,7 +78,10 @@ class Timestamp(TypeDecorator[datetime]):
         return None if value is None else to_microseconds(value)
 
     def result_processor(self, dialect: Dialect, coltype: object) -> Callable[[Any], datetime | None]:
-        """Return the reader itself: SQLAlchemy's own way to it takes longer than reading, and most rows have six."""
+        """Return the conversion function directly.
+
+        SQLAlchemy's usual indirection takes longer than the conversion itself, and most rows have six timestamps.
+        """
         del dialect, coltype
         return self._read
 
@@ -84,7 +92,7 @@ class Timestamp(TypeDecorator[datetime]):
             if _EARLIEST <= value <= _LATEST:
                 return _EPOCH + timedelta(microseconds=value)
             nearest = self.latest if value > 0 else MIN_DATETIME
-        except TypeError:  # SQLite keeps a text in any column
+        except TypeError:  # SQLite allows text in any column.
             nearest = MIN_DATETIME
         if nearest != NEVER:
             log.warning("a row has an impossible moment; reading the nearest one", kept=str(value)[:40], read=nearest)
@@ -92,7 +100,7 @@ class Timestamp(TypeDecorator[datetime]):
 
 
 class DeadlineTimestamp(Timestamp):
-    """A moment that may be `NEVER`."""
+    """A timestamp column that can also hold `NEVER`."""
 
     cache_ok = True
     latest = NEVER
@@ -102,11 +110,14 @@ metadata = MetaData()
 
 IS_READY = text("state = 'ready'")
 IS_IN_FLIGHT = text("state IN ('ordered', 'running', 'unreachable', 'cancelling')")
-HAS_DEADLINE = text("deadline_at < 253370764800000000 AND finished_at IS NULL")  # the number is `NEVER`
-"""The conditions of partial indexes. Queries use them word for word: a bound parameter would hide the index."""
+HAS_DEADLINE = text("deadline_at < 253370764800000000 AND finished_at IS NULL")  # The number is `NEVER`.
+"""The conditions of partial indexes.
+
+Queries must repeat them verbatim, because the planner cannot match a bound parameter to the index.
+"""
 
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
-# An ended run that is paused is being reopened in parts, and holds its slots meanwhile.
+# A finished run that is paused is being reopened in several transactions, and holds its slots during that time.
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 HOLDS_ORIGIN_SLOT = text("origin IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 INHERITS_ORIGIN = text("origin_workflow IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
@@ -117,19 +128,19 @@ IS_WAITING = text("state = 'waiting'")
 IS_OPEN = text("is_open")
 
 AGEING_EXPRESSION = "(ready_at - CAST(priority + level AS BIGINT) * 600000000)"
-"""The order of the index `tasks_ageing`: the moment, less a constant, when a ready task deserves its next level.
+"""The key of the index `tasks_ageing`: the time at which a ready task is due for promotion, minus a constant.
 
-600,000,000 is `ordering.STEP` in microseconds.
+600,000,000 is `ordering.AGEING_INTERVAL` in microseconds.
 """
 
 
 def _build_project_column() -> Column[str]:
-    """Make the column with the project of a row."""
+    """Create the column that holds a row's project."""
     return Column("project", Text, nullable=False, server_default=text(f"'{DEFAULT_PROJECT}'"))
 
 
 def _build_partial_index(name: str, where: TextClause, *columns: str | TextClause) -> Index:
-    """Make an index of the rows that meet a condition."""
+    """Create an index that covers only the rows that meet a condition."""
     return Index(name, *columns, sqlite_where=where, postgresql_where=where)
 
 
@@ -140,14 +151,14 @@ installation = Table(
     metadata,
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("shards", SmallInteger, nullable=False),
-    Column("changes", BigInteger),  # the last change number in SQLite; PostgreSQL has a sequence of this name
+    Column("changes", BigInteger),  # The last change number on SQLite. PostgreSQL uses a sequence with this name.
 )
 
 restore_points = Table(
     "incarnations",
     metadata,
     Column("number", Integer, primary_key=True, autoincrement=False),
-    Column("last_run", Text, nullable=False),  # the greatest id of a run that the backup had
+    Column("last_run", Text, nullable=False),  # The highest run ID in the backup.
     Column("at", Timestamp, nullable=False),
 )
 
@@ -155,18 +166,18 @@ shards = Table(
     "shards",
     metadata,
     Column("shard", SmallInteger, primary_key=True, autoincrement=False),
-    Column("owner", Text),  # the scheduler's name; none before the first
+    Column("owner", Text),  # The name of the leading scheduler, or NULL if there is none.
     Column("epoch", BigInteger, nullable=False),
-    Column("beat", BigInteger, nullable=False),  # moves while the owner lives
-    Column("at", Timestamp),  # the owner's time of day at its last beat
+    Column("beat", BigInteger, nullable=False),  # Increases while the leader is alive.
+    Column("at", Timestamp),  # The time on the leader's clock at its last renewal.
 )
 
 schedulers = Table(
     "schedulers",
     metadata,
     Column("name", Text, primary_key=True),
-    Column("life", Text, nullable=False),  # of its process: the same name comes again after a restart
-    Column("beat", BigInteger, nullable=False),  # moves while it lives
+    Column("life", Text, nullable=False),  # The instance ID. A restarted scheduler keeps its name.
+    Column("beat", BigInteger, nullable=False),  # Increases while the scheduler is alive.
 )
 
 workflows = Table(
@@ -177,7 +188,7 @@ workflows = Table(
     Column("version", Text, nullable=False),
     Column("definition", Text, nullable=False),
     Column("created_at", Timestamp, nullable=False),
-    Column("pack", Text),  # the digest of its code
+    Column("pack", Text),  # The digest of the workflow's code package.
     _build_partial_index("workflows_pack", text("pack IS NOT NULL"), "pack"),
 )
 
@@ -186,7 +197,8 @@ packages = Table(
     metadata,
     Column("digest", Text, primary_key=True),
     Column("key", Text, nullable=False),
-    Column("pieces", Text, nullable=False),  # their digests in order, with blanks between; empty until it is whole
+    # The chunk digests in order, separated by spaces. Empty until the upload is complete.
+    Column("pieces", Text, nullable=False),
     Column("offered_at", Timestamp, nullable=False),
 )
 
@@ -218,35 +230,38 @@ runs = Table(
     Column("site", Text),
     Column("accepted_at", Timestamp, nullable=False),
     Column("finished_at", Timestamp),
-    Column("brought_back_at", Timestamp),  # from the archive: it is kept as if it had ended then
+    Column("brought_back_at", Timestamp),  # When the run was restored from the archive. Retention counts from then.
     _build_project_column(),
     Column("paused_at", Timestamp),
-    Column("closing", Integer),  # how many tasks begin once all others have ended
-    Column("on_failure", Text),  # stop, fail_fast; none: the other tasks go on
-    Column("outcome", Text),  # succeeded or failed, if one task decides that
-    Column("groups", Text),  # how many tasks of each group may go on at once, as JSON; "" is for all of them
-    Column("parent", Text),  # the run with the task that this run works for
+    Column("closing", Integer),  # The number of `finally` tasks, which start after all others have ended.
+    Column("on_failure", Text),  # `stop` or `fail_fast`. NULL means that the other tasks continue.
+    Column("outcome", Text),  # `succeeded` or `failed`, if a task sets the run's result.
+    # The maximum number of concurrent tasks per group, as JSON. The key "" applies to all tasks.
+    Column("groups", Text),
+    Column("parent", Text),  # The parent run, if this is a child run.
     Column("parent_n", Integer),
-    Column("task_class", Text),  # of all its tasks, by its submission
-    Column("concurrency", Text),  # its project and its key
-    Column("most_runs", Integer),  # how many runs with that key go on at once
+    Column("task_class", Text),  # The class of all tasks, if the submission chose one.
+    Column("concurrency", Text),  # The concurrency key, qualified by the project.
+    Column("most_runs", Integer),  # The maximum number of concurrent runs with that key.
     Column("when_full", Text),
-    Column("notify", Text),  # the occasions on which its owner is told, with blanks between
-    Column("blocked", Boolean),  # whether it waits for its time or for admission; null: undecided
-    Column("origin", Text),  # an empty text for a schedule, the id of a backfill, or the name of a trigger
-    Column("counts_from", Timestamp),  # the beginning of its deadlines; none: when its tasks were made
+    Column("notify", Text),  # The space-separated events about which the owner is notified.
+    Column("blocked", Boolean),  # Whether the run waits for its start time or admission. NULL if undecided.
+    Column("origin", Text),  # An empty string for a schedule, a backfill ID, or a trigger name.
+    Column("counts_from", Timestamp),  # When deadlines start to count. NULL means when the tasks were created.
     Column("not_before", Timestamp),
     Column("expires_at", Timestamp),
-    Column("cancelled_by_operator", Boolean),  # if true, the next cancel by an operator also stops finally and cleanup
-    Column("stale_outputs", Text),  # ranges of tasks whose output files a rerun has made stale, as JSON
-    Column("origin_max", Integer),  # how many runs of its backfill or trigger may be active
-    Column("origin_workflow", Text),  # of an inner run that has inherited the origin of its outermost run
-    Column("waits_for", Text),  # quota or origin: its next admission check
+    # If true, an operator's next cancellation also stops `finally` and `cleanup` tasks.
+    Column("cancelled_by_operator", Boolean),
+    Column("stale_outputs", Text),  # The ranges of tasks whose output files a rerun has made stale, as JSON.
+    Column("origin_max", Integer),  # The maximum number of active runs of the run's backfill or trigger.
+    Column("origin_workflow", Text),  # The top-level run's workflow, if a child run inherited its origin.
+    Column("waits_for", Text),  # The next admission check: `quota` or `origin`.
     Column("queue_priority", SmallInteger),
-    Column("previous_state", Text),  # while it waits to restart
+    Column("previous_state", Text),  # The previous final state, while the run waits to restart.
     Column("previous_finished_at", Timestamp),
-    Column("rerun_pending", Boolean),  # while tasks are being stopped for a rerun
-    Column("retry_class", Text),  # the class that sets default retries, if not task_class; empty: that of each task
+    Column("rerun_pending", Boolean),  # True while tasks are being stopped for a rerun.
+    # The class that provides default retries instead of `task_class`. If empty, each task's own class does.
+    Column("retry_class", Text),
     _build_partial_index("runs_inheriting", INHERITS_ORIGIN, "id"),
     _build_partial_index("runs_queued", IS_QUEUED, "id"),
     _build_partial_index("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
@@ -271,7 +286,8 @@ tasks = Table(
     Column("shard", SmallInteger, nullable=False),
     Column("name", Text, nullable=False),
     Column("kind", Text, nullable=False),
-    Column("lane", Text, nullable=False),  # its line, with limits, site and profile: licence,tape*2@job/west?p9
+    # The ready queue, including limits, site and scheduling key, such as `licence,tape*2@job/west?p9`.
+    Column("lane", Text, nullable=False),
     Column("workflow", Text, nullable=False),
     Column("section", Text, nullable=False),
     Column("templated", Boolean, nullable=False),
@@ -279,17 +295,19 @@ tasks = Table(
     Column("priority", SmallInteger, nullable=False),
     Column("weight", Integer, nullable=False),
     Column("deadline_at", DeadlineTimestamp, nullable=False),
-    Column("fanout", Integer, nullable=False),  # how many tasks need this one
+    Column("fanout", Integer, nullable=False),  # The number of tasks that depend on this one.
     Column("state", Text, nullable=False),
-    Column("unmet", Integer, nullable=False),  # how many tasks this one still waits for
-    Column("level", SmallInteger, nullable=False),  # 9 - priority, less what ageing gave; 0 goes first
-    Column("minus_path_s", Double, nullable=False),  # expected seconds to the end of the run; the longest path first
+    Column("unmet", Integer, nullable=False),  # The number of dependencies that the task still waits for.
+    Column("level", SmallInteger, nullable=False),  # 9 minus the priority, reduced by ageing. Level 0 starts first.
+    # The expected seconds until the run ends, negated so that the longest path sorts first.
+    Column("minus_path_s", Double, nullable=False),
     Column("ready_at", Timestamp),
-    Column("queued_at", Timestamp),  # orders ready tasks; see `warrener.scheduling.ordering.QueueTimeAssigner`
-    Column("due_at", Timestamp),  # when the owner must look again: retry, grace, order, lease; not for age
+    Column("queued_at", Timestamp),  # Orders ready tasks. See `warrener.scheduling.ordering.QueueTimeAssigner`.
+    # When the next retry delay, start timeout, dispatch timeout or lease expires. Ageing does not use this column.
+    Column("due_at", Timestamp),
     Column("attempt", Integer, nullable=False),
-    Column("tries", Integer, nullable=False),  # failed tries that count against `retry`
-    Column("requeues", Integer, nullable=False),  # attempts in a row that were lost or never started
+    Column("tries", Integer, nullable=False),  # The number of failed attempts that count against `retry`.
+    Column("requeues", Integer, nullable=False),  # The number of consecutive attempts that were lost or never started.
     Column("worker", Text),
     Column("boot", Text),
     Column("ordered_at", Timestamp),
@@ -299,13 +317,13 @@ tasks = Table(
     Column("message", Text),
     Column("exit_code", Integer),
     Column("output", Text),
-    _build_project_column(),  # that of its run
-    Column("joined", SmallInteger),  # the verdicts on its edges that its join remembers
-    Column("excused", Boolean),  # whether the run may succeed although this task failed
-    Column("first_attempt", Integer),  # earlier attempts did other work, which is never resumed; none: 1
-    Column("parent", Integer),  # the number of its map, if it is an item
-    Column("changed", BigInteger),  # the change number of its last write; the database gives it
-    Column("owner", Text, nullable=False),  # that of its run
+    _build_project_column(),  # Copied from the run.
+    Column("joined", SmallInteger),  # The dependency results that the task's join rule has recorded.
+    Column("excused", Boolean),  # Whether the run may succeed although this task failed.
+    Column("first_attempt", Integer),  # Earlier attempts did different work and are never resumed. NULL means 1.
+    Column("parent", Integer),  # The task number of the map, if this task is a map item.
+    Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
+    Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),
     _build_partial_index("tasks_ready", IS_READY, "shard", "lane", *TaskSortKey._fields),
     _build_partial_index(
@@ -322,7 +340,7 @@ run_annotations = Table(
     "marks",
     metadata,
     Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),  # 0: the note of the run; from 1 on: its tags
+    Column("n", Integer, nullable=False),  # 0 for the run's note, and 1 or more for its tags.
     Column("text", Text, nullable=False),
     PrimaryKeyConstraint("run", "n"),
     _build_partial_index("marks_tag", IS_TAG, "text", "run"),
@@ -334,7 +352,7 @@ needs = Table(
     Column("run", Text, nullable=False),
     Column("upstream", Integer, nullable=False),
     Column("n", Integer, nullable=False),
-    Column("condition", Text),  # the end that `upstream` must come to; none: it must succeed
+    Column("condition", Text),  # The state in which `upstream` must end. NULL means that it must succeed.
     PrimaryKeyConstraint("run", "upstream", "n"),
 )
 
@@ -344,9 +362,9 @@ maps = Table(
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
     Column("shard", SmallInteger, nullable=False),
-    Column("first", Integer, nullable=False),  # the number of the task of its first item
+    Column("first", Integer, nullable=False),  # The task number of the first item.
     Column("size", Integer, nullable=False),
-    Column("made", Integer, nullable=False),  # how many items have a task
+    Column("made", Integer, nullable=False),  # The number of items whose task has been created.
     Column("ended", Integer, nullable=False),
     Column("failed", Integer, nullable=False),
     Column("is_open", Boolean, nullable=False),
@@ -359,7 +377,7 @@ items = Table(
     metadata,
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
-    Column("first", Integer, nullable=False),  # the place of the first of these items
+    Column("first", Integer, nullable=False),  # The index of the chunk's first item in the whole list.
     Column("items", Text, nullable=False),
     PrimaryKeyConstraint("run", "n", "first"),
 )
@@ -370,7 +388,7 @@ attempts = Table(
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
     Column("attempt", Integer, nullable=False),
-    Column("ended", Text, nullable=False),  # the move that ended it
+    Column("ended", Text, nullable=False),  # The transition that ended the attempt.
     Column("worker", Text),
     Column("ordered_at", Timestamp),
     Column("started_at", Timestamp),
@@ -387,8 +405,8 @@ usage = Table(
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
     Column("attempt", Integer, nullable=False),
-    Column("used", Text),  # JSON: the resources that it used, beside those that it asked for
-    Column("progress", Text),  # JSON: how far it was at its last word
+    Column("used", Text),  # The used and the requested resources, as JSON.
+    Column("progress", Text),  # The last reported progress, as JSON.
     PrimaryKeyConstraint("run", "n", "attempt"),
 )
 
@@ -396,20 +414,20 @@ configuration = Table(
     "configuration",
     metadata,
     Column("name", Text, primary_key=True),
-    Column("value", Text),  # NULL: not configured any more
-    Column("version", Integer, nullable=False),  # of the whole table, when this row changed
+    Column("value", Text),  # NULL means that the setting was unset.
+    Column("version", Integer, nullable=False),  # The configuration's version when this row last changed.
     Column("at", Timestamp, nullable=False),
     UniqueConstraint("version", name="configuration_version"),
 )
 
 
 def _build_config_file_table(name: str) -> Table:
-    """Make the table of a file that admins apply."""
+    """Create the table for the versions of a configuration file that administrators apply."""
     return Table(
         name,
         metadata,
         Column("version", Integer, primary_key=True, autoincrement=False),
-        Column("text", Text, nullable=False),  # JSON: the whole file
+        Column("text", Text, nullable=False),  # The whole file, as JSON.
         Column("by", Text, nullable=False),
         Column("at", Timestamp, nullable=False),
     )
@@ -420,7 +438,7 @@ targets, scheduling = _build_config_file_table("targets"), _build_config_file_ta
 run_times = Table(
     "run_times",
     metadata,
-    Column("workflow", Text, nullable=False),  # the name: versions share what they have learned
+    Column("workflow", Text, nullable=False),  # The workflow's name, so that all versions share their statistics.
     Column("task", Text, nullable=False),
     Column("mean_s", Double, nullable=False),
     Column("at", Timestamp, nullable=False),
@@ -431,7 +449,8 @@ run_times = Table(
 drains = Table(
     "drains",
     metadata,
-    Column("what", Text, nullable=False),  # worker, host, target, site; or of a pause: class, owner, …
+    # The scope: worker, host, target or site, or for a pause, class, owner and so on.
+    Column("what", Text, nullable=False),
     Column("name", Text, nullable=False),
     Column("begins_at", Timestamp),
     Column("ends_at", Timestamp),
@@ -444,9 +463,9 @@ drains = Table(
 limits = Table(
     "limits",
     metadata,
-    Column("name", Text, primary_key=True),  # or the beginning of names, with a star
+    Column("name", Text, primary_key=True),  # A name, or a name prefix followed by `*`.
     Column("most", Integer, nullable=False),
-    Column("starts", Integer),  # its rate: so many in `per_s`
+    Column("starts", Integer),  # The rate limit, as the number of starts per `per_s` seconds.
     Column("per_s", Double),
     Column("burst", Integer),
     Column("by", Text, nullable=False),
@@ -457,7 +476,7 @@ limits = Table(
 buckets = Table(
     "buckets",
     metadata,
-    Column("name", Text, primary_key=True),  # of a limit with a rate; a bucket without a row is full
+    Column("name", Text, primary_key=True),  # The name of a rate limit. A bucket without a row is full.
     Column("tokens", Double, nullable=False),
     Column("at", Timestamp, nullable=False),
     Column("full_at", Timestamp, nullable=False),
@@ -479,7 +498,7 @@ holds = Table(
     "holds",
     metadata,
     Column("id", Text, primary_key=True),
-    Column("name", Text, nullable=False),  # of the limit
+    Column("name", Text, nullable=False),  # The name of the limit.
     Column("weight", Integer, nullable=False),
     Column("by", Text, nullable=False),
     Column("reason", Text, nullable=False),
@@ -491,9 +510,9 @@ share_usage = Table(
     "charges",
     metadata,
     Column("lane", Text, nullable=False),
-    Column("key", Text, nullable=False),  # an owner or a project
-    Column("scheduler", Text, nullable=False),  # each adds to rows of its own, so no tick waits for another's
-    Column("slot_s", Double, nullable=False),  # as decayed until `at`
+    Column("key", Text, nullable=False),  # An owner or a project.
+    Column("scheduler", Text, nullable=False),  # Each scheduler has its own rows, so ticks never block each other.
+    Column("slot_s", Double, nullable=False),  # Slot-seconds, decayed to the time `at`.
     Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("lane", "key", "scheduler"),
 )
@@ -501,13 +520,13 @@ share_usage = Table(
 limit_allocations = Table(
     "portions",
     metadata,
-    Column("name", Text, nullable=False),  # of the limit
+    Column("name", Text, nullable=False),  # The name of the limit.
     Column("scheduler", Text, nullable=False),
-    Column("size", Integer, nullable=False),  # how much of the limit its attempts may take
-    Column("used", Integer, nullable=False),  # how much they took when the row was written
-    Column("wanted", Integer, nullable=False),  # how much more its waiting tasks would have taken
-    Column("max_weight", Integer, nullable=False),  # how much the heaviest of them takes
-    Column("starved_rounds", Integer, nullable=False),  # how often it was too small for that, in a row
+    Column("size", Integer, nullable=False),  # The units of the limit that this scheduler's attempts may use.
+    Column("used", Integer, nullable=False),  # The units that were in use when the row was written.
+    Column("wanted", Integer, nullable=False),  # The additional units that the waiting tasks need.
+    Column("max_weight", Integer, nullable=False),  # The most units that a single waiting task needs.
+    Column("starved_rounds", Integer, nullable=False),  # Consecutive rounds without room for that task.
     PrimaryKeyConstraint("name", "scheduler"),
 )
 
@@ -528,7 +547,7 @@ worker_crashes = Table(
     metadata,
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
-    Column("attempt", Integer, nullable=False),  # that the worker held when it died
+    Column("attempt", Integer, nullable=False),  # The attempt that the worker held when it died.
     Column("shard", SmallInteger, nullable=False),
     Column("worker", Text, nullable=False),
     Column("boot", Text, nullable=False),
@@ -567,12 +586,12 @@ run_commands = Table(
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("shard", SmallInteger, nullable=False),
     Column("run", Text, nullable=False),
-    Column("what", Text, nullable=False),  # cancel, retry, rerun, skip, pause, resume
+    Column("what", Text, nullable=False),  # The action, such as cancel, retry, rerun, skip, pause or resume.
     Column("at", Timestamp, nullable=False),
     Column("reason", Text),
-    Column("detail", Text),  # the tasks that are meant, and how, as JSON
+    Column("detail", Text),  # The affected tasks and further options, as JSON.
     Column("who", Text),
-    Column("deferred", Boolean),  # until its run is admitted
+    Column("deferred", Boolean),  # Whether the command is postponed until its run is admitted.
     _build_partial_index("intents_shard", IS_PENDING, "shard", "id"),
     _build_partial_index("intents_grants", IS_GRANT, "id"),
     Index("intents_run", "run", "id"),
@@ -588,7 +607,7 @@ audit_entries = Table(
     Column("who", Text),
     Column("reason", Text),
     Column("detail", Text),
-    Column("problem", Text),  # why it had no effect
+    Column("problem", Text),  # The reason why the command had no effect.
     Index("interventions_run", "run"),
 )
 
@@ -599,9 +618,9 @@ logs = Table(
     Column("n", Integer, nullable=False),
     Column("attempt", Integer, nullable=False),
     Column("stream", Text, nullable=False),
-    Column("start", Integer, nullable=False),  # in characters, from the beginning of the stream
+    Column("start", Integer, nullable=False),  # The offset in characters from the start of the stream.
     Column("text", Text, nullable=False),
-    Column("at", Integer),  # as `start`, in both streams together
+    Column("at", Integer),  # Like `start`, but in both streams combined.
     PrimaryKeyConstraint("run", "n", "attempt", "stream", "start"),
 )
 
@@ -639,7 +658,7 @@ alerts = Table(
     "alerts",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
-    Column("message_id", Text),  # of the `alert/1` that brought it; none where it was written directly
+    Column("message_id", Text),  # The ID of the `alert/1` message, or NULL if the alert was written directly.
     Column("episode", Text, nullable=False),
     Column("kind", Text, nullable=False),
     Column("subject", Text, nullable=False),
@@ -650,11 +669,12 @@ alerts = Table(
     Column("cause", Text, nullable=False),
     Column("suggested_command", Text, nullable=False),
     Column("excerpt", Text, nullable=False),
-    Column("resolved", Boolean, nullable=False),  # this row is the recovery of an earlier one
+    Column("resolved", Boolean, nullable=False),  # Whether this row resolves an earlier alert.
     Column("at", Timestamp, nullable=False),
-    # From here on it is the desk's, which every gossip program runs.
-    Column("sorted_at", Timestamp),  # when it was given to letters, or found to be told already
-    Column("repeats", Integer, nullable=False, server_default=text("0")),  # raised so often again while open
+    # The alert processor, which runs in every gossip service, writes the following columns.
+    Column("sorted_at", Timestamp),  # When the alert was added to notifications or found to be a duplicate.
+    # How often the alert was raised again while it was open.
+    Column("repeats", Integer, nullable=False, server_default=text("0")),
     Column("over_at", Timestamp),
     Column("over_text", Text),
     Column("acked_at", Timestamp),
@@ -670,21 +690,21 @@ notifications = Table(
     "letters",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
-    Column("token", Text, nullable=False),  # names it for ever: its Message-ID
-    Column("destination", Text, nullable=False),  # mail:ADDRESS, webhook:NAME
-    Column("fold", Text, nullable=False),  # alerts of one fold and destination share letters
-    Column("content", Text, nullable=False),  # which alerts, and how many of what
+    Column("token", Text, nullable=False),  # A permanent identifier, used as the Message-ID.
+    Column("destination", Text, nullable=False),  # Either `mail:ADDRESS` or `webhook:NAME`.
+    Column("fold", Text, nullable=False),  # Alerts with the same group and destination share notifications.
+    Column("content", Text, nullable=False),  # The included alerts and their counts.
     Column("opened_at", Timestamp, nullable=False),
     Column(
         "due_at", Timestamp, nullable=False
-    ),  # from here, for `span_s`, later alerts are gathered for the next letter
+    ),  # For `span_s` from this time, later alerts are collected for the next notification.
     Column("span_s", Double, nullable=False),
-    Column("try_at", Timestamp, nullable=False),  # when to hand it over, or to try again
+    Column("try_at", Timestamp, nullable=False),  # The time of the next delivery attempt.
     Column("tries", Integer, nullable=False),
-    Column("sealed", Boolean, nullable=False),  # it may be out already: nothing is added any more
-    Column("taken_by", Text),  # the desk that hands it over now
+    Column("sealed", Boolean, nullable=False),  # If true, it may have been sent, so no alerts can be added.
+    Column("taken_by", Text),  # The alert processor that is currently sending the notification.
     Column("ended_at", Timestamp),
-    Column("outcome", Text),  # how it went, or why it waits
+    Column("outcome", Text),  # The result of the delivery, or the reason for its delay.
     UniqueConstraint("token", name="letters_token"),
     _build_partial_index("letters_waiting", text("ended_at IS NULL"), "try_at"),
     Index("letters_fold", "destination", "fold", "id"),
@@ -703,10 +723,10 @@ email_addresses = Table(
 deployed = Table(
     "deployed",
     metadata,
-    Column("schedule", Text, nullable=False),  # project/workflow
+    Column("schedule", Text, nullable=False),  # Has the form `project/workflow`.
     Column("version", Integer, nullable=False),
-    Column("digest", Text),  # none: the workflow was removed
-    Column("rule", Text),  # JSON: its schedule and calendars
+    Column("digest", Text),  # NULL means that the workflow was removed.
+    Column("rule", Text),  # The schedule and its calendars, as JSON.
     Column("since", Timestamp, nullable=False),
     Column("owner", Text, nullable=False),
     Column("by", Text, nullable=False),
@@ -723,7 +743,7 @@ schedules = Table(
     Column("version", Integer, nullable=False),
     Column("paused_at", Timestamp),
     Column("paused_for", Text, nullable=False),
-    # From here on it is the scheduler's.
+    # The scheduler writes the following columns.
     Column("cursor", Timestamp, nullable=False),
     Column("next_at", Timestamp),
     Column("due_at", Timestamp),
@@ -766,22 +786,25 @@ compacted_occurrences = Table(
     "folded_fires",
     metadata,
     Column("schedule", Text, nullable=False),
-    Column("day", Timestamp, nullable=False),  # its beginning in UTC
+    Column("day", Timestamp, nullable=False),  # The start of the day in UTC.
     Column("started", Integer, nullable=False),
     Column("skipped", Integer, nullable=False),
-    Column("seconds", LargeBinary, nullable=False),  # by zlib: a bit for each second that was a run's logical time
-    Column("skipped_seconds", LargeBinary, nullable=False),  # the same for times that were due, and got no run
-    Column("first_clock_at", Timestamp),  # the earliest logical time that the schedule itself fired, not a backfill
+    # A zlib-compressed bitmap with one bit per second of the day, set for the logical time of each run.
+    Column("seconds", LargeBinary, nullable=False),
+    # The same kind of bitmap for times that were due but got no run.
+    Column("skipped_seconds", LargeBinary, nullable=False),
+    # The earliest logical time that the schedule itself fired, excluding backfills.
+    Column("first_clock_at", Timestamp),
     PrimaryKeyConstraint("schedule", "day"),
 )
 
-run_outcomes = Table(  # how outermost runs ended that have left the store, for the tasks that await them
+run_outcomes = Table(  # The final states of deleted top-level runs, for the tasks that await them.
     "run_outcomes",
     metadata,
     Column("run", Text, primary_key=True),
     Column("workflow", Text, nullable=False),  # PROJECT/NAME
-    Column("time", Timestamp, nullable=False),  # its logical time, or else its acceptance
-    Column("state", Text),  # null: the outcomes of this workflow up to this time were dropped
+    Column("time", Timestamp, nullable=False),  # The run's logical time, or else the time it was accepted.
+    Column("state", Text),  # NULL marks that the workflow's outcomes up to this time were deleted.
     Column("finished_at", Timestamp, nullable=False),
     Index("run_outcomes_times", "workflow", "time", "run"),
 )
@@ -798,12 +821,12 @@ backfills = Table(
     Column("newest_first", Boolean, nullable=False),
     Column("again", Boolean, nullable=False),
     Column("only_failed", Boolean, nullable=False, server_default=text("false")),
-    Column("task_class", Text),  # null: batch, but without its retries
+    Column("task_class", Text),  # NULL means the class `batch`, but without its retry settings.
     Column("total", Integer, nullable=False),
     Column("by", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
     Column("wish", Text, nullable=False),
-    # From here on it is the scheduler's.
+    # The scheduler writes the following columns.
     Column("cursor", Timestamp, nullable=False),
     Column("started", Integer, nullable=False),
     Column("existing", Integer, nullable=False),
@@ -812,7 +835,7 @@ backfills = Table(
     Index("backfills_schedule", "schedule", "finished_at"),
 )
 
-# ── the dispatcher: `warrener.db.rows.events` explains the columns ───────────────────────────────────────────────────
+# The event processor's tables. `warrener.db.rows.events` explains their columns.
 
 _COLUMN_TYPES: dict[Any, Any] = {
     str: Text,
@@ -837,7 +860,10 @@ def _build_column(name: str, hint: Any) -> Column[Any]:
 
 
 def _build_table_from_row(name: str, row: type, keys: int, *indexes: str) -> Table:
-    """Make the table of a class of rows. An index names its columns, and leaves out rows without the last one."""
+    """Create a table from a row class whose first `keys` fields form the primary key.
+
+    Each index is given as space-separated column names, and omits the rows in which its last column is NULL.
+    """
     columns = {field: _build_column(field, hint) for field, hint in get_type_hints(row).items()}
     built_indexes = []
     for names in map(str.split, indexes):
@@ -855,7 +881,7 @@ def _build_table_from_row(name: str, row: type, keys: int, *indexes: str) -> Tab
 journal = Table(
     "journal",
     metadata,
-    Column("id", SmallInteger, primary_key=True, autoincrement=False),  # its one row is the lock
+    Column("id", SmallInteger, primary_key=True, autoincrement=False),  # The table's only row also serves as the lock.
     Column("offset", BigInteger, nullable=False),
 )
 inbox_items = _build_table_from_row("inbox_items", events.InboxItemRow, 1)

@@ -1,4 +1,4 @@
-"""One transaction of a store, over a connection."""
+"""The SQL implementation of `Transaction`."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from warrener.db.tables import scheduling, targets
 
 
 class SqlTransaction:
-    """The queries of all parts over one connection."""
+    """A `Transaction` that runs all groups of queries on one connection."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -84,5 +84,5 @@ class SqlTransaction:
 
 
 def create_transaction(connection: Connection) -> Transaction:
-    """Return the questions and writes of one transaction over its connection."""
+    """Return a `Transaction` that runs its queries and writes on the given connection."""
     return SqlTransaction(connection)

@@ -1,10 +1,9 @@
-"""Housekeeping: a deployment stays small, and loses no important data.
+"""Archiving, backup and cleanup, which keep an installation small without losing important data.
 
-archive.py     finished runs leave the store for compressed files
-backup.py      copies of a whole deployment
-cleaning.py    one cleaning of a site's folders, made of the next two
-retention.py   the folders that go, by age, size and free space; pure
-leftovers.py   the folders at a site, and which of them are needed
-far_cleaning.py, cleaner.py   the two ends of a cleaning on a host behind SSH
-run_ends.py    which runs are over, for workers that clean a site
+archive.py                writes finished runs to compressed files, and reads them back
+backup.py                 backs up and restores a whole installation
+site_cleanup.py           removes a site's old directories by age, size and free space
+remote_cleanup.py         cleans up a site on an SSH host
+remote_cleanup_server.py  the part of that cleanup that runs on the SSH host
+run_status.py             looks up which runs have finished, for site cleanup
 """

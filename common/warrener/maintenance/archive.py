@@ -1,17 +1,14 @@
-"""Archives of finished runs: compressed lines of JSON, files for each day and scheduler.
+"""Archives of finished runs, stored as gzip-compressed JSON Lines with separate files per day and scheduler.
 
-A line is a row of the store: `{"table": "tasks", "run": …, "n": …, …}`. Every `append` adds a whole gzip member, so
-`zcat` reads a file from its beginning to its end. A row never leaves a file again. If a file does not end with a whole
-member, because the power or the disk failed, its writer goes on in a new one (`<day>.<writer>.2.jsonl.gz`). Readers
-skip damaged parts, and name them. A row may be there twice, if the power failed between the archive and the store;
-readers take the later one.
+Each line is one database row, such as `{"table": "tasks", "run": …, "n": …, …}`. Files are append-only. Every `append`
+adds a complete gzip member (RFC 1952), so `zcat` can read a whole file.
 
-Files of gzip members (RFC 1952).
+Each member has a checksum, so it is either intact or unusable. If a power or disk failure leaves a file with an
+incomplete last member, the writer continues in a new file (`<day>.<writer>.2.jsonl.gz`). Readers report a damaged part,
+skip it, and continue at the next intact member.
 
-Some members may be damaged.
-
-A member carries a checksum of its content, and so is whole or worthless. Behind a damaged one, reading goes on at the
-next header of a whole member.
+A row can appear twice if the power failed after it was archived but before it was deleted from the database. Readers
+use the later copy.
 """
 
 from __future__ import annotations
@@ -45,11 +42,11 @@ _GZIP_HEADER = b"\x1f\x8b\x08"
 _GZIP_WBITS = 16 + zlib.MAX_WBITS
 _GZIP_CHUNK_BYTES = 1 << 14
 _MAX_MEMBER_BYTES = 1 << 30
-"""A member that expands to more counts as damaged: a small file could otherwise fill the memory."""
+"""A member that expands beyond this size counts as damaged. Otherwise a small file could exhaust the memory."""
 
 
 class GzipMember(NamedTuple):
-    """A whole member: its place in the file, and its content."""
+    """An intact gzip member: its byte range in the file and its decompressed content."""
 
     start: int
     end: int
@@ -57,7 +54,7 @@ class GzipMember(NamedTuple):
 
 
 def iter_intact_members(file: BinaryIO, start: int = 0) -> Iterator[GzipMember]:
-    """Yield the whole members from a position on; the bytes between two of them are damaged."""
+    """Yield the intact members from the offset `start` onwards. Any bytes between two of them are damaged."""
     while (header := _find_next_header(file, start)) is not None:
         member = _read_member(file, header)
         start = header + 1
@@ -67,7 +64,7 @@ def iter_intact_members(file: BinaryIO, start: int = 0) -> Iterator[GzipMember]:
 
 
 def find_intact_end(file: BinaryIO, start: int = 0) -> int:
-    """Return the end of the whole members that follow a position without a gap."""
+    """Return the offset at which the unbroken sequence of intact members that begins at `start` ends."""
     for member in iter_intact_members(file, start):
         if member.start > start:
             break
@@ -89,7 +86,7 @@ def _find_next_header(file: BinaryIO, offset: int) -> int | None:
 
 
 def _read_member(file: BinaryIO, start: int) -> GzipMember | None:
-    """Read the member that begins at a position; None if it is damaged, or ends too early."""
+    """Read the member at an offset, or return `None` if it is damaged or truncated."""
     file.seek(start)
     decompressor = zlib.decompressobj(_GZIP_WBITS)
     content: list[bytes] = []
@@ -109,26 +106,27 @@ def _read_member(file: BinaryIO, start: int) -> GzipMember | None:
 
 _SUFFIX = ".jsonl.gz"
 _MAX_FILE_BYTES = 1 << 28
-"""A file of this size gets no more rows; a new one follows."""
+"""When a file reaches this size, the writer starts a new file."""
 MAX_EXPORT_BYTES = 1 << 30
-"""The largest export that is imported at once: all of its rows are kept in memory."""
+"""The maximum size of an export that can be imported, because all of its rows are held in memory."""
 _MAX_ROW_BYTES = 3 * MAX_INPUT_BYTES
-"""The largest row has a definition, whose text is escaped again."""
+"""The maximum size of a row. The largest rows hold a definition, whose JSON text is escaped a second time."""
 _MAX_TRACKED_FILES = 64
 _COPY_CHUNK_BYTES = 1 << 20
 
 
 class ArchiveWriter:
-    """The files of one writer below a folder."""
+    """Writes and expires one scheduler's files in an archive directory."""
 
     def __init__(self, directory: Path, writer: str) -> None:
         self._directory, self._writer = directory, writer
-        self._intact_sizes: dict[Path, int] = {}  # up to where files are known to be whole, the latest ones
+        self._intact_sizes: dict[Path, int] = {}  # The size up to which each recently used file is known to be intact.
 
     def append(self, rows: Sequence[ArchiveRow]) -> None:
-        """Write rows to the files of the days on which their runs finished; return when they are on the disk.
+        """Append rows to the file for the day on which their run finished, and return when they are on disk.
 
-        Raises OSError, and then leaves no part of the failed piece in its file.
+        Raises:
+            OSError: If a write fails. The partly written member is removed from its file.
         """
         by_day: dict[str, list[ArchiveRow]] = {}
         for row in rows:
@@ -142,9 +140,13 @@ class ArchiveWriter:
             next(path for path in self._iter_paths(day) if self._try_append(path, member))
 
     def delete_expired(self, now: datetime, retention: timedelta) -> list[Path]:
-        """Remove this writer's files that are unchanged for longer than `kept`; return them. Raises OSError.
+        """Delete this writer's files that have not been modified for longer than `retention`, and return their paths.
 
-        The day of a file is that of its runs' ends. A run may come into it long after that: the file stays with it.
+        A file is named after the day on which its runs finished, but a run can be added much later. The file is then
+        kept for the full retention period from that time.
+
+        Raises:
+            OSError: If a file cannot be deleted.
         """
         day = (now - retention).date().isoformat()
         old = [
@@ -163,14 +165,14 @@ class ArchiveWriter:
         return expired
 
     def _iter_paths(self, day: str) -> Iterator[Path]:
-        """Yield the latest file of a day, and then names of new ones."""
+        """Yield the path of the day's latest file, followed by the paths for new files."""
         existing = [_parse_file_name(path) for path in self._directory.glob(f"{day}.{self._writer}*{_SUFFIX}")]
         last = max((number for _, writer, number in existing if writer == self._writer), default=1)
         for number in itertools.count(last):
             yield self._directory / f"{day}.{self._writer}{f'.{number}' if number > 1 else ''}{_SUFFIX}"
 
     def _try_append(self, path: Path, member: bytes) -> bool:
-        """Add a member to a file, unless the file is full or does not end with a whole one."""
+        """Append a member to a file. Return `False` instead if the file is full or its end is damaged."""
         with path.open("ab", buffering=0) as file, _lock_exclusively(file):
             size = file.seek(0, os.SEEK_END)
             if size >= _MAX_FILE_BYTES or not self._is_intact(path, size):
@@ -199,7 +201,7 @@ class ArchiveWriter:
 
 @dataclass(frozen=True, slots=True)
 class ArchiveDamage:
-    """A place in a file that cannot be read."""
+    """A part of an archive file that cannot be read."""
 
     path: Path
     description: str
@@ -209,34 +211,34 @@ class ArchiveDamage:
 
 
 class ArchiveReader:
-    """The readable runs of an archive; `damages` has the others, as far as it was read."""
+    """Reads runs from an archive. `damages` collects the unreadable parts encountered so far."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.damages: list[ArchiveDamage] = []
 
     def read_run(self, run: str) -> list[Mapping[str, Any]]:
-        """Return the archived rows of a run, with its definition; none if no file has it."""
+        """Return a run's archived rows, including its definition, or an empty list if the run is not in the archive."""
         return group_rows_by_run(self._iter_rows(f'"{run}"', '{"table": "workflows"'), {run}).get(run, [])
 
     def read_runs(self, runs: Collection[str]) -> dict[str, list[Mapping[str, Any]]]:
-        """Return the archived rows of each of these runs, as `rows` does, in one reading."""
+        """Return the archived rows of several runs, like `read_run`, in a single pass over the files."""
         return group_rows_by_run(self._iter_rows('"'), runs)
 
     def iter_runs(self) -> Iterator[tuple[RunId, Mapping[str, Any]]]:
-        """Yield the archived runs, the oldest days first; a run may come twice."""
+        """Yield the ID and row of each archived run, oldest day first. A run may appear twice."""
         for row in self._iter_rows('{"table": "runs"'):
             yield RunId(str(row.get("id"))), row
 
     def _iter_rows(self, *parts: str) -> Iterator[Mapping[str, Any]]:
-        """Yield the rows whose lines have one of these parts."""
+        """Yield the rows whose lines contain at least one of the given substrings."""
         for path in sorted(self._directory.glob(f"*{_SUFFIX}"), key=_parse_file_name):
             for lines in self._iter_members(path):
                 yield from self._parse_rows(path, lines, parts)
 
     def _parse_rows(self, path: Path, lines: str, parts: tuple[str, ...]) -> Iterator[Mapping[str, Any]]:
         invalid_count = 0
-        for line in lines.split("\n"):  # other ends of a line may stand in the texts of a row
+        for line in lines.split("\n"):  # Not splitlines(), because a row's text may contain other line separators.
             if line.startswith('{"table": "'):
                 if any(part in line for part in parts):
                     try:
@@ -271,9 +273,9 @@ class ArchiveReader:
 def group_rows_by_run(
     rows: Iterable[Mapping[str, Any]], runs: Collection[str] | None = None
 ) -> dict[str, list[Mapping[str, Any]]]:
-    """Sort archived rows by their run, each run with its definition; of two equal rows the later one counts.
+    """Group archived rows by run, and add each run's definition. Of two copies of a row, the later one is used.
 
-    `runs`: only these; None: all.
+    If `runs` is given, only those runs are returned.
     """
     found: dict[str, dict[tuple[object, ...], Mapping[str, Any]]] = {}
     definitions: dict[object, Mapping[str, Any]] = {}
@@ -302,8 +304,8 @@ def read_export(stream: IO[bytes], name: str) -> list[Mapping[str, Any]]:
     """Read the rows that `warrener archive export` has written.
 
     Raises:
-        Refused: A line is not a row, or the input is too large to be imported at once.
-        OSError: The stream cannot be read, or a line is too long.
+        InvalidRequestError: If a line is not a row, or the input is too large to import in one step.
+        OSError: If the stream cannot be read, or a line is too long.
     """
     rows, size_bytes = list[Mapping[str, Any]](), 0
     for line in read_lines_limited(stream, _MAX_ROW_BYTES):
@@ -323,16 +325,16 @@ def read_export(stream: IO[bytes], name: str) -> list[Mapping[str, Any]]:
 
 
 def validate_archived_rows(run: str, rows: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Check the rows of an archived run as input from a stranger.
+    """Validate the rows of an archived run as untrusted input.
 
-    Definitions are shared by digest between all runs, so each one passes the checks of a submission, and its row is
-    rebuilt from its text. The store checks the types of the columns, and how the rows relate to what it already has.
+    All runs share definitions by digest, so each definition must pass the same checks as a submission, and its row is
+    rebuilt from its text. The database layer checks the column types, and how the rows relate to existing data.
 
     Returns:
-        The rows to give to the store.
+        The rows to insert into the database.
 
     Raises:
-        Refused: A row is not one that Warrener could have written.
+        InvalidRequestError: If Warrener could not have written one of the rows.
     """
     found: list[Mapping[str, Any]] = []
     for row in rows:
@@ -371,7 +373,7 @@ def _validate_run_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
 def _validate_task_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
     parse_policy(row["policy"])
     TaskKind(row["kind"])
-    if not isinstance(json.loads(row["section"]), dict):  # a worker validates its fields, as it always does
+    if not isinstance(json.loads(row["section"]), dict):  # The worker validates the spec's fields, as it always does.
         raise TypeError("its section is not a JSON object")
     if row.get("output") is not None:
         json.loads(row["output"])
@@ -386,11 +388,12 @@ _ROW_VALIDATORS: Mapping[str, Callable[[Mapping[str, Any]], Mapping[str, Any]]] 
 
 
 def copy_archive(source: Path, target: Path) -> None:
-    """Copy the files of an archive, each as its writer last left it.
+    """Copy an archive's files, each up to the end of its writer's last complete append.
 
-    Raises OSError.
+    A file is skipped if the target already has a copy that is at least as long.
 
-    A longer file at the target stays.
+    Raises:
+        OSError: If a file cannot be copied.
     """
     for path in sorted(source.glob(f"*{_SUFFIX}")):
         copy = target / path.name
@@ -409,14 +412,14 @@ def copy_archive(source: Path, target: Path) -> None:
 
 
 def _parse_file_name(path: Path) -> tuple[str, str, int]:
-    """Return day, writer and number of a file: the order in which files are read."""
+    """Return the day, writer and number from a file name. Files are read in the order of this tuple."""
     day, _, rest = path.name.removesuffix(_SUFFIX).partition(".")
     writer, _, number = rest.partition(".")
     return day, writer, int(number) if number.isascii() and number.isdigit() else 1
 
 
 def _write_all(file: FileIO, content: bytes) -> None:
-    """Write everything, without a buffer: that would try again after a failure."""
+    """Write all of the content to an unbuffered file. A buffer would retry the write after a failure."""
     remaining = memoryview(content)
     while remaining:
         remaining = remaining[file.write(remaining) or 0 :]
@@ -424,8 +427,11 @@ def _write_all(file: FileIO, content: bytes) -> None:
 
 @contextmanager
 def _lock_exclusively(file: FileIO) -> Iterator[None]:
-    """Lock a file for writing. The lock is released explicitly, because forks of a function have the descriptor too."""
-    with suppress(OSError):  # some network file systems have no locks
+    """Lock a file for writing.
+
+    The lock is released explicitly, because processes forked by a user's function inherit the file descriptor.
+    """
+    with suppress(OSError):  # Some network file systems do not support locks.
         fcntl.flock(file, fcntl.LOCK_EX)
     try:
         yield
@@ -435,14 +441,14 @@ def _lock_exclusively(file: FileIO) -> Iterator[None]:
 
 
 def _wait_for_writer(handle: int) -> None:
-    """Wait while a member is being written."""
+    """Wait until no writer is appending a member to the file."""
     with suppress(OSError):
         fcntl.flock(handle, fcntl.LOCK_SH)
         fcntl.flock(handle, fcntl.LOCK_UN)
 
 
 def fsync_path(path: Path) -> None:
-    """Wait until a file, or the names in a folder, are on disk."""
+    """Flush a file, or a directory's entries, to disk."""
     handle = os.open(path, os.O_RDONLY)
     try:
         os.fsync(handle)

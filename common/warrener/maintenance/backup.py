@@ -1,11 +1,13 @@
-"""Backups of a deployment: a folder with the store at one moment, the keys, the archive, and a manifest.
+"""Backs up and restores a whole installation.
 
-    manifest.json             what it is of, and the SHA-256 of every file
-    store.db | store.dump     SQLite, or PostgreSQL's custom format
-    keys/  archive/           as they are
+A backup is a directory with these contents:
 
-A backup is written beside its place, and gets its name when it is whole. All files are checked after writing, and again
-before they are brought back.
+    manifest.json             the backup's origin, and the SHA-256 of every file
+    store.db | store.dump     a database snapshot, from SQLite or in PostgreSQL's custom format
+    keys/  archive/           unmodified copies of the keys and the archive
+
+A backup is written to a temporary directory, which is renamed when it is complete. All files are verified after they
+are written, and again before they are restored.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ _KEY_PATTERNS = ("*.key", "*.pub")
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A backup that passed its check."""
+    """A backup that has been verified."""
 
     directory: Path
     manifest: dict[str, Any]
@@ -46,11 +48,13 @@ class Backup:
 
 
 async def create_backup(settings: Settings, directory: Path) -> Backup:
-    """Write a backup of a deployment that may be running.
+    """Back up an installation, which may be running. A failed backup leaves no files behind.
 
-    Raises Refused and StoreUnavailable, and leaves no part then.
+    Raises:
+        InvalidRequestError: If the directory already exists, or the backup cannot be written.
+        StoreUnavailableError: If the database is unavailable.
     """
-    if directory.exists():  # noqa: ASYNC240 - one look
+    if directory.exists():  # noqa: ASYNC240 - a single stat call
         raise InvalidRequestError(f"{directory} is there already; give each backup a folder of its own")
     temp_dir = directory.with_name(f".{directory.name}.{os.getpid()}.unfinished")
     try:
@@ -79,7 +83,11 @@ async def create_backup(settings: Settings, directory: Path) -> Backup:
 
 
 def verify_backup(directory: Path) -> Backup:
-    """Check a backup; raises Refused, which names the first file that is missing or differs."""
+    """Verify a backup against its manifest.
+
+    Raises:
+        InvalidRequestError: If the backup is invalid. The message names the first missing or modified file.
+    """
     try:
         manifest: dict[str, Any] = json.loads(read_text_limited(directory / _MANIFEST_FILE))
         if manifest["format"] != _FORMAT_VERSION:
@@ -91,7 +99,7 @@ def verify_backup(directory: Path) -> Backup:
                 raise InvalidRequestError(
                     f"the backup {directory} is damaged: {name} is missing, or is not as it was written"
                 )
-        for path in _list_keys(directory / "keys"):  # a restore installs all of them
+        for path in _list_keys(directory / "keys"):  # A restore would install every one of these files.
             if (name := str(path.relative_to(directory))) not in manifest["files"]:
                 raise InvalidRequestError(
                     f"the backup {directory} is damaged: {name} is not in its manifest; remove that file"
@@ -104,11 +112,11 @@ def verify_backup(directory: Path) -> Backup:
 
 
 async def restore_backup(settings: Settings, backup: Backup) -> int:
-    """Put keys, archive and store of a backup in their places; return the number of the new incarnation.
+    """Restore the keys, the archive and finally the database, and return the new incarnation number.
 
-    The store comes last. Keys that differ stay beside as `<name>.replaced`; files of the archive only grow.
+    An existing key that differs is kept as `<name>.replaced`. An archive file is never replaced by a shorter one.
     """
-    await require_store_unused(settings.store_url)  # before anything changes
+    await require_store_unused(settings.store_url)  # Check this before changing anything.
     try:
         _restore_keys(backup.directory / "keys", settings.keys_dir)
         copy_archive(backup.directory / "archive", settings.archive_dir)

@@ -1,4 +1,4 @@
-"""One cleaning of a site on a host behind SSH. `cleaner.py` does the work there, by the same code as on this host."""
+"""Cleans up a site on an SSH host. `remote_cleanup_server` does the work there, with the code for local sites."""
 
 from __future__ import annotations
 
@@ -22,13 +22,16 @@ from warrener.maintenance.site_cleanup import (
 from warrener.targets.remote.channel import RpcChannel, translate_protocol_errors
 
 CLEANUP_SERVER_MODULE: Final = remote_cleanup_server.__name__
-"""The program that the channel of a cleaning has to lead to."""
+"""The module that must be running at the remote end of the RPC channel."""
 
 T = TypeVar("T")
 
 
 class RemoteSiteCleaner:
-    """Cleans as `Cleaning` does; its methods raise Unavailable, too. `wait` returns the result of a coroutine."""
+    """The equivalent of `SiteCleaner` for a site on an SSH host. Its methods can also raise `UnavailableError`.
+
+    The `wait` argument is a function that blocks until a coroutine has finished, and returns its result.
+    """
 
     def __init__(self, channel: RpcChannel, get_statuses: RunStatusLookup, wait: Callable[[Any], Any]) -> None:
         self._channel, self._get_statuses, self._wait = channel, get_statuses, wait
@@ -55,7 +58,7 @@ class RemoteSiteCleaner:
             batch = removals[first : first + REMOVAL_BATCH_SIZE]
             statuses = self._fetch_statuses(
                 [removal.candidate.name for removal in batch]
-            )  # a run may have been retried since the look
+            )  # A run may have been retried since the scan.
             batch_result = self._call(CleanupResult, "remove", removals=list(map(asdict, batch)), statuses=statuses)
             result.removed += [removal for removal in batch if removal in batch_result.removed]
             result.errors = list(dict.fromkeys(result.errors + batch_result.errors))

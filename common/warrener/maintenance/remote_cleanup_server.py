@@ -1,6 +1,7 @@
-"""The program that cleans a site on a host behind SSH; `far_cleaning.py` is its other end.
+"""The RPC server that cleans up a site on an SSH host. `remote_cleanup` is its client.
 
-It cannot ask which runs are over, so each question brings that along. A run of which it was not told goes on.
+The server cannot look up which runs have finished, so each request includes their statuses. A run that the request does
+not mention is assumed to be still running.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from warrener.maintenance.site_cleanup import CleanupCandidate, Removal, Retenti
 from warrener.targets.remote.rpc_server import serve_rpc
 
 RunStatusMap = Mapping[RunId, tuple[float | None, bool] | None]
-"""For each run, since when it is over, and whether it may be retried; None if the store does not know it."""
+"""For each run, the seconds since it finished and whether it can be retried, or `None` if it is not in the database."""
 
 
 class _RunStatus(NamedTuple):
@@ -25,12 +26,12 @@ class _RunStatus(NamedTuple):
 
 
 def main(options: dict[str, Any]) -> None:
-    """Serve on the standard streams. `said` tells the folder."""
+    """Serve requests on standard input and output. `options["root"]` is the site's root directory."""
     serve_rpc(_CleanupServer(SiteLayout("there", Path(options["root"]))))
 
 
 class _CleanupServer:
-    """The questions that are answered. They come one by one, so each may wait for the disk."""
+    """The server's RPC methods. Requests arrive one at a time, so the methods may block on disk I/O."""
 
     def __init__(self, site: SiteLayout) -> None:
         self._site, self._cleaner = site, SiteCleaner(site, self._get_statuses)

@@ -1,4 +1,4 @@
-"""Finished runs: workers and commands that clean a site ask for them."""
+"""Looks up which runs have finished, for the workers and commands that clean up a site."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from warrener.messages.control import RunCompletion
 
 
 def load_run_statuses(tx: Transaction, runs: Collection[RunId], now: datetime) -> list[RunCompletion]:
-    """Return for each of these runs whether it is over; runs that the store does not have are left out."""
+    """Return the completion status of each of these runs. Runs that are not in the database are omitted."""
     return [_build_run_status(row, now) for row in tx.runs.load(runs).values()]
 
 

@@ -11,7 +11,6 @@ Messages are authenticated. Submissions carry an HMAC of the body, and dispatche
 body. Reports and heartbeats carry the claim token of each attempt that they mention.
 
     base.py         base classes, field types, encoding and decoding
-    topology.py     exchanges, queues and routing keys
     signing.py      keys, signatures and claim tokens
     submissions.py  submissions from clients, and the schedulers' replies
     dispatches.py   dispatches and replies from schedulers to workers
@@ -22,4 +21,6 @@ body. Reports and heartbeats carry the claim token of each attempt that they men
     control.py      advisory messages between services, and run completion requests
     events.py       state change events and alerts
     registry.py     all message types, by kind
+
+`warrener.broker.topology` defines the exchanges, queues and routing keys.
 """

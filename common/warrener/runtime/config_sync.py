@@ -1,4 +1,4 @@
-"""A running program follows the configuration of its deployment."""
+"""Keeps a running service's dynamic settings in sync with the installation-wide configuration."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ log = structlog.get_logger("warrener.serve")
 
 @asynccontextmanager
 async def sync_dynamic_config(settings: Settings) -> AsyncIterator[None]:
-    """Follow the configuration, if there are an agent to hear it and a key to prove it."""
+    """Apply configuration changes received through gossip while the context is open.
+
+    This does nothing unless there is a Serf agent to receive the changes and a public key to verify them.
+    """
     async with open_membership(settings.gossip) as membership:
         try:
             verifier = read_verifier(settings.keys_dir)
@@ -47,7 +50,7 @@ async def sync_dynamic_config(settings: Settings) -> AsyncIterator[None]:
 
 
 def apply_dynamic_config(settings: CommonSettings, values: Mapping[str, str]) -> None:
-    """Apply these values; the program's own settings hold for all others."""
+    """Apply the configured values as overrides. All other settings keep the service's local values."""
     accepted = {name: value for name, value in values.items() if _is_valid_override(settings, name, value)}
     changed = set_overrides(accepted)
     set_level(get_effective_settings(settings).log)
@@ -58,7 +61,7 @@ def apply_dynamic_config(settings: CommonSettings, values: Mapping[str, str]) ->
 
 
 def _is_valid_override(settings: CommonSettings, name: str, value: str) -> bool:
-    """Tell whether this version knows a name and its value; another version may have configured them."""
+    """Return whether this version accepts the setting and its value. A different version may have set them."""
     try:
         apply_overrides(settings, {name: value})
     except ValidationError:

@@ -1,7 +1,7 @@
-"""Crash points: named places between two durable steps, where a test kills the process as a power cut would.
+"""Crash points: named places between two durable steps at which a test can kill the process, like a power cut.
 
-`WARRENER_CRASH_AT=name` ends the process at the first pass of that point, `name:n` at the n-th. A test walks all of
-`CRASH_POINTS`; passing an unarmed point costs one comparison.
+`WARRENER_CRASH_AT=name` kills the process the first time it reaches that point, and `name:n` kills it the n-th time. A
+test iterates over all of `CRASH_POINTS`. A point that is not armed costs only one comparison.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CRASH_POINTS: dict[str, str] = {
     "worker.direct-reported": "the report of a direct call was confirmed, its order is not settled",
     "worker.parked": "a copy of an unreadable order is parked, the order is not settled",
 }
-"""Every point of the library, and the state of things there."""
+"""All crash points in the library, each with a description of the state at that point."""
 
 
 def _exit_process() -> None:
@@ -43,17 +43,23 @@ _crash_action: Callable[[], None] = _exit_process
 
 
 def crash_point(name: str) -> None:
-    """End the process here if this point is armed and this is the chosen pass."""
+    """Kill the process if this point is armed and has now been reached the configured number of times."""
     if _armed is not None and name == _armed:
         _record_hit()
 
 
 def arm(point: str | None, action: Callable[[], None] = _exit_process) -> None:
-    """Arm one point, `name` or `name:n`, or none; `act` replaces the end of the process.
+    """Arm one crash point, or disarm the current one.
 
-    Raises InvalidSettings for an unknown point: a test that kills no process would prove nothing.
+    Args:
+        point: `name` or `name:n`, or `None` to disarm.
+        action: The function to call at the crash point. The default exits the process immediately.
+
+    Raises:
+        InvalidSettingsError: If the point is unknown or the count is invalid. A test that never kills the process would
+            prove nothing.
     """
-    global _armed, _hits_left, _crash_action  # noqa: PLW0603 - one process has one life to lose
+    global _armed, _hits_left, _crash_action  # noqa: PLW0603 - crash points are process-wide
     if not point:
         _armed = None
         return
@@ -68,17 +74,17 @@ def arm(point: str | None, action: Callable[[], None] = _exit_process) -> None:
 
 
 def register_crash_points(points: dict[str, str]) -> None:
-    """Add the points of a program outside the library; call it where the program's module is imported."""
+    """Register the crash points of a service outside the library. Call this when its module is imported."""
     CRASH_POINTS.update(points)
 
 
 def _record_hit() -> None:
-    global _hits_left  # noqa: PLW0603 - see arm
+    global _hits_left  # noqa: PLW0603 - crash points are process-wide
     _hits_left -= 1
     if _hits_left == 0:
         _crash_action()
 
 
 def arm_from_environment() -> None:
-    """Arm what `WARRENER_CRASH_AT` names; `serve` calls it once, when every program's points are registered."""
+    """Arm the point named by `WARRENER_CRASH_AT`. Call this once, after all services have registered their points."""
     arm(os.environ.get(CRASH_AT_VARIABLE))

@@ -1,4 +1,4 @@
-"""Waiting for parts that are away, with one line in the log."""
+"""Waits for the database when a service starts, and logs the outage only once."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ log = structlog.get_logger(__name__)
 
 
 async def migrate_when_available(store: Store, *, shards: int) -> Installation:
-    """Wait until the store is there, and bring its tables to this version."""
+    """Wait until the database is available, and migrate its schema to this version."""
     backoff, warned = Backoff(), False
     while True:
         try:

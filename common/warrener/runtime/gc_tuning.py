@@ -1,13 +1,16 @@
-"""How often a program looks for cycles. This module loads no other of ours, so that it can come before them all."""
+"""Garbage collector tuning. This module imports no other Warrener module, so that it can be loaded first."""
 
 from __future__ import annotations
 
 import gc
 
 GC_THRESHOLDS = (10_000, 20, 20)
-"""By default Python looks for cycles after 700 new objects: a tenth of a start's CPU time, and of a worker's."""
+"""The thresholds for `gc.set_threshold`.
+
+By default, Python collects after every 700 new objects, which takes a tenth of the CPU time at startup and in a worker.
+"""
 
 
 def set_gc_thresholds() -> None:
-    """Let this process look for cycles less often than Python does by default."""
+    """Make this process run the cyclic garbage collector less often than Python's default."""
     gc.set_threshold(*GC_THRESHOLDS)

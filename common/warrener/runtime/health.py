@@ -1,7 +1,8 @@
-"""The health of a program, over HTTP: `GET /health` has everything, `GET /live` only shows that the program answers.
+"""A service's HTTP health endpoint: `GET /health` returns a full report, and `GET /live` is a liveness check.
 
-The server is our own, so that every program, also a user's worker, has one without another library. It answers one
-request for each connection, reads no body, and holds few connections for a short time.
+The module implements a minimal HTTP server, so that every service, including a user's own worker, has an endpoint
+without an extra dependency. The server handles one request per connection, reads no request body, and limits the number
+and the duration of connections.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ OFF = "off"
 SETTING = "WARRENER_HEALTH"
 
 HealthCheck = Callable[[], Awaitable[str]]
-"""Returns the trouble of a part, or an empty text. It may take its time, and may raise."""
+"""Checks one dependency and returns an error message, or an empty string if it is healthy. It may be slow or raise."""
 
 _MAX_HEAD_BYTES = 8192
 _MAX_CONNECTIONS = 32
@@ -43,14 +44,14 @@ class _HealthModel(BaseModel):
 
 
 class DependencyHealth(_HealthModel):
-    """Another program that this one needs or uses."""
+    """The health of one dependency of a service, such as the broker or the database."""
 
     trouble: str = Field(default="", description="What is wrong with it; empty: nothing.")
     needed: bool = Field(default=True, description="Whether the program is unwell without it.")
 
 
 class HealthReport(_HealthModel):
-    """The health of a program, as the program knows it."""
+    """The health of a service, as reported by the service itself."""
 
     program: str
     name: str
@@ -63,7 +64,7 @@ class HealthReport(_HealthModel):
 
 
 class HealthChecker:
-    """Examines a program. `optional` names the parts that it can do without."""
+    """Runs a service's health checks. `optional` names the dependencies that the service can work without."""
 
     def __init__(
         self,
@@ -81,7 +82,7 @@ class HealthChecker:
         self._cached: tuple[float, dict[str, DependencyHealth]] | None = None
 
     async def get_report(self) -> HealthReport:
-        """Check all parts; callers at the same time get the same answer."""
+        """Check all dependencies and return the report. Concurrent callers share one round of checks."""
         async with self._lock:
             now_s = asyncio.get_running_loop().time()
             if self._cached is None or now_s - self._cached[0] > _CACHE_TTL_S:
@@ -110,13 +111,17 @@ async def _run_check(check: HealthCheck) -> str:
             return await check()
     except TimeoutError:
         return f"no answer within {_CHECK_TIMEOUT_S:g} s"
-    except Exception as error:  # noqa: BLE001 - whatever it is, it is what is wrong
+    except Exception as error:  # noqa: BLE001 - any exception is reported as the check's error
         return describe_error(error)
 
 
 @contextmanager
 def open_health_socket(settings: Settings, name: str) -> Iterator[socket.socket | None]:
-    """Lend the listening socket of the settings; None when there is none. Raises InvalidSettings."""
+    """Open the listening socket that `WARRENER_HEALTH` specifies, or yield `None` if there is no endpoint.
+
+    Raises:
+        InvalidSettingsError: If the configured address cannot be used.
+    """
     configured = settings.health
     if configured == OFF:
         yield None
@@ -136,12 +141,12 @@ def open_health_socket(settings: Settings, name: str) -> Iterator[socket.socket 
 
 @contextmanager
 def _open_default_socket(directory: Path, name: str) -> Iterator[socket.socket | None]:
-    """Lend a socket of the program's name. Without one the program works all the same."""
+    """Open a socket that is named after the service. If that fails, yield `None`, because it is optional."""
     for file in (f"{name}.sock", f"{name}-{os.getpid()}.sock"):
         opened = open_unix_socket(directory / file, setting=SETTING, listener="program")
         try:
             sock = opened.__enter__()
-        except AddressInUseError:  # another program has this name: on this host, or about to end
+        except AddressInUseError:  # Another process with this name runs on this host, or is about to exit.
             continue
         except InvalidSettingsError as error:
             log.warning("this program does not tell of its health", reason=str(error))
@@ -155,7 +160,7 @@ def _open_default_socket(directory: Path, name: str) -> Iterator[socket.socket |
 
 
 async def serve_health(health: HealthChecker, sock: socket.socket) -> None:
-    """Answer until cancelled."""
+    """Serve health requests on the socket until cancelled."""
     async with asyncio.TaskGroup() as tasks:
         in_flight: set[asyncio.Task[None]] = set()
 
@@ -185,13 +190,14 @@ async def _handle_connection(health: HealthChecker, reader: asyncio.StreamReader
             writer.write(_format_response(status, body, with_body=not head.startswith(b"HEAD ")))
             await writer.drain()
     except (OSError, TimeoutError):
-        pass  # the caller has gone, or takes too long
+        pass  # The client disconnected or is too slow.
     finally:
         writer.close()
 
 
 async def _route_request(health: HealthChecker, line: list[str]) -> tuple[int, str]:
-    if len(line) != 3 or not line[2].startswith("HTTP/1."):  # noqa: PLR2004 - method, target, version
+    # a request line has a method, a target and a version
+    if len(line) != 3 or not line[2].startswith("HTTP/1."):  # noqa: PLR2004
         return 400, '{"problems":["this is no request of HTTP/1"]}'
     method, target, _ = line
     if method not in ("GET", "HEAD"):

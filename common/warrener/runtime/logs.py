@@ -1,4 +1,4 @@
-"""The logs of the programs: one line per event, JSON for machines, readable on a terminal, without passwords."""
+"""Logging setup for services: one line per event, as JSON or as text on a terminal, with passwords redacted."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _NOISY_LOGGERS = (
 
 
 def configure_logs(level: str = "info", *, stream: TextIO | None = None) -> None:
-    """Send the log of this process, and of the libraries in it, to a stream (default: stderr)."""
+    """Send the logs of this process and its libraries to a stream, which is standard error by default."""
     out = stream or sys.stderr
     shared: list[Any] = [
         structlog.contextvars.merge_contextvars,
@@ -59,10 +59,11 @@ def configure_logs(level: str = "info", *, stream: TextIO | None = None) -> None
 
 
 def set_level(level: str) -> bool:
-    """Log from this level on; return whether it has changed."""
+    """Set the log level, and return whether it changed."""
     root, new_level = logging.getLogger(), logging.getLevelNamesMapping()[level.upper()]
     before = logging.getLogger(_OWN_LOGGERS[0]).level
-    root.setLevel(min(logging.INFO, new_level))  # the log records of a user's function are its task's log, at any level
+    # Records from a user's function go into its task's log regardless of this level, so the root logger must pass them.
+    root.setLevel(min(logging.INFO, new_level))
     for handler in root.handlers:
         handler.setLevel(new_level)
     for name in _OWN_LOGGERS:
@@ -73,12 +74,13 @@ def set_level(level: str) -> bool:
 
 
 def hide_passwords(_logger: object, _method: str, line: Any) -> str:
-    """Replace the password in every URL of a finished line, also in tracebacks."""
+    """Redact the password of every URL in a rendered log line, including its traceback."""
     return redact_passwords(str(line))
 
 
 def _build_renderers(out: TextIO) -> list[Any]:
     if out.isatty():
-        # The default prints every local variable: secrets among them, and for seconds if one is a large body.
+        # The default formatter prints all local variables, which leaks secrets and takes seconds for a large message
+        # body.
         return [structlog.dev.ConsoleRenderer(exception_formatter=structlog.dev.plain_traceback)]
     return [structlog.processors.format_exc_info, structlog.processors.JSONRenderer(default=str)]

@@ -1,8 +1,9 @@
-"""Listening to queues of the broker, for ever and across its outages.
+"""Messaging patterns that services build on the broker.
 
-Asking the programs that listen to `warrener.control`, and waiting for an answer.
-
-Raising alerts from a program without a store: as a message, which the broker keeps until a desk takes it.
+* `consume_forever` consumes queues and resubscribes after broker outages.
+* `request_reply` sends a request on the `warrener.control` exchange and waits for the reply.
+* `send_alert` raises an alert from a service without database access. The broker holds the alert until an alert
+  processor stores it.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ log = structlog.get_logger(__name__)
 
 
 async def _noop() -> None:
-    """Do nothing."""
+    """Do nothing. This is the default for `on_subscribed`."""
 
 
 async def consume_forever(
@@ -47,10 +48,17 @@ async def consume_forever(
     on_subscribed: Callable[[], Awaitable[None]] = _noop,
     on_unavailable: Callable[[BrokerUnavailableError], None] | None = None,
 ) -> None:
-    """Hand on the deliveries of these queues, until cancelled; each batch is settled once `heed` has returned.
+    """Consume from the queues until cancelled, and resubscribe with backoff after each broker outage.
 
-    `begun` is called whenever the queues are ours (anew), `away` when they are not any more. Both may raise
-    BrokerUnavailable, and so may `heed`: then its batch comes again.
+    Args:
+        broker: The broker to consume from.
+        queues: The queues to consume from.
+        handle_batch: Processes a batch of deliveries, which is acknowledged when this function returns. If it raises
+            `BrokerUnavailableError`, the batch is redelivered.
+        rng: The source of the backoff jitter.
+        prefetch: The maximum number of unacknowledged deliveries, which is also the maximum batch size.
+        on_subscribed: Called each time a subscription is established. It may raise `BrokerUnavailableError`.
+        on_unavailable: Called each time the subscription is lost or cannot be established.
     """
     backoff = Backoff(rng)
     while True:
@@ -72,7 +80,7 @@ async def consume_forever(
 
 
 def decode_deliveries(deliveries: Iterable[Delivery], *kinds: type[B]) -> Iterator[B]:
-    """Read deliveries of these kinds. Unreadable ones are logged and left out: any program may have sent them."""
+    """Decode deliveries of the given types. Invalid ones are logged and skipped, because anyone can send them."""
     for delivery in deliveries:
         try:
             yield decode(delivery.kind, delivery.body, *kinds)
@@ -94,13 +102,26 @@ async def request_reply(
     signer: DispatchSigner | None = None,
     direct_queue: str | None = None,
 ) -> T:
-    """Publish a question under a topic; return the first answer for which `read` does not return None.
+    """Publish a request and return the first valid reply.
 
-    Answers come under `<topic>.<token of the question>`, to a queue that is named after the asker and ends with this
-    call. Raises TimeoutError without an answer `within_s`, BrokerUnavailable, and the errors of `read`.
+    Replies are published to `<topic>.<request token>`, and arrive in a temporary queue that exists only during this
+    call.
 
-    Every program can bind any topic. With `only_to`, the question goes straight into that queue by the default
-    exchange, which nobody can bind. Only its reader learns the token then, so only that reader can answer first.
+    Args:
+        broker: The broker to use.
+        requester: The name of the calling service, which becomes part of the reply queue's name.
+        topic: The control topic to which the request is published.
+        request: The request to send.
+        parse_reply: Converts a delivery to the result, or returns `None` to ignore it. Its exceptions propagate.
+        timeout_s: How long to wait for a reply.
+        signer: The key with which to sign the request, if any.
+        direct_queue: A queue to which the request is sent directly instead. Any process can bind to a topic, but none
+            can bind to the default exchange. Only this queue's consumer then learns the token, so no other process can
+            reply first.
+
+    Raises:
+        TimeoutError: If no reply arrives within `timeout_s`.
+        BrokerUnavailableError: If the broker is unavailable.
     """
     queue = get_control_queue(f"{requester}.{request.token}", f"{topic}.{request.token}")
     body = encode(request)
@@ -123,17 +144,23 @@ async def request_reply(
 
 
 def build_alert_message(alert: Alert, at: datetime, *, message_id: str) -> Message:
-    """Write an alert as the message that takes it to the desk. The same id again changes nothing."""
+    """Build the message that carries an alert to the alert processor. Resending the same ID has no effect."""
     return Message(
         REPORTS_EXCHANGE, "alerts", AlertMessage.KIND, encode(AlertMessage.from_alert(alert, at)), message_id
     )
 
 
 async def send_alert(broker: Broker, alert: Alert, at: datetime, rng: Random) -> None:
-    """Send an alert; return when the broker has it. Raises BrokerUnavailable: send the alert again, or log it."""
+    """Send an alert, and return when the broker has confirmed it.
+
+    Raises:
+        BrokerUnavailableError: If the broker did not confirm the alert. The caller should resend or log it.
+    """
     message = build_alert_message(alert, at, message_id=new_token(rng))
     try:
         await broker.publish(message)
-    except UnroutableError:  # no desk was ever there; a program without the right to declare gets this error
+    # No alert processor has declared the queue yet. If this service may not declare it either, the caller gets the
+    # error.
+    except UnroutableError:
         await broker.declare([ALERTS_QUEUE])
         await broker.publish(message)

@@ -1,8 +1,8 @@
-"""Running a program: one loop, two signals, an exit code.
+"""Runs a service as a process: the event loop, signal handling and the exit code.
 
-The first SIGTERM or SIGINT cancels the program's main task, which stops as planned; the second, or the end of the
-stop's time, ends the process. A deliberate error ends it with one line: code 2 when the input must change, code 1 when
-trying again may help.
+The first SIGTERM or SIGINT cancels the service's main task, which then shuts down gracefully. A second signal, or the
+expiry of the stop timeout, exits the process immediately. A `WarrenerError` ends the process with a one-line message.
+The exit code is 2 if the input must be corrected, and 1 if a retry may help.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ from warrener.runtime.logs import configure_logs
 EXIT_OK, EXIT_TRY_AGAIN, EXIT_REFUSED = 0, 1, 2
 
 _GC_INTERVAL_S = 180.0
-"""How often a program also looks for old cycles: by the number of objects, an idle program would do it hours apart."""
+"""The interval between full garbage collections.
+
+If only allocations triggered them, they would be hours apart when idle.
+"""
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _SIGNAL_DEBOUNCE_S = 0.5
@@ -48,9 +51,10 @@ def run_service(
     settings: Settings | None = None,
     prepare_settings: Callable[[Settings], Settings] = lambda settings: settings,
 ) -> int:
-    """Read the settings and run a program of Warrener under them, with its own agent if they ask for one.
+    """Read the settings and run a service with them, together with a Serf agent if one is configured.
 
-    Returns the exit code.
+    Returns:
+        The exit code for the process.
     """
     try:
         configured = prepare_settings(settings or Settings.read())
@@ -69,7 +73,7 @@ def run_service(
 def run_until_stopped(
     main: Callable[[], Coroutine[Any, Any, None]], *, name: str, stop_timeout: timedelta, level: str = "info"
 ) -> int:
-    """Run `main` until it ends or a signal stops it; return the exit code."""
+    """Run `main` until it returns or a signal stops it, and return the exit code."""
     configure_logs(level)
     set_gc_thresholds()
     try:
@@ -81,7 +85,7 @@ def run_until_stopped(
 
 
 def get_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Return the maker of uvloop's event loops if that can be imported; None: asyncio's own."""
+    """Return uvloop's event loop factory if uvloop is installed, or `None` for asyncio's default loop."""
     try:
         import uvloop
     except ImportError:
@@ -98,7 +102,7 @@ async def _supervise(main: Callable[[], Coroutine[Any, Any, None]], name: str, s
     def on_signal(signum: signal.Signals) -> None:
         nonlocal stopping_s
         if loop.time() < stopping_s + _SIGNAL_DEBOUNCE_S:
-            return  # `timeout` and some terminals send the signal to the program, and to its group as well
+            return  # `timeout` and some terminals send a signal twice: to the process and to its process group.
         if stopping_s > 0:
             _force_exit(name, "a second signal came")
         stopping_s = loop.time()
@@ -121,10 +125,11 @@ async def _supervise(main: Callable[[], Coroutine[Any, Any, None]], name: str, s
 
 @cache
 def _reset_signals_after_fork() -> None:
-    """Let forks of a function receive their own signals, for as long as this program lives.
+    """Register fork hooks that restore the default signal handling in child processes.
 
-    A fork has the descriptor by which signals wake our loop. When `multiprocessing` ends its workers, their SIGTERM
-    would stop this program, and not them. Python 3.12 takes the descriptor away, but late, and leaves the handlers.
+    A process that a user's function forks inherits the file descriptor through which signals wake this event loop. When
+    `multiprocessing` terminates its workers, their SIGTERM would then stop this service instead of them. Python 3.12
+    resets the descriptor, but does so late and leaves the handlers in place.
     """
     held = threading.local()
 
@@ -144,9 +149,10 @@ def _reset_signals_after_fork() -> None:
 
 
 async def collect_garbage_periodically() -> None:
-    """Free objects that only cycles hold, now and then, until cancelled.
+    """Run a full garbage collection periodically, until cancelled.
 
-    The first objects are nearly all modules, which stay. They are not checked again, so later checks are short.
+    Nearly all objects that survive the first collection belong to modules and are never freed. They are frozen, which
+    keeps later collections short.
     """
     await asyncio.sleep(_GC_INTERVAL_S)
     gc.collect()
@@ -161,7 +167,8 @@ def _get_exit_code(name: str, error: BaseException | None) -> int:
         return EXIT_OK
     causes = _flatten_exceptions(error)
     expected = [cause for cause in causes if isinstance(cause, WarrenerError)]
-    if expected and len(expected) == len(causes):  # several programs may fail by one mistake; its first line is enough
+    # One mistake can make several services fail, and reporting it once is enough.
+    if expected and len(expected) == len(causes):
         return _report_error(
             name, next((cause for cause in expected if isinstance(cause, InvalidRequestError)), expected[0])
         )
@@ -170,19 +177,20 @@ def _get_exit_code(name: str, error: BaseException | None) -> int:
 
 
 def _flatten_exceptions(error: BaseException) -> list[BaseException]:
-    """Return the causes in an exception group."""
+    """Return the leaf exceptions of a possibly nested exception group."""
     if not isinstance(error, BaseExceptionGroup):
         return [error]
     return [cause for inner in error.exceptions for cause in _flatten_exceptions(inner)]
 
 
 def _report_error(name: str, error: WarrenerError) -> int:
-    print(f"{name}: {'; '.join(str(error).splitlines())}", file=sys.stderr)  # noqa: T201 - the last line, for a person
+    # the final message to the user
+    print(f"{name}: {'; '.join(str(error).splitlines())}", file=sys.stderr)  # noqa: T201
     return EXIT_REFUSED if isinstance(error, InvalidRequestError) else EXIT_TRY_AGAIN
 
 
 def schedule_forced_exit(stop_timeout: timedelta, name: str) -> None:
-    """Give a program that ends by itself the same time as after a signal."""
+    """Force the process to exit after the stop timeout, for a shutdown that no signal has triggered."""
     asyncio.get_running_loop().call_later(
         stop_timeout.total_seconds(), _force_exit, name, "it did not stop in time"
     )  # fmt: skip

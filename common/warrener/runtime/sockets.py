@@ -1,4 +1,7 @@
-"""Listening sockets: a Unix socket that only its owner may use, or TCP; errors name the setting."""
+"""Opens listening sockets: Unix sockets that only their owner can use, and TCP sockets.
+
+Failures raise `InvalidSettingsError` with a message that names the setting for the address.
+"""
 
 from __future__ import annotations
 
@@ -16,18 +19,25 @@ from warrener.core.errors import InvalidSettingsError
 
 _BACKLOG = 128
 MAX_PATH_BYTES = 107
-"""The longest path of a socket on Linux (`sockaddr_un`)."""
+"""The maximum length of a Unix socket path on Linux (see `sockaddr_un`)."""
 
 
 class AddressInUseError(InvalidSettingsError):
-    """Another living program listens there."""
+    """Another running process already listens on the address."""
 
 
 @contextmanager
 def open_unix_socket(path: Path, *, setting: str, listener: str) -> Iterator[socket.socket]:
-    """Lend a listening socket at a path.
+    """Listen on a Unix socket while the context is open, and remove the socket file afterwards.
 
-    `what` names the listener, `setting` the variable. Raises InvalidSettings, InUse.
+    Args:
+        path: The absolute path of the socket.
+        setting: The environment variable to name in error messages.
+        listener: The kind of process to name in error messages, such as `gateway`.
+
+    Raises:
+        AddressInUseError: If another process listens on the path.
+        InvalidSettingsError: If the path cannot be used for another reason.
     """
     if not path.is_absolute():
         raise InvalidSettingsError(
@@ -52,7 +62,7 @@ def open_unix_socket(path: Path, *, setting: str, listener: str) -> Iterator[soc
 
 
 def _remove_stale_socket(path: Path, setting: str, listener: str) -> None:
-    """Remove the socket that a dead program left; raises InvalidSettings if the path leads to another thing."""
+    """Remove a socket left by a dead process. Raise `InvalidSettingsError` if the path holds anything else."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         mode = path.lstat().st_mode
@@ -77,7 +87,7 @@ def _remove_stale_socket(path: Path, setting: str, listener: str) -> None:
 
 
 def _bind_private(sock: socket.socket, path: Path, setting: str) -> int:
-    before = os.umask(0o177)  # the file must never be open to others, not even for a moment
+    before = os.umask(0o177)  # The socket must never be accessible to other users, even briefly.
     try:
         sock.bind(str(path))
     except OSError as error:
@@ -88,7 +98,7 @@ def _bind_private(sock: socket.socket, path: Path, setting: str) -> int:
 
 
 def _remove_own_socket(path: Path, inode: int) -> None:
-    """Remove our own socket, and not that of a later program."""
+    """Remove the socket file, unless a later process has replaced it with its own."""
     try:
         if path.lstat().st_ino == inode:
             path.unlink()
@@ -97,7 +107,7 @@ def _remove_own_socket(path: Path, inode: int) -> None:
 
 
 def parse_http_address(url: str, *, setting: str) -> tuple[str, int]:
-    """Return host and port of an `http://host:port`. Raises InvalidSettings."""
+    """Return the host and port of an `http://host:port` URL, or raise `InvalidSettingsError`."""
     hint = "give unix:/path/to/socket or http://127.0.0.1:port"
     try:
         parts = urlsplit(url)
@@ -112,7 +122,7 @@ def parse_http_address(url: str, *, setting: str) -> tuple[str, int]:
 
 
 def resolve_bind_address(url: str, *, setting: str) -> tuple[socket.AddressFamily, tuple[Any, ...]]:
-    """Return the family and the address to bind to for an `http://host:port`. Raises InvalidSettings."""
+    """Resolve an `http://host:port` URL to an address family and a bind address, or raise `InvalidSettingsError`."""
     host, port = parse_http_address(url, setting=setting)
     try:
         family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
@@ -125,7 +135,11 @@ def resolve_bind_address(url: str, *, setting: str) -> tuple[socket.AddressFamil
 def open_tcp_socket(
     url: str, family: socket.AddressFamily, address: tuple[Any, ...], *, setting: str
 ) -> Iterator[socket.socket]:
-    """Lend a listening socket at an address that `resolved` returned. Raises InvalidSettings."""
+    """Listen on an address from `resolve_bind_address` while the context is open.
+
+    Raises:
+        InvalidSettingsError: If the address cannot be bound.
+    """
     with socket.socket(family, socket.SOCK_STREAM) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

@@ -1,9 +1,8 @@
-"""Parts of a program that must outlive their own mistakes.
+"""Restarts the components of a service after unexpected errors.
 
-A cancellation that an error hid.
-
-When a task of an `asyncio.TaskGroup` fails while the task around it is cancelled, the group raises the failure alone
-(until Python 3.13). A loop that goes on after failures would then go on for ever.
+A loop that continues after errors must check for a hidden cancellation. Until Python 3.13, if a task in an
+`asyncio.TaskGroup` fails while the enclosing task is being cancelled, the group raises only the failure. The loop would
+then run forever. `count_cancellations` and `raise_if_cancelled` detect this case.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from warrener.core.backoff import Backoff
 
 
 def count_cancellations() -> int:
-    """Return how many cancellations of the running task are still in force."""
+    """Return the number of pending cancellation requests for the current task."""
     task = asyncio.current_task()
     return 0 if task is None else task.cancelling()
 
 
 def raise_if_cancelled(before: int) -> None:
-    """Raise CancelledError if the running task has more cancellations than before."""
+    """Raise `CancelledError` if the current task has more than `before` pending cancellation requests."""
     if count_cancellations() > before:
         raise asyncio.CancelledError
 
@@ -32,10 +31,10 @@ log = structlog.get_logger(__name__)
 
 
 async def run_with_restarts(component: str, work: Callable[[], Awaitable[None]]) -> None:
-    """Run a task until it is cancelled; after a failure, log it, rest, and run the task again.
+    """Run a component until cancelled. If it fails, log the error and restart it with backoff.
 
-    Otherwise one failed part would end the program with all others, and again at each start, because its cause is still
-    there.
+    Without this, one failing component would stop the whole service, and would do so again after every restart for as
+    long as the cause persists.
     """
     backoff, before = Backoff(initial_s=1, max_s=60), count_cancellations()
     while True:

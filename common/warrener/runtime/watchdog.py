@@ -1,10 +1,11 @@
-"""The watchdog: a program sends itself a small message through the real exchange, and waits for it to come back.
+"""The broker watchdog, and `monitor_service`, which runs it and the health endpoint for every service.
 
-Connections can look healthy and carry nothing. So every ten seconds a probe takes the way of all messages: out by the
-connection that publishes, through the exchange, in by the connection that consumes. While the broker is known to be
-away or blocked, the watchdog judges nothing: the link reconnects by itself, and a restart would not help.
+A broker connection can appear healthy although it delivers nothing. To detect this, the watchdog sends itself a small
+probe message every ten seconds. The probe takes the same path as other messages: out through the publishing connection,
+through the exchange, and back through the consuming connection.
 
-The parts beside every program: the watchdog over its broker, and the health endpoint.
+Missing probes are ignored while the broker is known to be down or blocked. The client reconnects automatically in that
+case, and restarting the service would not help.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from warrener.runtime.health import HealthCheck, HealthChecker, open_health_sock
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.service import schedule_forced_exit
 
-if TYPE_CHECKING:  # workers have no store, and start sooner without its modules
+if TYPE_CHECKING:  # Workers have no database access, and start faster without importing its modules.
     from warrener.db.base import Store
 
 
@@ -39,7 +40,13 @@ PROBE_KIND = "probe/1"
 
 @dataclass(frozen=True, slots=True)
 class WatchdogConfig:
-    """How often a probe is sent, how long it may stay away, and how many new connections in a row may fail to help."""
+    """The timing of a `BrokerWatchdog`.
+
+    Attributes:
+        interval_s: The time between two probes.
+        lost_after_s: How long no probe may arrive before that counts as a failure and the watchdog reconnects.
+        max_failures: The number of consecutive failures at which the watchdog gives up and the service exits.
+    """
 
     interval_s: float = 10.0
     lost_after_s: float = 30.0
@@ -47,7 +54,7 @@ class WatchdogConfig:
 
 
 class BrokerWatchdog:
-    """Watches over one program's connections to the broker; `who` names the program in the names of queues."""
+    """Monitors one service's connections to the broker. `service_name` becomes part of the probe queue's name."""
 
     def __init__(self, broker: Broker, service_name: str, rng: Random, config: WatchdogConfig | None = None) -> None:
         self._broker, self._service_name, self._rng = broker, service_name, rng
@@ -56,16 +63,16 @@ class BrokerWatchdog:
         self._topic = f"probe.{token}"
         self._queue = get_control_queue(f"{service_name}.{token}", self._topic)
         self._last_probe_s: float | None = None
-        self._silence_start_s = 0.0  # nothing before this counts as silence
+        self._silence_start_s = 0.0  # Time before this does not count as silence.
         self._failure_count = 0
-        self._last_error = ""  # the last error since the last probe was heard
+        self._last_error = ""  # The most recent error since a probe last arrived.
 
     def get_probe_age_s(self) -> float | None:
-        """Return how long ago a probe came back; None before the first one."""
+        """Return the seconds since the last probe arrived, or `None` if none has arrived yet."""
         return None if self._last_probe_s is None else max(0.0, _now_s() - self._last_probe_s)
 
     def get_error(self) -> str:
-        """Name the trouble on the way through the broker; empty if a probe came back lately."""
+        """Return an error message if no probe has arrived recently, and an empty string otherwise."""
         age_s = self.get_probe_age_s()
         if age_s is None:
             return "no probe has come through the broker yet"
@@ -74,7 +81,7 @@ class BrokerWatchdog:
         return ""
 
     async def run(self) -> None:
-        """Watch until cancelled; raises BrokerUnavailable when the program should end and start anew."""
+        """Monitor the broker until cancelled. Raise `BrokerUnavailableError` if the service should be restarted."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._receive_probes())
             tasks.create_task(self._monitor(tasks))
@@ -86,7 +93,7 @@ class BrokerWatchdog:
         def on_unavailable(error: BrokerUnavailableError) -> None:
             self._last_error = str(error)
 
-        # The first probe, or the first after an outage, need not wait for its time.
+        # A probe is sent as soon as the subscription exists, at startup and after each outage.
         await consume_forever(
             self._broker,
             [self._queue],
@@ -101,10 +108,10 @@ class BrokerWatchdog:
         self._silence_start_s = checked_s = _now_s()
         while True:
             await asyncio.sleep(self._config.interval_s)
-            tasks.create_task(self._send_probe())  # the broker's own time-outs end it
+            tasks.create_task(self._send_probe())  # The broker client's timeouts bound this task.
             now_s = _now_s()
             if self._broker.get_error() or now_s - checked_s > 2 * self._config.interval_s:
-                self._silence_start_s = now_s  # the broker is away, or this program itself stood still
+                self._silence_start_s = now_s  # The broker is down, or this process was suspended.
             checked_s = now_s
             self._check_silence(now_s)
 
@@ -156,10 +163,13 @@ async def monitor_service(
     requires_membership: bool = False,
     extra_checks: Mapping[str, HealthCheck] | None = None,
 ) -> AsyncIterator[None]:
-    """Watch over a program while the context lasts.
+    """Run the broker watchdog and the health endpoint of a service while the context is open.
 
-    `name` begins the names of the program's own queues. Raises InvalidSettings for WARRENER_HEALTH, and
-    BrokerUnavailable, with the program cancelled, when the program should be started anew.
+    `name` is the prefix of the names of the service's own queues.
+
+    Raises:
+        InvalidSettingsError: If `WARRENER_HEALTH` cannot be used.
+        BrokerUnavailableError: If the service should be restarted. The body of the context is cancelled first.
     """
     watchdog = None if settings.broker.startswith("memory:") else BrokerWatchdog(broker, name, SystemRandom())
     checks = {**_build_health_checks(broker, watchdog, store, membership), **(extra_checks or {})}
@@ -182,12 +192,13 @@ async def monitor_service(
                         task.cancel()
         except BaseExceptionGroup as group:
             if len(group.exceptions) == 1:
-                raise group.exceptions[0] from None  # an error without the group, as if nothing ran beside it
+                # Unwrap a single error, so that the task group is invisible to the caller.
+                raise group.exceptions[0] from None
             raise
 
 
 async def _run_watchdog(watchdog: BrokerWatchdog, service: str, settings: Settings) -> None:
-    """Watch; when the program has to end, give it the same time as after a signal."""
+    """Run the watchdog. If it gives up, allow the service the same stop timeout as after a signal."""
     try:
         await watchdog.run()
     except BaseExceptionGroup as group:

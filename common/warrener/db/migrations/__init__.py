@@ -1,4 +1,7 @@
-"""Migrations: numbered, forward only, for both databases. The first program that starts runs them."""
+"""Schema migrations, which are numbered, forward-only and shared by both databases.
+
+The first service that starts applies any pending migrations.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +19,17 @@ if TYPE_CHECKING:
 
 _MIGRATIONS_DIR = Path(__file__).parent
 _ADVISORY_LOCK_ID = 0x57617272656E6572 >> 2
-"""PostgreSQL's advisory lock of migrations: two programs that start at the same time take turns."""
+"""The ID of the PostgreSQL advisory lock that keeps two services from migrating at the same time."""
 
 _LOCK_TIMEOUT_MS = 900
-"""How long a migration waits for a table: PostgreSQL ends one of two that block each other only after a second."""
+"""How long a migration waits for a table lock. It is shorter than the second after which PostgreSQL breaks a deadlock.
+"""
 _LOCK_ERROR_CODES = ("55P03", "40P01")
-"""PostgreSQL's codes for such a failure: lock_not_available, deadlock_detected."""
+"""The SQLSTATE codes of a failure to lock: `lock_not_available` and `deadlock_detected`."""
 
 
 def is_up_to_date(connection: Connection) -> bool:
-    """Tell whether the tables are at this version, without Alembic: its import is a part of a program's start."""
+    """Return whether the schema is at the newest revision. This avoids importing Alembic, which slows startup."""
     if not inspect(connection).has_table("alembic_version"):
         return False
     newest = max(path.name.partition("_")[0] for path in (_MIGRATIONS_DIR / "versions").glob("0*.py"))
@@ -33,12 +37,15 @@ def is_up_to_date(connection: Connection) -> bool:
 
 
 def import_alembic() -> None:
-    """Import the modules that `upgrade` needs, before a transaction is open: a database may end an idle one."""
+    """Import the modules that `upgrade` needs.
+
+    Call this before opening a transaction, because the database may abort a transaction that is idle for too long.
+    """
     importlib.import_module("alembic.command")
 
 
 def acquire_lock(connection: Connection) -> None:
-    """Wait until no other program migrates; none will until the connection's transaction ends."""
+    """Wait for the migration lock, and hold it until the connection's transaction ends."""
     if connection.dialect.name == "postgresql":
         connection.execute(text("SELECT pg_advisory_xact_lock(:lock)"), {"lock": _ADVISORY_LOCK_ID})
 
@@ -47,8 +54,8 @@ def upgrade(connection: Connection) -> None:
     """Apply all pending migrations within the connection's transaction.
 
     Raises:
-        Refused: The database has a schema revision that this version does not know.
-        StoreUnavailable: Other programs keep the tables locked.
+        InvalidRequestError: If the database has a schema revision that this version does not know.
+        StoreUnavailableError: If other processes keep the tables locked.
     """
     from alembic import command
 
@@ -70,9 +77,9 @@ def upgrade(connection: Connection) -> None:
 
 
 def _lock_tables(connection: Connection) -> None:
-    """Lock all tables before the first change; raises StoreUnavailable if other programs hold them for too long.
+    """Lock all tables before changing any, or raise `StoreUnavailableError` if that takes too long.
 
-    A migration that locked them one by one could wait for a scheduler that waits for the migration.
+    A migration that locked the tables one at a time could deadlock with a scheduler.
     """
     from warrener.db.change_writer import TABLE_LOCK_ORDER
 
@@ -91,14 +98,14 @@ def _lock_tables(connection: Connection) -> None:
 
 
 def get_current_revision(connection: Connection) -> str | None:
-    """Return the migration that the tables are at; None where there are none."""
+    """Return the database's schema revision, or `None` if it has no tables."""
     from alembic.runtime.migration import MigrationContext
 
     return MigrationContext.configure(connection).get_current_revision()
 
 
 def get_known_revisions() -> tuple[str, frozenset[str]]:
-    """Return the newest migration that this version has, and all of them."""
+    """Return the newest schema revision that this version knows, and the set of all known revisions."""
     return _read_known_revisions(_build_config())
 
 

@@ -1,4 +1,4 @@
-"""Alembic's entry: runs on the connection and in the transaction that `upgrade` was given."""
+"""Alembic's entry point. It runs the migrations on the connection, and in the transaction, passed to `upgrade`."""
 
 from alembic import context
 

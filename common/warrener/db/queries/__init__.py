@@ -1,1 +1,1 @@
-"""The queries of the contract as SQL, by subject; each file answers for the one of its name in `warrener.db.base`."""
+"""SQL implementations of the query interfaces, which are defined and documented in `warrener.db.rows`."""

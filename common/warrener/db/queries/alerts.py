@@ -1,11 +1,4 @@
-"""Alerts: as they come, and as episodes once a desk has sorted them.
-
-Tasks and runs that take longer than they should.
-
-Letters, and the desks that hand them over.
-
-The mailboxes of owners.
-"""
+"""SQL queries for alerts, overdue tasks and runs, notifications, and owners' email addresses."""
 
 from __future__ import annotations
 
@@ -50,7 +43,7 @@ _ALERT_ROW_FIELDS = (
 
 
 class SqlAlertQueries:
-    """Queries over `alerts`."""
+    """The SQL implementation of `AlertQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -145,7 +138,7 @@ class SqlAlertQueries:
 def _to_alert_row(row: Row[Any]) -> AlertRow:
     fields = {name: getattr(row, name) for name in _ALERT_FIELDS}
     if fields["severity"] not in _SEVERITIES:
-        fields["severity"] = None  # of a newer program, or none at all: that of the kind
+        fields["severity"] = None  # The severity is missing or from a newer version, so use the kind's default.
     alert = Alert(**fields)
     return AlertRow(alert=alert, **{name: getattr(row, name) for name in _ALERT_ROW_FIELDS})
 
@@ -158,7 +151,7 @@ _RUN_COLUMNS = (
 
 
 class SqlOverdueQueries:
-    """Queries over unfinished runs and tasks."""
+    """The SQL implementation of `OverdueQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -215,7 +208,7 @@ class SqlOverdueQueries:
         return {run.run: run for run in self._add_last_activity(rows)}
 
     def _add_last_activity(self, rows: Sequence[Any]) -> list[UnfinishedRun]:
-        """Add to runs when something last happened to one of their tasks."""
+        """Convert run rows to `UnfinishedRun` objects, adding the time of the latest activity of their tasks."""
         steps = (tasks.c.ready_at, tasks.c.ordered_at, tasks.c.started_at, tasks.c.finished_at)
         query = select(tasks.c.run, *(func.max(step) for step in steps)).group_by(tasks.c.run)
         found = self._connection.execute(query.where(tasks.c.run.in_([row.id for row in rows]))) if rows else ()
@@ -238,13 +231,14 @@ _NOTIFICATION_FIELDS = tuple(field.name for field in fields(NotificationRow))
 
 
 class SqlNotificationQueries:
-    """Queries over `letters`."""
+    """The SQL implementation of `NotificationQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def lock(self) -> None:
-        # One row that else only `configuration` locks. SQLite has one writer at a time anyway.
+        # This row serves as a mutex, as it does for the configuration. SQLite needs no lock, because it has only one
+        # writer.
         self._connection.execute(select(installation.c.id).with_for_update())
 
     def get_latest(self, groups: Collection[tuple[str, str]]) -> dict[tuple[str, str], NotificationRow]:
@@ -328,7 +322,7 @@ def _to_notification_row(row: Row[Any]) -> NotificationRow:
 
 
 class SqlEmailAddressQueries:
-    """Queries over `mailboxes`."""
+    """The SQL implementation of `EmailAddressQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection

@@ -1,4 +1,4 @@
-"""Intents: the wishes of people for runs."""
+"""SQL queries for run commands and their audit entries."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ T = TypeVar("T", RunCommand, AuditEntry)
 
 
 class SqlCommandQueries:
-    """Queries over `intents`."""
+    """The SQL implementation of `CommandQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -44,7 +44,7 @@ class SqlCommandQueries:
             query = query.join(bound.table, table.c.run == bound.table.c.text).where(table.c.detail.contains(ticket))
             return [row_type(*row) for row in self._connection.execute(query, bound.bind((one,) for one in runs))]
 
-        # Intents are read first: one that is carried out meanwhile is seen twice rather than never.
+        # Read the commands first, so that a command executed in between is seen twice instead of being missed.
         return read(run_commands, RunCommand), read(audit_entries, AuditEntry)
 
     def list_audit_entries(self, run: RunId) -> Sequence[AuditEntry]:
@@ -52,14 +52,14 @@ class SqlCommandQueries:
 
 
 def is_not_excluded(run: ColumnElement[str], exclude: RunExclusion) -> ColumnElement[bool]:
-    """Return the condition that a column refers to a run of none of the excluded owners and workflows."""
+    """Return the condition that a column refers to a run whose owner and workflow are not excluded."""
     return exists().where(
         runs.c.id == run, runs.c.owner.not_in(exclude.owners), runs.c.workflow.not_in(exclude.workflows)
     )
 
 
 def has_pending_command() -> ColumnElement[bool]:
-    """Return the condition that somebody wants something of a run that its owner has not done yet."""
+    """Return the condition that a run has a command that its shard leader has not executed yet."""
     return exists().where(run_commands.c.run == runs.c.id)
 
 

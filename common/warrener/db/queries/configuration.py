@@ -1,7 +1,4 @@
-"""The configuration of all programs of a deployment.
-
-The versions of the files that admins apply.
-"""
+"""SQL queries for the installation-wide settings and for the versioned configuration files."""
 
 from __future__ import annotations
 
@@ -16,7 +13,10 @@ from warrener.db.tables import configuration, installation
 
 
 class SqlSettingQueries:
-    """A row for each name that was ever set, with the version at which it changed last."""
+    """The SQL implementation of `SettingQueries`.
+
+    Each setting that was ever set has one row, with the version at which it last changed.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -26,9 +26,7 @@ class SqlSettingQueries:
         return [SettingRow(row.name, row.value, row.version, row.at) for row in rows]
 
     def set(self, name: str, value: str | None, at: datetime) -> int:
-        self._connection.execute(
-            select(installation).with_for_update()
-        )  # one after another; SQLite has one writer anyway
+        self._connection.execute(select(installation).with_for_update())  # Serializes writers.
         newest = select(func.coalesce(func.max(configuration.c.version), 0))
         version: int = self._connection.execute(newest).scalar_one() + 1
         values = {"value": value, "version": version, "at": at}
@@ -39,17 +37,17 @@ class SqlSettingQueries:
 
 
 _RETAINED_VERSIONS = 100
-"""How many versions are kept."""
+"""The number of versions that are kept of each file."""
 
 
 @cache
 def _newest_version(table: Table) -> Executable:
-    """Build the query once, because schedulers poll with it."""
+    """Return the query for a table's newest version. It is cached, because schedulers poll with it."""
     return select(func.coalesce(func.max(table.c.version), 0))
 
 
 class SqlConfigFileQueries:
-    """Queries over `targets`, or over `scheduling`."""
+    """The SQL implementation of `ConfigFileQueries`, for either the `targets` or the `scheduling` table."""
 
     def __init__(self, connection: Connection, table: Table) -> None:
         self._connection, self._table = connection, table

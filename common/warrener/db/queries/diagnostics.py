@@ -1,7 +1,4 @@
-"""Logs, reports that were not applied, and parked messages.
-
-The inbox and the outbox.
-"""
+"""SQL queries for logs, stale reports and dead letters, and for the message inbox and outbox."""
 
 from __future__ import annotations
 
@@ -21,16 +18,16 @@ from warrener.messages.reports import MAX_LOG_CHUNK_CHARS
 
 
 def parse_headers(text: str) -> dict[str, str]:
-    """Return the headers of a row; none if they are damaged, because one message must not hide the others."""
+    """Parse a stored message's headers. Corrupt headers count as empty, so that other messages can still be read."""
     try:
         found = json.loads(text)
-    except (ValueError, RecursionError):  # lists nested without end
+    except (ValueError, RecursionError):  # Deeply nested lists raise RecursionError.
         found = None
     return {str(name): str(value) for name, value in found.items()} if isinstance(found, dict) else {}
 
 
 class SqlMessageQueries:
-    """Queries over `inbox` and `outbox`."""
+    """The SQL implementation of `MessageQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -66,7 +63,7 @@ _STALE_REPORT_COLUMNS = ("run", "n", "attempt", "worker", "reason", "report", "a
 
 
 class SqlDiagnosticQueries:
-    """Queries over `logs`, `strays` and `parked`."""
+    """The SQL implementation of `DiagnosticQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -75,9 +72,7 @@ class SqlDiagnosticQueries:
         rows = self._connection.execute(
             select(logs.c.run, logs.c.n, logs.c.attempt, logs.c.stream, logs.c.start, logs.c.text, logs.c.at)
             .where(logs.c.run == ref.run, logs.c.n == ref.n, logs.c.attempt == attempt)
-            .where(
-                logs.c.stream == stream, logs.c.start > start - MAX_LOG_CHUNK_CHARS
-            )  # the index serves this condition
+            .where(logs.c.stream == stream, logs.c.start > start - MAX_LOG_CHUNK_CHARS)  # Uses the index.
             .where(logs.c.start + func.length(logs.c.text) > start)
             .order_by(logs.c.start)
             .limit(limit)

@@ -1,6 +1,7 @@
-"""The tables of the dispatcher, and its questions that go beyond a key.
+"""SQL queries for the event processor's tables.
 
-The rows of one table, by their keys and by equal columns. Each form of statement is built once.
+`SqlKeyedTable` provides generic access to one table by key or by column values, and caches each form of statement.
+`SqlEventQueries` adds the queries that need more than that.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ _ColumnNames = tuple[str, ...]
 
 
 class SqlKeyedTable(Generic[R]):
-    """Queries over a table that was made of a class of rows."""
+    """The SQL implementation of `KeyedTable`, for a table that was generated from a row class."""
 
     def __init__(self, connection: Connection, table: Table) -> None:
         self._connection, self._table, self._dialect = connection, table, connection.dialect.name
@@ -137,9 +138,9 @@ def _get_key_columns(table: Table) -> _ColumnNames:
 
 
 def build_in_condition(table: Table, dialect: str, columns: _ColumnNames) -> tuple[ColumnElement[bool], RowsParameter]:
-    """Return the condition that some columns have the values of one of the given rows."""
+    """Return a condition that the columns match one of the bound rows, and the parameter that binds those rows."""
     bound = RowsParameter(dialect, {name: table.c[name].type for name in columns})
-    if dialect == "postgresql" and len(columns) == 1:  # no join, which a planner could turn round
+    if dialect == "postgresql" and len(columns) == 1:  # Avoid a join, which the planner could reorder.
         column = table.c[columns[0]]
         return column == any_(bindparam(f"rows_{column.name}", type_=postgresql.ARRAY(column.type))), bound
     key = tuple_(*table.c[columns]) if len(columns) > 1 else table.c[columns[0]]
@@ -197,7 +198,7 @@ _FORCE_INDEX_SCANS = text(
     "SELECT set_config(name, 'off', true) FROM unnest(ARRAY['enable_seqscan', 'enable_hashjoin', 'enable_mergejoin'])"
     " AS name"
 )
-"""These tables grow a thousandfold between two of PostgreSQL's looks at them."""
+"""Forces index scans, because these tables can grow a thousandfold before PostgreSQL next analyzes them."""
 _TIMED_TABLES = [metadata.tables[name] for name in ("waits", "consumers", "datasets", "results", "entries")]
 _SELECT_NEXT_DUE = select(
     select(func.min(inbox_items.c.id)).scalar_subquery(),
@@ -213,7 +214,7 @@ _WAS_RESTARTED = exists().where(
     audit_entries.c.what.in_(sorted(REOPENING_ACTIONS)),
     audit_entries.c.problem.is_(None),
 )
-# An ended run is paused while a large restart is written in parts.
+# A finished run is paused while a large restart is written in several transactions.
 _IS_RESTARTING = runs.c.finished_at.is_not(None) & (runs.c.paused_at.is_not(None) | _RESTART_REQUESTED)
 _RUN_COLUMNS = runs.c.id, runs.c.state, runs.c.finished_at, _IS_RESTARTING
 _SELECT_OUTCOMES = select(*run_outcomes.c["time", "run", "state", "finished_at"]).where(
@@ -222,13 +223,13 @@ _SELECT_OUTCOMES = select(*run_outcomes.c["time", "run", "state", "finished_at"]
 
 
 class SqlEventQueries:
-    """Queries of the dispatcher."""
+    """The SQL implementation of `EventQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection, self._dialect = connection, connection.dialect.name
 
     def __getattr__(self, table: str) -> Any:
-        """Return the rows of a table. Most transactions need none, so they are made when they are asked for."""
+        """Return the accessor for a table. Accessors are created on demand, because most transactions need none."""
         return SqlKeyedTable(self._connection, metadata.tables[table])
 
     def lock(self) -> int:
@@ -338,7 +339,7 @@ class SqlEventQueries:
             query = select(time, *_RUN_COLUMNS).where(*conditions, *only, time >= start, time < end)
             query = query.order_by(runs.c.logical_time.desc(), runs.c.accepted_at.desc()).limit(limit)
             found += map(TimedRun._make, self._connection.execute(query))
-        # The outcomes come second: a run that leaves meanwhile is seen twice, rather than never.
+        # Read the outcomes second, so that a run archived in between is seen twice instead of being missed.
         at = run_outcomes.c
         query = _SELECT_OUTCOMES.where(at.workflow == schedule, at.time >= start, at.time < end)
         query = query.where(~exists().where(runs.c.id == at.run), *([at.state.in_(states)] if states else []))
@@ -371,7 +372,7 @@ def _build_select_lengths(table: Table, equal: tuple[str, ...]) -> Select[Any]:
 def _build_select_latest(dialect: str) -> tuple[Select[Any], RowsParameter]:
     bound, inner = RowsParameter(dialect, {"topic": Text(), "partition": Text()}), versions.alias()
     last = select(inner.c.offset).where(inner.c.topic == bound.table.c.topic)
-    # A range and this order leave a planner no other index than that of partitions.
+    # The range condition and this sort order force the planner to use the index on partitions.
     last = last.where(inner.c.partition.between(bound.table.c.partition, bound.table.c.partition))
     last = last.order_by(inner.c.partition.desc(), inner.c.offset.desc()).limit(1).correlate(bound.table)
     return select(versions).where(versions.c.offset.in_(select(last.scalar_subquery()).select_from(bound.table))), bound

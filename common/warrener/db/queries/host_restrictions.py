@@ -1,4 +1,4 @@
-"""Restraints of hosts and workers: drains, penalties, and the deaths that tasks are suspected of."""
+"""SQL queries for drains, host quarantines, and the worker crashes that tasks are suspected of causing."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _PENALTIES = select(quarantines).order_by(quarantines.c.host)
 
 
 class SqlHostRestrictionQueries:
-    """Queries over `drains`, `penalties` and `deaths`."""
+    """The SQL implementation of `HostRestrictionQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection

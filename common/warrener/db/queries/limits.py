@@ -1,4 +1,4 @@
-"""Limits, and the portions that schedulers have of them."""
+"""SQL queries for concurrency and rate limits, their allocation to schedulers, and fair-share usage."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _ALLOCATION_COLUMNS = tuple(limit_allocations.c[name] for name in LimitAllocatio
 
 
 class SqlLimitQueries:
-    """Queries over `limits`, `portions`, `retained_limits`, `holds`, `buckets` and `charges`."""
+    """The SQL implementation of `LimitQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -129,7 +129,7 @@ class SqlLimitQueries:
         self._connection.execute(delete(share_usage).where(share_usage.c.at < usage_before))
 
     def lock(self) -> None:
-        self._connection.execute(_LOCK_LIMITS)  # SQLite has one writer anyway
+        self._connection.execute(_LOCK_LIMITS)  # SQLite needs no lock, because it has only one writer.
 
     def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, LimitAllocation]]:
         found: dict[str, dict[str, LimitAllocation]] = defaultdict(dict)

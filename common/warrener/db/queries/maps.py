@@ -1,4 +1,4 @@
-"""Maps and their items."""
+"""SQL queries for map tasks and their items."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from warrener.db.tables import IS_OPEN, items, maps, tasks
 IS_REPLACED = (
     exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, maps.c.first > tasks.c.n).correlate(tasks)
 )
-"""The condition that a task is an item of an earlier list: each new list of a map gets greater numbers."""
+"""The condition that a task is an item from a map's earlier list. Each new list gets higher task numbers."""
 
 
 class SqlMapQueries:
-    """Queries over `maps` and `items`."""
+    """The SQL implementation of `MapQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -34,7 +34,7 @@ class SqlMapQueries:
             return {}
         bound = _build_task_refs_parameter(
             self._connection.dialect.name
-        )  # a run may have more tasks than a statement may have parameters
+        )  # A run can have more tasks than a statement can have parameters.
         key = bound.table.c
         query = select(maps).join(bound.table, and_(maps.c.run == key.run, maps.c.n == key.n))
         rows = [MapRow(**row) for row in self._connection.execute(query, bound.bind(refs)).mappings()]

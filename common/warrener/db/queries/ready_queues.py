@@ -1,11 +1,12 @@
-"""The line of ready tasks: the first of each lane, the lanes themselves, and the tasks that age lifts.
+"""SQL statements that read the head of a ready queue, list the ready queues, and raise priorities by ageing.
 
-The cost of each statement depends on the number of returned rows, and not on that of waiting ones. The index
-`tasks_ready` begins with the shard: every owner finds its own first rows, however many of others' stand before them.
-The first rows of many shards are merged from as many index scans, each read only as far as the merge needs it.
+The cost of each statement depends on the number of rows that it returns, not on the number of ready tasks. The index
+`tasks_ready` starts with the shard, so each leader finds its own first rows however many rows of other shards precede
+them. The heads of several shards are merged from one index scan per shard, and each scan is read only as far as the
+merge needs.
 
-The statements are text, made once for a set of shards: with 64 branches, building them anew would cost more than
-running them.
+The statements are built as text and cached per set of shards. With 64 branches, building a statement would cost more
+than running it.
 """
 
 # ruff: noqa: S608 - the names of our own tables and columns, and numbers of shards
@@ -25,10 +26,12 @@ _ORDER_BY = ", ".join(TaskSortKey._fields)
 _READY_CONDITION = "state = 'ready' AND shard = {0} AND lane = :lane"
 _UNION = " UNION ALL "
 _POSTGRESQL_MERGE_WIDTH = 16
-"""How many branches PostgreSQL merges at a time: the planning of one merge grows with more than their square."""
+"""The number of branches in one PostgreSQL merge. Planning time grows faster than quadratically with this number."""
 _MAX_SQLITE_BRANCHES = 400
-"""SQLite takes 500 branches (https://www.sqlite.org/limits.html, 5). With more shards it sorts all ready tasks of the
-lane."""
+"""The maximum number of shards that are merged on SQLite. With more, SQLite sorts the entire ready queue.
+
+SQLite allows 500 branches in a compound query (https://www.sqlite.org/limits.html, item 5).
+"""
 
 _STEP_US = AGEING_INTERVAL // AGEING_INTERVAL.resolution
 
@@ -37,14 +40,14 @@ _STEP_US = AGEING_INTERVAL // AGEING_INTERVAL.resolution
 def build_select_first_ready(
     dialect: str, shards: tuple[int, ...], columns: tuple[ColumnElement[object], ...]
 ) -> TextualSelect:
-    """Select the first `limit` ready tasks of a `lane`, in their order."""
+    """Return a query for the first `:limit` tasks of the ready queue `:lane`, in dispatch order."""
     merge = _build_postgresql_merge if dialect == "postgresql" else _build_sqlite_merge
     query = text(merge(shards, [column.name for column in columns]))
     return query.bindparams(bindparam("lane", type_=Text()), bindparam("limit", type_=Integer())).columns(*columns)
 
 
 def _build_postgresql_merge(shards: Sequence[int], names: Sequence[str]) -> str:
-    # Each branch has the order and the limit of the whole: without them all rows of all branches are sorted.
+    # Each branch repeats the outer ORDER BY and LIMIT. Otherwise PostgreSQL would sort all rows of all branches.
     order_and_limit = f" ORDER BY {_ORDER_BY} LIMIT :limit"
     parts = [
         f"SELECT {', '.join(names)} FROM tasks WHERE {_READY_CONDITION.format(shard)}{order_and_limit}"
@@ -63,7 +66,7 @@ def _build_sqlite_merge(shards: Sequence[int], names: Sequence[str]) -> str:
     if len(shards) > _MAX_SQLITE_BRANCHES:
         condition = f"state = 'ready' AND lane = :lane AND shard IN ({', '.join(map(str, shards))})"
         return f"SELECT {', '.join(names)} FROM tasks WHERE {condition} ORDER BY {_ORDER_BY} LIMIT :limit"
-    # A row passes half of all branches, so it carries only the columns for merging.
+    # On average a row is passed through half of the branches, so it carries only the columns needed for merging.
     branches = _UNION.join(
         f"SELECT rowid AS place, {_ORDER_BY} FROM tasks WHERE {_READY_CONDITION.format(shard)}" for shard in shards
     )
@@ -77,7 +80,7 @@ def _build_sqlite_merge(shards: Sequence[int], names: Sequence[str]) -> str:
 
 @lru_cache
 def build_select_ready_queues(shards: tuple[int, ...]) -> TextualSelect:
-    """Select the lanes that have ready tasks: one step of the index for each shard and lane, not for each task."""
+    """Return a query for the non-empty ready queues. It needs one index lookup per shard and queue, not per task."""
     next_queue = "SELECT lane FROM tasks WHERE state = 'ready' AND shard = {0}.shard{1} ORDER BY lane LIMIT 1"
     owned = ", ".join(f"({shard})" for shard in shards)
     query = text(
@@ -92,21 +95,22 @@ def build_select_ready_queues(shards: tuple[int, ...]) -> TextualSelect:
 
 @lru_cache
 def build_age_priorities(dialect: str, shards: tuple[int, ...]) -> TextClause:
-    """Lift the `limit` ready tasks that have waited longest for it by one level; returns their lanes."""
+    """Return a statement that promotes the `:limit` most overdue ready tasks one level and returns their queues."""
     row = "ctid" if dialect == "postgresql" else "rowid"
-    # With a plus the shard cannot tempt SQLite to another index.
+    # The unary plus on `shard` keeps SQLite from choosing a different index.
     due = (
         f"SELECT {row} FROM tasks WHERE state = 'ready' AND level > 0 AND priority + level > "
         f"{BOTTOM_LEVEL - MAX_AGEING_LEVELS}"
         f" AND {AGEING_EXPRESSION} <= :before AND +shard IN ({', '.join(map(str, shards))}) ORDER BY "
         f"{AGEING_EXPRESSION} LIMIT :limit"
     )
-    # Rows are found by their place: a join by key is planned anew, and badly, while statistics are young.
+    # Select rows by their physical address. A join on the key would be replanned, and badly while statistics are
+    # immature.
     condition = f"ctid = ANY(ARRAY({due}))" if dialect == "postgresql" else f"rowid IN ({due})"
     query = text(f"UPDATE tasks SET level = level - 1 WHERE {condition} RETURNING lane")
     return query.bindparams(bindparam("before", type_=BigInteger()), bindparam("limit", type_=Integer()))
 
 
 def compute_ageing_cutoff(now: datetime) -> int:
-    """Return the largest `AGEING` of a task that stands below its `ordering.get_aged_level`."""
+    """Return the highest `AGEING_EXPRESSION` value of a task that is due for promotion (see `get_aged_level`)."""
     return to_microseconds(now) - (BOTTOM_LEVEL + 1) * _STEP_US

@@ -1,4 +1,4 @@
-"""Rows of finished runs: read for the archive, and dropped, a bounded number at a time."""
+"""SQL queries that read the rows of finished runs for archiving, delete them in bounded batches, and restore them."""
 
 from __future__ import annotations
 
@@ -72,13 +72,16 @@ _RUN_CHILD_TABLES = (
     run_annotations,
     waits,
 )
-"""The tables with rows of a run, in the order of dropping. Tasks go first: a run that lacks some cannot be retried."""
+"""The tables that hold a run's rows, in deletion order.
+
+Tasks are deleted first, because a run with missing tasks cannot be retried.
+"""
 
 MAX_OUTCOMES = 10_000
-"""How many outcomes are kept for each workflow after its runs have left the store."""
+"""The number of run outcomes that are kept per workflow after the runs have been deleted from the database."""
 
 _VACUUM_BATCH_PAGES = 500
-"""A page has 4 KiB."""
+"""The maximum number of 4 KiB pages that one incremental vacuum frees."""
 
 _IS_UNUSED_DEFINITION = ~exists().where(runs.c.digest == workflows.c.digest) & ~exists().where(
     deployed.c.digest == workflows.c.digest
@@ -102,7 +105,7 @@ _INACTIVE_VALUES: Mapping[str, Mapping[str, Any]] = {
 
 
 class SqlRetentionQueries:
-    """Queries over the rows of finished runs."""
+    """The SQL implementation of `RetentionQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -127,7 +130,7 @@ class SqlRetentionQueries:
             left = limit - len(found)
             found += self._read_rows(table, table.c.run, finish_times, left + 1)
             if len(found) > limit:
-                return found[:limit]  # the rest, and the runs themselves, another time
+                return found[:limit]  # A later call returns the remaining rows and the runs themselves.
         return [
             *found,
             *self._read_definitions(finish_times),
@@ -146,7 +149,7 @@ class SqlRetentionQueries:
                 self._connection.execute(delete(table).where(found), bound.bind(keys))
 
     def _update_occurrences(self, run_ids: Collection[RunId]) -> None:
-        """Keep the ends of runs with their fires: a window may reach further back than the store keeps runs."""
+        """Copy the runs' final states to their occurrences, because a run window can outlast the retention period."""
         condition, bound = build_in_texts_condition(self._connection, runs.c.id, run_ids)
         query = select(
             runs.c.id, runs.c.project, runs.c.workflow, runs.c.logical_time, runs.c.state, runs.c.finished_at
@@ -166,7 +169,7 @@ class SqlRetentionQueries:
             self._connection.execute(_UPDATE_RUN_OCCURRENCE, updates)
 
     def _save_outcomes(self, run_ids: Collection[RunId]) -> None:
-        """Record how runs ended, so that a task that awaits them decides as it would have before they left."""
+        """Record the runs' outcomes, so that tasks that await these runs behave the same after they are deleted."""
         condition, bound = build_in_texts_condition(self._connection, runs.c.id, run_ids)
         rows = [
             {
@@ -178,13 +181,14 @@ class SqlRetentionQueries:
         if not rows:
             return
         condition, bound = build_in_texts_condition(self._connection, run_outcomes.c.run, run_ids)
-        self._connection.execute(delete(run_outcomes).where(condition), bound)  # a restored run leaves a second time
+        # A restored run can be deleted a second time.
+        self._connection.execute(delete(run_outcomes).where(condition), bound)
         self._connection.execute(run_outcomes.insert(), rows)
         for workflow in sorted({row["workflow"] for row in rows}):
             self._trim_outcomes(workflow)
 
     def _trim_outcomes(self, workflow: str) -> None:
-        """Drop the oldest outcomes of a workflow that has too many. One row without a state marks the gap."""
+        """Delete a workflow's oldest outcomes beyond `MAX_OUTCOMES`. One row without a state marks the gap."""
         at = run_outcomes.c
         newest_first = select(at.time, at.run).where(at.workflow == workflow).order_by(at.time.desc(), at.run.desc())
         if (last := self._connection.execute(newest_first.offset(MAX_OUTCOMES).limit(1)).first()) is not None:
@@ -198,7 +202,8 @@ class SqlRetentionQueries:
 
     def delete_definitions(self, digests: Sequence[str]) -> int:
         if self._connection.dialect.name == "postgresql":
-            # A program that adds a run writes its definition first. All such transactions commit before we go on.
+            # A process that adds a run writes its definition first. The lock waits until all such transactions have
+            # committed.
             self._connection.execute(text(f"LOCK TABLE {workflows.name} IN SHARE ROW EXCLUSIVE MODE"))
         condition, bound = build_in_texts_condition(self._connection, workflows.c.digest, digests)
         return self._connection.execute(delete(workflows).where(condition, _IS_UNUSED_DEFINITION), bound).rowcount
@@ -210,16 +215,16 @@ class SqlRetentionQueries:
         stored = self._connection.execute(select(runs).where(runs.c.id == run).with_for_update()).mappings().first()
         known = stored is not None
         if stored is not None and any(stored[name] != run_row[name] for name in _RUN_IDENTITY_COLUMNS):
-            return False  # the run was retried or changed since, or these rows only claim its id
+            return False  # The run has been retried or changed since, or these rows only reuse its ID.
         run_row["brought_back_at"] = now
-        if known:  # else the run would go on leaving
+        if known:  # Without this update, the deletion of the run would continue.
             self._connection.execute(update(runs).where(runs.c.id == run).values(brought_back_at=now))
             if self._count_tasks(run) == run_row["tasks"]:
-                return False  # tasks are dropped first, so nothing is missing
+                return False  # Tasks are deleted first, so no rows are missing.
         written = 0
         for table in (workflows, *_RUN_CHILD_TABLES, runs):
             bound = by_table[table.name]
-            if table in (stale_reports, audit_entries):  # the store gives them their numbers
+            if table in (stale_reports, audit_entries):  # The database assigns new IDs to these rows.
                 bound = [] if known else [{name: row[name] for name in row if name != "id"} for row in bound]
             if bound:
                 written += self._insert(table, bound)
@@ -257,7 +262,7 @@ class SqlRetentionQueries:
             )
         if (
             parent is not None and parent["state"] not in FINAL_RUN_STATES
-        ):  # its task would take the result from this run
+        ):  # The parent's task would take its result from this run.
             raise InvalidRequestError(
                 f"run {run} is part of run {run_row['parent']}; import it when that run has ended"
             )
@@ -267,14 +272,14 @@ class SqlRetentionQueries:
             raise InvalidRequestError(f"the key {run_row['key']!r} of run {run} belongs to run {other} by now")
 
     def _insert(self, table: Table, rows: Sequence[Mapping[str, Any]]) -> int:
-        """Write the missing ones of these rows; return how many."""
+        """Insert those of the rows that do not exist yet, and return their number."""
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
         return sum(self._connection.execute(insert(table).on_conflict_do_nothing(), row).rowcount for row in rows)
 
     def purge_diagnostics(self, before: datetime, limit: int) -> int:
         deleted = 0
         for table in (stale_reports, dead_letters):
-            # Ids grow with time, so the oldest few are enough, and no index of moments is needed.
+            # IDs increase over time, so checking the lowest ones is enough and no index on the timestamp is needed.
             oldest = select(table.c.id).order_by(table.c.id).limit(limit).subquery()
             old = delete(table).where(table.c.id.in_(select(oldest.c.id)), table.c.at < before)
             deleted += self._connection.execute(old).rowcount
@@ -284,14 +289,15 @@ class SqlRetentionQueries:
         return deleted
 
     def _vacuum_incrementally(self) -> None:
-        """Shorten the file by a few free pages, so that no program waits for long."""
+        """Shrink the SQLite file by a limited number of free pages, to avoid blocking other processes for long."""
         free = self._connection.exec_driver_sql("PRAGMA freelist_count").scalar_one()
         for _ in range(min(free, _VACUUM_BATCH_PAGES)):
-            # Python's sqlite3 takes one step of this statement, whatever its number, and a step frees one page.
+            # Python's sqlite3 executes only one step of this statement regardless of its argument, and each step frees
+            # one page.
             self._connection.exec_driver_sql("PRAGMA incremental_vacuum(1)")
 
     def _purge_alerts(self, before: datetime, limit: int) -> int:
-        """Drop old alerts, also unsorted ones, and old letters that have ended."""
+        """Delete old alerts, including unprocessed ones, and old notifications that are finished."""
         deleted = 0
         for table, old in (
             (alerts, alerts.c.at < before),
@@ -315,7 +321,7 @@ class SqlRetentionQueries:
         ]
 
     def _read_definitions(self, finish_times: dict[str, datetime]) -> list[ArchiveRow]:
-        """Return the definitions of these runs; the originals stay in the store."""
+        """Return copies of the runs' definitions for the archive. The originals stay in the database."""
         if not finish_times:
             return []
         query = select(runs.c.id.label("run"), workflows).join(workflows, workflows.c.digest == runs.c.digest)
@@ -329,7 +335,7 @@ class SqlRetentionQueries:
         return list(found.values())
 
     def _lock_finished_runs(self, ids: Collection[RunId], before: datetime) -> set[str]:
-        """Return those of these runs that were not retried meanwhile, and lock them until the commit."""
+        """Return the runs that have not been retried in the meantime, and lock them until the commit."""
         condition, bound = build_in_texts_condition(self._connection, runs.c.id, ids)
         query = select(runs.c.id).where(
             condition, runs.c.finished_at < before, _is_not_recently_restored(before), ~has_pending_command()
@@ -338,12 +344,16 @@ class SqlRetentionQueries:
 
 
 def _is_not_recently_restored(before: datetime) -> ColumnElement[bool]:
-    """Return the condition that a run has not come back from the archive lately."""
+    """Return the condition that a run has not been restored from the archive recently."""
     return runs.c.brought_back_at.is_(None) | (runs.c.brought_back_at < before)
 
 
 def _group_by_table(run: RunId, rows: Sequence[Mapping[str, Any]]) -> dict[str, list[dict[str, Any]]]:
-    """Return archived rows in the form of the store; raises Refused unless they are those of a run."""
+    """Convert archived rows to database rows, grouped by table.
+
+    Raises:
+        InvalidRequestError: If the rows are corrupt, incomplete, or belong to another run.
+    """
     found: dict[str, list[dict[str, Any]]] = {table.name: [] for table in (workflows, *_RUN_CHILD_TABLES, runs)}
     for row in rows:
         if (table := _ARCHIVED_TABLES.get(str(row.get("table")))) is None:
@@ -381,7 +391,7 @@ def _belongs_to(run: Mapping[str, Any], table: str, row: Mapping[str, Any]) -> b
 
 def _parse_value(column: Column[Any], value: Any) -> Any:
     if column is tasks.c.changed:
-        return None  # the number may be of another database, and ahead of ours
+        return None  # The change number may come from another database, and be ahead of this one's counter.
     if value is None:
         if not column.nullable and not column.autoincrement:
             raise ValueError(f"{column.name} is missing")
@@ -402,7 +412,7 @@ def _parse_value(column: Column[Any], value: Any) -> Any:
 
 
 def _serialize_row(table: Table, row: Any) -> dict[str, Any]:
-    """Return a row in the form of JSON: moments as ISO 8601."""
+    """Convert a row to JSON-compatible values, with timestamps in ISO 8601 format."""
     fields = {column.name: row[column.name] for column in table.columns}
     return {name: value.isoformat() if isinstance(value, datetime) else value for name, value in fields.items()}
 
@@ -413,7 +423,7 @@ def _get_primary_key(table: Table, row: ArchiveRow) -> tuple[Any, ...]:
 
 @lru_cache
 def _build_key_condition(table: Table, dialect: str) -> tuple[ColumnElement[bool], RowsParameter]:
-    """Return the condition that a row has one of the given keys, and its parameters."""
+    """Return a condition that a row has one of the bound primary keys, and the parameter that binds them."""
     columns = list(table.primary_key.columns)
     bound = RowsParameter(dialect, {column.name: column.type for column in columns})
     keys = select(*(bound.table.c[column.name] for column in columns))

@@ -1,10 +1,11 @@
-"""Runs, the definitions they execute, and the packs with their code.
+"""SQL queries for runs, workflow definitions and code packages.
 
-Searching runs by their tags, parameters and outputs.
+Runs can be searched by tags, parameters and outputs. Only tags are indexed. An index on parameters and outputs would
+slow down every run, although few runs are ever searched for. A search therefore scans a bounded number of runs, and
+returns a cursor for the next search.
 
-Tags have an index. Parameters and outputs have none: it would cost every run of every workflow, and few are searched
-for. So a search looks through a bounded number of runs, and says where the next one goes on. Both are kept as compact
-JSON, in which a name and its value stand side by side; so plain text is looked for, which no damaged row can make fail.
+Parameters and outputs are stored as compact JSON, in which a name is directly followed by its value. The search looks
+for that substring instead of parsing the JSON, so a corrupt row cannot make it fail.
 """
 
 from __future__ import annotations
@@ -63,13 +64,13 @@ from warrener.db.tables import (
 )
 
 MAX_SEARCHED_RUNS = 5_000
-"""How many runs one search looks through."""
+"""The maximum number of runs that one search scans."""
 MAX_SEARCHED_TASKS = 20_000
-"""How many tasks they may have together, if their outputs are looked at; the first run may have more."""
+"""The maximum total number of tasks in the scanned runs when outputs are searched. The first run may exceed it."""
 
 
 def build_select_candidates(criteria: RunFilter) -> Select[Any]:
-    """Select the ids and the numbers of tasks of the next runs to look into, newest first."""
+    """Return a query for the IDs and task counts of the next runs to scan, newest first."""
     if not criteria.tags:
         query = select(runs.c.id, runs.c.tasks).order_by(runs.c.id.desc()).limit(MAX_SEARCHED_RUNS)
         return query if criteria.before is None else query.where(runs.c.id < criteria.before)
@@ -86,7 +87,7 @@ def build_select_candidates(criteria: RunFilter) -> Select[Any]:
 
 
 def build_search_conditions(criteria: RunFilter, dialect: str) -> Iterator[ColumnElement[bool]]:
-    """Yield the conditions that a run must meet, besides those of its row."""
+    """Yield the conditions on a run's tags, parameters and outputs."""
     find_position = func.strpos if dialect == "postgresql" else func.instr
 
     def contains(column: ColumnElement[str], name: str, value: str) -> ColumnElement[bool]:
@@ -101,7 +102,7 @@ def build_search_conditions(criteria: RunFilter, dialect: str) -> Iterator[Colum
 
 
 def _iter_json_fragments(name: str, value: str) -> Iterator[str]:
-    """Yield the forms that a name with this value has within compact JSON: `2012` may be a number, or text."""
+    """Yield each way in which a name and value can appear in compact JSON. `2012` may be a number or a string."""
     forms = {dump_json(value)}
     with suppress(ValueError, RecursionError):
         forms.add(dump_json(json.loads(value)))
@@ -128,13 +129,13 @@ _HAS_STARTED = select(
 )
 _SHORT_DEFINITION_BYTES = 16 * 1024
 _LONG_DEFINITION_BYTES = 256 * 1024
-"""A longer definition is not read with accepted runs, because planning such a run takes too long for a tick."""
+"""A longer definition is not loaded with its accepted run, because planning that run takes too long for one tick."""
 _MAX_DEFINITION_BATCH_BYTES = 8 * 1024 * 1024
-"""How long the definitions of accepted runs may be that are read together, without the last one."""
+"""The maximum total size of the definitions loaded with one batch of accepted runs, not counting the last one."""
 
 
 class SqlRunQueries:
-    """Queries over `runs` and `workflows`."""
+    """The SQL implementation of `RunQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -169,7 +170,7 @@ class SqlRunQueries:
         return bool(self._connection.scalar(_HAS_STARTED, {"run": run}))
 
     def count_accepted(self, maximum: int) -> int:
-        some = select(runs.c.shard).where(IS_ACCEPTED).limit(maximum)  # as the index `runs_accepted`
+        some = select(runs.c.shard).where(IS_ACCEPTED).limit(maximum)  # Matches the index `runs_accepted`.
         return self._connection.scalar(select(func.count()).select_from(some.subquery())) or 0
 
     def list_by_concurrency_key(self, key: str, limit: int) -> Sequence[RunRow]:
@@ -188,7 +189,7 @@ class SqlRunQueries:
         is_working = (
             tasks.c.state.in_(sorted({TaskState.READY, *IN_FLIGHT_STATES}))
             | ((tasks.c.state == TaskState.WAITING) & (tasks.c.unmet == 0))
-            # A deferred task without a cause is a map or has an inner run; its work is in other rows.
+            # A deferred task without a cause is a map or has a child run, so its work is recorded in other rows.
             | ((tasks.c.state == TaskState.DEFERRED) & (tasks.c.cause != "awaits"))
         )
         return bool(self._connection.scalar(select(exists().where(tasks.c.run.in_(sorted(ids)), is_working))))
@@ -207,9 +208,11 @@ class SqlRunQueries:
 
     def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
         bound = build_text_parameter(self._connection.dialect.name)
-        is_over = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))  # else it is about to go on
+        # A finished run that is paused is being reopened.
+        is_over = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
         query = select(runs.c.id, is_over).join(bound.table, runs.c.id == bound.table.c.text)
-        return {run: over for run, over in self._connection.execute(query, bound.bind((one,) for one in ids))}  # noqa: C416 - dict() of rows is not typed
+        # dict() of rows is untyped
+        return {run: over for run, over in self._connection.execute(query, bound.bind((one,) for one in ids))}  # noqa: C416
 
     def get_sites(self, shards: Collection[int]) -> dict[RunId, str]:
         rows = self._connection.execute(
@@ -259,7 +262,7 @@ class SqlRunQueries:
         bound = build_text_parameter(self._connection.dialect.name)
         query = _build_select_filtered(criteria).join(bound.table, runs.c.id == bound.table.c.text)
         query = query.where(*build_search_conditions(criteria, self._connection.dialect.name))
-        # Sorted by the given ids: PostgreSQL would go through all newer runs to have them in the order of `runs`.
+        # Sort by the bound IDs. To sort by `runs.id`, PostgreSQL would scan all newer runs.
         query = query.order_by(None).order_by(bound.table.c.text.desc())
         rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind((one,) for one in ids))]
         if len(rows) == criteria.limit:
@@ -267,7 +270,7 @@ class SqlRunQueries:
         return rows, ids[-1] if more else None
 
     def _list_search_candidates(self, criteria: RunFilter) -> tuple[Sequence[RunId], bool]:
-        """Return the next runs to look into, newest first, and whether there may be others behind them."""
+        """Return the next runs to scan, newest first, and whether more runs may follow them."""
         rows = self._connection.execute(build_select_candidates(criteria)).all()
         ids: list[RunId] = []
         tasks_before = 0
@@ -286,7 +289,7 @@ class SqlRunQueries:
 
 
 def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
-    """Select a page of runs by what their rows say."""
+    """Return a query for a page of runs, filtered only by the columns of the `runs` table."""
     query = select(*_COLUMNS).order_by(runs.c.id.desc()).limit(criteria.limit)
     if criteria.states:
         query = query.where(runs.c.state.in_(criteria.states))
@@ -308,7 +311,7 @@ def _to_run_row(row: Row[Any]) -> RunRow:
 
 
 def _parse_run_state(run: RunRow) -> RunState:
-    """Return where a run stands. If somebody wrote a state that does not exist, the rest of the row says it."""
+    """Return a run's state. If the stored value is not a valid state, infer the state from the other columns."""
     try:
         return RunState(run.state)
     except ValueError:
@@ -325,7 +328,7 @@ def _get_definition_length(dialect: str) -> ColumnElement[int]:
 
 @lru_cache
 def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: bool = False) -> Select[Any]:
-    """Select accepted runs with their definitions, as long as these are short enough; runs at every look."""
+    """Return a query for accepted runs, with the definitions that are short enough. It runs on every poll."""
     not_excluded = (
         runs.c.owner.not_in(bindparam("owners", expanding=True)),
         runs.c.workflow.not_in(bindparam("workflows", expanding=True)),
@@ -333,7 +336,7 @@ def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: b
     found = (
         select(*_COLUMNS)
         .where(IS_ACCEPTED, build_shard_condition(runs.c.shard, shards), *(not_excluded if excludes else ()))
-        .order_by(runs.c.id)  # as the index `runs_accepted`
+        .order_by(runs.c.id)  # Matches the index `runs_accepted`.
         .limit(bindparam("limit", type_=Integer()))
         .subquery()
     )
@@ -382,7 +385,7 @@ def _build_select_by_keys(dialect: str) -> tuple[Select[Any], RowsParameter]:
 
 
 class SqlCodePackageQueries:
-    """Queries over `packs` and their pieces."""
+    """The SQL implementation of `CodePackageQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection

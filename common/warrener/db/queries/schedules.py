@@ -1,6 +1,6 @@
-"""The ledger of fires, and the days that its old rows are folded into.
+"""SQL queries for deployed workflows, their schedules and backfills, and the history of their occurrences.
 
-Deployed workflows, their stirs, and their backfills.
+Old occurrences are compacted into one row per schedule and day, with one bit for each second of the day.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ _SELECT_NEWEST_WAITING = _SELECT_WAITING.order_by(None).order_by(occurrences.c.l
 
 
 class SqlOccurrenceQueries:
-    """Queries over `fires` and `compacted_occurrences`."""
+    """The SQL implementation of `OccurrenceQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -148,7 +148,8 @@ class SqlOccurrenceQueries:
         )
         query = select(occurrences.c.logical_time).where(*conditions, occurrences.c.logical_time.in_(moments))
         found = set(self._connection.scalars(query, bound.bind((to_microseconds(one),) for one in times)))
-        # The days come second: a fire that is folded meanwhile is seen twice, rather than never.
+        # Read the compacted days second, so that an occurrence compacted in between is seen twice instead of being
+        # missed.
         by_day = defaultdict(list)
         for one in times:
             by_day[_truncate_to_day(one)].append(one)
@@ -169,7 +170,7 @@ class SqlOccurrenceQueries:
         )
         is_active = runs.c.id.is_not(None) & runs.c.finished_at.is_(None)
         finished_at = func.coalesce(runs.c.finished_at, occurrences.c.run_finished_at, occurrences.c.at)
-        by_end = is_active, finished_at, occurrences.c.run  # an older run may be retried
+        by_end = is_active, finished_at, occurrences.c.run  # Order by end time, because an older run may be retried.
         query = select(occurrences.c.logical_time, _RUN_STATE).select_from(_OCCURRENCES_WITH_RUNS).order_by(*by_end)
         query = query.where(*conditions, occurrences.c.logical_time.in_(select(bound.table.c.moment)))
         rows = self._connection.execute(query, bound.bind((to_microseconds(one),) for one in times))
@@ -262,7 +263,7 @@ def _get_second_bit(moment: datetime) -> int:
 
 
 def _iter_set_bits(bits: int) -> Iterator[int]:
-    """Yield the positions of the bits that are set, the lowest first."""
+    """Yield the positions of the set bits in ascending order."""
     return (found.start() for found in re.finditer("1", f"{bits:b}"[::-1]))
 
 
@@ -276,7 +277,7 @@ _SCHEDULE_COLUMNS, _BACKFILL_COLUMNS = ([field.name for field in fields(row)[1:]
 
 
 class SqlScheduleQueries:
-    """Queries over `deployed`, `schedules`, `stirs` and `backfills`."""
+    """The SQL implementation of `ScheduleQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -445,7 +446,7 @@ def _build_select_open_backfills(dialect: str) -> tuple[Select[Any], RowsParamet
 def _build_select_slots(dialect: str) -> tuple[Executable, RowsParameter]:
     active, bound = _build_select_active_runs(dialect)
     more = runs.c.waits_for, runs.c.queue_priority
-    # Grants and inner runs with an origin are few, so those of all workflows are read.
+    # There are few `admit` commands and few child runs with an origin, so they are read for all workflows.
     slot = runs.c.id, runs.c.project, func.coalesce(runs.c.origin_workflow, runs.c.workflow), runs.c.origin, *more
     grants = select(*slot, true()).select_from(run_commands.join(runs, runs.c.id == run_commands.c.run)).where(IS_GRANT)
     return union_all(active.add_columns(*more, false()), grants, select(*slot, false()).where(INHERITS_ORIGIN)), bound

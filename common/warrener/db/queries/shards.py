@@ -1,4 +1,4 @@
-"""Shards and schedulers: the lease rows and their epochs."""
+"""SQL queries for shard leases, their epochs, and scheduler heartbeats."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from warrener.db.tables import schedulers, shards
 
 
 def to_shard_tuple(shards: Collection[int]) -> tuple[int, ...]:
-    """Return shards in the form that the functions with a kept statement take."""
+    """Return the shards as a sorted tuple, for use as the cache key of a statement."""
     return tuple(sorted(shards))
 
 
 def build_shard_condition(column: ColumnElement[int], shards: tuple[int, ...]) -> ColumnElement[bool]:
-    """Return the condition that a column has one of these shards, as text of the statement.
+    """Return the condition that a column holds one of these shards, with the shards written as literals.
 
-    A scheduler asks for the same ones hundreds of times a second, and SQLAlchemy would write a list of parameters anew
-    at each execution.
+    A scheduler queries the same shards hundreds of times per second, and SQLAlchemy would expand a list parameter again
+    on every execution.
     """
     return column.in_([literal_column(str(shard)) for shard in shards])
 
 
-# Each scheduler runs these every second, so they are built once.
+# Each scheduler runs these statements every second, so they are built only once.
 _IS_GIVEN_SHARD = shards.c.shard.in_(bindparam("ours", expanding=True))
 _SELECT_SHARDS = select(shards.c.shard, shards.c.owner, shards.c.epoch, shards.c.beat, shards.c.at).order_by(
     shards.c.shard
@@ -36,7 +36,8 @@ _FENCE = (
     select(shards.c.shard, shards.c.epoch)
     .where(_IS_GIVEN_SHARD)
     .order_by(shards.c.shard)
-    # Holds a new owner off until our commit, but not our own beat. SQLite has one writer anyway.
+    # The lock blocks a new leader until this transaction commits, but does not block this scheduler's own lease
+    # renewal. SQLite needs no lock, because it has only one writer.
     .with_for_update(read=True, key_share=True)
 )
 _SELECT_SCHEDULERS = select(schedulers).order_by(schedulers.c.name)
@@ -44,7 +45,10 @@ _RECORD_HEARTBEAT = update(schedulers).where(schedulers.c.name == bindparam("who
 
 
 class SqlShardQueries:
-    """Lease rows. Taking and keeping are guarded by the values seen before, so no clocks of hosts are compared."""
+    """The SQL implementation of `ShardQueries`.
+
+    Acquiring and renewing a lease are conditional on previously read values, so host clocks are never compared.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -58,7 +62,7 @@ class SqlShardQueries:
             select(shards.c.shard)
             .where(shards.c.shard.in_(sorted(wanted)))
             .order_by(shards.c.shard)
-            .with_for_update()  # waits for every transaction that has passed `fence`
+            .with_for_update()  # Waits for every transaction that has passed `fence`.
         )
         acquired: dict[int, int] = {}
         for row in wanted.values():
@@ -90,9 +94,9 @@ class SqlShardQueries:
 
 
 class SqlSchedulerQueries:
-    """A row for each scheduler.
+    """The SQL implementation of `SchedulerQueries`.
 
-    As with shards, a beat that stands still means silence, and no clocks of hosts are compared.
+    As with shards, a `beat` counter that stops increasing marks a dead scheduler, so host clocks are never compared.
     """
 
     def __init__(self, connection: Connection) -> None:

@@ -1,7 +1,4 @@
-"""Tasks, their needs, and their earlier attempts.
-
-The run times of tasks.
-"""
+"""SQL queries for tasks, their dependencies, their earlier attempts, and their average run times."""
 
 from __future__ import annotations
 
@@ -72,7 +69,7 @@ _COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
 _SMALL_COLUMNS = _COLUMNS[: -len(LARGE_COLUMNS)]
 _LIST_COLUMNS = (*(literal_column("''") if one is tasks.c.section else one for one in _SMALL_COLUMNS), tasks.c.message)
 _GROUP_POLICY = literal_column("""CASE WHEN policy LIKE '%"group%' THEN policy END""", Text)
-"""The policy of a task if it may name a group. A run has few different ones, and only those are read."""
+"""A task's policy, or NULL if it cannot name a group. A run has few distinct policies, and only those are read."""
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
 _STATES = {state.value: state for state in TaskState}
 _DISPLAY_ORDER = (
@@ -97,7 +94,7 @@ _OPEN_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.CANCELLING})
 _STARTED_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.WAITING})
 
 _MAX_EXCLUDED_GROUPS = 100
-"""How many full groups a query leaves out: a statement may not grow without a bound."""
+"""The maximum number of full groups that a query excludes, which keeps the size of the statement bounded."""
 
 _CORRECT_READY_TIMES = text(
     "UPDATE tasks SET ready_at = ready_at - :ahead, queued_at = queued_at - :ahead, due_at = due_at - :ahead"
@@ -108,11 +105,14 @@ _CORRECT_RETRY_TIMES = text(
     " AND EXISTS (SELECT 1 FROM attempts AS last WHERE last.run = tasks.run AND last.n = tasks.n"
     " AND last.attempt = tasks.attempt AND last.ended_at > :now)"
 ).bindparams(bindparam("shards", expanding=True))
-"""Sets back only graces and retries that begin in the future. Long ones from a correct clock stay."""
+"""These corrections apply only to start timeouts and retry delays that begin in the future.
+
+Long ones that were set with a correct clock are left unchanged.
+"""
 
 
 class SqlTaskQueries:
-    """Queries over `tasks`, `needs`, `attempts` and `usage`."""
+    """The SQL implementation of `TaskQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -146,7 +146,8 @@ class SqlTaskQueries:
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
         query = select(tasks.c.state, func.count()).where(tasks.c.run == run, ~IS_REPLACED).group_by(tasks.c.state)
-        return {state: number for state, number in self._connection.execute(query)}  # noqa: C416 - dict() of rows is not typed
+        # dict() of rows is untyped
+        return {state: number for state, number in self._connection.execute(query)}  # noqa: C416
 
     def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
         group_columns = (tasks.c.parent, _GROUP_POLICY, tasks.c.state)
@@ -245,9 +246,9 @@ class SqlTaskQueries:
 
     def get_numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
         query = select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, tasks.c.name.in_(sorted(names)))
-        if any("[" in name for name in names):  # only items are replaced, and ticks ask for other tasks
+        if any("[" in name for name in names):  # Only map items can be replaced, and ticks look up other tasks.
             query = query.where(~IS_REPLACED)
-        return {name: n for name, n in self._connection.execute(query)}  # noqa: C416 - dict() of rows is not typed
+        return {name: n for name, n in self._connection.execute(query)}  # noqa: C416 - dict() of rows is untyped
 
     def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
         query = select(needs.c.upstream, needs.c.n, needs.c.condition).where(needs.c.run == run)
@@ -361,14 +362,14 @@ class SqlTaskQueries:
 
 
 def _build_run_condition(run: RunId, numbers: range | None) -> ColumnElement[bool]:
-    """Return the condition that a task belongs to a run, and has one of these numbers if any are given."""
+    """Return the condition that a task belongs to a run and, if `numbers` is given, has one of those numbers."""
     if numbers is None:
         return tasks.c.run == run
     return and_(tasks.c.run == run, tasks.c.n >= numbers.start, tasks.c.n < numbers.stop)
 
 
 def _select_maps(run: RunId) -> Select[Any]:
-    """Select the numbers and names of the maps of a run."""
+    """Return a query for the numbers and names of a run's map tasks."""
     numbers = select(maps.c.n).where(maps.c.run == run)
     return select(tasks.c.n, tasks.c.name).where(tasks.c.run == run, tasks.c.n.in_(numbers))
 
@@ -381,7 +382,7 @@ class _PolicyGroups(BaseModel):
 
 
 def _parse_policy_groups(policy: str | None) -> Collection[str]:
-    """Return the groups that a policy names; a damaged one names none."""
+    """Return the groups that a policy names, or none if the policy is corrupt."""
     try:
         parsed = _PolicyGroups.model_validate_json(policy or "{}")
     except ValueError:
@@ -390,11 +391,11 @@ def _parse_policy_groups(policy: str | None) -> Collection[str]:
 
 
 def _select_small_columns() -> Select[Any]:
-    """Select all columns but messages and outputs, which may be large; such rows come without them."""
+    """Return a query for tasks without their `message` and `output` columns, which can be large."""
     return select(*_SMALL_COLUMNS)
 
 
-@lru_cache  # to build a statement takes longer than to run it
+@lru_cache  # Building the statement takes longer than running it.
 def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[Any], RowsParameter]:
     bound = _build_task_refs_parameter(dialect)
     is_given = and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)
@@ -426,7 +427,8 @@ def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
 
 def _to_task_row(row: Sequence[Any]) -> TaskRow:
     task = TaskRow(*row)
-    task.state = _STATES.get(task.state) or TaskState(task.state)  # the enumeration takes long, and tells what is wrong
+    # The enum call is slow, so it is used only to raise the error for an invalid state.
+    task.state = _STATES.get(task.state) or TaskState(task.state)
     return task
 
 
@@ -436,7 +438,7 @@ def _build_task_refs_parameter(dialect: str) -> RowsParameter:
 
 
 class SqlRunTimeQueries:
-    """Queries over `run_times`."""
+    """The SQL implementation of `RunTimeQueries`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -444,7 +446,7 @@ class SqlRunTimeQueries:
     def get_means(self, workflow: str, limit: int) -> dict[str, float]:
         query = select(run_times.c.task, run_times.c.mean_s).where(run_times.c.workflow == workflow)
         rows = self._connection.execute(query.order_by(run_times.c.at.desc()).limit(limit))
-        return {task: mean_s for task, mean_s in rows}  # noqa: C416 - dict() of rows is not typed
+        return {task: mean_s for task, mean_s in rows}  # noqa: C416 - dict() of rows is untyped
 
     def get_means_by_workflow(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
         condition, bound = build_in_texts_condition(self._connection, run_times.c.workflow, workflows)
@@ -466,7 +468,7 @@ class SqlRunTimeQueries:
         )
         sorted_rows = sorted(
             rows, key=lambda row: (row.workflow, row.task)
-        )  # two schedulers must lock rows in one order
+        )  # All schedulers must lock rows in the same order.
         self._connection.execute(
             statement,
             [{"workflow": row.workflow, "task": row.task, "mean_s": row.mean_s, "at": row.at} for row in sorted_rows],

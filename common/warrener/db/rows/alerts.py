@@ -1,7 +1,8 @@
-"""Alerts and letters as the store keeps them: the contract of what the alert desks share.
+"""Row types and query interfaces for alerts, notifications, email addresses and overdue work.
 
-A letter is one mail to one address, or one call of one webhook; it tells of one alert or folds many. Several desks may
-run: they sort one after another (`hold`), and the first desk that takes a letter hands it over.
+A notification is one email to one address, or one call of one webhook. It reports a single alert or a group of alerts.
+Several alert processors may run at the same time. They take turns processing alerts (see `NotificationQueries.lock`),
+and the first one that claims a notification sends it.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from warrener.scheduling.alerts import Alert, Severity
 
 @dataclass(slots=True)
 class AlertRow:
-    """An alert in the store.
+    """A stored alert.
 
-    Once a desk has sorted it, it is an episode. Rows with `alert.over` exist only until then.
+    After an alert processor has processed it, the row represents an incident. Rows with `alert.over`, which resolve an
+    incident, exist only until they are processed.
     """
 
     id: int
@@ -36,7 +38,10 @@ class AlertRow:
 
 @dataclass(frozen=True, slots=True)
 class AlertFilter:
-    """The alerts to list: newest first, before the number `before`. `open`: neither over nor acknowledged."""
+    """Criteria for listing alerts, newest first.
+
+    `open` selects alerts that are neither resolved nor acknowledged. `before` selects alerts with a lower ID.
+    """
 
     open: bool = False
     kinds: Collection[str] = ()
@@ -50,9 +55,10 @@ class AlertFilter:
 
 @dataclass(slots=True)
 class NotificationRow:
-    """A letter.
+    """An email or a webhook call that is pending or finished.
 
-    `content` is text of the desk's. `sealed`: the letter may be out already, and gets no more alerts.
+    The alert processor defines the format of `content`. A `sealed` notification may already have been sent, so no more
+    alerts can be added to it.
     """
 
     token: str
@@ -68,98 +74,103 @@ class NotificationRow:
     taken_by: str | None = None
     ended_at: datetime | None = None
     outcome: str | None = None
-    id: int = 0  # 0: the store does not have it yet
+    id: int = 0  # The ID is 0 until the row is stored.
 
 
 @dataclass(slots=True)
 class ProcessedAlerts:
-    """Alerts that a desk has sorted: `kept` became episodes, `dropped` had no news."""
+    """The result of processing alerts. Those in `kept` became incidents, and those in `dropped` added nothing new."""
 
     kept: list[int] = field(default_factory=list)
     dropped: list[int] = field(default_factory=list)
-    repeated: dict[int, int] = field(default_factory=dict)  # episodes, and how often they were raised again
-    over: list[tuple[int, datetime, str]] = field(default_factory=list)  # episodes, when they ended, and how
+    repeated: dict[int, int] = field(default_factory=dict)  # The number of new repetitions, by incident ID.
+    # Resolved incidents, each with the time and the text of its resolution.
+    over: list[tuple[int, datetime, str]] = field(default_factory=list)
 
 
 class AlertQueries(Protocol):
-    """The alerts."""
+    """Queries for alerts and incidents."""
 
     def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
-        """Keep an alert that came by message, once for each message."""
+        """Store an alert that arrived in a message. A repeated message ID is ignored."""
         ...
 
     def list(self, criteria: AlertFilter) -> Sequence[AlertRow]: ...
     def load(self, ids: Collection[int]) -> Sequence[AlertRow]:
-        """Return these alerts, oldest first."""
+        """Return the alerts with these IDs, oldest first."""
         ...
 
     def ack(self, alert_id: int, by: str, note: str, at: datetime) -> None: ...
     def list_unprocessed(self, limit: int, only: int | None = None) -> Sequence[AlertRow]:
-        """Return the alerts that no desk has sorted yet, oldest first; with `only`, that alert if it is one of them."""
+        """Return unprocessed alerts, oldest first. `only` restricts the result to the alert with that ID."""
         ...
 
     def list_unprocessed_ids(self, limit: int) -> Sequence[int]:
-        """Return the numbers of the alerts that no desk has sorted yet, oldest first."""
+        """Return the IDs of unprocessed alerts, oldest first."""
         ...
 
     def mark_unreadable(self, alert_id: int, now: datetime) -> None:
-        """Let an unreadable alert count as sorted and over; its episode is free for another one."""
+        """Mark an unreadable alert as processed and resolved, and free its incident key for another alert."""
         ...
 
     def get_latest(self, incidents: Collection[str]) -> dict[str, AlertRow]:
-        """Return the latest sorted alert of each of these episodes."""
+        """Return the latest processed alert for each of these incident keys."""
         ...
 
     def list_unresolved(self, kind: str, limit: int, after: int = 0) -> Sequence[AlertRow]:
-        """Return episodes of a kind that are not over, oldest first, from the one behind the number `after` on."""
+        """Return the unresolved incidents of one kind that have an ID above `after`, oldest first."""
         ...
 
     def save_processed(self, processed: ProcessedAlerts, now: datetime) -> None:
-        """Write the results for unsorted alerts. Raises Fenced if another desk has sorted one of them."""
+        """Save the result of processing alerts.
+
+        Raises:
+            FencedError: If another alert processor has already processed one of them.
+        """
         ...
 
 
 class NotificationQueries(Protocol):
-    """The letters."""
+    """Queries for notifications."""
 
     def lock(self) -> None:
-        """Keep other desks from sorting until the commit."""
+        """Block other alert processors until this transaction commits."""
         ...
 
     def get_latest(self, groups: Collection[tuple[str, str]]) -> dict[tuple[str, str], NotificationRow]:
-        """Return the latest letter of each (destination, fold)."""
+        """Return the latest notification for each pair of destination and group."""
         ...
 
     def list_by_group(self, group: str) -> Sequence[NotificationRow]: ...
     def add(self, notifications: Iterable[NotificationRow]) -> None: ...
     def update_content(self, notification: NotificationRow) -> None:
-        """Write the content of a letter that is not sealed; raises Fenced if the letter is sealed by now."""
+        """Update the content of a notification, or raise `FencedError` if it has been sealed in the meantime."""
         ...
 
     def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
-        """Return letters whose time has come, taken or not."""
+        """Return the notifications that are due for sending, whether or not they are claimed."""
         ...
 
     def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
-        """Take and seal a letter that is unchanged since it was seen; None if it has changed."""
+        """Claim and seal a notification, or return `None` if it has changed since `seen` was read."""
         ...
 
     def finish(self, claimed: NotificationRow, now: datetime, outcome: str) -> None:
-        """End a letter that one took."""
+        """Record the final outcome of a claimed notification."""
         ...
 
     def reschedule(self, claimed: NotificationRow, next_try_at: datetime, outcome: str, *, sealed: bool) -> None:
-        """Let a letter that one took wait for another try."""
+        """Release a claimed notification and schedule its next delivery attempt."""
         ...
 
 
 CONFIRMATION_GROUP_PREFIX = "code:"
-"""The fold of a letter with the code for an address, before the owner's name."""
+"""The group of a notification with an email confirmation code is this prefix followed by the owner's name."""
 
 
 @dataclass(frozen=True, slots=True)
 class EmailAddressRow:
-    """The confirmed `address` of an owner, and a `wanted` one that waits for its code."""
+    """An owner's confirmed email `address`, and a new address (`wanted`) that awaits its confirmation code."""
 
     owner: str
     address: str | None
@@ -169,7 +180,7 @@ class EmailAddressRow:
 
 
 class EmailAddressQueries(Protocol):
-    """The mailboxes of owners. Writers take turns by `Letters.hold`."""
+    """Queries for owners' email addresses. Writers must call `NotificationQueries.lock` first."""
 
     def get_by_owners(self, owners: Collection[str]) -> dict[str, EmailAddressRow]: ...
     def list_page(self, after: str, limit: int) -> Sequence[EmailAddressRow]: ...
@@ -180,7 +191,7 @@ class EmailAddressQueries(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class OverdueTask:
-    """A task without a result at its deadline."""
+    """A task that had not finished by its deadline."""
 
     run: str
     n: int
@@ -194,7 +205,7 @@ class OverdueTask:
 
 @dataclass(frozen=True, slots=True)
 class UnfinishedRun:
-    """An unfinished run, and the last time at which one of its tasks changed."""
+    """An unfinished run. `moved_at` is the time at which one of its tasks last changed."""
 
     run: str
     workflow: str
@@ -209,7 +220,7 @@ class UnfinishedRun:
 
 @dataclass(frozen=True, slots=True)
 class UnfinishedTask:
-    """A task that is no item, with the unfinished tasks that have to succeed before it."""
+    """An unfinished task that is not a map item. `needs` lists the unfinished tasks that must succeed before it."""
 
     name: str
     policy: str
@@ -219,29 +230,33 @@ class UnfinishedTask:
 
 
 class OverdueQueries(Protocol):
-    """Tasks and runs that take longer than they should."""
+    """Queries for tasks and runs that are taking longer than they should."""
 
     def list_overdue_tasks(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[OverdueTask]:
-        """Return unfinished tasks whose deadline has passed, earliest first; `after` is (deadline_at, run, n)."""
+        """Return unfinished tasks whose deadline has passed, earliest deadline first.
+
+        `after` is the `(deadline_at, run, n)` of the last task on the previous page.
+        """
         ...
 
     def get_unfinished_tasks(self, run: str) -> dict[int, UnfinishedTask]:
-        """Return the unfinished tasks of a run by their numbers."""
+        """Return the unfinished tasks of a run, by task number."""
         ...
 
     def list_unfinished_runs(
         self, after: tuple[datetime, str], before: datetime, limit: int
     ) -> Sequence[UnfinishedRun]:
-        """Return unfinished runs accepted between, oldest first; `after` is (accepted_at, run) of the last one seen.
+        """Return unfinished runs that were accepted up to `before`, oldest first.
 
-        Returns fewer if they have many tasks.
+        `after` is the `(accepted_at, run)` of the last run on the previous page. The page is shorter than `limit` if
+        the runs have many tasks.
         """
         ...
 
     def get_unfinished_runs(self, ids: Collection[str]) -> dict[str, UnfinishedRun]:
-        """Return the unfinished ones of these runs."""
+        """Return those of the given runs that are unfinished, by ID."""
         ...
 
     def count_ready(self, maximum: int) -> int:
-        """Count the tasks of all shards that are ready, up to a number."""
+        """Count the ready tasks in all shards, stopping at `maximum`."""
         ...

@@ -1,4 +1,4 @@
-"""The intents of people for runs, such as to cancel, pause or change them."""
+"""Row types and queries for run commands, such as cancel, pause and change, and for their audit entries."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ CommandAction = Literal[
     "cancel", "retry", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
     "release", "reline", "lend", "admit",
 ]  # fmt: skip
-"""The kinds of intents. Schedulers ask for `halt`, `release`, `reline`, `lend` and `admit` themselves."""
+"""The action of a run command. Schedulers issue `halt`, `release`, `reline`, `lend` and `admit` themselves."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunCommand:
-    """A person's intent for a run. `detail` is JSON: the tasks that are meant, and how."""
+    """A pending command for a run. `detail` is JSON that selects the affected tasks and holds further options."""
 
     id: int
     run: RunId
@@ -28,17 +28,17 @@ class RunCommand:
     detail: str | None = None
     who: str | None = None
     deferred: bool | None = None
-    """Whether it is put aside until its run is admitted."""
+    """Whether the command is postponed until its run is admitted."""
 
 
 REOPENING_ACTIONS = frozenset({"retry", "rerun", "skip"})
-"""The intents that let an ended run go on."""
+"""The actions that reopen a finished run."""
 TICKET_FIELD = "ticket"
-"""The field of a detail by which a gateway recognises the intervention that came of its intent."""
+"""The field in `detail` by which a gateway finds the audit entry for a command that it stored."""
 CANCEL_ALL_DETAIL = '{"everything":true}'
-"""The detail of an intent that also means the tasks which others would spare."""
+"""The `detail` of a cancel command that also stops the tasks that a normal cancellation leaves running."""
 OPERATOR_CANCEL_DETAIL = '{"by_operator":true}'
-"""The detail of an operator's first cancel. A cancel without a detail is automatic."""
+"""The `detail` of an operator's first cancel command. A cancel command without a detail is automatic."""
 
 
 def get_operator_cancel_detail(run: RunRow) -> str:
@@ -51,7 +51,7 @@ def get_operator_cancel_detail(run: RunRow) -> str:
 
 
 class NewRunCommand(NamedTuple):
-    """An intent that the store does not have yet."""
+    """A run command that has not been stored yet."""
 
     run: RunId
     what: CommandAction
@@ -63,9 +63,9 @@ class NewRunCommand(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class AuditEntry:
-    """An intent that was carried out, or could not be: kept with its run.
+    """The record of a run command that was executed or rejected. It is kept as long as its run.
 
-    `who`: the caller that the gateway knew, and the name that he claimed.
+    `who` holds the caller as authenticated by the gateway, and the name that the caller gave.
     """
 
     run: RunId
@@ -75,26 +75,26 @@ class AuditEntry:
     reason: str | None = None
     detail: str | None = None
     problem: str | None = None
-    """Why it had no effect."""
+    """The reason why the command had no effect, or `None` if it was executed."""
 
 
 class CommandQueries(Protocol):
-    """The intents that no owner has carried out yet, and the interventions that came of the others."""
+    """Queries for pending run commands and for the audit entries of executed ones."""
 
     def list_pending(
         self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[RunCommand]:
-        """Return the intents for these shards that are not deferred, oldest first."""
+        """Return the commands for these shards that are not deferred, oldest first."""
         ...
 
     def list_by_run(self, run: RunId) -> Sequence[RunCommand]:
-        """Return the intents for one run, oldest first."""
+        """Return the pending commands for one run, oldest first."""
         ...
 
     def find_by_ticket(self, runs: Collection[RunId], ticket: str) -> tuple[Sequence[RunCommand], Sequence[AuditEntry]]:
-        """Return the intents of some runs that have a ticket, and the interventions that came of the others."""
+        """Return the pending commands and the audit entries of these runs that carry the given ticket."""
         ...
 
     def list_audit_entries(self, run: RunId) -> Sequence[AuditEntry]:
-        """Return what people did to a run, oldest first."""
+        """Return the audit entries of a run, oldest first."""
         ...

@@ -1,6 +1,7 @@
-"""Settings of all programs that change while they run.
+"""Row types and queries for the installation-wide configuration.
 
-The files that admins apply, in all of their versions of late: the targets file and the scheduling file.
+It consists of the settings that can change while services run, and the recent versions of the targets file and the
+scheduling file, which administrators apply.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ from typing import Protocol
 
 @dataclass(frozen=True, slots=True)
 class SettingRow:
-    """A setting of all programs; None: the setting is not configured any more.
+    """An installation-wide setting. A `value` of `None` means that the setting was unset.
 
-    `version` counts changes of any setting.
+    `version` is taken from a counter that increases with every change to any setting.
     """
 
     name: str
@@ -25,25 +26,29 @@ class SettingRow:
 
 
 def get_setting_values(rows: Sequence[SettingRow]) -> dict[str, str]:
-    """Return the values of the settings that are configured, by name."""
+    """Return the values of all settings that are currently set, by name."""
     return {row.name: row.value for row in rows if row.value is not None}
 
 
 class SettingQueries(Protocol):
-    """The configuration of all programs while they run."""
+    """Queries for the installation-wide settings that can change at run time."""
 
     def list_all(self) -> Sequence[SettingRow]:
-        """Return every row, by name; the largest version is that of the whole."""
+        """Return all rows, sorted by name. The highest `version` is the version of the whole configuration."""
         ...
 
     def set(self, name: str, value: str | None, at: datetime) -> int:
-        """Set a value, or with None unset it; return the new version. Of two calls at once, one raises StoreRefused."""
+        """Set a setting, or unset it with `None`, and return the new configuration version.
+
+        Raises:
+            StoreRejectedError: If a concurrent call took the same version.
+        """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class ConfigFileRow:
-    """A version of a file. `text` is JSON; `by` is who has applied it."""
+    """One version of a configuration file. `text` is its content as JSON, and `by` is the user who applied it."""
 
     version: int
     text: str
@@ -52,16 +57,20 @@ class ConfigFileRow:
 
 
 class ConfigFileQueries(Protocol):
-    """The versions of one file. They count from 1."""
+    """Queries for the versions of one configuration file, which are numbered from 1."""
 
     def get_version(self) -> int:
-        """Return the newest version; 0 if there never was a file."""
+        """Return the newest version number, or 0 if no file was ever applied."""
         ...
 
     def get_latest(self) -> ConfigFileRow | None:
-        """Return the file that holds now."""
+        """Return the version that is currently in effect, if there is one."""
         ...
 
     def add(self, row: ConfigFileRow) -> None:
-        """Let a new version hold; raises StoreRefused if there is one of this number. Very old ones are removed."""
+        """Store a new version, which takes effect, and delete very old versions.
+
+        Raises:
+            StoreRejectedError: If a version with this number already exists.
+        """
         ...

@@ -1,7 +1,4 @@
-"""Logs of attempts, reports that were not applied, and parked messages.
-
-The mail of schedulers: messages that came in, and messages that must go out.
-"""
+"""Row types and queries for attempt logs, stale reports, dead letters, and the schedulers' inbox and outbox."""
 
 from __future__ import annotations
 
@@ -16,9 +13,9 @@ from warrener.core.ids import DEFAULT_PROJECT, RunId, TaskRef
 
 @dataclass(frozen=True, slots=True)
 class LogChunkRow:
-    """A piece of what an attempt printed on a stream, from an offset in characters.
+    """A chunk of an attempt's output on one stream, beginning at the character offset `start`.
 
-    `at` is the offset in both streams together, in the order in which they were read; a worker may leave it out.
+    `at` is the offset in both streams combined, in the order in which they were read. A worker may omit it.
     """
 
     run: RunId
@@ -32,7 +29,7 @@ class LogChunkRow:
 
 @dataclass(frozen=True, slots=True)
 class StaleReportRow:
-    """A report that was not applied, kept as evidence."""
+    """A report that was not applied. It is kept for troubleshooting."""
 
     run: RunId
     n: int
@@ -45,7 +42,7 @@ class StaleReportRow:
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterRow:
-    """A parked message, with its reason and its origin."""
+    """A message that could not be processed, with the reason and its original exchange and routing key."""
 
     id: int
     message_id: str
@@ -60,10 +57,10 @@ class DeadLetterRow:
 
 
 class DiagnosticQueries(Protocol):
-    """Logs, reports that were not applied, and parked messages."""
+    """Queries for logs, stale reports and dead letters."""
 
     def list_log_chunks(self, ref: TaskRef, attempt: int, stream: str, start: int, limit: int) -> Sequence[LogChunkRow]:
-        """Return pieces that reach beyond `start`, in order; they may overlap."""
+        """Return the chunks that extend beyond the offset `start`, in order. Chunks may overlap."""
         ...
 
     def list_stale_reports(self, ref: TaskRef) -> Sequence[StaleReportRow]: ...
@@ -71,21 +68,21 @@ class DiagnosticQueries(Protocol):
     def get_dead_letter(self, dead_letter_id: int) -> DeadLetterRow | None: ...
     def delete_dead_letter(self, dead_letter_id: int) -> None: ...
     def trim_dead_letters(self, max_count: int, max_bytes: int) -> int:
-        """Drop the oldest parked messages beyond this number, or this many bytes; return how many.
+        """Delete the oldest dead letters until both limits are met, and return the number deleted.
 
-        The change is written at once.
+        The deletion is executed immediately, not as part of a `ChangeSet`.
         """
         ...
 
 
 class MessageQueries(Protocol):
-    """The inbox and the outbox."""
+    """Queries for the inbox of handled message IDs and the outbox of unsent messages."""
 
     def filter_handled(self, message_ids: Sequence[str]) -> set[str]:
-        """Return those of these messages that are in the inbox."""
+        """Return those of the message IDs that are in the inbox, which means that they were already handled."""
         ...
 
     def list_unsent(self, shards: Collection[int], limit: int) -> Sequence[Message]: ...
     def purge_inbox(self, before: datetime, limit: int) -> int:
-        """Drop old inbox rows; return how many."""
+        """Delete up to `limit` inbox rows that are older than `before`, and return their number."""
         ...

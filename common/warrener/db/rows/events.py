@@ -1,9 +1,10 @@
-"""The rows of the dispatcher: the journal, data sets, consumers, waits, the cache, circuits and subscriptions.
+"""Row types and queries for the event processor.
 
-They are written only under one lock, `EventQueries.lock`. So offsets are committed in their order, and a wait cannot
-miss an announcement of the same moment. Ticks never take that lock: they add memos, and remove wakeups.
+Its tables hold the journal, datasets, consumers, waits, the result cache, circuit breakers and subscriptions. They are
+written only under one lock, `EventQueries.lock`. Journal offsets are therefore committed in order, and a wait cannot
+miss a concurrent announcement. Scheduler ticks never take that lock. They only add inbox items and delete wakeups.
 
-The fields of a row are the columns of its table, and the first ones are its key.
+The fields of each row class are the columns of its table, and the leading fields form the primary key.
 """
 
 from __future__ import annotations
@@ -21,37 +22,38 @@ from warrener.scheduling.ordering import Urgency
 R = TypeVar("R")
 
 EVENT_PROCESSOR_SHARD = 0
-"""The scheduler that owns this shard runs the dispatcher."""
+"""The leader of this shard runs the event processor."""
 ANY_KEY = "*"
-"""The key of an interest in a whole topic."""
+"""The key with which a wait registers its interest in all keys of a topic."""
 INHERITANCE_TOPIC = "loan"
-"""The topic of an interest whose key is a run, or a task, that a wait lends its urgency."""
+"""The topic for priority inheritance. The key of such an interest is the run or task that inherits the wait's urgency.
+"""
 
 
 class InboxItemType(StrEnum):
-    """The sorts of memos, each with its subject."""
+    """The types of items in the event processor's inbox."""
 
-    WAIT = "wait"  # a wait begins
-    STOP = "stop"  # a task is cancelled, and its framework has to end its job
-    TASK_ENDED = "left"  # a task has ended, or begins anew
-    RESULT_COMPUTED = "made"  # a task has computed the result that others wait for
-    RELEASED = "released"  # a task has given up the lead of its cache key
-    PROMISE = "promise"  # a task will produce data sets
-    PRODUCED = "produced"  # a task has done so
-    RUNS = "runs"  # runs have begun, ended or taken a limit, or fires were decided
-    EVENTS = "events"  # a subscription asks for these
-    DOWN = "down"  # a circuit has had a fault
-    UP = "up"  # its target has answered
-    PROBE = "probe"  # a scheduler would try its target
+    WAIT = "wait"  # A task has started to wait.
+    STOP = "stop"  # A task was cancelled, and its external job must be stopped.
+    TASK_ENDED = "left"  # A task has ended or is restarting.
+    RESULT_COMPUTED = "made"  # A task has computed a result that other tasks are waiting for.
+    RELEASED = "released"  # A task is no longer the leader for its cache key.
+    PROMISE = "promise"  # A task will produce datasets.
+    PRODUCED = "produced"  # A task has produced datasets.
+    RUNS = "runs"  # Runs have started, ended or acquired a limit, or occurrences were decided.
+    EVENTS = "events"  # Events have occurred that match a subscription.
+    DOWN = "down"  # A circuit breaker's target has failed.
+    UP = "up"  # A circuit breaker's target has responded.
+    PROBE = "probe"  # A scheduler wants to probe a circuit breaker's target.
 
 
 class WakeReason(StrEnum):
-    """The ends of a wait."""
+    """The reason why a waiting task is woken."""
 
     MET = "met"
     LEAD = "lead"
     HIT = "hit"
-    HAND_OVER = "hand_over"  # not an end: a follower asks the leader of a cache key to release it
+    HAND_OVER = "hand_over"  # The wait continues, but a follower wants the cache key's leader to release it.
     FAILED = "failed"
     TIMEOUT = "timeout"
     TEMPLATE = "template"
@@ -60,7 +62,7 @@ class WakeReason(StrEnum):
 
 
 class InboxItemRow(NamedTuple):
-    """A tick's word to the dispatcher."""
+    """A notification from a scheduler tick to the event processor."""
 
     id: int
     about: str
@@ -70,7 +72,10 @@ class InboxItemRow(NamedTuple):
 
 
 class WakeupRow(NamedTuple):
-    """The dispatcher's word to the owner of a task: the wait with this ticket is over. `value` is JSON."""
+    """A notification from the event processor to a task's shard leader that the wait with this ticket has ended.
+
+    `value` is JSON.
+    """
 
     id: int
     shard: int
@@ -83,7 +88,10 @@ class WakeupRow(NamedTuple):
 
 
 class JournalEntryRow(NamedTuple):
-    """An entry of the journal. One of a subscription has a line for each event, and the offset of the last."""
+    """An entry in the event journal.
+
+    A subscription's entry holds several events, one per line, and has the offset of the last one.
+    """
 
     offset: int
     topic: str
@@ -91,11 +99,11 @@ class JournalEntryRow(NamedTuple):
     body: str
     at: datetime
     due_at: datetime
-    """When it may be dropped."""
+    """The time after which the entry may be deleted."""
 
 
 class DatasetRow(NamedTuple):
-    """A data set, by its topic. `due_at`: when it turns stale, unless that was told."""
+    """A dataset, identified by its topic. `due_at` is when it becomes stale, unless that was already reported."""
 
     topic: str
     project: str
@@ -106,9 +114,10 @@ class DatasetRow(NamedTuple):
 
 
 class DatasetVersionRow(NamedTuple):
-    """A version of a partition, by the offset of its announcement.
+    """A version of a dataset partition, identified by the journal offset of its announcement.
 
-    `run` and `task` made it, within the outermost run `root`. `reached`: 1 once it was usable, 2 once it was checked.
+    `run` and `task` produced the version, and `root` is their top-level run. `reached` is 1 once the version has been
+    usable, and 2 once it has been checked.
     """
 
     offset: int
@@ -131,7 +140,10 @@ class DatasetVersionRow(NamedTuple):
 
 
 class DatasetReadRow(NamedTuple):
-    """A run has taken a version, by its offset. The versions that it announces after `since` are made from that one."""
+    """A record that a run has read the dataset version at `offset`.
+
+    The versions that the run announces after the offset `since` are derived from that version.
+    """
 
     run: RunId
     offset: int
@@ -139,7 +151,10 @@ class DatasetReadRow(NamedTuple):
 
 
 class TopicLinkRow(NamedTuple):
-    """A deployed workflow or a source `consumes`, `produces` or `awaits` a topic, or keeps it `fresh`."""
+    """The relation of a deployed workflow or an event source to a topic.
+
+    `role` is `consumes`, `produces`, `awaits`, or `fresh` if the workflow or source keeps the topic up to date.
+    """
 
     name: str
     role: str
@@ -148,7 +163,10 @@ class TopicLinkRow(NamedTuple):
 
 
 class ConsumerRow(NamedTuple):
-    """A trigger or a source, and the offset up to which it has decided on entries. `rule` and the last two are JSON."""
+    """A trigger or an event source, with the journal offset up to which it has processed entries.
+
+    `rule`, `counts` and `recent` are JSON.
+    """
 
     name: str
     sort: str
@@ -165,7 +183,7 @@ class ConsumerRow(NamedTuple):
 
 
 class DeliveryOutcome(StrEnum):
-    """The decisions of a consumer on an entry."""
+    """The result of delivering a journal entry to a consumer."""
 
     TAKEN = "taken"
     HELD = "held"
@@ -180,7 +198,7 @@ class DeliveryOutcome(StrEnum):
 
 
 class DeliveryRow(NamedTuple):
-    """The decision of a consumer on an entry. By `key` it knows doubles; `at` is the time of the entry."""
+    """The delivery of one journal entry to a consumer. `key` detects duplicates, and `at` is the entry's time."""
 
     consumer: str
     offset: int
@@ -192,7 +210,10 @@ class DeliveryRow(NamedTuple):
 
 
 class PendingBatchRow(NamedTuple):
-    """Entries that a consumer holds together. `offsets` is a JSON list, and `size` the length of their bodies."""
+    """Journal entries that a consumer is collecting into one batch.
+
+    `offsets` is a JSON list, and `size` is the total length of the entries' bodies.
+    """
 
     consumer: str
     key: str
@@ -201,11 +222,14 @@ class PendingBatchRow(NamedTuple):
     at: datetime
     due_at: datetime | None
     superseded: str = "[]"
-    """The earlier values of `offsets` as a JSON list, oldest first. They take over if a version is retracted."""
+    """The earlier values of `offsets` as a JSON list, oldest first. They are used again if a version is retracted."""
 
 
 class WaitRow(NamedTuple):
-    """The wait of a task, named `RUN/N/SORT`. `conditions`, their `progress` and its `interests` are JSON lists."""
+    """The conditions that a task is waiting for.
+
+    `name` has the form `RUN/N/TYPE`. `conditions`, `progress` and `interests` are JSON lists.
+    """
 
     name: str
     run: RunId
@@ -228,7 +252,7 @@ class WaitRow(NamedTuple):
 
 
 class WaitInterestRow(NamedTuple):
-    """A wait is looked at again when a topic has news for this key."""
+    """A registration that causes a wait to be checked again when a topic has an update for this key."""
 
     topic: str
     key: str
@@ -236,7 +260,7 @@ class WaitInterestRow(NamedTuple):
 
 
 class InheritedUrgencyRow(NamedTuple):
-    """The urgency that a run, or a task as `RUN/N`, has from those that wait for it."""
+    """The urgency that a run, or a task written as `RUN/N`, inherits from the tasks that are waiting for it."""
 
     borrower: str
     priority: int
@@ -245,7 +269,10 @@ class InheritedUrgencyRow(NamedTuple):
 
 
 class CacheEntryRow(NamedTuple):
-    """A key of the cache, and the wait that leads it. It has an output once it is computed, until `due_at`."""
+    """An entry in the result cache, with the wait of the task that leads its computation.
+
+    `output` is set once the result is computed, and is valid until `due_at`.
+    """
 
     key: str
     project: str
@@ -259,13 +286,13 @@ class CacheEntryRow(NamedTuple):
     output: str | None = None
     due_at: datetime | None = None
     is_void: bool = False
-    """Whether it was invalidated while it was computed."""
+    """Whether the entry was invalidated while its result was being computed."""
     attempt: int = 0
-    """The attempt that computed it. A rerun of the same task may replace its files with those of another key."""
+    """The attempt that computed the result. A rerun of the task may overwrite its files with those for another key."""
 
 
 class CacheStatsRow(NamedTuple):
-    """The counters of a project's cache. asked = returned + waited + executed."""
+    """The counters of a project's result cache. `asked` is the sum of `returned`, `waited` and `executed`."""
 
     project: str
     asked: int = 0
@@ -278,7 +305,10 @@ class CacheStatsRow(NamedTuple):
 
 
 class SubscriptionRow(NamedTuple):
-    """A subscription. Its events are pushed up to `offset`, by the gateway `holder`, and dropped up to `dropped`."""
+    """An event subscription.
+
+    The gateway `holder` has pushed its events up to `offset`. Events up to the offset `dropped` have been discarded.
+    """
 
     name: str
     project: str
@@ -292,38 +322,44 @@ class SubscriptionRow(NamedTuple):
 
 
 class TimedRun(NamedTuple):
-    """A run with its logical time, or else that of its acceptance."""
+    """A run with its logical time or, if it has none, the time at which it was accepted."""
 
     time: datetime
     run: RunId
     state: str
     finished_at: datetime | None = None
     is_restarting: bool = False
-    """Whether it has ended, but a retry or rerun has been requested."""
+    """Whether the run has finished, but a retry or rerun has been requested."""
 
 
 class KeyedTable(Protocol[R]):
-    """The rows of one table. A key of several columns is a tuple."""
+    """Generic access to the rows of one table.
+
+    A key of several columns is a tuple. Each keyword argument in `equal` requires a column to have the given value.
+    """
 
     def get_one(self, key: Any) -> R | None: ...
     def get(self, keys: Iterable[Any]) -> dict[Any, R]: ...
     def list_where_in(self, column: str, values: Iterable[Any], /, **equal: Any) -> list[R]:
-        """Return the rows that have one of some values in a column."""
+        """Return the rows whose `column` holds one of the given values."""
         ...
 
     def find(self, limit: int, /, *, after: Any = None, backwards: bool = False, **equal: Any) -> list[R]:
-        """Return rows with these values in the order of their keys, behind a value of the key's last column."""
+        """Return up to `limit` matching rows in key order, starting past the value `after` in the last key column."""
         ...
 
     def list_due(
         self, by: datetime, limit: int, exclude: tuple[str, Sequence[Any]] | None = None, /, **equal: Any
     ) -> list[R]:
-        """Return the rows whose `due_at` has come, the earliest first. `exclude`: a column and values to skip."""
+        """Return the rows whose `due_at` is not later than `by`, earliest first.
+
+        `exclude` is a column name and the values for which rows are skipped.
+        """
         ...
 
     def count(self, maximum: int, /, *, after: Any = None, **equal: Any) -> int: ...
     def put(self, *rows: R, keep_existing: bool = False) -> None:
-        """Write rows in place of those with their keys; with `keep` the old ones stay."""
+        """Insert the rows, replacing those with the same keys unless `keep_existing` is true."""
         ...
 
     def delete(self, keys: Iterable[Any]) -> None: ...
@@ -331,7 +367,7 @@ class KeyedTable(Protocol[R]):
 
 
 class EventQueries(Protocol):
-    """The tables of the dispatcher, and the questions that go beyond a key."""
+    """The event processor's tables, and the queries that need more than a lookup by key."""
 
     inbox_items: KeyedTable[InboxItemRow]
     wakeups: KeyedTable[WakeupRow]
@@ -352,17 +388,17 @@ class EventQueries(Protocol):
     subscriptions: KeyedTable[SubscriptionRow]
 
     def lock(self) -> int:
-        """Let other writers wait until the commit; return the last offset."""
+        """Block other writers until this transaction commits, and return the last journal offset."""
         ...
 
     def set_offset(self, offset: int) -> None: ...
     def get_last_offset(self) -> int: ...
     def get_next_due_times(self) -> dict[str, datetime]:
-        """Return when each table has work next, by its name; memos are due at once."""
+        """Return the time at which each table next needs processing, by table name. Inbox items are due immediately."""
         ...
 
     def list_inbox_items(self, limit: int) -> tuple[Sequence[InboxItemRow], bool]:
-        """Return the oldest memos, fewer if they are long, and whether these are all."""
+        """Return the oldest inbox items, and whether the list is complete. Large items make the page shorter."""
         ...
 
     def list_wakeups(
@@ -371,29 +407,32 @@ class EventQueries(Protocol):
     def list_entries(
         self, topic: str, after: int, limit: int, key: str | None = None
     ) -> tuple[Sequence[JournalEntryRow], bool]:
-        """Return the next entries of a topic, fewer if they are long, and whether these are all."""
+        """Return a topic's entries after an offset, and whether the list is complete.
+
+        Large entries make the page shorter.
+        """
         ...
 
     def get_offset_before(self, topic: str, moment: datetime) -> int:
-        """Return the offset of a topic's last entry before a moment; 0 without one."""
+        """Return the offset of a topic's last entry before the given time, or 0 if there is none."""
         ...
 
     def get_latest_versions(self, partitions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], DatasetVersionRow]:
-        """Return the newest versions, by topic and partition."""
+        """Return the newest version for each pair of topic and partition."""
         ...
 
     def wake_waits(self, updates: Collection[tuple[str, str]], now: datetime) -> None:
-        """Let the waits with an interest in these topics and keys be due. The key ANY means all of a topic."""
+        """Mark the waits that are interested in these topics and keys as due. `ANY_KEY` matches all keys of a topic."""
         ...
 
     def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, Urgency]:
-        """Return the greatest urgency among the waits for each borrower, and among the loans of their runs."""
+        """Return the highest urgency of the waits for each recipient, including the urgency that their runs inherit."""
         ...
 
     def list_runs_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[TimedRun]:
-        """Return the latest outermost runs of a workflow from one time on and before another.
+        """Return a workflow's latest top-level runs from `start` up to but not including `end`.
 
-        This and the next two methods also find the outcomes of runs that have left the store.
+        This method, `list_runs_by_id` and `list_latest_runs` also find the recorded outcomes of deleted runs.
         """
         ...
 
@@ -401,9 +440,9 @@ class EventQueries(Protocol):
     def list_latest_runs(
         self, schedule: str, before: datetime, states: Collection[str], limit: int
     ) -> Sequence[TimedRun]:
-        """Return the latest ones in some states. With `failed` among them, also those that are being retried."""
+        """Return a workflow's latest runs in the given states. `failed` also matches runs that are being retried."""
         ...
 
     def get_purged_until(self, schedule: str) -> datetime | None:
-        """Return the time up to which outcomes of a workflow's runs have been dropped; None if none were."""
+        """Return the time up to which a workflow's run outcomes have been deleted, or `None` if none have been."""
         ...

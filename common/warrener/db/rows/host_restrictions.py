@@ -1,4 +1,4 @@
-"""Restraints of workers and hosts: drains, penalties, deaths."""
+"""Row types and queries for drains, host quarantines and worker crashes."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 DrainScope = Literal["worker", "host", "target", "site", "workflow", "class", "kind", "owner", "project", "limit"]
 WORKER_DRAIN_SCOPES = ("worker", "host", "target", "site")
-"""A drain of these stops workers. One of the others is a pause, and stops tasks."""
+"""The scopes in which a drain applies to workers. In all other scopes it is a pause, which applies to tasks."""
 
 
 @dataclass(frozen=True, slots=True)
 class DrainRow:
-    """Workers that get no more work, or tasks that do not start, by the word of a person; perhaps for a time."""
+    """An operator's drain or pause, optionally limited to a time window.
+
+    Drained workers receive no new work, and paused tasks do not start.
+    """
 
     what: DrainScope
     name: str
@@ -29,16 +32,16 @@ class DrainRow:
     ends_at: datetime | None = None
 
     def is_planned(self, now: datetime) -> bool:
-        """Tell whether it is still to begin."""
+        """Return whether the drain is scheduled to begin in the future."""
         return self.begins_at is not None and now < self.begins_at
 
     def is_active(self, now: datetime) -> bool:
-        """Tell whether it has begun, and is not over."""
+        """Return whether the drain has begun and has not ended."""
         return not self.is_planned(now) and (self.ends_at is None or now < self.ends_at)
 
 
 def list_worker_drain_keys(name: str, host: str, site: str, task_queues: Iterable[str]) -> list[tuple[str, str]]:
-    """Return the names by which a worker can be drained."""
+    """Return the `(scope, name)` pairs of all drains that would apply to a worker."""
     return [
         ("worker", name),
         ("host", host),
@@ -49,7 +52,7 @@ def list_worker_drain_keys(name: str, host: str, site: str, task_queues: Iterabl
 
 @dataclass(frozen=True, slots=True)
 class WorkerCrashRow:
-    """A life of a worker that ended while it held an attempt."""
+    """A record that a worker instance died while it held an attempt."""
 
     run: RunId
     n: int
@@ -65,18 +68,18 @@ class WorkerCrashRow:
 
 
 class HostRestrictionQueries(Protocol):
-    """The restraints of workers and hosts."""
+    """Queries for drains, host quarantines and worker crashes."""
 
     def list_drains(self) -> Sequence[DrainRow]: ...
     def set_drain(self, drain: DrainRow) -> None:
-        """Keep a drain, in place of an earlier one for the same worker or host."""
+        """Store a drain, replacing any earlier one with the same scope and name."""
         ...
 
     def delete_drain(self, scope: str, name: str) -> bool:
-        """Remove a drain; return whether there was one."""
+        """Delete a drain, and return whether it existed."""
         ...
 
     def list_quarantines(self) -> Sequence[HostQuarantine]: ...
     def list_worker_crashes(self, shards: Collection[int]) -> Sequence[WorkerCrashRow]:
-        """Return the deaths that unfinished tasks are suspected of, by attempt."""
+        """Return the worker crashes that unfinished tasks are suspected of causing, sorted by attempt."""
         ...

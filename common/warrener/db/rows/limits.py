@@ -1,4 +1,4 @@
-"""Limits, the portions of them that schedulers have, and the charges of fair shares."""
+"""Row types and queries for concurrency and rate limits, their allocation to schedulers, and fair-share usage."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, LimitAllocation, StartR
 
 @dataclass(frozen=True, slots=True)
 class LimitRow:
-    """A limit, or a family of limits, as a person has set it."""
+    """A limit that an operator has set, for one name or for all names with a given prefix."""
 
     name: str
     most: int
@@ -26,7 +26,7 @@ class LimitRow:
 
 
 class RetainedLimitRow(NamedTuple):
-    """A limit that a task keeps beyond its attempt."""
+    """Units of a limit that a task keeps after its attempt has ended."""
 
     run: RunId
     n: int
@@ -37,7 +37,7 @@ class RetainedLimitRow(NamedTuple):
 
 
 class LimitHoldRow(NamedTuple):
-    """A part of a limit that a person or an outside program has, for a time."""
+    """Units of a limit that a user or an external program holds for a limited time."""
 
     id: str
     name: str
@@ -49,7 +49,7 @@ class LimitHoldRow(NamedTuple):
 
 
 class TokenBucketRow(NamedTuple):
-    """The tokens of a rate at some moment, and when the bucket will be full."""
+    """The token bucket of a rate limit: its tokens at the time `at`, and the time at which it will be full."""
 
     name: str
     tokens: float
@@ -58,7 +58,7 @@ class TokenBucketRow(NamedTuple):
 
 
 class ShareUsageRow(NamedTuple):
-    """The slot-seconds of a lane that one scheduler has charged to an owner or a project, as decayed until `at`."""
+    """The slot-seconds on a task queue that one scheduler has charged to an owner or a project, decayed to `at`."""
 
     lane: TaskQueue
     key: str
@@ -68,7 +68,7 @@ class ShareUsageRow(NamedTuple):
 
 
 class LimitedTaskCount(NamedTuple):
-    """How many tasks of a line with limits are in flight, or ready."""
+    """The number of in-flight or ready tasks that belong to a ready queue with limits."""
 
     line: TaskQueue
     in_flight: bool
@@ -76,7 +76,7 @@ class LimitedTaskCount(NamedTuple):
 
 
 class LimitHolder(NamedTuple):
-    """A task that has a limit since then, or waits for it."""
+    """A task that has held a limit, or has waited for it, since the given time."""
 
     run: RunId
     task: str
@@ -84,85 +84,85 @@ class LimitHolder(NamedTuple):
 
 
 class LimitQueries(Protocol):
-    """The limits of a deployment."""
+    """Queries for the installation's limits."""
 
     def list_all(self) -> Sequence[LimitRow]:
-        """Return every limit, by name."""
+        """Return all limits, sorted by name."""
         ...
 
     def set(self, limit: LimitRow) -> None:
-        """Set a limit, in place of an earlier one of that name."""
+        """Store a limit, replacing any earlier one with the same name."""
         ...
 
     def remove(self, name: str) -> bool:
-        """Remove a limit; return whether there was one."""
+        """Delete a limit, and return whether it existed."""
         ...
 
     def count_limited_tasks(self) -> Sequence[LimitedTaskCount]:
-        """Count the tasks with limits that are in flight or ready."""
+        """Count the in-flight and the ready tasks that are subject to limits, by ready queue."""
         ...
 
     def list_tasks(self, ready_queues: Collection[TaskQueue], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
-        """Return the first tasks of these lines that are in flight, or ready."""
+        """Return the first in-flight tasks, or the first ready tasks, that belong to these ready queues."""
         ...
 
     def count_in_flight(self, shards: Collection[int]) -> Sequence[LimitedTaskCount]:
-        """Count those of some shards that are in flight."""
+        """Count the in-flight tasks of these shards that are subject to limits, by ready queue."""
         ...
 
     def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitRow]:
-        """Return the limits that the tasks of some shards keep, or of all; the oldest first."""
+        """Return the limits retained by tasks in the given shards, or in all shards, oldest first."""
         ...
 
     def list_holds(self) -> Sequence[LimitHoldRow]:
-        """Return the holds, the oldest first. Schedulers remove those whose time is over."""
+        """Return all holds, oldest first. Schedulers delete expired holds."""
         ...
 
     def add_hold(self, hold: LimitHoldRow) -> None: ...
     def release_hold(self, hold_id: str) -> None: ...
     def get_buckets(self, names: Collection[str]) -> Mapping[str, TokenBucketRow]:
-        """Return the buckets of these limits; a missing one is full."""
+        """Return the token buckets of these limits, by name. A missing bucket is full."""
         ...
 
     def save_buckets(self, buckets: Sequence[TokenBucketRow], /) -> None: ...
     def list_share_usage(
         self, since: datetime | None = None, *, exclude_scheduler: str = ""
     ) -> Sequence[ShareUsageRow]:
-        """Return the charges that were written since some moment, but for those of one scheduler."""
+        """Return the fair-share usage written since the given time, except that of `exclude_scheduler`."""
         ...
 
     def purge(self, now: datetime, usage_before: datetime) -> None:
-        """Remove full buckets, and old charges."""
+        """Delete full token buckets, and fair-share usage that was last written before `usage_before`."""
         ...
 
     def lock(self) -> None:
-        """Wait until no other transaction changes portions, and keep others from it until the commit."""
+        """Acquire the lock on limit allocations, and hold it until this transaction commits."""
         ...
 
     def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, LimitAllocation]]:
-        """Return the portions of these limits, by limit and scheduler."""
+        """Return the allocations of these limits, by limit name and scheduler."""
         ...
 
     def save_allocations(self, scheduler: str, allocations: Mapping[str, LimitAllocation]) -> None:
-        """Keep portions of a scheduler, in place of earlier ones of the same limits; one of size 0 is removed."""
+        """Replace a scheduler's allocations of the given limits. An empty allocation is deleted."""
         ...
 
     def delete_other_allocations(self, schedulers: Collection[str]) -> None:
-        """Remove the portions of all schedulers but these."""
+        """Delete the allocations of all schedulers except the given ones."""
         ...
 
     def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, LimitAllocation]:
-        """Return the portions of a scheduler, by limit."""
+        """Return a scheduler's allocations, by limit name."""
         ...
 
 
 def load_limit_maximums(limits: LimitQueries) -> dict[str, int]:
-    """Read the most that may go on under each name."""
+    """Return the maximum of each limit, by name."""
     return {limit.name: limit.most for limit in limits.list_all()}
 
 
 def subtract_holds(rows: Iterable[LimitRow], holds: Iterable[LimitHoldRow]) -> dict[str, int]:
-    """Return the most that tasks may have under each name, beside the holds of people."""
+    """Return the capacity of each limit that is left for tasks after subtracting the holds."""
     maximums = {limit.name: limit.most for limit in rows}
     for hold in holds:
         if (maximum := get_limit_maximum(hold.name, maximums)) is not None:
@@ -171,7 +171,7 @@ def subtract_holds(rows: Iterable[LimitRow], holds: Iterable[LimitHoldRow]) -> d
 
 
 def compute_limit_usage(in_flight: Iterable[LimitedTaskCount], retained: Iterable[RetainedLimitRow]) -> Counter[str]:
-    """Return how much of each limit some attempts take, and some tasks keep."""
+    """Return the units of each limit that are used by in-flight attempts or retained by tasks."""
     used: Counter[str] = Counter()
     for count in in_flight:
         for name, weight, keep in parse_limit_uses(parse_queue_limits(count.line)):

@@ -1,4 +1,4 @@
-"""Maps: tasks that run once for each item of a list."""
+"""Row types and queries for maps, which are tasks that run once for each item of a list."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ from warrener.core.task_states import TaskState
 
 @dataclass(slots=True)
 class MapRow:
-    """A map whose items are found. Its items are tasks of its run: `first` is the number of the first one's task.
+    """The progress of a map whose items have been determined.
 
-    `size` is 0 if it had items before, ran again, and ended without any. It is also 0 while the file of its items is
-    read: then `made` and `ended` count its reader.
+    Each item is a task in the map's run, and `first` is the task number of the first item.
+
+    `size` is 0 if the map used to have items, but ran again and ended without any. It is also 0 while a reader task
+    reads the items from a file. In that case, `made` and `ended` count the reader task.
     """
 
     run: RunId
@@ -27,7 +29,7 @@ class MapRow:
     ended: int = 0
     failed: int = 0
     is_open: bool = True
-    """Whether its items go on."""
+    """Whether the map's items are still in progress."""
 
     @property
     def ref(self) -> TaskRef:
@@ -35,17 +37,17 @@ class MapRow:
 
     @property
     def reader(self) -> TaskRef:
-        """The task that reads the file of an open map without items."""
+        """The task that reads the items from a file, for an open map that has no items yet."""
         return TaskRef(self.run, self.first)
 
     def is_waiting_for(self, n: int) -> bool:
-        """Tell whether an open map waits for the task of this number: one of its items, or its reader."""
+        """Return whether task `n` is one of this open map's items, or its reader task."""
         return self.first <= n < self.first + (self.size or self.made)
 
 
 @dataclass(frozen=True, slots=True)
 class MapItemsRow:
-    """Some items of a map, as a list in JSON; `first` is the place of the first of them."""
+    """A chunk of a map's items as a JSON list. `first` is the index of the chunk's first item in the whole list."""
 
     run: RunId
     n: int
@@ -54,32 +56,32 @@ class MapItemsRow:
 
 
 class MapQueries(Protocol):
-    """Maps and their items."""
+    """Queries for maps and their items."""
 
     def list_open(self, shards: Collection[int]) -> Sequence[MapRow]:
-        """Return the maps whose items go on."""
+        """Return the maps in these shards whose items are still in progress."""
         ...
 
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, MapRow]: ...
     def get_last_task_number(self, run: RunId) -> int:
-        """Return the greatest number that a task of a run has, or will have as an item."""
+        """Return the highest task number in a run, including the numbers reserved for map items."""
         ...
 
     def get_item_chunk(self, ref: TaskRef, index: int) -> MapItemsRow | None:
-        """Return the part with the item of this place."""
+        """Return the chunk that contains the item with the given index."""
         ...
 
     def list_chunk_starts(self, ref: TaskRef) -> Sequence[int]:
-        """Return the place of the first item of each part."""
+        """Return the index of the first item of each chunk."""
         ...
 
     def list_item_results(self, map_row: MapRow) -> Sequence[tuple[int, TaskState, str | None]]:
-        """Return the number, state and output of each item that was begun, in their order."""
+        """Return the task number, state and output of each item that has a task, in item order."""
         ...
 
     def get_progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
-        """Return how many items each map of a run has, and how many are in each state, by the number of the map.
+        """Return each map's number of items and its item counts by state, keyed by the map's task number.
 
-        `only`: the number of the one map to look at.
+        `only` restricts the result to the map with that task number.
         """
         ...

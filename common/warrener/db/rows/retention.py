@@ -1,4 +1,4 @@
-"""Finished runs, which may leave the store."""
+"""Row types and queries for archiving, deleting and restoring finished runs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener.core.ids import RunId
 
 @dataclass(frozen=True, slots=True)
 class ArchiveRow:
-    """A row of a finished run, in the form of JSON; `finished_at` is the end of the run."""
+    """A row of a finished run, with JSON-compatible values. `finished_at` is the time at which the run ended."""
 
     table: str
     run: RunId
@@ -21,38 +21,39 @@ class ArchiveRow:
 
 
 class RetentionQueries(Protocol):
-    """The rows of finished runs, which may leave the store."""
+    """Queries that archive, delete and restore the rows of finished runs."""
 
     def find_expired_rows(self, shard: int, before: datetime, limit: int) -> Sequence[ArchiveRow]:
-        """Return about `limit` rows of the runs of a shard that finished before a moment, the earliest first.
+        """Return about `limit` rows of a shard's runs that finished before the given time, earliest first.
 
-        Runs of which somebody still wants something stay.
-        A run's own row comes after all of its others, with a copy of its definition.
+        Runs with pending commands are skipped. A run's own row and a copy of its definition come after all of its other
+        rows.
         """
         ...
 
     def delete_rows(self, rows: Sequence[ArchiveRow], before: datetime) -> None:
-        """Drop these rows, without those of runs that were retried meanwhile. Definitions stay."""
+        """Delete these rows, except definitions and the rows of runs that have been retried in the meantime."""
         ...
 
     def list_unused_definitions(self, limit: int) -> Sequence[str]:
-        """Return the digests of definitions without runs. This reads all runs, so now and then is often enough."""
+        """Return the digests of definitions that no run uses. This scans all runs, so call it infrequently."""
         ...
 
     def delete_definitions(self, digests: Sequence[str]) -> int:
-        """Drop those of these definitions that have no run; return how many. New runs wait meanwhile."""
+        """Delete those of the definitions that are still unused, and return their number. This blocks new runs."""
         ...
 
     def restore_run(self, run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime) -> bool:
-        """Write the archived rows of a finished run again; return whether any was missing.
+        """Insert the archived rows of a finished run, and return whether any of them were missing from the database.
 
-        The run is kept as if it had ended now.
+        The run's retention period restarts at `now`.
 
-        Raises Refused if this store cannot have the run: some of its rows are missing, or its key belongs to another
-        run.
+        Raises:
+            InvalidRequestError: If the run cannot be restored, for example because the rows are incomplete or its
+                idempotency key now belongs to another run.
         """
         ...
 
     def purge_diagnostics(self, before: datetime, limit: int) -> int:
-        """Drop old strays and parked messages; return how many."""
+        """Delete old stale reports, dead letters, alerts and notifications, and return their number."""
         ...

@@ -1,4 +1,4 @@
-"""Runs, the definitions of their workflows, and the packs with their code."""
+"""Row types and queries for runs, workflow definitions and code packages."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ from warrener.db.rows.schedules import build_schedule_name
 
 @dataclass(slots=True)
 class RunRow:
-    """A run. `workflow` is the name; `digest` the definition's. Counts are of its tasks."""
+    """A stored run.
+
+    `workflow` is the workflow's name, and `digest` identifies its definition. `tasks`, `unfinished`, `failed` and
+    `cancelled` count the run's tasks.
+    """
 
     id: RunId
     shard: int
@@ -46,69 +50,79 @@ class RunRow:
     concurrency: str | None = None
     most_runs: int | None = None
     when_full: str | None = None
-    """The policy of its `concurrency`. A run of a backfill has none: it waits, and neither replaces nor is replaced."""
+    """The policy that applies when the run's `concurrency` key is full.
+
+    A backfill's run has no policy. It waits, and neither replaces another run nor is replaced.
+    """
     notify: str | None = None
-    """The occasions on which its owner is told, with blanks between."""
+    """The space-separated events about which the run's owner is notified."""
     blocked: bool | None = None
-    """True while it waits for its time or for admission, False once it is admitted, None before a decision."""
+    """True while the run waits for its start time or for admission, false once admitted, and `None` if undecided."""
     origin: str | None = None
-    """What started it, if that bounds its runs: an empty text for a schedule, a backfill's id, or a trigger's name."""
+    """The origin whose limit on active runs applies: an empty string for a schedule, a backfill ID or a trigger name.
+    """
     counts_from: datetime | None = None
-    """The moment from which deadlines and graces count, if not its acceptance: logical time, `not_before`, or retry."""
+    """The time from which deadlines and start timeouts count, if that is not the time of acceptance.
+
+    It is the logical time, `not_before`, or the time of a retry.
+    """
     not_before: datetime | None = None
-    """It is blocked until then. This moment and the next are removed once they have come."""
+    """The time until which the run is blocked. This field and `expires_at` are cleared once their time has passed."""
     expires_at: datetime | None = None
     cancelled_by_operator: bool | None = None
     """Whether an operator has cancelled the run since it last started. Cleared when the run ends."""
     stale_outputs: str | None = None
     """The ranges of tasks whose output files a rerun has made stale, as JSON."""
     origin_max: int | None = None
-    """How many runs of its backfill or trigger may be active. For a schedule, the current `overlap` applies."""
+    """The maximum number of active runs of this run's backfill or trigger. A schedule uses its current `overlap`."""
     origin_workflow: str | None = None
-    """Of an inner run that has inherited the origin of its outermost run: the workflow of that run."""
+    """The workflow of the top-level run, if this is a child run that inherited that run's origin."""
     waits_for: Literal["quota", "origin"] | None = None
-    """The admission check that it has to pass next, if that comes before the check of its `concurrency` key."""
+    """The next admission check that the run must pass, if one comes before the check of its `concurrency` key."""
     queue_priority: int | None = None
-    """Its priority among the runs that wait for admission."""
+    """The run's priority among the runs that wait for admission."""
     previous_state: RunState | None = None
-    """While it waits to restart: the state in which it had ended. `previous_finished_at` is the time of that end."""
+    """The run's previous final state, while it waits to restart. `previous_finished_at` is the time when it ended."""
     previous_finished_at: datetime | None = None
     rerun_pending: bool | None = None
-    """Whether tasks are being stopped for a rerun. Meanwhile it does not end, and starts no cleanup or finally."""
+    """Whether tasks are being stopped for a rerun.
+
+    While they are, the run does not finish and starts no `cleanup` or `finally` tasks.
+    """
     retry_class: str | None = None
-    """The class that sets the default `retry` in place of `task_class`. If empty, each task's own class sets it."""
+    """The class that provides the default `retry` instead of `task_class`. If empty, each task's own class does."""
     revised: bool = field(default=False, init=False)
-    """Whether its definition, its parameters or its priority have changed since it was read."""
+    """Whether the run's definition, parameters or priority have changed since the row was read."""
 
     @property
     def run_key(self) -> RunKey:
-        """The key of the run."""
+        """The run's idempotency key, qualified by its owner and project."""
         return RunKey(self.owner, self.key, self.project)
 
     @property
     def origin_schedule(self) -> str:
-        """The deployed workflow that its `origin` belongs to."""
+        """The name of the deployed workflow to which the run's `origin` belongs."""
         return build_schedule_name(self.project, self.origin_workflow or self.workflow)
 
     @property
     def parent_task(self) -> TaskRef | None:
-        """The task of another run that this one works for."""
+        """The task that started this run, if this is a child run."""
         return None if self.parent is None or self.parent_n is None else TaskRef(self.parent, self.parent_n)
 
     @property
     def is_reopening(self) -> bool:
-        """Whether it has ended, and is about to go on in parts; it is paused until then."""
+        """Whether the run has ended and is being reopened in several transactions, during which it is paused."""
         return self.state in FINAL_RUN_STATES and self.paused_at is not None
 
     @property
     def is_finished(self) -> bool:
-        """Whether it has ended, and is not being reopened."""
+        """Whether the run has ended and is not being reopened."""
         return self.state in FINAL_RUN_STATES and self.paused_at is None
 
 
 @dataclass(frozen=True, slots=True)
 class DefinitionRow:
-    """A workflow's definition in the store: JSON text by its digest."""
+    """A stored workflow definition, as JSON text that is identified by its digest."""
 
     digest: str
     name: str
@@ -120,39 +134,47 @@ class DefinitionRow:
 
 @dataclass(frozen=True, slots=True)
 class CodePackageRow:
-    """A whole pack. `pieces`: their digests, in order. `key` is known to programs with a store only."""
+    """A completely uploaded code package.
+
+    `pieces` lists the digests of its chunks in order. `key` signs download URLs, and only services with database access
+    know it.
+    """
 
     digest: str
     key: str = field(repr=False)
     pieces: Sequence[str]
 
     def sign(self, until_s: int) -> str:
-        """Return the proof that lets a worker fetch this pack until a moment, in seconds since 1970."""
+        """Return a signature that allows a worker to download this package until `until_s`, in seconds since 1970."""
         return hmac.new(self.key.encode(), f"{self.digest} {until_s}".encode(), "sha256").hexdigest()[:32]
 
 
 class CodePackageQueries(Protocol):
-    """The packs. A piece is named by its own digest, so no sender can replace that of another."""
+    """Queries for code packages. Chunks are identified by their own digest, so no uploader can replace another's."""
 
     def register(self, digest: str, key: str, now: datetime) -> None:
-        """Note that a client wants a pack kept; a known pack keeps its key."""
+        """Record that a client wants a package to be stored. An existing package keeps its key."""
         ...
 
     def add_chunk(self, package: str, content: bytes) -> None: ...
     def list_chunks(self, package: str) -> Collection[str]:
-        """Return the digests of the pieces that have arrived."""
+        """Return the digests of the chunks that have been uploaded."""
         ...
 
     def get_chunk(self, package: str, digest: str) -> bytes | None: ...
     def mark_complete(self, digest: str, chunks: Sequence[str]) -> None: ...
     def get_complete(self, digest: str) -> CodePackageRow | None: ...
     def delete_unused(self, before: datetime) -> int:
-        """Drop one pack without a definition that was last offered before a moment; return 1, or 0 without any."""
+        """Delete one package that no definition uses and that was last offered before the given time.
+
+        Returns:
+            1 if a package was deleted, and 0 if there was none.
+        """
         ...
 
 
 class AnnotationRow(NamedTuple):
-    """The note of a run, whose number is 0, or one of its tags."""
+    """The note of a run if `n` is 0, and otherwise one of its tags."""
 
     run: RunId
     n: int
@@ -160,13 +182,13 @@ class AnnotationRow(NamedTuple):
 
 
 def build_annotations(run: RunId, tags: Iterable[str], note: str) -> list[AnnotationRow]:
-    """Return the marks of a run; a repeated tag counts once."""
+    """Return the rows for a run's note and tags, without duplicate tags."""
     notes = [AnnotationRow(run, 0, note)] if note else []
     return notes + [AnnotationRow(run, n, tag) for n, tag in enumerate(dict.fromkeys(tags), start=1)]
 
 
 class RunExclusion(NamedTuple):
-    """Owners and workflow names whose rows a query leaves out."""
+    """The owners and workflow names whose rows a query skips."""
 
     owners: Sequence[str] = ()
     workflows: Sequence[str] = ()
@@ -174,10 +196,13 @@ class RunExclusion(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RunFilter:
-    """The runs to list: newest first, before the run `before`.
+    """Criteria for listing runs, newest first.
 
-    `tags`: they have all of these. `params` and `outputs`: names and values, as people write them; a run was given such
-    a parameter, or one of its tasks has such a value in its output.
+    Attributes:
+        before: Selects only runs with a lower ID.
+        tags: Tags that a run must all have.
+        params: Names and values of parameters that a run must have been given, as a user would type them.
+        outputs: Names and values that must appear in the output of one of the run's tasks.
     """
 
     states: Collection[str] = ()
@@ -191,95 +216,95 @@ class RunFilter:
 
     @property
     def needs_search(self) -> bool:
-        """Whether runs have to be looked into."""
+        """Whether the filter needs a search through tags, parameters or outputs."""
         return bool(self.tags or self.params or self.outputs)
 
 
 class RunQueries(Protocol):
-    """Runs and definitions."""
+    """Queries for runs and workflow definitions."""
 
     def get_definition(self, digest: str) -> str | None: ...
     def get_short_definitions(self, digests: Collection[str]) -> dict[str, str]:
-        """Return those of some definitions that have a few thousand characters at most."""
+        """Return those of the definitions that are at most a few thousand characters long, by digest."""
         ...
 
     def get_by_keys(self, keys: Collection[RunKey]) -> dict[RunKey, RunRow]:
-        """Return the runs of these keys."""
+        """Return the existing runs with these idempotency keys."""
         ...
 
     def list_accepted(
         self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[tuple[RunRow, str | None]]:
-        """Return runs that are not expanded yet, oldest first, each with its definition, unless that is long.
+        """Return runs whose tasks have not been created yet, oldest first, each with its definition.
 
-        Returns fewer runs if their definitions are long together.
+        A long definition is returned as `None`. The list is shorter than `limit` if the definitions are large in total.
         """
         ...
 
     def list_timers(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
-        """Return the first runs with a `not_before` up to a moment, and the first that expire by then."""
+        """Return the earliest `not_before` times and the earliest expiry times up to `by`, each with its run ID."""
         ...
 
     def has_started(self, run: RunId) -> bool:
-        """Tell whether an attempt of a run has started, or a call of it was ordered."""
+        """Return whether an attempt of the run has started, or one of its function calls has been dispatched."""
         ...
 
     def count_accepted(self, maximum: int) -> int:
-        """Count the runs of all shards that are not expanded yet, up to a number."""
+        """Count the runs in all shards whose tasks have not been created yet, stopping at `maximum`."""
         ...
 
     def list_by_concurrency_key(self, key: str, limit: int) -> Sequence[RunRow]:
-        """Return the runs that hold or want a `concurrency` key: the admitted, the blocked, and the undecided.
+        """Return the admitted, blocked and undecided runs that have this `concurrency` key.
 
-        Returns at most `limit` of each: the oldest, and of blocked runs those with the highest priority first.
+        At most `limit` runs of each category are returned, oldest first. Blocked runs are sorted by priority first.
         """
         ...
 
     def list_queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
-        """Return blocked runs that restart or have an origin, in the order of their ids, starting after an id."""
+        """Return blocked runs that are restarting or have an origin, sorted by ID and starting after the ID `after`."""
         ...
 
     def is_any_working(self, ids: Collection[RunId]) -> bool:
-        """Return whether one of these runs has a task that is at work, or that can start without another event."""
+        """Return whether any of these runs has a task that is in progress, or can start without a further event."""
         ...
 
     def count_unfinished_by_owner(self) -> dict[str, int]:
-        """Count the unfinished runs of each owner, except inner runs and restarts that wait for the quota."""
+        """Count each owner's unfinished runs, except child runs and restarts that are waiting for the quota."""
         ...
 
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]: ...
     def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
-        """Return for each of these runs whether it is over, at a third of the cost of `load`."""
+        """Return whether each of these runs has finished. This costs a third as much as `load`."""
         ...
 
     def get_sites(self, shards: Collection[int]) -> dict[RunId, str]:
-        """Return the sites of unfinished runs that have one."""
+        """Return the site of each unfinished run in these shards that is pinned to one."""
         ...
 
     def get_child(self, ref: TaskRef) -> RunRow | None:
-        """Return the latest run that worked for a task."""
+        """Return the latest child run that a task started."""
         ...
 
     def list_active_children(self, run: RunId) -> Sequence[RunId]:
-        """Return the runs that work for tasks of a run: unfinished ones, and those of which something is wanted."""
+        """Return the child runs of a run that are unfinished or have pending commands."""
         ...
 
     def list_paused(self, shards: Collection[int]) -> Sequence[RunId]:
-        """Return the paused runs."""
+        """Return the IDs of the paused runs in these shards."""
         ...
 
     def find_by_prefix(self, prefix: str) -> Sequence[RunRow]:
-        """Return up to three runs whose id begins with this text."""
+        """Return up to three runs whose ID starts with the prefix."""
         ...
 
     def list(self, criteria: RunFilter) -> Sequence[RunRow]: ...
     def search(self, criteria: RunFilter) -> tuple[Sequence[RunRow], RunId | None]:
-        """Look through a bounded number of runs; return those that fit, and where the next search goes on.
+        """Scan a bounded number of runs, and return the matches and the `before` cursor for the next search.
 
-        There may be more to find even if none fits.
+        Further matches may exist even if this search finds none.
         """
         ...
 
     def list_annotations(self, run: RunId) -> Sequence[AnnotationRow]:
-        """Return the note and the tags of a run, in this order."""
+        """Return a run's note, followed by its tags."""
         ...

@@ -1,8 +1,10 @@
-"""Deployed workflows, their schedules, and the ledger of their fires.
+"""Row types and queries for deployed workflows, their schedules and backfills, and their occurrences.
 
-Gateways write the wishes of people, and the owner of a schedule's shard writes its progress; no column has two writers.
-A program that changes something of a schedule adds a stir in the same transaction. The owner reads stirs before
-anything else, and removes only those that it has read, so that no change goes unseen.
+An occurrence records the decision for one scheduled time.
+
+No column has two writers. Gateways write the users' requests, and the leader of a schedule's shard writes its progress.
+A process that changes a schedule adds a schedule refresh row in the same transaction. The leader reads the refresh rows
+before anything else and deletes only those that it has read, so it never misses a change.
 """
 
 from __future__ import annotations
@@ -19,28 +21,29 @@ from warrener.core.timezones import SECOND, TZ_VERSION
 
 COMPACT_AFTER = timedelta(days=90)
 SCHEDULE_ORIGIN = ""
-"""The origin of a schedule's own fires. Those of a backfill have its id."""
+"""The origin of the occurrences that a schedule creates itself. A backfill uses its ID as the origin."""
 MANUAL_ORIGIN_PREFIX = "hand:"
-"""The beginning of the origin of a fire that a person has triggered; the id of its run follows."""
+"""The origin of a manually triggered occurrence is this prefix followed by the ID of its run."""
 BACKFILL_CLASS = "batch"
 
 BackfillDesiredState = Literal["running", "paused", "cancelled"]
 
 
 def build_schedule_name(project: str, workflow: str) -> str:
-    """Return the name by which the store knows a deployed workflow."""
+    """Return the name that identifies a deployed workflow in the database."""
     return f"{project}/{workflow}"
 
 
 def get_schedule_shard(schedule: str, shards: int) -> int:
-    """Return the shard of a schedule."""
+    """Return the shard that a schedule belongs to."""
     return choose_shard(RunKey("", schedule), shards)
 
 
 class DeploymentRow(NamedTuple):
-    """A version of a deployed workflow, counted from 1. It never changes; one without a digest removes the workflow.
+    """An immutable version of a deployed workflow. Versions are numbered from 1.
 
-    `rule`: its schedule as JSON, if it has one. `since`: when its logical times were last changed.
+    A version without a `digest` removes the workflow. `rule` is the schedule as JSON, if there is one. `since` is the
+    time at which the schedule's logical times last changed.
     """
 
     schedule: str
@@ -63,26 +66,26 @@ class DeploymentRow(NamedTuple):
 
 @dataclass(slots=True)
 class ScheduleRow:
-    """A deployed workflow in its newest version, and how far its schedule is."""
+    """The newest version of a deployed workflow, and the progress of its schedule."""
 
     deployed: DeploymentRow
     name: str
     shard: int
     cursor: datetime
-    """Every logical time up to this moment has its fire. It never goes back."""
+    """The time up to which every logical time has an occurrence. It never decreases."""
     next_at: datetime | None = None
     due_at: datetime | None = None
-    """When the owner has to look again."""
+    """The time at which the shard leader must next process the schedule."""
     waiting: int = 0
     filled_to: datetime | None = None
-    """The latest logical time that a backfill has run."""
+    """The latest logical time for which a backfill has started a run."""
     is_troubled: bool = False
     paused_at: datetime | None = None
     paused_for: str = ""
 
 
 class OccurrenceState(StrEnum):
-    """The state of a fire. Only one that is `waiting` changes."""
+    """The state of an occurrence. All states except `waiting` are final."""
 
     WAITING = "waiting"
     STARTED = "started"
@@ -90,7 +93,10 @@ class OccurrenceState(StrEnum):
 
 
 class OccurrenceRow(NamedTuple):
-    """The decision on one logical time. `offset_s` is that of the schedule's zone, by the tz database `tz`."""
+    """The decision for one logical time of a schedule.
+
+    `offset_s` is the UTC offset of the schedule's time zone, according to version `tz` of the time zone database.
+    """
 
     schedule: str
     logical_time: datetime
@@ -104,21 +110,21 @@ class OccurrenceRow(NamedTuple):
     detail: str | None = None
     run: RunId | None = None
     run_state: str | None = None
-    """How its run had ended when it left the store."""
+    """The final state of the occurrence's run, recorded when the run is deleted from the database."""
     run_finished_at: datetime | None = None
-    """When that end was."""
+    """The time at which that run finished."""
 
 
 def new_occurrence(
     deployed: DeploymentRow, logical_time: datetime, origin: str, zone: ZoneInfo, now: datetime
 ) -> OccurrenceRow:
-    """Make a fire that waits."""
+    """Create an occurrence in the `waiting` state."""
     offset = logical_time.astimezone(zone).utcoffset() or timedelta()
     return OccurrenceRow(deployed.schedule, logical_time, origin, offset // SECOND, TZ_VERSION, deployed.version, now)
 
 
 class CompactedDay(NamedTuple):
-    """The old fires of a day in UTC, counted."""
+    """The numbers of started and skipped occurrences on one UTC day whose rows have been compacted."""
 
     day: datetime
     started: int
@@ -127,7 +133,7 @@ class CompactedDay(NamedTuple):
 
 @dataclass(slots=True)
 class BackfillRow:
-    """Runs for the logical times from `begins_at` on and before `ends_at`, by one version of a workflow."""
+    """A backfill, which runs one version of a workflow for the logical times in `[begins_at, ends_at)`."""
 
     deployed: DeploymentRow
     id: str
@@ -137,7 +143,7 @@ class BackfillRow:
     newest_first: bool
     again: bool
     task_class: str | None
-    """The class that was chosen. Without one, tasks have the class `BACKFILL_CLASS`, but keep their own retries."""
+    """The task class that the user chose. Without one, tasks get `BACKFILL_CLASS` but keep their own retries."""
     total: int
     by: str
     at: datetime
@@ -148,13 +154,13 @@ class BackfillRow:
     refused: int = 0
     finished_at: datetime | None = None
     only_failed: bool = False
-    """Then `existing` counts all logical times that it leaves out."""
+    """Whether only failed logical times are run. If so, `existing` counts all logical times that are skipped."""
 
 
 class OriginSlot(NamedTuple):
-    """A run that holds or wants a slot of its schedule, backfill or trigger.
+    """A run that holds, or waits for, one of the active-run slots of its schedule, backfill or trigger.
 
-    `is_granted`: an `admit` intent gives it a slot, which the run has not taken yet.
+    `is_granted` is true if an `admit` command has given the run a slot that it has not taken yet.
     """
 
     run: RunId
@@ -166,59 +172,63 @@ class OriginSlot(NamedTuple):
 
 
 class ScheduleQueries(Protocol):
-    """Deployed workflows and their backfills."""
+    """Queries for deployed workflows, their schedules and their backfills."""
 
     def list_refreshes(
         self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()
     ) -> Mapping[int, str]:
-        """Return the schedules of the oldest stirs, by the ids of the stirs."""
+        """Return the oldest schedule refreshes, as a mapping from refresh ID to schedule name."""
         ...
 
     def list_due(
         self, shards: Collection[int], by: datetime, limit: int, exclude_owners: Sequence[str] = ()
     ) -> Mapping[str, datetime]:
-        """Return when schedules are due, up to a moment; the earliest first."""
+        """Return the due time of each schedule that is due up to `by`, earliest first."""
         ...
 
     def load(self, names: Collection[str]) -> dict[str, ScheduleRow]: ...
     def list_by_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
-        """Return the deployed workflows behind the name of one, without those that were removed."""
+        """Return a project's deployed workflows whose names sort after `after`, excluding removed ones."""
         ...
 
     def list_versions(self, name: str, limit: int) -> Sequence[DeploymentRow]:
-        """Return the newest versions."""
+        """Return the versions of a deployed workflow, newest first."""
         ...
 
     def get_rule_at(self, name: str, moment: datetime) -> str | None:
-        """Return the newest rule among those whose times held at a moment."""
+        """Return the schedule rule of the newest version whose logical times applied at the given time."""
         ...
 
     def lock(self, name: str) -> None:
-        """Let other transactions that change this schedule wait until the commit."""
+        """Block other transactions from changing this schedule until this transaction commits."""
         ...
 
     def deploy(self, version: DeploymentRow, shard: int) -> None:
-        """Let a version hold; raises StoreRefused if there is one of this number."""
+        """Store a new version and make it the current one.
+
+        Raises:
+            StoreRejectedError: If a version with this number already exists.
+        """
         ...
 
     def set_paused(self, name: str, at: datetime | None, reason: str) -> None:
-        """Pause a schedule; without a moment, resume it."""
+        """Pause a schedule, or resume it if `at` is `None`."""
         ...
 
     def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
-        """Return unfinished runs by schedule and origin; those of a person count as the clock's."""
+        """Return the unfinished runs, by schedule and origin. Manually triggered runs count as the schedule's own."""
         ...
 
     def list_origin_slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
-        """Return the slots of some deployed workflows from one snapshot. A run with a grant can appear twice."""
+        """Return the origin slots of these deployed workflows from one snapshot. A granted run can appear twice."""
         ...
 
     def list_open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
-        """Return the unfinished backfills of schedules, the oldest first."""
+        """Return the unfinished backfills of these schedules, oldest first."""
         ...
 
     def list_backfills(self, name: str, limit: int) -> Sequence[BackfillRow]:
-        """Return backfills of a schedule: the unfinished ones, and then the newest."""
+        """Return a schedule's backfills, with the unfinished ones first and otherwise newest first."""
         ...
 
     def get_backfill(self, backfill_id: str) -> BackfillRow | None: ...
@@ -227,58 +237,61 @@ class ScheduleQueries(Protocol):
 
 
 class OccurrenceQueries(Protocol):
-    """The ledger."""
+    """Queries for the history of schedule occurrences."""
 
     def list_waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[OccurrenceRow]:
-        """Return the oldest fires that wait, or the newest."""
+        """Return the oldest waiting occurrences, or the newest ones if `newest_first` is true."""
         ...
 
     def list_history(self, schedule: str, before: datetime, limit: int) -> Sequence[OccurrenceRow]:
-        """Return the fires of the latest logical times before a moment: `limit`, and the others of the last time."""
+        """Return the latest `limit` occurrences before a time, plus any others that share the last logical time."""
         ...
 
     def list_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[OccurrenceRow]:
-        """Return the first fires from one logical time on and before another, without those of a person."""
+        """Return the first occurrences with a logical time in `[start, end)`, except manually triggered ones."""
         ...
 
     def list_compacted_between(
         self, schedule: str, start: datetime, end: datetime, limit: int
     ) -> dict[datetime, OccurrenceState]:
-        """Return the first logical times of folded fires in an interval, each as started or skipped.
+        """Return the first logical times of compacted occurrences in `[start, end)`, each as started or skipped.
 
-        Times that were never due, such as holidays, are left out, and so are the fires of a person.
+        Manually triggered occurrences are omitted, and so are times that were never due, such as holidays.
         """
         ...
 
     def get_first_scheduled_time(self, schedule: str) -> datetime | None:
-        """Return the earliest logical time that the schedule itself has fired, however long ago."""
+        """Return the earliest logical time at which the schedule itself fired, including compacted history."""
         ...
 
     def filter_with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return those of some logical times for which the clock or a backfill has started a run, however long ago."""
+        """Return the given times for which the schedule or a backfill started a run, including compacted history."""
         ...
 
     def filter_failed(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return those of some logical times whose runs have all ended, the last one failed or cancelled.
+        """Return the given times whose runs have all finished and whose last run failed or was cancelled.
 
-        The runs of the clock and of backfills count, until their fires are folded.
+        Runs started by the schedule or by a backfill are considered until their occurrences are compacted.
         """
         ...
 
     def list_times_with_runs(
         self, schedule: str, start: datetime, end: datetime, limit: int, *, newest_first: bool = False
     ) -> Sequence[datetime]:
-        """Return the first logical times from `begins` and before `ends` that have a scheduled or backfilled run."""
+        """Return the first logical times in `[start, end)` that have a scheduled or backfilled run."""
         ...
 
     def count_backfill_states(self, backfill: BackfillRow) -> Mapping[str, int]:
-        """Count the runs of a backfill by their states, as far as the store still has them."""
+        """Count a backfill's runs by state, as far as the database still has records of them."""
         ...
 
     def list_compacted_days(self, schedule: str, before: datetime, limit: int) -> Sequence[CompactedDay]:
-        """Return the latest folded days before a moment."""
+        """Return the latest compacted days before the given time."""
         ...
 
     def compact(self, before: datetime, limit: int) -> int:
-        """Fold fires that were decided before a moment into their days; return how many. One program at a time."""
+        """Compact the occurrences decided before the given time into daily rows, and return their number.
+
+        Only one process may call this method at a time.
+        """
         ...

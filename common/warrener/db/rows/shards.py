@@ -1,4 +1,4 @@
-"""Shards and the schedulers that own them."""
+"""Row types and queries for shards and the schedulers that lead them."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from typing import Protocol
 
 @dataclass(frozen=True, slots=True)
 class ShardRow:
-    """A shard and its owner.
+    """A shard and its lease. `owner` is the name of the leading scheduler.
 
-    `beat` moves while the owner lives, and `at` is the time of day that the owner had then.
+    The leader increments `beat` for as long as it is alive. `at` is the time on the leader's clock at the last
+    increment.
     """
 
     shard: int
@@ -24,7 +25,7 @@ class ShardRow:
 
 @dataclass(frozen=True, slots=True)
 class SchedulerRow:
-    """A scheduler that takes part. `life` names its process; `beat` grows while that lives."""
+    """A registered scheduler. `life` is its instance ID, and `beat` increases for as long as that instance runs."""
 
     name: str
     life: str
@@ -32,34 +33,34 @@ class SchedulerRow:
 
 
 class ShardQueries(Protocol):
-    """The shards and their owners."""
+    """Queries that acquire, renew and release shard leases."""
 
     def list_all(self) -> Sequence[ShardRow]: ...
     def acquire(self, seen: Iterable[ShardRow], leader: str) -> dict[int, int]:
-        """Take those of these shards that are unchanged since they were seen; return their new epochs."""
+        """Acquire the shards that have not changed since the `seen` rows were read, and return their new epochs."""
         ...
 
     def renew(self, epochs: Mapping[int, int], at: datetime | None = None) -> None:
-        """Move the beat of owned shards, and note the owner's time of day; raises Fenced if one is lost."""
+        """Renew the leases of these shards and record the leader's time. Raise `FencedError` if one was lost."""
         ...
 
     def release(self, epochs: Mapping[int, int]) -> None:
-        """Give up owned shards at once, for the next scheduler."""
+        """Release these shards, so that another scheduler can acquire them immediately."""
         ...
 
     def fence(self, epochs: Mapping[int, int]) -> None:
-        """Make sure that these epochs hold until the commit; raises Fenced."""
+        """Ensure that these epochs stay current until the commit. Raise `FencedError` if one is outdated."""
         ...
 
 
 class SchedulerQueries(Protocol):
-    """The schedulers that take part, so that shards can be spread."""
+    """Queries for the running schedulers, among which the shards are distributed."""
 
     def list_all(self) -> Sequence[SchedulerRow]: ...
     def record_heartbeat(self, name: str, instance_id: str) -> None:
-        """Take part, or go on taking part: the beat moves."""
+        """Register a scheduler, or increment its `beat` if it is already registered."""
         ...
 
     def delete_stale(self, seen: Iterable[SchedulerRow]) -> None:
-        """Remove the schedulers whose beat has not moved since they were seen."""
+        """Delete the schedulers whose `beat` has not changed since the `seen` rows were read."""
         ...

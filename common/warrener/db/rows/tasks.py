@@ -1,7 +1,4 @@
-"""Tasks, their needs, and their attempts.
-
-The run times of tasks.
-"""
+"""Row types and queries for tasks, their dependencies, their attempts, and their average run times."""
 
 from __future__ import annotations
 
@@ -25,15 +22,16 @@ from warrener.db.rows.runs import RunExclusion
 from warrener.scheduling.retries import FailureNames, get_failure_names
 
 DependencyEdge = tuple[RunId, int, int, str | None]
-"""A run, the number of a task in it, that of one that needs this task, and the condition of the edge."""
+"""A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
 
 
 @dataclass(slots=True, eq=False)
 class TaskRow:
-    """A task in the store; `stores/tables.py` explains the columns.
+    """A stored task. `warrener.db.tables` explains the columns.
 
-    It is made with its line. `lane` is the lane of that, `limits` names its limits, `site` its own site, and
-    `profile` is the one that it had when it was last ready.
+    The constructor accepts the name of a ready queue as `lane`, and splits it into four fields. `lane` becomes the task
+    queue, `limits` the task's limits, `site` the task's own site, and `profile` the scheduling key that the task had
+    when it was last ready.
     """
 
     run: RunId
@@ -92,12 +90,15 @@ class TaskRow:
 
     @property
     def ready_queue(self) -> TaskQueue:
-        """The line in which it stands while it is ready."""
+        """The ready queue in which the task waits while it is ready."""
         return build_ready_queue_name(self.lane, self.limits, self.site, self.profile)
 
     @property
     def has_failed(self) -> bool:
-        """Whether its end fails its run, unless it is excused. That of a run which it awaits counts as its own."""
+        """Whether the task's state fails its run, unless the failure is allowed or handled.
+
+        The failure of a run that the task awaits counts as the task's own failure.
+        """
         return self.state in COUNTS_AS_FAILED or (self.cause == "awaits" and self.state is TaskState.UPSTREAM_FAILED)
 
     @property
@@ -107,7 +108,7 @@ class TaskRow:
 
     @property
     def can_resume(self) -> bool:
-        """Whether an earlier attempt did the same work, so that the next one may use its checkpoint or inner run."""
+        """Whether an earlier attempt did the same work, so that the next one may reuse its checkpoint or child run."""
         return self.attempt >= (self.first_attempt or 1)
 
     @property
@@ -116,14 +117,14 @@ class TaskRow:
 
 
 LARGE_COLUMNS = ("message", "output")
-"""The last columns of a task, which may be large: most queries leave them out."""
+"""The last columns of `TaskRow`. They can be large, so most queries omit them."""
 
 
 @dataclass(slots=True)
 class TaskChange:
-    """A task that moved, and its state and attempt before, which the store must still have.
+    """An update of a task, which applies only if the stored row still has the state `was` and `was_attempt`.
 
-    `rewritten`: its section has changed as well. `relined`: its profile has.
+    `rewritten` is true if the task spec has changed too, and `relined` is true if the scheduling key has.
     """
 
     row: TaskRow
@@ -135,7 +136,7 @@ class TaskChange:
 
 @dataclass(frozen=True, slots=True)
 class AttemptRow:
-    """An attempt that ended without ending its task: placed anew, or to be tried again."""
+    """An attempt that ended without finishing its task, because the task was requeued or will be retried."""
 
     run: RunId
     n: int
@@ -151,7 +152,7 @@ class AttemptRow:
 
 
 def list_failed_tries(row: TaskRow, attempts: Sequence[AttemptRow]) -> Sequence[FailureNames]:
-    """Return why the tries of a task have failed, since it was first ready or a person retried it."""
+    """Return the causes of a task's failed tries since it first became ready or a user last retried it."""
     failed = [
         get_failure_names(attempt.cause or "", attempt.exit_code)
         for attempt in attempts
@@ -162,7 +163,7 @@ def list_failed_tries(row: TaskRow, attempts: Sequence[AttemptRow]) -> Sequence[
 
 @dataclass(frozen=True, slots=True)
 class UsageRow:
-    """The usage of an attempt, as JSON of `warrener.messages.usage`. Few attempts have one."""
+    """An attempt's resource usage and progress, as JSON from `warrener.messages.usage`. Few attempts have a row."""
 
     run: RunId
     n: int
@@ -173,7 +174,7 @@ class UsageRow:
 
 @dataclass(frozen=True, slots=True)
 class TaskFilter:
-    """The tasks of a page. `after`: the number of a task; `since`: a change number."""
+    """Criteria for a page of tasks. `after` is a task number, and `since` is a change number."""
 
     group: str = ""
     states: Collection[TaskState] = ()
@@ -184,7 +185,7 @@ class TaskFilter:
 
 @dataclass(frozen=True, slots=True)
 class TaskStateCount:
-    """Some tasks of a run in one state: how many they are, when the first started, and when the last ended."""
+    """The number of a run's tasks in one state, with their earliest start time and their latest end time."""
 
     state: str
     number: int
@@ -194,10 +195,10 @@ class TaskStateCount:
 
 @dataclass(frozen=True, slots=True)
 class ChangeCursor:
-    """The greatest change number among the tasks of a run.
+    """A cursor for polling a run's tasks. `number` is the highest change number among them.
 
-    `era` becomes another text with changes that numbers cannot tell: items were replaced, or the run came back from a
-    backup or from the archive.
+    `era` changes after events that change numbers cannot express: map items were replaced, or the run was restored from
+    a backup or from the archive.
     """
 
     number: int
@@ -205,163 +206,164 @@ class ChangeCursor:
 
 
 class TaskQueries(Protocol):
-    """Tasks and what they need.
+    """Queries for tasks and their dependencies.
 
-    An unreadable row, such as one with an unknown state, is listed in `unreadable` with its fault. The other rows are
-    returned.
+    A row that cannot be parsed, for example because of an unknown state, is omitted from the result and recorded in
+    `unreadable` with its error.
 
-    An item is replaced once its map has another list. Its row stays, but counts, pages, folded tasks and look-ups by
-    name leave it out.
+    A map item is replaced when its map gets a new list. Its row remains, but counts, pages, collapsed lists and lookups
+    by name omit it.
     """
 
     unreadable: dict[TaskRef, str]
 
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, TaskRow]: ...
     def list_by_run(self, run: RunId, *, collapse_maps: bool = False) -> Sequence[TaskRow]:
-        """Return the tasks of a run by their numbers; `folded`: of the items of maps only those that failed."""
+        """Return a run's tasks, sorted by number. With `collapse_maps`, map items are included only if they failed."""
         ...
 
     def get_output_length(self, run: RunId, numbers: range | None = None) -> int:
-        """Return how long the outputs of a run's tasks are together, or of those with some numbers, in characters."""
+        """Return the total length in characters of the outputs of a run's tasks, or of those in `numbers`."""
         ...
 
     def list_for_display(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        """Return the first tasks of a run for people: the failed, then the running ones.
+        """Return the tasks of a run that are most relevant to a user: failed tasks first, then running ones.
 
-        Of the items of maps only those that failed are among them.
+        Map items are included only if they failed.
         """
         ...
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
-        """Return how many tasks of a run are in each state."""
+        """Return the number of a run's tasks in each state."""
         ...
 
     def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
-        """Return the counts of a run's tasks by group, in the order of their first tasks; a state may have several.
+        """Return a run's task counts by group, with the groups in the order of their first tasks.
 
-        The group "" has every task, and the items of a map are a group with its name.
+        A group's list may have several entries for the same state. The group `""` contains all tasks, and the items of
+        a map form a group with the map's name.
         """
         ...
 
     def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
-        """Return tasks by their numbers, without sections and outputs, and `after` of the next page if there is one."""
+        """Return a page of tasks without their specs and outputs, and the `after` value for the next page, if any."""
         ...
 
     def get_change_cursor(self, run: RunId) -> ChangeCursor: ...
     def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
-        """Return tasks of a run that are neither final nor being cancelled; with `numbers`, only among those."""
+        """Return a run's tasks that are neither finished nor being cancelled, optionally only those in `numbers`."""
         ...
 
     def list_started(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        """Return the first tasks of a run that are neither waiting nor final."""
+        """Return a run's first tasks that are neither waiting nor finished."""
         ...
 
     def list_ready_by_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]: ...
     def list_held(
         self, run: RunId, limit: int, full_groups: Sequence[str] = (), numbers: range | None = None
     ) -> Sequence[TaskRow]:
-        """Return tasks of a run that wait for nothing but the end of a pause, or for room in their groups.
+        """Return a run's tasks that are waiting only for a pause to end or for capacity in their groups.
 
-        Those that name a full group may be left out.
+        Tasks that belong to one of the `full_groups` may be omitted.
         """
         ...
 
     def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
-        """Return items of a map that are neither final nor being cancelled."""
+        """Return a map's items that are neither finished nor being cancelled."""
         ...
 
     def list_numbers(self, run: RunId) -> Collection[int]:
-        """Return the numbers of a run's tasks in the store."""
+        """Return the numbers of all stored tasks of a run."""
         ...
 
     def filter_runs_with_success(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
-        """Return those of the runs that have a succeeded task of one of these kinds."""
+        """Return those of the runs in which a task of one of these kinds has succeeded."""
         ...
 
     def list_run_ready_queues(self, run: RunId) -> set[TaskQueue]:
-        """Return the lines of all tasks of a run."""
+        """Return the ready queues of all tasks of a run."""
         ...
 
     def find_affinity_worker(self, run: RunId) -> WorkerName | None:
-        """Return the worker of a succeeded task of a run that says `together`, and names no others in it."""
+        """Return the worker of a succeeded task in the run that has a `together` rule without `with`, if any."""
         ...
 
     def get_numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
-        """Return the numbers of those tasks of a run that have one of these names."""
+        """Return the task number for each of these names that exists in the run."""
         ...
 
     def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
-        """Return (upstream, n, condition) for each need."""
+        """Return `(upstream, n, condition)` for each dependency in a run."""
         ...
 
     def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, str | None]]:
-        """Return (upstream, condition) for each need of a task."""
+        """Return `(upstream, condition)` for each dependency of a task."""
         ...
 
     def list_upstream_names(self, ref: TaskRef) -> Sequence[str]:
-        """Return the names of the tasks that a task needs, by their numbers."""
+        """Return the names of a task's dependencies, sorted by task number."""
         ...
 
     def list_successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:
-        """Return every successor of these tasks, with the number of the task that it needs, and the condition."""
+        """Return `(upstream number, condition, downstream task)` for every dependency on one of these tasks."""
         ...
 
     def get_results(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[TaskState, str | None]]:
-        """Return the states and outputs of tasks."""
+        """Return the state and the output of each of these tasks."""
         ...
 
     def list_in_flight(self, shards: Collection[int]) -> Sequence[TaskRow]: ...
     def list_by_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
-        """Return the tasks in flight at some workers, without their sections."""
+        """Return the in-flight tasks on these workers, without their specs."""
         ...
 
     def list_ready(self, shards: Collection[int], ready_queue: TaskQueue, limit: int) -> Sequence[TaskRow]:
-        """Return the first ready tasks of a lane, in their order."""
+        """Return the first tasks of a ready queue, in dispatch order."""
         ...
 
     def list_ahead_of(
         self, row: TaskRow, ready_queues: Collection[TaskQueue], limit: int
     ) -> Sequence[tuple[RunId, str]]:
-        """Return the runs and names of the ready tasks that go before a task, in their order.
+        """Return the run ID and name of each ready task that is ahead of the given task, in dispatch order.
 
         Args:
             row: A ready task.
-            lines: The lines to search, in all shards.
-            limit: The maximum number of tasks. If there are more, the result is any part of them.
+            ready_queues: The ready queues to search, in all shards.
+            limit: The maximum number of tasks. If there are more, an arbitrary subset is returned.
         """
         ...
 
     def list_ready_queues(self, shards: Collection[int]) -> Sequence[TaskQueue]: ...
     def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[TaskQueue]:
-        """Lift ready tasks by one level if their age deserves it, the longest overdue first; return their lanes.
+        """Promote ready tasks that have waited long enough by one level, and return their ready queues.
 
-        The change is written at once, and needs no epoch: the level follows from the row's age, whichever program
-        writes it.
+        The most overdue tasks are promoted first. The update is executed immediately and needs no epoch check, because
+        the level depends only on the row's age and not on which process writes it.
         """
         ...
 
     def list_due(
         self, shards: Collection[int], now: datetime, limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[TaskRow]:
-        """Return tasks whose `due_at` has come, earliest first."""
+        """Return the tasks whose `due_at` has passed, earliest first."""
         ...
 
     def correct_clock_skew(self, shards: Collection[int], skew: timedelta, now: datetime) -> int:
-        """Correct the due times of an owner whose clock was ahead; return how many.
+        """Correct the due times written by a leader whose clock was ahead, and return the number of changed tasks.
 
-        Otherwise graces and retries would end late.
+        Without this correction, start timeouts and retry delays would expire late.
         """
         ...
 
     def list_attempts(self, ref: TaskRef) -> Sequence[AttemptRow]: ...
     def list_usage(self, refs: Collection[TaskRef]) -> Sequence[UsageRow]:
-        """Return what is known of the attempts of these tasks, by run, task and attempt."""
+        """Return the recorded usage and progress of these tasks' attempts, sorted by run, task and attempt."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class RunTimeRow:
-    """The run time of a task of a workflow, as known at the time `at`."""
+    """The average run time of a workflow's task, as of the time `at`."""
 
     workflow: str
     task: str
@@ -370,20 +372,23 @@ class RunTimeRow:
 
 
 class RunTimeQueries(Protocol):
-    """The run times of tasks. They are hints: the last writer wins, and only the order of tasks depends on them."""
+    """Queries for the average run times of tasks.
+
+    The averages only affect the order in which tasks start, so concurrent writers may simply overwrite each other.
+    """
 
     def get_means(self, workflow: str, limit: int) -> dict[str, float]:
-        """Return the means of a workflow's tasks in seconds, by the tasks' names; the latest if there are more."""
+        """Return the average run times of a workflow's tasks in seconds, by name, for the `limit` latest entries."""
         ...
 
     def get_means_by_workflow(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
-        """Return the means of each of some workflows; of none if they have more than `limit` together."""
+        """Return the average run times for several workflows, or nothing if there are more than `limit` in total."""
         ...
 
     def save(self, rows: Sequence[RunTimeRow]) -> None:
-        """Write means, new or instead of older ones; each task at most once."""
+        """Insert or replace average run times. Each task may appear at most once in `rows`."""
         ...
 
     def purge(self, before: datetime, limit: int) -> int:
-        """Drop run times that are older than this; return how many."""
+        """Delete up to `limit` run times that are older than `before`, and return their number."""
         ...

@@ -956,7 +956,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
 
     if op.get_bind().dialect.name == "postgresql":
-        # Owned by the column, so that a restore drops the sequence together with its table.
+        # The column owns the sequence, so that a restore drops the sequence together with the table.
         op.execute("CREATE SEQUENCE changes OWNED BY tasks.changed")
         _tune_autovacuum()
 
