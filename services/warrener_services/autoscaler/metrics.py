@@ -1,4 +1,4 @@
-"""Schedulers and workers, as a pool sees them."""
+"""Derive each pool's metrics from the schedulers' demand reports and the workers' heartbeats."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ HEARTBEAT_TTL_S = HEARTBEAT_TTL.total_seconds()
 
 MAX_SCHEDULERS = 100
 MAX_WORKERS = 5_000
-"""The most senders that are remembered: any program that may write to the broker can invent some."""
+"""The maximum numbers of senders to track. Any client that may publish to the broker could invent new ones."""
 
 
 class _HeartbeatRecord(NamedTuple):
-    """A heartbeat without its lists."""
+    """A heartbeat summary, with its arrival time and the number of attempts that the worker holds."""
 
     at_s: float
     heartbeat: Heartbeat
@@ -28,7 +28,7 @@ class _HeartbeatRecord(NamedTuple):
 
 
 class DemandTracker:
-    """The last message of every scheduler and every worker."""
+    """Tracks the latest message from every scheduler and every worker."""
 
     def __init__(self, started_s: float) -> None:
         self._started_s = started_s
@@ -48,7 +48,7 @@ class DemandTracker:
             )
 
     def expire(self, now_s: float) -> None:
-        """Forget senders that have been silent for long."""
+        """Drop the schedulers and workers whose latest message has expired."""
         self._demands = {name: entry for name, entry in self._demands.items() if now_s - entry[0] < DEMAND_TTL_S}
         self._heartbeats = {
             name: entry for name, entry in self._heartbeats.items() if now_s - entry.at_s < HEARTBEAT_TTL_S
@@ -57,7 +57,7 @@ class DemandTracker:
     def get_pool_metrics(
         self, task_queues: Sequence[str], site: str, members: PoolMembers, now_s: float
     ) -> PoolMetrics:
-        """Return the lanes of a pool that serves them at a site."""
+        """Return the metrics of a pool that serves these task queues at this site."""
         self.expire(now_s)
         if not self._demands:
             last_demand_s = self._last_demand_s if self._last_demand_s is not None else self._started_s
@@ -91,7 +91,7 @@ class DemandTracker:
     _last_demand_s: float | None = None
 
     def get_member_load(self, members: PoolMembers) -> dict[str, int]:
-        """Return how many attempts each member holds."""
+        """Return the number of attempts that each member holds."""
         load: Counter[str] = Counter()
         for _, heartbeat, held in self._heartbeats.values():
             if (member := members.find_member(heartbeat)) is not None:
@@ -106,17 +106,17 @@ class DemandTracker:
 
 
 def _count_usable_slots(heartbeat: Heartbeat) -> int:
-    """Return how many slots a worker may fill; a drained one has none."""
+    """Return the number of slots that a worker may use, which is zero for a drained worker."""
     return heartbeat.slots if heartbeat.limit is None else min(heartbeat.slots, heartbeat.limit)
 
 
 def _count_queued_at_site(demand: QueueDemand, site: str) -> int:
-    """Return how many queued slots may run at this site."""
+    """Return the queued work, in slots, that is allowed to run at this site."""
     return max(0, demand.queued - demand.count_pinned_to_other_sites(site))
 
 
 def _compute_mean_duration_s(demands: Sequence[QueueDemand]) -> float:
-    """Return how long tasks run, weighed by the amount of each lane; 0 if it is unknown for any of them."""
+    """Return the mean task duration, weighted by the work in each task queue, or 0 if any queue's mean is unknown."""
     work = [(demand.in_flight + demand.queued, demand.mean_s) for demand in demands if demand.in_flight + demand.queued]
     if not work or any(not mean_s for _, mean_s in work):
         return 0.0

@@ -1,8 +1,8 @@
-"""How many workers a pool should have: a pure rule.
+"""Compute how many workers a pool should have. This module does no I/O.
 
-The pool grows as soon as the backlog would not drain in time. It shrinks only when fewer workers have been enough for a
-while, and would still have room for the tasks of that time. The first reacts to a burst at once, the second keeps a
-constant load from making workers come and go.
+A pool scales up as soon as its backlog would not be cleared in time, so that it reacts to bursts immediately. It scales
+down only after fewer workers have been enough for a while, and only if the smaller pool would have had spare capacity
+during that time. This keeps a constant load from repeatedly starting and stopping workers.
 """
 
 from __future__ import annotations
@@ -11,50 +11,50 @@ import math
 from dataclasses import dataclass, replace
 
 MAX_UTILIZATION = 0.8
-"""How much of the smaller pool may be busy after a shrink: a full pool does not shrink."""
+"""The maximum fraction of slots that may be busy after scaling down. A fully used pool therefore never shrinks."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScalingPolicy:
-    """The rule of a pool. Times in seconds."""
+    """The scaling parameters of a pool. Times are in seconds."""
 
     minimum: int
     maximum: int
     slots: int
-    """The slots of one worker."""
+    """The number of slots per worker."""
     drain_within_s: float
-    """The time within which the backlog should be gone."""
+    """The target time for clearing the backlog."""
     max_wait_s: float | None = None
-    """If the oldest ready task has waited longer, there is one worker more."""
+    """If the oldest ready task has waited longer than this, one more worker is started."""
     up_after_s: float = 5.0
-    """How long after growing the pool may grow again."""
+    """The cooldown between scale-ups."""
     down_after_s: float = 60.0
-    """Shrink only after fewer workers have sufficed for this long, and this long after the last change."""
+    """Scale down only if, for this long, fewer workers were enough and the pool's size did not change."""
 
 
 @dataclass(frozen=True, slots=True)
 class PoolMetrics:
-    """The lanes of a pool, in slots."""
+    """The load on a pool's task queues. Amounts of work are measured in slots."""
 
     queued: int = 0
-    """Ready tasks that could start in this pool."""
+    """The ready tasks that could start in this pool."""
     in_flight: int = 0
-    """Tasks that are ordered or running, on all workers but the leaving ones."""
+    """The tasks that are dispatched or running on any worker, except on the pool's draining workers."""
     other_slots: int = 0
-    """The slots of workers outside this pool."""
+    """The capacity of the workers outside this pool."""
     busy: int = 0
-    """How many of the pool's own slots are busy."""
+    """The number of the pool's own slots that are in use."""
     mean_s: float = 0.0
-    """How long tasks run on average; 0 if unknown."""
+    """The mean task duration, or 0 if it is unknown."""
     oldest_s: float = 0.0
-    """How long the oldest ready task has waited."""
+    """The waiting time of the oldest ready task."""
     silent_s: float | None = None
-    """How long no scheduler was heard, if that is too long for a decision."""
+    """The time since the last scheduler report if it is too old for a decision, otherwise `None`."""
 
 
 @dataclass(frozen=True, slots=True)
 class DemandSample:
-    """The wanted number of workers at some time, with the busy slots."""
+    """The desired number of workers and the number of busy slots at one point in time."""
 
     at_s: float
     desired: int
@@ -63,7 +63,10 @@ class DemandSample:
 
 @dataclass(frozen=True, slots=True)
 class ScalingHistory:
-    """The memory of a pool. A new one is empty, so the pool shrinks no sooner than after `down_after_s`."""
+    """The recent samples and scaling actions of a pool.
+
+    A new history is empty, so the pool does not scale down until `down_after_s` has passed.
+    """
 
     started_s: float
     samples: tuple[DemandSample, ...] = ()
@@ -73,7 +76,7 @@ class ScalingHistory:
 
 @dataclass(frozen=True, slots=True)
 class ScalingDecision:
-    """How many workers there should be now; `wished`: the number without cool-downs."""
+    """A scaling decision. `count` is the number of workers to have now, and `desired` is that without cooldowns."""
 
     count: int
     desired: int
@@ -81,7 +84,7 @@ class ScalingDecision:
 
 
 def compute_desired_count(policy: ScalingPolicy, metrics: PoolMetrics, running: int) -> tuple[int, str]:
-    """Return the number of workers for the work of this moment, within the bounds, and the reason."""
+    """Return the number of workers needed for the current load, within the pool's bounds, and an explanation."""
     work = metrics.queued + metrics.in_flight
     slots = _compute_needed_slots(policy, metrics, work)
     workers = math.ceil(max(0, slots - metrics.other_slots) / policy.slots)
@@ -99,16 +102,15 @@ def compute_desired_count(policy: ScalingPolicy, metrics: PoolMetrics, running: 
 def decide_scaling(
     policy: ScalingPolicy, metrics: PoolMetrics, running: int, history: ScalingHistory, now_s: float
 ) -> tuple[ScalingDecision, ScalingHistory]:
-    """Return the wanted number of workers, within the bounds, and the new memory of the pool.
+    """Decide how many workers the pool should have, and return the decision with the updated history.
 
-    After carrying the decision out, note that by `acted`.
+    After carrying out the decision, the caller must call `record_scaling`.
     """
     if metrics.silent_s is not None:
         count = min(max(running, policy.minimum), policy.maximum)
         reason = f"no scheduler was heard for {_format_seconds(metrics.silent_s)}: it stays as it is"
-        return ScalingDecision(count, count, reason), replace(
-            history, started_s=now_s, samples=()
-        )  # the earlier need is unknown
+        # The demand during the gap is unknown, so the history starts over.
+        return ScalingDecision(count, count, reason), replace(history, started_s=now_s, samples=())
     desired, reason = compute_desired_count(policy, metrics, running)
     since_s = now_s - policy.down_after_s
     samples = tuple(sample for sample in history.samples if sample.at_s > since_s)
@@ -124,13 +126,14 @@ def decide_scaling(
 
 
 def record_scaling(history: ScalingHistory, running: int, count: int, now_s: float) -> ScalingHistory:
-    """Remember that the pool was changed from `running` to `count`."""
+    """Return the history with a record that the pool was scaled from `running` to `count` workers."""
     return replace(history, changed_s=now_s, scaled_up_s=now_s if count > running else history.scaled_up_s)
 
 
 def _compute_needed_slots(policy: ScalingPolicy, metrics: PoolMetrics, work: int) -> int:
-    """Return how many slots the lanes need to drain their work in time: never more than there is work."""
-    mean_s = metrics.mean_s or policy.drain_within_s  # a task of unknown length takes as long as it may
+    """Return the number of slots needed to finish the work in time, which is never more than the work can use."""
+    # If the duration is unknown, assume that a task takes the whole target time.
+    mean_s = metrics.mean_s or policy.drain_within_s
     return min(work, max(math.ceil(work * mean_s / policy.drain_within_s), min(work, 1)))
 
 
@@ -203,4 +206,4 @@ def _get_plural_suffix(number: int) -> str:
 
 
 def _format_seconds(seconds: float) -> str:
-    return f"{seconds:.1f} s" if seconds < 9.95 else f"{seconds:.0f} s"  # noqa: PLR2004 - one digit is enough for these
+    return f"{seconds:.1f} s" if seconds < 9.95 else f"{seconds:.0f} s"  # noqa: PLR2004 - show one decimal below 10 s

@@ -1,10 +1,12 @@
-"""A loop for each pool: look, decide, act if it is our turn, and log the action with its reason.
+"""The autoscaler's control loop and leader election.
 
-The turn for a pool: of several elastic programs with a rule for the same pool, one acts.
+For each pool, a loop lists the members, makes a scaling decision and, if this process is the pool's leader, carries out
+the decision and logs it with its reason.
 
-Each tries to have an exclusive queue of the pool's name, which the broker gives to one connection at a time, and
-removes with it. A program notices the loss of its connection late. So it sends its reports on the pool to itself
-through that queue, and acts only while they come back.
+If several autoscalers are configured for the same pool, only the leader acts. Each autoscaler tries to declare an
+exclusive queue named after the pool. The broker grants that queue to one connection at a time, and deletes it when the
+connection closes. A process may notice a lost connection late, so it also sends its status reports to itself through
+that queue, and acts only while they keep arriving.
 """
 
 from __future__ import annotations
@@ -36,13 +38,13 @@ from warrener_services.autoscaler.metrics import DemandTracker
 from warrener_services.autoscaler.policy import ScalingDecision, ScalingHistory, decide_scaling, record_scaling
 
 LEADERSHIP_TTL_S = 5.0
-"""How long a report that came back counts."""
+"""How long a process remains the leader after receiving one of its own status reports."""
 
 log = structlog.get_logger(__name__)
 
 
 class PoolLeaderLock:
-    """The turn for one pool. `who` must be new for every process."""
+    """The leader lock for one pool. `instance_name` must be unique to each process."""
 
     def __init__(
         self, lock_name: str, instance_name: str, broker: Broker, now_s: Callable[[], float], rng: Random
@@ -57,15 +59,15 @@ class PoolLeaderLock:
         self._confirmed_s = float("-inf")
         self._last_status = ""
         self.subscribed = asyncio.Event()
-        """Set while reports make sense: the queue is ours, or was a moment ago."""
+        """Set while this process holds the queue, as far as it knows. Status reports are sent only then."""
 
     @property
     def is_leader(self) -> bool:
-        """Tell whether this program may act now."""
+        """Whether this process may currently scale the pool."""
         return self._now_s() - self._confirmed_s < LEADERSHIP_TTL_S
 
     async def hold(self) -> None:
-        """Try to have the turn, for ever."""
+        """Keep trying to acquire and hold the lock until cancelled."""
         queue = get_control_queue(f"elastic.{self._lock_name}", "elastic")
 
         async def on_subscribed() -> None:
@@ -100,13 +102,13 @@ class PoolLeaderLock:
 _PREFETCH = 500
 _REPORT_INTERVAL_S, _REPORT_TIMEOUT_S = 1.0, 5.0
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 5.0, 60.0
-"""How long a pool rests after trouble."""
+"""The initial and maximum backoff after a pool error."""
 _HEALTHY_AFTER_S = 30.0
-"""How long a pool must be free of trouble: workers that die at their start look well in between, too."""
+"""How long a pool must be free of errors to count as healthy. Workers that crash at startup briefly look healthy."""
 
 
 class AutoscalerService:
-    """Keeps the pools of some rules as large as their work requires. `who` must be new for every process."""
+    """Scales the configured pools to match their load. `instance_name` must be unique to each process."""
 
     def __init__(
         self,
@@ -138,7 +140,7 @@ class AutoscalerService:
         return self._clock.uptime_s()
 
     async def run(self) -> None:
-        """Run until cancelled; started workers go on."""
+        """Run until cancelled. Workers that were started keep running afterwards."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(run_with_restarts("hearing schedulers and workers", self._consume_updates))
             for controller in self._pools:
@@ -162,13 +164,13 @@ class AutoscalerService:
                 pass
 
     async def _report_forever(self, controller: _PoolController) -> None:
-        """Report the state of a pool every second, however slowly it is checked: the turn needs it."""
+        """Send the pool's status every second, regardless of the evaluation interval, to renew the leader lock."""
         while True:
             await self._send_report(controller)
             await asyncio.sleep(_REPORT_INTERVAL_S)
 
     async def _send_report(self, controller: _PoolController) -> None:
-        """Send the report about a pool through the queue that only one program has, and alert admins to trouble."""
+        """Publish the pool's status, which also reaches the leader lock's queue, and send any pending alert."""
         if not controller.leader_lock.subscribed.is_set():
             return
         report = controller.build_report(self._instance_name)
@@ -182,7 +184,7 @@ class AutoscalerService:
             log.debug("could not send the report on a pool", pool=controller.name, reason=str(error))
 
     async def _consume_updates(self) -> None:
-        """Hear schedulers and workers, for ever."""
+        """Consume scheduler demand reports and worker heartbeats until cancelled."""
 
         async def handle_batch(deliveries: Sequence[Delivery]) -> None:
             for body in decode_deliveries(deliveries, Heartbeat, SchedulerDemand):
@@ -214,7 +216,7 @@ class AutoscalerService:
 
 
 class _PoolController:
-    """One pool: its known state, and its last action."""
+    """Scales one pool, and tracks its current state and its last action."""
 
     def __init__(
         self,
@@ -243,7 +245,7 @@ class _PoolController:
         self._failures = 0
 
     async def reconcile(self, now_s: float) -> None:
-        """Look, decide, and act if it is our turn; rest after trouble."""
+        """List the members, make a scaling decision, and apply it if this process is the leader. Back off on errors."""
         if now_s < self._backoff_until_s:
             return
         try:
@@ -281,7 +283,7 @@ class _PoolController:
         self._error = error
 
     def get_pending_alert(self) -> Alert | None:
-        """Return the alerts that admins have not got yet."""
+        """Return the alert or resolution that has not been sent to the administrators yet, if there is one."""
         if bool(self._error) == self._has_open_alert:
             return None
         text = self._error or f"the workers of the pool {self.name} can be started and stopped again"
@@ -298,7 +300,7 @@ class _PoolController:
         self._has_open_alert = not alert.resolved
 
     def build_report(self, instance_name: str) -> AutoscalerStatus:
-        """Return the report of the pool."""
+        """Build the pool's status report."""
         return AutoscalerStatus(
             who=instance_name,
             host=self._host,

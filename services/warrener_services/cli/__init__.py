@@ -1,1 +1,1 @@
-"""The program `cli`."""
+"""The `warrener` command-line interface."""

@@ -1,7 +1,7 @@
-"""The command `warrener`.
+"""The entry point of the `warrener` command.
 
-The modules of the commands import no heavy module at their top. Each command imports its modules when it runs, so that
-`warrener --help` answers at once.
+Command modules must not import heavy modules at the top level. Each command imports what it needs when it runs, so that
+`warrener --help` responds quickly.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ _EPILOG = """\
 
 
 class _RootCommandGroup(TyperGroup):
-    """The commands. An invalid value is explained in our own words: typer would pass on those of pydantic."""
+    """The root command group. It replaces the pydantic error messages that Typer would show with Warrener's own."""
 
     def invoke(self, ctx: Any) -> Any:
         try:
@@ -93,7 +93,7 @@ app = typer.Typer(
 )
 
 
-def _print_version(requested: bool) -> None:  # noqa: FBT001 - typer's callback
+def _print_version(requested: bool) -> None:  # noqa: FBT001 - Typer passes the value positionally
     if requested:
         from importlib.metadata import version
 
@@ -122,10 +122,11 @@ for _part in (
 
 
 def main() -> None:
-    """Run a command; every deliberate error is one line on stderr and an exit code."""
+    """Run a command. Expected errors are printed to stderr without a traceback, and set the exit code."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            # The reader of a pipe wants to see each line at once; a path may have bytes that are no text.
+            # Flush every line, so that the reader of a pipe sees it immediately. Escape the bytes in paths that are not
+            # valid text.
             stream.reconfigure(line_buffering=True, errors="backslashreplace")
     try:
         app()
@@ -135,7 +136,7 @@ def main() -> None:
     except OSError as error:
         if error.errno != errno.ENOSPC:
             raise
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # the rest of the buffer goes nowhere
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Discard the output that is still buffered.
         sys.exit(f"warrener: the output cannot be written: {error.strerror}")
 
 

@@ -1,4 +1,4 @@
-"""Applying a file of admins, and showing what it changes."""
+"""Apply a configuration file that administrators manage, and show what it changes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from warrener_services.cli.formatting.terminal import print_json, print_line
 def apply_admin_file(
     desired: Mapping[str, Json], current: AdminFileView, apply: Callable[..., AdminFileView] | None, *, as_json: bool
 ) -> None:
-    """Let a checked file follow the present one; without `apply`, only show what would change."""
+    """Replace the current file with a validated one and print the changes. If `apply` is `None`, only print them."""
     lines = diff_configs(current.file, desired)
     if lines and apply is not None:
         current = apply(desired, after=current.version)

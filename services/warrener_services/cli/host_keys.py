@@ -1,4 +1,4 @@
-"""`warrener targets trust`: a person compares the key of an SSH host before any worker logs in there."""
+"""Implement `warrener targets trust`, with which a user verifies an SSH host key before any worker logs in."""
 
 from __future__ import annotations
 
@@ -21,7 +21,12 @@ _MAX_PORT = 65_535
 
 
 def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, as_json: bool = False) -> None:
-    """Pin the key of a host if it has this fingerprint, or if the person says so. Raises Refused and Unavailable."""
+    """Pin a host's key if it matches `fingerprint` or, without a fingerprint, if the user confirms it.
+
+    Raises:
+        InvalidRequestError: If the key does not match, or cannot be confirmed or saved.
+        UnavailableError: If the host is unreachable.
+    """
     offered = asyncio.run(fetch_host_key(settings.ssh_dir, _resolve_host(settings, name)))
     known_hosts, is_new = settings.ssh_dir / "known_hosts", offered.fingerprint not in offered.pinned
     print_stderr(f"{offered.name} shows the key {offered.fingerprint} ({offered.key.split()[0]}).")

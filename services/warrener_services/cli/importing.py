@@ -1,8 +1,7 @@
-"""`warrener import` of workflows of other systems: their verdicts, and what was made of them.
+"""Implement `warrener import`, which converts workflows from other systems.
 
-`warrener import` of a DAG: its workflow, and its rescue files.
-
-`warrener import` of an execution in WfFormat: its replay.
+Oozie workflows and DAGMan DAGs (with their rescue files) are converted with a report on each source line. An execution
+recorded in WfFormat is converted into a workflow that replays it.
 """
 
 from __future__ import annotations
@@ -34,12 +33,12 @@ _SINGULAR_NOUNS = {
     "coordinators": "coordinator", "inputs": "input", "outputs": "output",
     "nodes": "node", "actions": "action", "transitions": "transition", "edges": "edge", "retries": "retry",
 }  # fmt: skip
-"""The words for what is counted, each with that for one."""
+"""The things that an import counts, mapped from plural to singular."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkflowImportReport:
-    """A workflow of another system that was read, with what this version can say of it."""
+    """A workflow imported from another system, with a report on how completely each line was converted."""
 
     file: str
     imported: ImportResult
@@ -49,18 +48,18 @@ class WorkflowImportReport:
         return self.imported.definition
 
     def list_lossy_lines(self, *results: ImportStatus) -> list[LineResult]:
-        """Return the verdicts of lines that were not carried over whole."""
+        """Return the source lines with the given statuses, by default those that were not fully converted."""
         return [verdict for verdict in self.imported.report if verdict.status in (results or _LOSSY_RESULTS)]
 
     def format_header_comments(self) -> str:
-        """Return the verdicts of what is lost as comments at the top of the workflow."""
+        """Return YAML comments for the top of the workflow file, listing the lines that were not fully converted."""
         lost = self.list_lossy_lines()
         more = [f"… and {len(lost) - _MAX_HEADER_COMMENTS} more lines"] if len(lost) > _MAX_HEADER_COMMENTS else []
         lines = [f"Made of {Path(self.file).name}. Not carried over whole:"] if lost else []
         return "".join(f"# {line}\n" for line in (*lines, *map(str, lost[:_MAX_HEADER_COMMENTS]), *more))
 
     def print_summary(self, output: Path | None) -> None:
-        """Say what was written, and what is lost."""
+        """Print what was written, and how many lines were not fully converted."""
         from warrener_services.cli.formatting.terminal import print_line, print_stderr
 
         if output is not None:
@@ -70,7 +69,7 @@ class WorkflowImportReport:
             print_stderr(f"{lines} not carried over whole: warrener import {self.file} --check")
 
     def print_report(self, *, as_json: bool) -> int:
-        """Show the verdict of each line; return the exit code, which is 1 if something is lost."""
+        """Print the result for each source line. Return the exit code, which is 1 if any line is unsupported."""
         from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
         if as_json:
@@ -92,7 +91,7 @@ class WorkflowImportReport:
         return ", ".join([*parts, f"{counts['done']} done"] if counts.get("done") else parts)
 
     def to_json(self) -> dict[str, Json]:
-        """Return the counts and the verdict of each line."""
+        """Return the counts and the result for each source line."""
         verdicts = [
             {
                 "file": verdict.line.file, "line": verdict.line.number, "says": verdict.excerpt,
@@ -103,7 +102,7 @@ class WorkflowImportReport:
         return {**self.imported.counts, "verdicts": verdicts}
 
     def require_lossless(self) -> None:
-        """Raise Refused if a run of this workflow would do something else than the original."""
+        """Raise `InvalidRequestError` if submitting this workflow would behave differently from the original."""
         if "schedule" in self.definition:
             raise InvalidRequestError(
                 f"{self.file} starts runs by the clock: write it with --output, then `warrener deploy` that"
@@ -117,7 +116,11 @@ class WorkflowImportReport:
 def import_oozie_file(
     file: str, directory: Path | None, name: str | None, properties: list[str], config: Path | None
 ) -> WorkflowImportReport:
-    """Read a file of Oozie and all that it runs below the folder; raises InvalidWorkflow."""
+    """Import an Oozie file and the files that it references, which must be inside the directory.
+
+    Raises:
+        InvalidWorkflowError: If the files cannot be imported.
+    """
     root = directory or Path(file).parent
     if any("=" not in pair for pair in properties):
         raise InvalidRequestError("--property: write NAME=VALUE")
@@ -134,13 +137,17 @@ def import_oozie_file(
 
 @dataclass(frozen=True, slots=True)
 class DagImportReport(WorkflowImportReport):
-    """A DAG that was read."""
+    """The report for an imported DAGMan DAG."""
 
     imported: DagImportResult
 
 
 def import_dag_file(file: str, directory: Path | None, rescue: Path | None, name: str | None) -> DagImportReport:
-    """Read a DAG and all that it names below the folder; raises InvalidWorkflow."""
+    """Import a DAG and the files that it references, which must be inside the directory.
+
+    Raises:
+        InvalidWorkflowError: If the files cannot be imported.
+    """
     root = directory or Path(file).parent
     inner = None if rescue is None else os.path.relpath(rescue, root)
     imported = import_dag(
@@ -150,7 +157,7 @@ def import_dag_file(file: str, directory: Path | None, rescue: Path | None, name
 
 
 def build_dagman_rescue_file(dag: DagImportReport, run: str) -> str:
-    """Write a rescue file for DAGMan: it goes on where a run of this DAG ended."""
+    """Return a rescue file with which DAGMan can continue from where a Warrener run of this DAG ended."""
     from warrener.client.sync_client import Client
     from warrener.core.task_states import TaskState
 
@@ -173,7 +180,7 @@ def build_dagman_rescue_file(dag: DagImportReport, run: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ReplayImportReport:
-    """The workflow of a replay; its tasks take `work_s` seconds together."""
+    """A workflow that replays a recorded execution. `work_s` is the total duration of its tasks."""
 
     definition: dict[str, Json]
     work_s: float
@@ -183,7 +190,7 @@ class ReplayImportReport:
         return ""
 
     def print_summary(self, output: Path | None) -> None:
-        """Say which file was written, and what its workflow needs."""
+        """Print which file was written, and which worker is needed to run it."""
         from warrener_services.cli.formatting.terminal import print_line, print_stderr
 
         if output is None:
@@ -195,8 +202,8 @@ class ReplayImportReport:
 
 
 def import_execution_file(file: str, time_scale: float, *, real: bool, name: str | None) -> ReplayImportReport:
-    """Read an execution and make its replay; raises Refused."""
-    if not 0 < time_scale <= 1e9:  # noqa: PLR2004 - a billion times longer is a typing error
+    """Read a WfFormat execution and build its replay workflow. Raise `InvalidRequestError` on invalid input."""
+    if not 0 < time_scale <= 1e9:  # noqa: PLR2004 - a larger factor must be a typo
         raise InvalidRequestError(f"--time-scale {time_scale:g}: run times are multiplied by it; give a number above 0")
     execution = _read_execution_source(file)
     workflow = build_replay_workflow(execution, time_scale=time_scale, real=real, name=name)

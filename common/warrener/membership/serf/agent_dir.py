@@ -95,7 +95,7 @@ class AgentDirectory:
         _write(self.path / "url", url)
 
     def delete_url(self) -> None:
-        """Delete the URL of an agent that has exited. Another process could reuse its port and would receive the key."""
+        """Delete the URL of an exited agent, because another process could reuse the port and receive the key."""
         with contextlib.suppress(OSError):
             (self.path / "url").unlink()
 

@@ -1,1 +1,4 @@
-"""`warrener doctor`: a module for each examined thing. Looking is apart from judging, which is pure."""
+"""The checks of `warrener doctor`.
+
+The `check_…` functions gather facts, and the `evaluate_…` functions turn those facts into findings without I/O.
+"""

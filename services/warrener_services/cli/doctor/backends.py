@@ -1,6 +1,7 @@
-"""The broker: whether programs can reach and use it, a message goes round, and its queues have readers.
+"""Check the message broker and the database.
 
-The store: whether programs can reach it, and it has this version and keeps its promises.
+The broker must be reachable and usable, deliver a test message, and have consumers on its queues. The database must be
+reachable, have a known schema revision, and be configured for durability.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from warrener_services.cli.doctor.findings import Finding, fault, ok, skipped, w
 
 _BROKER_SUBJECT = "broker"
 _TESTED_VERSIONS = ((3, 10), (4, 3))
-"""The range of RabbitMQ's versions that are known."""
+"""The oldest and newest RabbitMQ versions that have been tested."""
 _SLOW_ROUND_TRIP_S = 0.5
 _HEARTBEAT_RANGE_S = (1, 30)
 _QUEUES = (
@@ -30,7 +31,7 @@ _QUEUES = (
 
 
 async def check_broker(settings: Settings) -> list[Finding]:
-    """Look at the broker of the settings."""
+    """Check the configured broker."""
     if settings.broker.startswith("memory:"):
         where = (
             "gossip has not told where it is" if settings.join else "`warrener up` has its broker in its own process"
@@ -44,13 +45,16 @@ async def check_broker(settings: Settings) -> list[Finding]:
 
 
 def _list_queue_owners(settings: Settings) -> list[str]:
-    """Return the possible owners of a queue here: workers by their names, elastic by its own, others by any."""
+    """Return the names under which this host's broker user may be allowed to create a queue.
+
+    A worker may use only its own name and the autoscaler only `elastic`. Other services may use any name.
+    """
     workers = [get_worker_name(settings, kind) for kind in TaskKind if kind is not TaskKind.CALL]
     return [*dict.fromkeys(workers), "elastic"]
 
 
 def evaluate_broker_nodes(nodes: Sequence[BrokerDiagnostics | BrokerUnavailableError]) -> Iterator[Finding]:
-    """Return the findings about a broker of one node or several; one good node is enough for programs."""
+    """Yield the findings for all broker nodes. An unavailable node is only a warning if another node works."""
     diagnostics = next((node for node in nodes if isinstance(node, BrokerDiagnostics)), None)
     for node in nodes:
         if isinstance(node, BrokerUnavailableError) and diagnostics:
@@ -64,7 +68,7 @@ def evaluate_broker_nodes(nodes: Sequence[BrokerDiagnostics | BrokerUnavailableE
 
 
 def evaluate_broker(diagnostics: BrokerDiagnostics) -> Iterator[Finding]:
-    """Return the findings about a broker that accepts our login."""
+    """Yield the findings for a broker node that accepted the credentials."""
     label = f"{diagnostics.product} {diagnostics.version} at {diagnostics.address}"
     if diagnostics.alarm:
         yield fault(_BROKER_SUBJECT, diagnostics.alarm, "free memory or disk on its host, or raise its watermarks")
@@ -161,11 +165,11 @@ _STORE_SUBJECT = "store"
 _MIN_POSTGRESQL_VERSION = 14
 _MAX_CLOCK_SKEW_S = 2.0
 _UNSAFE_SETTINGS = {"fsync": ("off",), "synchronous_commit": ("off",), "full_page_writes": ("off",)}
-"""Settings of PostgreSQL under which it confirms changes that are not on the disk."""
+"""PostgreSQL settings with which it can acknowledge commits that are not safely on disk."""
 
 
 async def check_store(settings: Settings) -> list[Finding]:
-    """Look at the store of the settings."""
+    """Check the configured database."""
     if not settings.store and (settings.join or not settings.broker.startswith("memory:")):
         return [skipped(_STORE_SUBJECT, "WARRENER_STORE is not set; schedulers and gateways need it, workers do not")]
     try:
@@ -187,7 +191,7 @@ async def check_store(settings: Settings) -> list[Finding]:
 
 
 def evaluate_store(diagnostics: StoreDiagnostics) -> Iterator[Finding]:
-    """Return the findings about a database that accepts our login."""
+    """Yield the findings for a database that accepted the credentials."""
     label = f"{diagnostics.product} {diagnostics.version}"
     if not diagnostics.is_migration_known:
         yield fault(
@@ -212,7 +216,7 @@ def evaluate_store(diagnostics: StoreDiagnostics) -> Iterator[Finding]:
 
 
 def _evaluate_postgresql(diagnostics: StoreDiagnostics) -> Iterator[Finding]:
-    major = int(re.sub(r"\D.*", "", diagnostics.version) or 0)  # of 15.18 (Debian), and of 17beta1
+    major = int(re.sub(r"\D.*", "", diagnostics.version) or 0)  # Handles "15.18 (Debian)" and "17beta1".
     if major < _MIN_POSTGRESQL_VERSION:
         yield warning(
             _STORE_SUBJECT, f"PostgreSQL {major} is older than the tested versions", "upgrade it to 14 or newer"

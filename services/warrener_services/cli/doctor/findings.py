@@ -1,4 +1,4 @@
-"""The findings of the doctor: one for each examined thing."""
+"""The results that the checks of `warrener doctor` produce."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener.config.settings import Settings
 
 
 class CheckStatus(StrEnum):
-    """The condition of a thing."""
+    """The outcome of a check."""
 
     OK = "well"
     WARNING = "warning"
@@ -21,7 +21,7 @@ class CheckStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The condition of a thing, and its remedy; `do` is empty if there is nothing to do."""
+    """The result of checking one subject. `remedy` says how to fix it, and is empty if no action is needed."""
 
     subject: str
     status: CheckStatus
@@ -30,24 +30,24 @@ class Finding:
 
 
 DoctorCheck = Callable[[Settings], Coroutine[Any, Any, list[Finding]]]
-"""Looks at one thing."""
+"""A function that checks one subject and returns its findings."""
 
 
 def ok(subject: str, message: str) -> Finding:
-    """The thing is as it should be."""
+    """Create a finding for a subject that is healthy."""
     return Finding(subject, CheckStatus.OK, message)
 
 
 def warning(subject: str, message: str, remedy: str) -> Finding:
-    """The thing works, and a person should look at it."""
+    """Create a finding for a subject that works but needs attention."""
     return Finding(subject, CheckStatus.WARNING, message, remedy)
 
 
 def fault(subject: str, message: str, remedy: str) -> Finding:
-    """The thing does not work before this is mended."""
+    """Create a finding for a subject that will not work until it is fixed."""
     return Finding(subject, CheckStatus.FAULT, message, remedy)
 
 
 def skipped(subject: str, message: str) -> Finding:
-    """The thing plays no part here."""
+    """Create a finding for a subject that does not apply to this setup."""
     return Finding(subject, CheckStatus.SKIPPED, message)

@@ -1,6 +1,7 @@
-"""This host: room and rights in its folders, the keys, and programs that others need.
+"""Check the local host.
 
-The room that runs and environments take at this host's site, and the time that they stay.
+The checks cover free space and permissions in Warrener's directories, keys and secrets, required executables, the
+enforcement of resource limits, and the disk usage and retention of runs and environments at the host's site.
 """
 
 from __future__ import annotations
@@ -34,46 +35,46 @@ _MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 @dataclass(frozen=True, slots=True)
 class DirectoryDiagnostics:
-    """A folder, or the nearest existing one above it."""
+    """Facts about a directory or, if it does not exist yet, about its nearest existing parent."""
 
     path: Path
     purpose: str
     free_bytes: int
     free_inodes: int | None
-    """None if the file system does not count them."""
+    """`None` if the file system does not report inode counts."""
     file_system: str
     fsync_s: float | None
-    """How long it took to write a little to the disk."""
+    """The time it took to write and sync a small file."""
     error: str
-    """The reason why nothing can be written; empty if writing works."""
+    """The reason why the directory is not writable, or an empty string if it is writable."""
     used_bytes: int = 0
-    """The size of an archive's files."""
+    """The total size of the archive files. It is measured only for the archive directory."""
 
 
 async def check_keys(settings: Settings) -> list[Finding]:
-    """Look at the deployment's keys on this host."""
+    """Check the installation's keys on this host."""
     return list(_evaluate_keys(settings.keys_dir))
 
 
 async def check_secrets(settings: Settings) -> list[Finding]:
-    """Look for others who can read the secrets of jobs."""
+    """Check that other users cannot read the secrets of jobs."""
     return list(_evaluate_secrets(settings.secrets_dir))
 
 
 async def check_directory(purpose: str, settings: Settings) -> list[Finding]:
-    """Look at a folder; there is no finding if it was examined under another name."""
+    """Check the directory for a purpose. Return no findings if the same path is checked for another purpose."""
     paths = _get_directories(settings)
     first = next(name for name, path in paths.items() if path == paths[purpose])
     return list(evaluate_directory(_inspect_directory(purpose, paths[purpose]))) if first == purpose else []
 
 
 async def check_executables(settings: Settings) -> list[Finding]:
-    """Look for the programs that others need."""
+    """Check that the executables that the services need are installed."""
     return list(_evaluate_executables(settings))
 
 
 async def check_resource_limits(settings: Settings) -> list[Finding]:
-    """Find out how far jobs can be held to the resources that they ask for."""
+    """Check which of the resources that jobs request can be enforced as limits."""
     if settings.batch_system:
         return [skipped("resources", "the batch system holds jobs to them")]
     return [await asyncio.to_thread(_inspect_cgroups, settings.cgroup)]
@@ -86,10 +87,10 @@ HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     ("programs", check_executables),
     ("resources", check_resource_limits),
 )
-"""The examinations, by name, so that a hanging one can be named."""
+"""The checks of this module, with names so that a check that hangs can be identified."""
 
 
-# ── folders ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# Directories
 
 
 def _get_directories(settings: Settings) -> Mapping[str, Path]:
@@ -129,7 +130,7 @@ def _measure_fsync(existing_dir: Path) -> tuple[float | None, str]:
 
 
 def _get_file_system_type(existing_dir: Path) -> str:
-    """Return the type of a folder's file system, in the words of the kernel."""
+    """Return the type of a directory's file system, as listed in `/proc/mounts`."""
     try:
         mounts = [
             line.split()[1:3]
@@ -142,7 +143,7 @@ def _get_file_system_type(existing_dir: Path) -> str:
 
 
 def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[Finding]:
-    """Return the finding about a folder."""
+    """Yield the findings for a directory."""
     subject = f"{diagnostics.purpose} folder"
     space = f"{diagnostics.free_bytes / 1024**3:.1f} GiB free"
     if diagnostics.used_bytes:
@@ -184,11 +185,11 @@ def _get_setting_variable(purpose: str) -> str:
     return {"state": "WARRENER_STATE", "site": "WARRENER_SITE_ROOT", "archive": "WARRENER_ARCHIVE"}[purpose]
 
 
-# ── keys and secrets ────────────────────────────────────────────────────────────────────────────────────────────
+# Keys and secrets
 
 
 def _evaluate_keys(directory: Path) -> Iterator[Finding]:
-    """Name the programs that could start with the keys on this host."""
+    """Report which kinds of services could start with the keys on this host."""
     readers = {"schedulers": read_keys, "workers": read_verifier, "clients that submit by message": read_submit_key}
     if not directory.is_dir():
         yield skipped(
@@ -228,7 +229,7 @@ def _evaluate_secrets(directory: Path) -> Iterator[Finding]:
         yield ok("secrets", f"{directory}: no other user can read them")
 
 
-# ── programs ────────────────────────────────────────────────────────────────────────────────────────────────────
+# Executables
 
 
 def _evaluate_executables(settings: Settings) -> Iterator[Finding]:
@@ -242,7 +243,7 @@ def _evaluate_executables(settings: Settings) -> Iterator[Finding]:
         yield ok("programs", f"Python {sys.version.split()[0]}{', uv' if uv else ''}")
 
 
-# ── resources of jobs ───────────────────────────────────────────────────────────────────────────────────────────
+# Job resource limits
 
 
 def _inspect_cgroups(cgroup: str) -> Finding:
@@ -257,7 +258,7 @@ def _inspect_cgroups(cgroup: str) -> Finding:
 
 
 def evaluate_cgroups(groups: CgroupManager | None) -> Finding:
-    """Return the finding about the control groups for jobs."""
+    """Return a finding that describes which job resources are enforced with cgroups."""
     if groups is None:
         message = (
             "no control group: `memory` bounds each process of a job by itself, `disk` each file; `cpus` and `gpus` are"
@@ -275,7 +276,7 @@ _MEASURE_TIMEOUT_S = 2.0
 
 
 async def check_site_usage(settings: Settings) -> list[Finding]:
-    """Look at the folders that grow."""
+    """Report the disk usage of the site's run and environment directories, and their retention time."""
     root = settings.site_dir
     if not root.is_dir():
         return [skipped("site's use", f"no worker has been at {root} yet")]
@@ -284,7 +285,7 @@ async def check_site_usage(settings: Settings) -> list[Finding]:
 
 
 def _format_disk_usage(root: Path, directory: str, noun: str) -> str:
-    """Measure a folder, for two seconds at most."""
+    """Describe the disk usage of a directory, giving a lower bound if measuring takes more than two seconds."""
     deadline_s, usage = time.monotonic() + _MEASURE_TIMEOUT_S, DiskUsage()
 
     def step() -> None:

@@ -1,6 +1,7 @@
-"""Gossip: whether an agent beside us accepts us, and its pool is encrypted and well.
+"""Check gossip and service discovery.
 
-The addresses of the deployment, if WARRENER_JOIN leaves them to gossip: the agent of this host is asked.
+The local Serf agent must accept connections, and its pool should be encrypted and healthy. If `WARRENER_JOIN` is set,
+the installation's addresses are discovered through that agent.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ _MAX_LISTED_MEMBERS = 5
 
 
 async def check_membership(settings: Settings) -> list[Finding]:
-    """Look at the agent of the settings."""
+    """Check the configured Serf agent."""
     if settings.agent or settings.join:
         return await _check_embedded_agent(settings)
     return await _check_agent_at(settings.gossip)
 
 
 async def _check_embedded_agent(settings: Settings) -> list[Finding]:
-    """Look at the requirements of an agent within a program, and at the one that runs in the folder of the settings."""
+    """Check the prerequisites for a service to run its own agent, then the agent in the configured directory."""
     try:
         find_serf_binary()
         plan = await build_agent_config(settings)
@@ -71,7 +72,7 @@ async def _check_agent_at(url: str) -> list[Finding]:
 
 
 def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
-    """Return the findings about an agent that accepts us."""
+    """Yield the findings for an agent that accepted the connection."""
     alive = [member for member in members if member.status is MemberStatus.ALIVE]
     failed = [
         member.name for member in members if member.status is MemberStatus.FAILED and QUERY_ONLY_TAG not in member.tags
@@ -79,7 +80,7 @@ def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[s
     agent_name = stats.get("agent", {}).get("name", "an agent")
     serf = stats.get("serf", {})
     yield ok(_GOSSIP_SUBJECT, f"the Serf agent {agent_name} sees {len(alive)} of {len(members)} members alive")
-    if len(alive) < 2:  # noqa: PLR2004 - itself alone
+    if len(alive) < 2:  # noqa: PLR2004 - the agent itself is one member
         yield warning(
             _GOSSIP_SUBJECT,
             f"{agent_name} is alone in its pool",
@@ -109,13 +110,14 @@ def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[s
 
 _DISCOVERY_SUBJECT = "deployment"
 _DISCOVERY_TIMEOUT_S = 6.0
-"""Two questions, of 2 s each and with a pause between them."""
+"""Enough for two queries of 2 s each, with a pause between them."""
 
 
 async def check_discovery(settings: Settings) -> tuple[Settings, list[Finding]]:
-    """Return the settings with addresses from gossip; unchanged without them.
+    """Return the settings with any addresses discovered through gossip, and the findings about discovery.
 
-    Raises InvalidSettings, as programs do.
+    Raises:
+        InvalidSettingsError: In the same cases in which a service would raise it.
     """
     if not settings.join:
         return settings, []

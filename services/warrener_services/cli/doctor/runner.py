@@ -1,7 +1,7 @@
-"""The examination: all looks run at once, and the findings are shown in order.
+"""Run all checks of `warrener doctor` concurrently, and print their findings in a fixed order.
 
-Each look has a daemon thread and an event loop of its own. A dead file system never lets go of a thread that touches
-it, and must not hold up the other looks or the end of the doctor.
+Each check has its own daemon thread and event loop. An unresponsive file system can block a thread forever, and that
+must not hold up the other checks or prevent the command from exiting.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _STATUS_SYMBOLS = {
 T = TypeVar("T")
 
 _CHECKS: Sequence[tuple[str, DoctorCheck]] = (
-    *host.HOST_CHECKS,  # things that others rest on come first
+    *host.HOST_CHECKS,  # Prerequisites come before the things that depend on them.
     (jobs.TARGET_SUBJECT, jobs.check_target_host),
     ("accounts", jobs.check_accounts),
     ("site's use", host.check_site_usage),
@@ -51,12 +51,16 @@ _CHECKS: Sequence[tuple[str, DoctorCheck]] = (
 
 
 def run_doctor(*, as_json: bool) -> bool:
-    """Look, and show the findings; return whether there is a fault. Raises InvalidSettings."""
+    """Run all checks and print the findings. Return whether any of them is a fault.
+
+    Raises:
+        InvalidSettingsError: If the settings cannot be read.
+    """
     return report_findings(_run_checks(Settings.read()), as_json=as_json)
 
 
 def report_findings(found: AsyncIterator[Finding], *, as_json: bool) -> bool:
-    """Show findings as they come; return whether there is a fault."""
+    """Print findings as they arrive. Return whether any of them is a fault."""
     findings = asyncio.run(_collect_findings(found, _print_json if as_json else _print_text))
     if not as_json:
         _print_summary(findings)
@@ -72,7 +76,7 @@ async def _collect_findings(found: AsyncIterator[Finding], show: Callable[[Findi
 
 
 async def _run_checks(settings: Settings) -> AsyncIterator[Finding]:
-    """Run all looks at once; yield their findings in order, each as soon as it is there."""
+    """Run all checks concurrently, and yield their findings in order as soon as they are available."""
     settings, discovery_findings = await _resolve_settings(settings)
     for finding in discovery_findings:
         yield finding
@@ -84,17 +88,17 @@ async def _run_checks(settings: Settings) -> AsyncIterator[Finding]:
 
 
 async def _resolve_settings(settings: Settings) -> tuple[Settings, list[Finding]]:
-    """Return the settings for the looks, with addresses from gossip."""
+    """Return the settings for the checks, including discovered addresses, and the findings about discovery."""
     try:
         return await _run_with_timeout(membership.check_discovery, settings)
-    except Exception as error:  # noqa: BLE001 - what is set is looked at all the same
+    except Exception as error:  # noqa: BLE001 - the explicit settings can still be checked
         return settings, [_build_error_finding("deployment", error)]
 
 
 async def _run_check(name: str, check: DoctorCheck, settings: Settings) -> list[Finding]:
     try:
         return await _run_with_timeout(check, settings)
-    except Exception as error:  # noqa: BLE001 - whatever is wrong with one thing, the others are looked at
+    except Exception as error:  # noqa: BLE001 - one failing check must not stop the others
         return [_build_error_finding(name, error)]
 
 
@@ -110,7 +114,7 @@ def _run_in_thread(check: Callable[[Settings], Coroutine[Any, Any, T]], settings
     def run() -> None:
         try:
             done.set_result(asyncio.run(check(settings)))
-        except BaseException as error:  # noqa: BLE001 - whoever waits for it has it
+        except BaseException as error:  # noqa: BLE001 - the future passes it to the caller
             done.set_exception(error)
 
     Thread(target=run, daemon=True).start()

@@ -1,6 +1,7 @@
-"""The gateway: whether it answers, has this version, and can reach the parts behind it.
+"""Check the gateway and the email servers.
 
-Mail: whether each mail server would take the alerts, with a valid certificate and the right password.
+The gateway must respond, run the same version as this CLI, and reach its database and broker. Each email server must
+have a valid certificate, accept the password, and be willing to accept alerts.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _GATEWAY_SUBJECT = "gateway"
 
 
 async def check_gateway(settings: Settings) -> list[Finding]:
-    """Ask the gateway of the settings."""
+    """Check the configured gateway."""
     try:
         async with AsyncClient(settings.gateway_url, token=settings.token) as client:
             health = await client.get_health()
@@ -61,7 +62,7 @@ async def check_gateway(settings: Settings) -> list[Finding]:
 
 
 def evaluate_gateway(health: GatewayHealthView, workers: int, *, where: str, own_version: str) -> Iterator[Finding]:
-    """Return the finding about a gateway that answers."""
+    """Yield the findings for a gateway that responded."""
     if not health.store:
         yield fault(
             _GATEWAY_SUBJECT, f"the gateway at {where} cannot reach its database", "look for the store in its log"
@@ -92,7 +93,7 @@ _MAIL_SUBJECT = "mail"
 
 
 async def check_mail(settings: Settings) -> list[Finding]:
-    """Try each mail server of the settings as far as that goes without a mail."""
+    """Check each configured email server as far as is possible without sending an email."""
     from warrener_services.gossip.alerting.routes import load_alert_router
     from warrener_services.gossip.alerting.smtp import SmtpSender
 
@@ -115,7 +116,7 @@ async def check_mail(settings: Settings) -> list[Finding]:
 
 
 def evaluate_mail_servers(results: Sequence[SendResult]) -> Iterator[Finding]:
-    """Return the finding about the servers; one that takes mails is enough."""
+    """Yield a finding for each email server. A failing server is only a warning if another server works."""
     works = any(result.status == "sent" for result in results)
     for result in results:
         if result.status == "sent":

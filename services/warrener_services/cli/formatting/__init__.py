@@ -1,1 +1,1 @@
-"""Runs, tasks and logs on the screen."""
+"""Terminal output for runs, tasks, logs and schedules."""

@@ -1,7 +1,8 @@
-"""A run as a graph of text: a line for each task, and a column for each task that is still to come.
+"""Draw a run's dependency graph as text, with one row per task.
 
-Every column leads down to one task, which stands where it ends. Between two tasks, lines lead from the upper one to the
-columns of those that need it. A column that such a line crosses goes on unbroken. A task without needs is hollow.
+Each vertical line occupies a column and leads down to one task, which is drawn where the line ends. Below a task, a
+horizontal connector joins it to the columns of the tasks that depend on it. Other columns that the connector crosses
+are drawn unbroken. A task without dependencies is drawn as a hollow circle.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import NamedTuple
 
 ROOT_SYMBOL, TASK_SYMBOL = "○", "●"
 _CORNERS = {
-    # up, down, left, right
+    # The keys say whether a line continues up, down, left and right.
     (True, True, True, True): "┼",
     (True, True, True, False): "┤",
     (True, True, False, True): "├",
@@ -27,7 +28,7 @@ _MAX_UNGROUPED = 3
 
 
 class GraphLine(NamedTuple):
-    """A line of the drawing: its columns, and the tasks in it. Lines that only connect have none."""
+    """One row of the drawing: the graph characters and the tasks in the row. Connector rows have no tasks."""
 
     columns: str
     tasks: tuple[str, ...] = ()
@@ -37,10 +38,14 @@ TOO_WIDE = GraphLine("…")
 
 
 def draw_graph(tasks: Sequence[str], edges: Iterable[tuple[str, str]], *, max_columns: int = 40) -> Iterator[GraphLine]:
-    """Draw tasks, each below those that it needs; `edges` lead from a task to one that needs it.
+    """Yield the rows of the graph, with each task below its dependencies.
 
-    More than three tasks that stand between the same ones share a line. Where more than `widest` columns would stand
-    side by side, the drawing ends with `TOO_WIDE`.
+    If more than three tasks have the same dependencies and dependents, they share a row.
+
+    Args:
+        tasks: The task names.
+        edges: Pairs of a task and a task that depends on it.
+        max_columns: The maximum width. If more columns would be needed, the drawing ends with `TOO_WIDE`.
     """
     groups, successors = _group_tasks(tasks, edges)
     columns: list[str | None] = []
@@ -63,7 +68,7 @@ def draw_graph(tasks: Sequence[str], edges: Iterable[tuple[str, str]], *, max_co
 def _group_tasks(
     tasks: Sequence[str], edges: Iterable[tuple[str, str]]
 ) -> tuple[dict[str, tuple[str, ...]], Mapping[str, list[str]]]:
-    """Return the tasks of each line by the first of them, and the lines that follow each line."""
+    """Group the tasks into rows. Return each row's tasks and its successor rows, keyed by the row's first task."""
     above: dict[str, set[str]] = {name: set() for name in tasks}
     below: dict[str, set[str]] = {name: set() for name in tasks}
     for upper, lower in edges:
@@ -80,7 +85,7 @@ def _group_tasks(
 
 
 def _sort_topologically(names: Sequence[str], successors: Mapping[str, Sequence[str]]) -> Iterator[str]:
-    """Yield every name below those that lead to it, and near them."""
+    """Yield the names in topological order, depth first so that each one stays close to its predecessors."""
     in_degree: dict[str, int] = dict.fromkeys(names, 0)
     for members in successors.values():
         for name in members:
@@ -96,7 +101,7 @@ def _sort_topologically(names: Sequence[str], successors: Mapping[str, Sequence[
 
 
 def _assign_column(name: str, columns: list[str | None], near: int = 0) -> int:
-    """Return the column that leads to a task. If there is none yet, begin one, as near as possible to the right."""
+    """Return the column that leads to a task. If it has none, allocate the first free column from `near` onwards."""
     if name in columns:
         return columns.index(name)
     column = next((n for n in range(near, len(columns)) if columns[n] is None), len(columns))

@@ -1,4 +1,4 @@
-"""A run on the screen while it moves: a live table on a terminal, a line for each change elsewhere."""
+"""Show a run's progress: as a live table on a terminal, and otherwise as one line per change."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from warrener_services.cli.formatting.terminal import (
 )
 
 EXIT_RUN_FAILED, EXIT_INTERRUPTED = 1, 130
-"""The exit codes of a run that did not succeed, and of whoever stopped watching."""
+"""The exit codes for a run that did not succeed, and for watching that was interrupted with Ctrl-C."""
 _MAX_ROWS = 12
 _BAR_WIDTH = 30
 _STATE_DISPLAY_ORDER = (
@@ -60,9 +60,9 @@ _TASKS_PER_S = 5000
 
 
 def watch_run(client: Client, run: str, *, as_json: bool = False) -> int:
-    """Watch a run until it ends; return the exit code. Ctrl-C stops watching only.
+    """Watch a run until it finishes, and return the exit code. Ctrl-C stops watching but does not cancel the run.
 
-    With `as_json` the end alone is shown.
+    With `as_json`, only the final result is printed.
     """
     try:
         follow = _watch_silently if as_json else _watch_as_table if sys.stdout.isatty() else _watch_as_lines
@@ -79,7 +79,7 @@ def watch_run(client: Client, run: str, *, as_json: bool = False) -> int:
 
 
 def _poll_run(client: Client, run: str, max_tasks: int | None = None) -> Iterator[RunDetailView | None]:
-    """Yield the run after each change, until it ends; None while the gateway is away."""
+    """Yield the run after each change until it finishes. Yield `None` when the gateway becomes unavailable."""
     etag = ""
     is_unavailable = False
     while True:
@@ -99,7 +99,8 @@ def _poll_run(client: Client, run: str, max_tasks: int | None = None) -> Iterato
             etag = detail.seen
         if detail.is_finished:
             return
-        # A large run changes all the time. People read no faster than this, and each picture is work for the gateway.
+        # A large run changes constantly. Limit the update rate, because nobody reads faster than this and each request
+        # costs the gateway work.
         time.sleep(_MIN_POLL_INTERVAL_S + len(detail.tasks) / _TASKS_PER_S)
 
 
@@ -111,7 +112,7 @@ def _watch_silently(client: Client, run: str) -> RunDetailView:
     return last
 
 
-# ── without a terminal ──────────────────────────────────────────────────────────────────────────────────────────
+# Output to a pipe or file
 
 
 def _watch_as_lines(client: Client, run: str) -> RunDetailView:
@@ -134,11 +135,11 @@ def _watch_as_lines(client: Client, run: str) -> RunDetailView:
     return last
 
 
-# ── on a terminal ───────────────────────────────────────────────────────────────────────────────────────────────
+# Output to a terminal
 
 
 class _LiveRunView:
-    """The picture on the screen, drawn several times a second, so that times move."""
+    """The live display of a run. It is redrawn several times per second so that elapsed times keep advancing."""
 
     def __init__(self) -> None:
         self.detail: RunDetailView | None = None

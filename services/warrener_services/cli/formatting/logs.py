@@ -1,4 +1,4 @@
-"""The log of a task: each piece goes to the stream that it was printed on, in the same order."""
+"""Print a task's log, writing each chunk to its original stream (stdout or stderr) in the original order."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from warrener_services.cli.formatting.terminal import format_json, format_one_li
 
 _POLL_INTERVAL_S = 0.5
 _MAX_REORDER_WAITS = 10
-"""How often the view waits for a piece that should come before others; it may be lost."""
+"""The maximum number of polls to wait for a missing earlier chunk, which may have been lost."""
 
 
 @dataclass(slots=True)
 class _LogStreamReader:
-    """One stream of an attempt: the pieces that were read and are not shown yet."""
+    """Reads one output stream of an attempt, and buffers the chunks that have not been printed yet."""
 
     name: str
     as_json: bool = False
@@ -32,7 +32,7 @@ class _LogStreamReader:
     chunks: deque[LogChunkView] = field(default_factory=deque)
 
     def read(self, client: Client, run: str, task: str, attempt: int | None) -> int:
-        """Read the waiting pieces; return their attempt."""
+        """Fetch all available chunks, and return the number of the attempt that they belong to."""
         stream = cast("Literal['stdout', 'stderr']", self.name)
         while True:
             page = client.get_log_page(run, task, stream=stream, attempt=attempt, start=self.next)
@@ -42,7 +42,7 @@ class _LogStreamReader:
                 return attempt
 
     def print_next(self) -> int | None:
-        """Show the first piece; return its end in both streams together."""
+        """Print the first buffered chunk, and return its end offset in the combined output of both streams."""
         chunk = self.chunks.popleft()
         if chunk.start > self.printed_offset and not self.as_json:
             print_stderr(f"\n[{chunk.start - self.printed_offset} characters of {self.name} are missing here]")
@@ -52,19 +52,19 @@ class _LogStreamReader:
 
 
 def _write_chunk(stream: str, chunk: LogChunkView | FullLogChunkView, *, as_json: bool) -> None:
-    """Write a piece to its own stream, or as a line of JSON to stdout."""
+    """Write a chunk to its original stream, or as a JSON line to stdout."""
     out = sys.stdout if stream == "stdout" or as_json else sys.stderr
     if as_json:
         out.write(format_json({"stream": stream} | chunk.model_dump(mode="json", exclude={"stream"})) + "\n")
     else:
         out.write(strip_control_characters(chunk.text))
-    out.flush()  # the next piece may go to the other stream, and both to one screen
+    out.flush()  # The next chunk may go to the other stream, and both may share a terminal.
 
 
 def print_logs(
     client: Client, run: str, task: str, *, streams: Sequence[str], attempt: int | None, follow: bool, as_json: bool
 ) -> None:
-    """Print streams of an attempt; with `follow`, until it can print no more."""
+    """Print the given streams of an attempt. With `follow`, continue until the attempt can produce no more output."""
     chosen = attempt
     readers = [_LogStreamReader(name, as_json) for name in streams]
     end = waited = 0
@@ -94,7 +94,10 @@ def _explain_empty_log(task: TaskDetailView, attempt: int | None) -> str:
 
 
 def _print_interleaved(readers: Sequence[_LogStreamReader], end: int, *, wait: bool) -> int:
-    """Show the pieces after the last one; with `wait`, hold back pieces whose predecessor is on its way."""
+    """Print the buffered chunks in order, continuing from offset `end`, and return the new offset.
+
+    With `wait`, stop at a gap, because the missing chunk may still arrive.
+    """
     while pending := [reader for reader in readers if reader.chunks]:
         first = min(pending, key=lambda reader: reader.chunks[0].at or 0)
         if wait and (first.chunks[0].at or 0) > end:
@@ -106,7 +109,7 @@ def _print_interleaved(readers: Sequence[_LogStreamReader], end: int, *, wait: b
 def print_full_log(
     client: Client, run: str, task: str, *, streams: Sequence[str], attempt: int | None, as_json: bool
 ) -> None:
-    """Print the whole log of a job from its site."""
+    """Fetch a job's complete log from its site and print it."""
     start: int | None = 0
     while start is not None:
         page = client.get_full_log_page(run, task, attempt=attempt, start=start)

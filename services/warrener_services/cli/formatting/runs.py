@@ -1,7 +1,4 @@
-"""A run or a task on the screen, once.
-
-The usage and the progress of an attempt, in words.
-"""
+"""Print the current status of a run or task, including the progress and resource usage of attempts."""
 
 from __future__ import annotations
 
@@ -39,7 +36,7 @@ from warrener_services.cli.formatting.terminal import (
 
 
 def format_attempt_progress(progress: ProgressSnapshot, *, running: bool = True) -> str:
-    """Say how far an attempt is: `40 %, epoch 4, about 12 min left`."""
+    """Format an attempt's progress, such as `40 %, epoch 4, about 12 min left`."""
     parts = [] if progress.share is None else [f"{100 * progress.share:.3g} %"]
     if progress.words:
         parts.append(format_one_line(progress.words))
@@ -50,7 +47,7 @@ def format_attempt_progress(progress: ProgressSnapshot, *, running: bool = True)
 
 
 def format_usage(used: ResourceUsage) -> str:
-    """Say what an attempt used: `1.2 GiB of 4 GiB memory, 3.4 s of CPU time, read 1.0 GB`."""
+    """Format an attempt's resource usage, such as `1.2 GiB of 4 GiB memory, 3.4 s of CPU time, read 1.0 GB`."""
     requested, parts = used.asked, []
     if used.memory_bytes is not None:
         of = "" if requested.memory_bytes is None else f" of {format_binary_size(requested.memory_bytes)}"
@@ -73,11 +70,11 @@ _MAX_AUDIT_ENTRIES = 5
 _MAX_CHANGE_CHARS = 200
 _OPTION_LABELS = {"succeeded": "as succeeded", "alone": "alone", "fresh_items": "with fresh items"}
 _CONDITION_LABELS = {ON_EACH: "item by item", ON_FINISHED: "ended"}
-"""The conditions of needs that have other words inside."""
+"""Display labels for the dependency conditions whose internal names are not shown as they are."""
 
 
 def print_run(run: RunDetailView) -> None:
-    """Show a run and its tasks."""
+    """Print a run and its tasks."""
     print_headline(run)
     if run.params:
         print_line(f"params   {format_one_line(json.dumps(run.params, ensure_ascii=False))}")
@@ -105,7 +102,7 @@ def print_run(run: RunDetailView) -> None:
 
 
 def print_tasks(tasks: Sequence[TaskView]) -> None:
-    """Show tasks, each in a line."""
+    """Print a table with one row per task."""
     inline_notes = is_wide_terminal()
     print_table(
         ("TASK", "KIND", "STATE", "ATTEMPT", "WORKER", "TOOK", ""),
@@ -124,10 +121,10 @@ def print_tasks(tasks: Sequence[TaskView]) -> None:
 
 
 def print_graph(run: RunDetailView, needs: list[DependencyView]) -> None:
-    """Draw a run: each task below those that it needs."""
+    """Print a run's dependency graph, with each task below its dependencies."""
     print_headline(run)
     print_line()
-    tasks = {task.name: task for task in run.tasks if "[" not in task.name}  # the items of a map stand for themselves
+    tasks = {task.name: task for task in run.tasks if "[" not in task.name}  # Leave out the individual items of a map.
     edges = [(need.needs, need.task) for need in needs if need.needs in tasks and need.task in tasks]
     conditions: dict[str, list[str]] = defaultdict(list)
     for need in needs:
@@ -158,7 +155,7 @@ def _render_graph_label(
 
 
 def _format_audit_entry(entry: AuditEntryView) -> str:
-    """Write what a person did to a run, in a line."""
+    """Format a user's action on a run as one line."""
     about = [*map(str, entry.detail.get("tasks") or []), *_format_changes(entry.detail)]
     named = f" {', '.join(about)}" if about else ""
     because = f": {format_one_line(entry.reason)}" if entry.reason else ""
@@ -168,14 +165,14 @@ def _format_audit_entry(entry: AuditEntryView) -> str:
 
 
 def _format_command_options(detail: Mapping[str, Json]) -> str:
-    """Write the options of an intervention, or how much a rescue took over."""
+    """Format the options of a run command or, for a rescue, the number of completed tasks that it reused."""
     if (done := detail.get("done")) is not None:
         return f" of {len(done):,} done task{'' if len(done) == 1 else 's'}"
     return "".join(f" {label}" for option, label in _OPTION_LABELS.items() if detail.get(option))
 
 
 def _format_changes(detail: Mapping[str, Json]) -> Iterator[str]:
-    """Yield what a revision has changed: parameters, the priority, fields of a task."""
+    """Yield the changes that a revision made to parameters, the priority and task fields."""
     before = detail.get("was", {}).get("params", {})
     for name, value in detail.get("params", {}).items():
         if name not in before or before[name] != value:
@@ -187,7 +184,7 @@ def _format_changes(detail: Mapping[str, Json]) -> Iterator[str]:
 
 
 def print_headline(run: RunDetailView) -> None:
-    """Show the facts and the state of a run."""
+    """Print a run's state and its basic details."""
     line = Text.assemble(
         (run.id, "bold"), f"  {run.workflow}  ", render_state(run.state), f"  {format_state_counts(run)}"
     )
@@ -207,14 +204,14 @@ def print_headline(run: RunDetailView) -> None:
 
 
 def format_state_counts(view: RunDetailView | TaskGroupView) -> str:
-    """Say how many tasks are in each state."""
+    """Format the number of tasks in each state."""
     order = {state.value: n for n, state in enumerate(TaskState)}
     parts = sorted(view.counts.items(), key=lambda part: order.get(part[0], 99))
     return ", ".join(f"{number} {state.replace('_', ' ')}" for state, number in parts)
 
 
 def format_task_note(task: TaskView) -> str:
-    """Return how far a task or its items are, or the reason of its end, in a line."""
+    """Return a one-line note with the progress of a task or its items, or with the reason why it ended."""
     if task.items is not None and task.state in (TaskState.DEFERRED, TaskState.SUCCEEDED):
         return format_map_progress(task.items)
     if task.progress is not None and task.state in LEASED_STATES:
@@ -225,14 +222,14 @@ def format_task_note(task: TaskView) -> str:
 
 
 def format_map_progress(items: MapItemsView) -> str:
-    """Format the progress of a map, such as `12/500 done, 4 running, 3 failed`. Only succeeded items are done."""
+    """Format the progress of a map, such as `12/500 done, 4 running, 3 failed`. Only succeeded items count as done."""
     states = ("running", "failed", "expired", "cancelled", "upstream_failed", "skipped")
     others = [f"{items.counts[state]} {state.replace('_', ' ')}" for state in states if items.counts.get(state)]
     return ", ".join([f"{items.counts.get(TaskState.SUCCEEDED, 0)}/{items.size} done", *others])
 
 
 def suggest_next_commands(run: RunDetailView) -> list[str]:
-    """Say what to type next, if a task failed or none moves."""
+    """Return lines that suggest which commands to run next, if a task has failed or the run has made no progress."""
     failed = [task for task in run.tasks if task.state is TaskState.FAILED]
     if failed:
         return ["", _suggest_log_command(run, failed), *_suggest_retry(run, failed[0])]
@@ -244,10 +241,10 @@ def suggest_next_commands(run: RunDetailView) -> list[str]:
 
 
 def _suggest_retry(run: RunDetailView, failed: TaskView) -> list[str]:
-    """Name the command that the run's state allows; none if it has succeeded all the same."""
+    """Suggest `retry` or `rerun`, depending on the run's state. Suggest nothing if the run succeeded anyway."""
     if run.state == RunState.SUCCEEDED:
         return []
-    can_retry = run.state in (RunState.FAILED, RunState.CANCELLED)  # only such a run can be retried
+    can_retry = run.state in (RunState.FAILED, RunState.CANCELLED)  # `retry` is rejected in other states.
     command = f"retry {run.id}" if can_retry else f"rerun {run.id} --from {quote(failed.name)}"
     lines = [f"Another go:      warrener {command}"]
     if any(task.kind == "stage" and task.state is TaskState.SUCCEEDED for task in run.tasks):
@@ -256,7 +253,10 @@ def _suggest_retry(run: RunDetailView, failed: TaskView) -> list[str]:
 
 
 def _suggest_log_command(run: RunDetailView, failed: Sequence[TaskView]) -> str:
-    """Name the first failed task that can have a log: a map, its reader and an inner run print nothing themselves."""
+    """Suggest the `logs` command for the first failed task that can have a log.
+
+    A map, the task that reads its items, and a task that runs a child workflow have no logs of their own.
+    """
     for task in failed:
         if task.worker and not task.name.endswith("[]"):
             return f"What it printed: warrener logs {run.id} {quote(task.name)}"
@@ -264,7 +264,7 @@ def _suggest_log_command(run: RunDetailView, failed: Sequence[TaskView]) -> str:
 
 
 def print_run_result(run: RunDetailView, outputs: dict[str, Json]) -> None:
-    """Show the end of a run that was watched."""
+    """Print the final result of a watched run."""
     print_headline(run)
     for task in run.tasks:
         if task.state is TaskState.FAILED:
@@ -281,7 +281,7 @@ def print_run_result(run: RunDetailView, outputs: dict[str, Json]) -> None:
 
 
 def print_task(task: TaskDetailView) -> None:
-    """Show a task with its history and output."""
+    """Print a task with its attempt history and output."""
     line = Text.assemble(
         (f"{task.run}/{format_one_line(task.name)}", "bold"), f"  {task.kind}  ", render_state(task.state, sign=True)
     )
@@ -343,7 +343,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
 
 
 def _get_message_tail(task: TaskDetailView) -> list[str]:
-    """Return the last lines that came with the message."""
+    """Return the last lines of the task's message, excluding its first line."""
     lines = [
         format_one_line(line, 200)
         for line in strip_control_characters(task.message or "").splitlines()[1:]

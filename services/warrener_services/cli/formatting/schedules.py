@@ -1,4 +1,4 @@
-"""Schedules, fires and backfills on the screen. Times are wall times of their schedule."""
+"""Print schedules, their occurrences and backfills. Times are shown in the schedule's time zone."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ _NO_OCCURRENCE_MESSAGES = {
 
 
 def format_local_time(moment: datetime, zone: str) -> str:
-    """Write a moment as the clocks of a zone show it: `Tue 2026-12-01 02:30 EST`."""
+    """Format a time in the given time zone, such as `Tue 2026-12-01 02:30 EST`."""
     local = moment.astimezone(get_timezone(zone if zone in list_timezone_names() else "UTC"))
     return f"{local:%a %Y-%m-%d %H:%M}{f':{local:%S}' if local.second else ''} {local:%Z}"
 
 
 def describe_next_occurrence(view: ScheduleView) -> str:
-    """Say in a sentence when a workflow runs next."""
+    """Return a sentence that says when a workflow will run next."""
     if view.state == "paused":
         return f"It was paused {format_age(view.paused_at)} by {format_one_line(view.paused_for)}"
     if view.held_back_since:
@@ -55,7 +55,7 @@ def describe_next_occurrence(view: ScheduleView) -> str:
 
 
 def print_schedules(views: Sequence[ScheduleView]) -> None:
-    """Show a line for each deployed workflow."""
+    """Print a table with one row per deployed workflow."""
     rows = [
         (
             item.workflow,
@@ -77,7 +77,7 @@ def _format_next_time(view: ScheduleView) -> str:
 
 
 def print_schedule(view: ScheduleDetailView) -> None:
-    """Show a deployed workflow."""
+    """Print the details of a deployed workflow."""
     print_line(f"{view.workflow}, version {view.version}, of {view.owner}. {describe_next_occurrence(view)}")
     for name, value in (view.schedule or {}).items():
         print_line(f"  {name}: {format_one_line(value if isinstance(value, str) else dump_json(value))}")
@@ -96,7 +96,7 @@ def print_schedule(view: ScheduleDetailView) -> None:
 
 
 def print_upcoming(occurrences: Sequence[UpcomingOccurrenceView], zone: str) -> None:
-    """Show fires by their wall time and in UTC, with their jitter if they have one."""
+    """Print upcoming occurrences in local time and in UTC, with their jitter if there is any."""
     columns = 2 + any(item.due_at != item.logical_time for item in occurrences)
     rows = [
         (
@@ -110,7 +110,7 @@ def print_upcoming(occurrences: Sequence[UpcomingOccurrenceView], zone: str) -> 
 
 
 def print_history(page: OccurrencePage) -> None:
-    """Show a part of a ledger."""
+    """Print one page of a schedule's history."""
     if page.fires:
         rows = [
             (
@@ -131,7 +131,7 @@ def print_history(page: OccurrencePage) -> None:
 
 
 def format_backfill_progress(view: BackfillView) -> str:
-    """Say how far a backfill is."""
+    """Format the progress of a backfill."""
     done = view.started - view.going + view.existing + view.refused
     existing_label = "left out" if view.only_failed else "had a run"
     totals = {"running": view.going, existing_label: view.existing, "failed": view.failed, "refused": view.refused}

@@ -1,6 +1,6 @@
-"""The screen: plain words, calm tables, and no control character from a task.
+"""Helpers for printing text, tables, JSON and times.
 
-The words of a command while the gateway takes no more runs.
+Control characters are removed from the output, so that text from a task cannot manipulate the terminal.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from warrener.core.errors import OverloadedError
 from warrener.scheduling.alerts import strip_control_characters
 
 _UNBOUNDED_WIDTH = 1_000_000
-"""The width of a pipe or a file: lines there are as long as they need to be."""
+"""The width used for pipes and files, where lines are never wrapped or truncated."""
 _MIN_WIDTH_FOR_NOTES = 110
 
 STATE_STYLES = {
@@ -62,19 +62,19 @@ STATE_SYMBOLS = {
 
 
 def get_max_width(max_chars: int) -> int:
-    """Return how long a text may be: `most` if lines have to fit, otherwise any length."""
+    """Return `max_chars` if the output width is limited, and otherwise an effectively unlimited width."""
     return max_chars if is_width_limited() else _UNBOUNDED_WIDTH
 
 
 def format_one_line(text: str, max_chars: int = 160) -> str:
-    """Squeeze a text to one clean line."""
+    """Collapse text into one line of at most `max_chars` characters, without control characters."""
     lines = (" ".join(line.split()) for line in strip_control_characters(text).splitlines())
     line = " · ".join(line for line in lines if line)
     return line if len(line) <= max_chars else f"{line[: max_chars - 1]}…"
 
 
 def format_failure_line(text: str, max_chars: int = 160) -> str:
-    """Squeeze a failure to one clean line: its beginning, and as much of its end as there is room for."""
+    """Collapse a failure message into one line, keeping its first line and as many of its last lines as fit."""
     line = format_one_line(text, len(text) + 1000)
     if len(line) <= max_chars:
         return line
@@ -88,33 +88,33 @@ def format_failure_line(text: str, max_chars: int = 160) -> str:
 
 
 def is_width_limited() -> bool:
-    """Tell whether lines have to fit: on a terminal, and if COLUMNS says how wide it is."""
+    """Return whether the output width is limited, which is the case on a terminal or if `COLUMNS` is set."""
     return sys.stdout.isatty() or os.environ.get("COLUMNS", "").isdecimal()
 
 
 def is_wide_terminal() -> bool:
-    """Tell whether a remark fits at the end of a table's rows."""
+    """Return whether the terminal is wide enough for notes at the end of table rows."""
     return create_console().width >= _MIN_WIDTH_FOR_NOTES
 
 
 def create_console() -> Console:
-    """Make the console: as wide as the terminal or COLUMNS, otherwise unbounded."""
+    """Create a console with the width of the terminal or `COLUMNS`, or otherwise with unlimited width."""
     width = None if is_width_limited() else _UNBOUNDED_WIDTH
     return Console(width=width, highlight=False, markup=False, emoji=False, soft_wrap=False)
 
 
 def print_line(text: str = "") -> None:
-    """Write a line of text."""
-    print(strip_control_characters(text))  # noqa: T201 - the screen is what this is for
+    """Print a line to stdout."""
+    print(strip_control_characters(text))  # noqa: T201 - printing is this module's purpose
 
 
 def print_stderr(text: str) -> None:
-    """Write a line to stderr: it is no result."""
+    """Print a line to stderr. Use this for messages that are not part of a command's result."""
     print(strip_control_characters(text), file=sys.stderr)  # noqa: T201
 
 
 def print_json(value: BaseModel | Mapping[str, object] | Sequence[BaseModel | Mapping[str, object]]) -> None:
-    """Write JSON: one object over several lines; a list with a line for each item."""
+    """Print an object as indented JSON, or a list as JSON with one item per line."""
     if isinstance(value, (BaseModel, Mapping)):
         print(format_json(value, indent=2))  # noqa: T201
     else:
@@ -122,25 +122,25 @@ def print_json(value: BaseModel | Mapping[str, object] | Sequence[BaseModel | Ma
 
 
 def format_json(value: BaseModel | Mapping[str, object], *, indent: int | None = None) -> str:
-    """Return the whole JSON of a value, without characters that steer a terminal."""
+    """Serialize a value to JSON without truncating it, escaping any terminal control characters."""
     plain = value.model_dump(mode="json") if isinstance(value, BaseModel) else value
     text = json.dumps(plain, ensure_ascii=False, indent=indent)
     return text if strip_control_characters(text) == text else json.dumps(plain, indent=indent)
 
 
 def render_state(state: str, *, sign: bool = False) -> Text:
-    """Show a state in its colour."""
+    """Render a state in its colour, optionally with its symbol."""
     label = state.replace("_", " ")
     return Text(f"{STATE_SYMBOLS.get(state, ' ')} {label}" if sign else label, style=STATE_STYLES.get(state, ""))
 
 
 def print_table(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = ()) -> None:
-    """Show rows beneath headings; `right` names the columns of numbers."""
+    """Print a table. `right` lists the headings of the columns to right-align, such as numbers."""
     print_rendered_table(build_table(headings, rows, right=right))
 
 
 def print_rendered_table(table: Table) -> None:
-    """Show a table without the blanks that fill its last column."""
+    """Print a Rich table without trailing whitespace."""
     out = create_console()
     with out.capture() as drawn:
         out.print(table)
@@ -149,7 +149,7 @@ def print_rendered_table(table: Table) -> None:
 
 
 def build_table(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = ()) -> Table:
-    """Make a table of rows beneath headings."""
+    """Build a Rich table. `right` lists the headings of the columns to right-align."""
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     numbers = set(right)
     for heading in headings:
@@ -161,17 +161,17 @@ def build_table(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *
     return table
 
 
-# ── time ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Times and durations
 
 
 def now() -> datetime:
-    """Return the time of day."""
+    """Return the current time in UTC."""
     return datetime.now(UTC)
 
 
 def format_duration(seconds: float) -> str:
-    """Write a length of time: `0.4 s`, `12 s`, `3 min 5 s`, `2 h 10 min`, `3 d 4 h`."""
-    if seconds < 10:  # noqa: PLR2004 - here tenths matter
+    """Format a duration, such as `0.4 s`, `12 s`, `3 min 5 s`, `2 h 10 min` or `3 d 4 h`."""
+    if seconds < 10:  # noqa: PLR2004 - show tenths below 10 s
         return f"{max(seconds, 0):.1f} s"
     whole = round(seconds)
     for large, large_name, small, small_name in _UNITS:
@@ -185,17 +185,17 @@ _UNITS = ((86_400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s"))
 
 
 def format_age(moment: datetime | None) -> str:
-    """Say how long ago a moment was."""
+    """Format how long ago a time was, such as `12 s ago`."""
     return "" if moment is None else f"{format_duration((now() - moment).total_seconds())} ago"
 
 
 def format_elapsed(start: datetime | None, end: datetime | None) -> str:
-    """Return how long something lasted, or has lasted until now."""
+    """Format the time from `start` to `end`, or to now if `end` is `None`."""
     return "" if start is None else format_duration(((end or now()) - start).total_seconds())
 
 
 class OverloadReporter:
-    """Says once why the gateway takes no more runs, and how long each pause is."""
+    """Reports submission retries while the gateway is overloaded: the reason once, and the delay each time."""
 
     def __init__(self) -> None:
         self._has_reported = False

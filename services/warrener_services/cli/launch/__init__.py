@@ -1,1 +1,1 @@
-"""Commands about the programs of a host: up, serve, keys, settings, config, health."""
+"""Start services on this host, for `warrener up` and `warrener serve`."""

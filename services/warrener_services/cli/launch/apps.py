@@ -1,4 +1,4 @@
-"""The workers of users' own modules, as `--app MODULE[:WORKER]` names them."""
+"""Load the Python workers that users specify with `--app MODULE[:WORKER]`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ from warrener.worker.functions.worker import Worker
 
 
 def load_apps(references: Sequence[str]) -> list[Worker]:
-    """Import modules, the current folder first, and find their workers; raises InvalidSettings."""
+    """Import the modules, searching the current directory first, and return their workers.
+
+    Raises:
+        InvalidSettingsError: If a module cannot be imported or has no worker, or if two workers have the same name.
+    """
     cwd = str(Path.cwd())
     if references and cwd not in sys.path:
         sys.path.insert(0, cwd)

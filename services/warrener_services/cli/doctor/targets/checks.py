@@ -1,8 +1,10 @@
-"""The looks at the place of the jobs. They come one after another by one login, as hosts ban those who log in often.
+"""Check the target on which jobs run.
 
-The host of the jobs: its folder, its clock, its keeper, and what the targets file promises of it.
+The checks cover the host's job directory, its clock, the active worker, and whether the host provides what the targets
+file declares. An optional test job is started in the same way as a worker's jobs, which shows that the compute nodes
+have the job directory and Python.
 
-One real job, by the way that a worker's jobs take. It shows that nodes have the folder and the Python.
+The checks run sequentially over a single login, because hosts ban clients that log in too often.
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ _COMMAND_EXISTS_SCRIPT: Final = 'test -x "$(type -P "$0")" || { echo "there is n
 
 
 def evaluate_host(facts: HostDiagnostics, root: Path, now_s: float) -> Iterator[Finding]:
-    """Judge the folder of the jobs, and the clock there."""
+    """Yield the findings for the job directory and the clock of the target's host."""
     subject = "jobs' folder"
     files = "" if facts.free_files is None else f", for {facts.free_files:,} more files"
     space = f"{root} has {format_size(facts.free_bytes)} free{files}; a quota may allow less"
@@ -74,7 +76,7 @@ def evaluate_host(facts: HostDiagnostics, root: Path, now_s: float) -> Iterator[
 
 
 def evaluate_active_worker(name: str, lease: ActiveWorkerRecord) -> Finding:
-    """Say which worker looks after the jobs."""
+    """Report which worker is currently the active one for the target's jobs."""
     subject = "keeper"
     if not lease.token:
         return skipped(subject, f"no worker {name} has been at work there yet")
@@ -86,7 +88,7 @@ def evaluate_active_worker(name: str, lease: ActiveWorkerRecord) -> Finding:
 
 
 def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iterator[Finding]:
-    """Say for each target whose accounts its jobs have, and whether a worker with these settings gets any."""
+    """Report the accounts under which each target's jobs run, and whether this worker would receive any jobs."""
     subject = "accounts"
     for name, target in targets_config.targets.items():
         if target.accounts:
@@ -102,7 +104,7 @@ def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iter
 async def check_applications(
     probe: TargetProbe, name: str, target: TargetSpec, targets_config: TargetsConfig
 ) -> AsyncIterator[Finding]:
-    """Run the `init` lines of a target, and look for each of its programs behind its modules."""
+    """Run a target's `init` lines, and check that each of its applications exists once its modules are loaded."""
     if target.init:
         result = await probe.run(wrap_with_setup(SetupSpec(init=target.init), ["true"]))
         remedy = f"correct targets.{name}.init in the targets file"
@@ -127,13 +129,13 @@ async def check_applications(
 TEST_JOB_COMMAND: Final = ("/bin/sh", "-c", "uname -n")
 _TEST_JOB_SUBJECT: Final = "test job"
 _TEST_JOB_METADATA: Final = '{"worker": "(targets check)"}'
-"""No worker has this name, so none takes the job for its own."""
+"""No worker has this name, so no worker adopts the test job."""
 _CLEANUP_TIMEOUT_S: Final = 30.0
 _MAX_OUTPUT_CHARS: Final = 300
 
 
 async def run_test_job(target: Target, job: Job, timeout_s: float, on_wait: Callable[[str], None]) -> Finding:
-    """Run a job, and remove it again. `tell` hears what it waits for."""
+    """Run a test job and then clean it up. `on_wait` is called with each new reason why the job is waiting."""
     started = JobHandle(AttemptRef(new_run_id(datetime.now(UTC), 0, SystemRandom()), 0, 1), _TEST_JOB_METADATA)
     began_s = time.monotonic()
     starting = asyncio.create_task(_start_test_job(target, started, job))
@@ -150,7 +152,8 @@ async def run_test_job(target: Target, job: Job, timeout_s: float, on_wait: Call
     except TaskFailedError as error:
         return fault(_TEST_JOB_SUBJECT, str(error), "mend this, then check again")
     finally:
-        with suppress(OSError, TaskFailedError):  # a time-out, too; the site is cleaned now and then
+        # `OSError` includes timeouts. The site's periodic cleanup removes anything left behind.
+        with suppress(OSError, TaskFailedError):
             async with asyncio.timeout(_CLEANUP_TIMEOUT_S):
                 if isinstance(await starting, JobHandle):
                     await target.kill(started, "cancelled")
@@ -159,7 +162,7 @@ async def run_test_job(target: Target, job: Job, timeout_s: float, on_wait: Call
 
 
 async def _start_test_job(target: Target, started: JobHandle, job: Job) -> JobHandle | JobPostponed:
-    await target.list_jobs()  # as a worker does first; it waits until the host is reached
+    await target.list_jobs()  # Like a worker, do this first. It waits until the host is reachable.
     return await target.start(started.ref, job, metadata=started.metadata)
 
 
@@ -196,7 +199,7 @@ _ExtraChecks = Callable[[TargetProbe], AsyncIterator[Finding]]
 
 
 async def check_target_host(settings: Settings) -> list[Finding]:
-    """Look at the host and at its batch system."""
+    """Run the basic checks on the target's host and its batch system."""
     if not settings.jobs_at and not settings.batch_system:
         return [
             skipped(TARGET_SUBJECT, "it is that of their worker, without a batch system"),
@@ -206,20 +209,20 @@ async def check_target_host(settings: Settings) -> list[Finding]:
 
 
 async def check_accounts(settings: Settings) -> list[Finding]:
-    """Say under whose accounts jobs run."""
+    """Report the accounts under which jobs run."""
     try:
         return list(evaluate_accounts(await _fetch_targets_config(settings), settings))
     except WarrenerError:
-        return []  # that is a finding about the gateway
+        return []  # The gateway check reports this problem.
 
 
 def check_target(settings: Settings, *, job_timeout_s: float | None) -> AsyncIterator[Finding]:
-    """Look as the doctor does, then try what the targets file says; with a time for it, run a job, too."""
+    """Run the basic checks and verify the targets file. If `job_timeout_s` is given, also run a test job."""
     return _run_target_checks(settings, partial(_run_extended_checks, job_timeout_s=job_timeout_s))
 
 
 async def _run_target_checks(settings: Settings, extra_checks: _ExtraChecks | None) -> AsyncIterator[Finding]:
-    """Yield the findings of one visit. The further looks are left out behind a fault, which they would only repeat."""
+    """Run the checks over one connection. Skip `extra_checks` after a fault, which they would only repeat."""
     for finding in await _check_other_sites(settings):
         yield finding
     async with TargetFactory(settings) as place:
@@ -303,7 +306,7 @@ async def _run_extended_checks(probe: TargetProbe, *, job_timeout_s: float | Non
     async for finding in check_applications(probe, name, target, targets_config):
         yield finding
     if job_timeout_s is not None:
-        probe.close()  # its session may be the only one
+        probe.close()  # The host may allow only one session per connection.
         runs_on, _ = await place.create_target()
         yield await run_test_job(
             runs_on, replace(default_job, timeout_s=_TEST_JOB_TIMEOUT_S), job_timeout_s, print_stderr

@@ -1,4 +1,4 @@
-"""A visit to the host of the jobs: the same questions for this host and for one behind SSH."""
+"""Query a target's host through the same interface, whether it is the local host or an SSH host."""
 
 from __future__ import annotations
 
@@ -18,14 +18,17 @@ from warrener_services.job_submission.target_factory import TargetFactory
 
 T = TypeVar("T")
 PROBE_MODULE: Final = HostInspector.__module__
-"""The program that the channel of a visit has to lead to."""
+"""The module that must run at the remote end of a probe's channel."""
 _COMMAND_TIMEOUT_S: Final = 20.0
 _REPLY_TIMEOUT_S: Final = 25.0
 _MAX_MESSAGE_CHARS: Final = 200
 
 
 class TargetProbe:
-    """Asks by a channel, or this host without one. All methods raise Unavailable and OSError."""
+    """Queries a remote host through an RPC channel, or the local host if there is no channel.
+
+    Every query can raise `UnavailableError` or `OSError`.
+    """
 
     def __init__(self, place: TargetFactory, channel: RpcChannel | None) -> None:
         self.place, self._channel = place, channel
@@ -58,7 +61,7 @@ class TargetProbe:
 
 
 def format_command_error(result: CommandResult) -> str:
-    """Say in one line why a command has failed."""
+    """Describe in one line why a command failed."""
     if result.code is None:
         return f"no answer within {_COMMAND_TIMEOUT_S:g} s"
     return to_single_line(result.stderr or result.stdout, _MAX_MESSAGE_CHARS) or f"exit code {result.code}"

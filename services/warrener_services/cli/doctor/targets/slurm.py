@@ -1,4 +1,4 @@
-"""Slurm at the place of the jobs: whether it answers, its limits, and whether it takes what jobs may choose."""
+"""Check that Slurm responds on the target, that its limits are suitable, and that it accepts the job options."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _REPORTED_SETTINGS: Final = ("MaxArraySize", "MaxJobCount", "MinJobAge", "Messag
 
 
 async def check_slurm(probe: TargetProbe, uid: int) -> AsyncIterator[Finding]:
-    """Ask for our jobs, for the configuration, and for the accounts of jobs."""
+    """Query Slurm for this user's jobs, its configuration and its job accounting, and yield the findings."""
     query = SlurmBatchSystem(uid=uid).build_status_command()
     rows = query.parse(await probe.run(query.argv))
     if isinstance(rows, JobStatusUnknown):
@@ -39,7 +39,7 @@ async def check_slurm(probe: TargetProbe, uid: int) -> AsyncIterator[Finding]:
 
 
 def evaluate_slurm_config(config: Mapping[str, str], slots: int, sacct_error: str) -> Iterator[Finding]:
-    """Judge the words of `scontrol show config`. `no_history`: why `sacct` fails, if it does."""
+    """Evaluate the output of `scontrol show config`. `sacct_error` is why `sacct` failed, or empty if it works."""
     subject = "its limits"
     numbers = {name: int(config[name]) for name in _REPORTED_SETTINGS if config.get(name, "").isdecimal()}
     if numbers:
@@ -63,7 +63,7 @@ def evaluate_slurm_config(config: Mapping[str, str], slots: int, sacct_error: st
 async def check_slurm_options(
     probe: TargetProbe, default_job: Job, offered: Mapping[str, tuple[str, ...]]
 ) -> AsyncIterator[Finding]:
-    """Ask whether Slurm would take a job with the defaults, and one with each option; none is submitted."""
+    """Check whether Slurm would accept a job with the defaults, and one with each option. No job is submitted."""
     batch_options = shlex.split(probe.place.settings.batch_options)
 
     async def get_rejection(job: Job) -> str:
