@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""Warrener's tests. CONTRIBUTING.md explains how to run them."""

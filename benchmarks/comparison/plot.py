@@ -31,7 +31,7 @@ _DARK = {
 
 @dataclass(frozen=True, slots=True)
 class _Panel:
-    """`near` is the full bar; `far`, where there is one, a paler one behind it that reaches further."""
+    """One bar chart. `primary` is the solid bar. `secondary`, if it is not zero, is a paler bar behind it."""
 
     left: int
     title: str
@@ -100,7 +100,7 @@ def _render_bars(panel: _Panel, drawn: Sequence[tuple[SystemResult, RoundMetrics
             yield f'<rect class="{kind}-far" x="{panel.left}" y="{top}" width="{secondary:.1f}" height="{_BAR}" rx="2"/>'
         yield f'<rect class="{kind}" x="{panel.left}" y="{top}" width="{primary:.1f}" height="{_BAR}" rx="2"/>'
         end = panel.left + max(primary, secondary) + 7
-        yield f'<text class="text" x="{end:.1f}" y="{top + 15}">{panel.said(metrics)}</text>'
+        yield f'<text class="text" x="{end:.1f}" y="{top + 15}">{panel.format_label(metrics)}</text>'
 
 
 def _format_alt_text(drawn: Sequence[tuple[SystemResult, RoundMetrics]]) -> str:

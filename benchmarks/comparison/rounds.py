@@ -44,7 +44,7 @@ async def measure_systems(
     fleet: LocalInstallation, systems: Sequence[ComparedSystem], limits: RunLimits, report: Callable[[str], None]
 ) -> tuple[SystemResult, ...]:
     """Measure all in turns. One that fails has no further rounds, and the others go on."""
-    rows = {system.name: SystemResult(system, limits.tasks_of(system)) for system in systems}
+    rows = {system.name: SystemResult(system, limits.get_task_count(system)) for system in systems}
     begun, longest_s = time.monotonic(), 0.0
     for number in range(limits.rounds):
         since = time.monotonic()

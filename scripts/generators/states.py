@@ -56,7 +56,7 @@ def render_state_sets() -> str:
 
 def render_edges() -> str:
     """Return the verdicts on edges, a row for each condition."""
-    lines = ["| condition | kept | void | broken |", "|---|---|---|---|"]
+    lines = ["| condition | satisfied | void | broken |", "|---|---|---|---|"]
     for condition, ends in EDGE_VERDICTS.items():
         named = [[f"`{state}`" for state in TaskState if ends.get(state) is verdict] for verdict in EdgeVerdict]
         if condition == ON_CASE:

@@ -86,7 +86,7 @@ RUN_ID = re.compile(r"\b[0-9a-hjkmnp-tv-z]{16}\b")
 
 HEAVY = {
     "aio_pika", "alembic", "asyncpg", "cryptography", "fastapi", "pydantic_settings", "sqlalchemy",
-    "uvicorn", "warrener.stores", "warrener.worker",
+    "uvicorn", "warrener.db", "warrener.worker",
 }  # fmt: skip
 """What takes long to load, and what no command needs that asks a gateway on the same host."""
 

@@ -117,7 +117,7 @@ async def an_abort(scene: CrashScenario) -> None:
 
 
 async def a_revision(scene: CrashScenario) -> None:
-    run = await scene.submit("asks")
+    run = await scene.submit("approval")
     await scene.reaches(run, "running")
     async with scene.crashing():
         with pytest.raises(GatewayUnavailableError):

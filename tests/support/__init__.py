@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""Harnesses, private servers and other helpers that the tests and benchmarks share."""

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 import yaml
 from _pytest.mark import ParameterSet
 
-from generators import architecture, asyncapi, language, man_page, settings, states
+from generators import asyncapi
+from generators.__main__ import GENERATORS
 from warrener import Workflow
 from warrener.config.reference import get_descriptions
 from warrener.config.settings import Settings
@@ -102,18 +104,11 @@ def test_the_workflows_built_in_python_are_accepted() -> None:
     assert load_workflow(sweep.to_yaml()).task_names == ("try-0", "try-1", "try-2", "best")
 
 
-@pytest.mark.parametrize("part", [architecture, language, settings, states], ids=lambda part: part.__name__)
-def test_the_drawn_parts_are_up_to_date(part: object) -> None:
-    page = (DOCS / part.PAGE).read_text()  # type: ignore[attr-defined]
-    assert part.render_page(page) == page, f"run scripts/draw-{part.__name__.rpartition('.')[2]}"  # type: ignore[attr-defined]
-
-
-def test_the_amqp_contract_is_up_to_date() -> None:
-    assert asyncapi.render_page("") == (DOCS / asyncapi.FILE).read_text(), "run scripts/generate"
-
-
-def test_the_manual_page_is_up_to_date() -> None:
-    assert man_page.render_page("") == (DOCS / man_page.FILE).read_text(), "run scripts/generate"
+@pytest.mark.parametrize("name", GENERATORS)
+def test_generated_documentation_is_up_to_date(name: str) -> None:
+    generator = import_module(f"generators.{name}")
+    page = (DOCS / generator.FILE).read_text()
+    assert generator.render_page(page) == page, f"run scripts/generate {name}"
 
 
 def test_the_amqp_contract_describes_every_kind_and_refers_to_what_it_has() -> None:
@@ -174,10 +169,7 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_the_ways_of_data_name_files_that_are_there() -> None:
     places = {"library": "common/warrener", "scheduler": "services/warrener_services/scheduler",
               "gateway": "services/warrener_services/gateway", "services": "services/warrener_services"}  # fmt: skip
-    schedules = {
-        f"{capacity}/schedules.py" for capacity in ("rules", "store", "scheduler/acts", "scheduler/book", "cli/runs")
-    }
-    shown_only = {"targets/slurm.py", "transfers/s3.py", "gateway/pages/", "warrener_services/", *schedules}
+    shown_only = {"transfers/s3.py", "gateway/pages/", "warrener_services/"}
     for page in ("architecture.md", "extending.md"):
         named = re.findall(r"`(library|scheduler|gateway|services)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())
         paths = [ROOT / places[place] / rest for place, rest in named if rest not in shown_only]
@@ -186,7 +178,7 @@ def test_the_ways_of_data_name_files_that_are_there() -> None:
 
 
 def test_the_files_that_the_documentation_names_are_there() -> None:
-    there = [f"/{path.relative_to(ROOT)}" for top in ("common", "services", "tests", "trials", "scripts", "examples")
+    there = [f"/{path.relative_to(ROOT)}" for top in ("common", "services", "tests", "benchmarks", "scripts", "examples")
              for path in (ROOT / top).rglob("*.py")]  # fmt: skip
     named = re.findall(r"`((?!library/|services/)[\w/]+\.py)`", (DOCS / "how-it-works.md").read_text())
     assert len(named) > 20

@@ -138,7 +138,7 @@ def takes(check: TypeAdapter[Any], text: str) -> bool:
     return True
 
 
-@pytest.mark.parametrize(("directory", "where"), [("common", ["instants.py"]), ("services", [])])
+@pytest.mark.parametrize(("directory", "where"), [("common", ["field_types.py"]), ("services", [])])
 def test_moments_have_one_type(directory: str, where: list[str]) -> None:
     """Another type of moments would let the ends of the calendar in again."""
     top = Path(warrener.__file__).parents[2] / directory

@@ -9,19 +9,19 @@ from pkgutil import iter_modules
 from typing import Any
 
 from warrener import messages, scheduling
-from warrener.db import base as store
+from warrener.db import base, rows
 from warrener.messages.base import MessageModel
 
 CHANGING = {
-    "Arrivals",
-    "Changes",
-    "Sorted",
+    "QueueTimeAssigner",
+    "ChangeSet",
+    "ProcessedAlerts",
     "RunRow",
     "TaskRow",
     "TaskChange",
     "MapRow",
     "AlertRow",
-    "Letter",
+    "NotificationRow",
     "ScheduleRow",
     "BackfillRow",
 }
@@ -29,8 +29,8 @@ CHANGING = {
 
 
 def classes() -> Iterator[Any]:
-    for package in (scheduling, store, messages):
-        names = [found.name for found in iter_modules(package.__path__, f"{package.__name__}.")]
+    for package in (scheduling, base, rows, messages):
+        names = [found.name for found in iter_modules(getattr(package, "__path__", []), f"{package.__name__}.")]
         for name in (package.__name__, *names):
             yield from (one for one in vars(import_module(name)).values() if getattr(one, "__module__", "") == name)
 

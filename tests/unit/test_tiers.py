@@ -43,10 +43,10 @@ def test_fixtures_decide_the_markers_and_the_tier(pytester, arguments, selected)
 
 def test_starting_a_server_without_its_marker_fails(pytester):
     source = """
-    from tests.support.servers.process import Process
+    from tests.support.servers.process import ManagedProcess
 
     def test_undeclared(tmp_path):
-        Process.start("Serf", ["/nonexistent/serf", "agent"], log=tmp_path / "log")
+        ManagedProcess.start("Serf", ["/nonexistent/serf", "agent"], log=tmp_path / "log")
     """
     result = run(pytester, source)
     result.assert_outcomes(failed=1)

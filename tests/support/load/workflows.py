@@ -160,7 +160,7 @@ def halts(history: str) -> WorkflowDict:
 @cache
 def approval(history: str) -> WorkflowDict:
     """A job that waits for a person."""
-    return _make_workflow("asks", {"first": {"approve": True, **_make_last_job(history)}})
+    return _make_workflow("approval", {"first": {"approve": True, **_make_last_job(history)}})
 
 
 @cache

@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""Tools that are copied into the image of the Compose stack."""

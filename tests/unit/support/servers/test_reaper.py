@@ -16,11 +16,11 @@ ROOT = Path(__file__).parents[4]
 PROGRAM = """
 import sys, time
 from pathlib import Path
-from tests.support.servers.process import Process
+from tests.support.servers.process import ManagedProcess
 folder = Path(sys.argv[1])
 for number in range(2):
     command = ["sh", "-c", "setsid sleep 60 & sleep 60 & echo $! >> pids; wait"]
-    Process.start("server", command, log=folder / "log", cwd=folder)
+    ManagedProcess.start("server", command, log=folder / "log", cwd=folder)
 print(flush=True)
 time.sleep(60)
 """
