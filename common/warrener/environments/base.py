@@ -1,11 +1,11 @@
-"""An environment is a Python with packages, for jobs.
+"""The interface for building environments. An environment is a Python installation with the packages that jobs need.
 
-The promises of an implementation:
+Every implementation guarantees the following:
 
-* The same recipe on the same platform gives the same folder, named by the digest of both; it is built once, however
-  many tasks and processes ask at the same time, and is complete by an atomic rename.
-* A failed or killed build leaves no folder that looks like an environment.
-* Failure raises TaskFailed(ENV) with the end of the builder's output.
+* The same environment spec on the same platform gives the same directory, which is named after a digest of both. It is
+  built once, no matter how many tasks and processes request it concurrently, and an atomic rename marks it as complete.
+* A build that fails or is killed leaves no directory that could be mistaken for an environment.
+* A failure raises `TaskFailedError` with the cause `ENV` and the last lines of the build output.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from warrener.core.ids import RunId
 from warrener.workflow.spec.kinds import EnvSpec
 
 BuildLogCallback = Callable[[Literal["stdout", "stderr"], str], None]
-"""Takes the output of a builder, line by line; cheap, never blocks."""
+"""Receives the build output line by line. It must be fast and must never block."""
 
 
 @dataclass(frozen=True, slots=True)
 class BuiltEnvironment:
-    """An environment that is ready."""
+    """An environment that is ready to use."""
 
     path: Path
     digest: str
@@ -35,13 +35,19 @@ class BuiltEnvironment:
 
 
 class EnvironmentBuilder(Protocol):
-    """One kind of environment, such as `venv`."""
+    """Builds one kind of environment, such as `venv`."""
 
     manager: str
 
     async def build(self, spec: EnvSpec, *, log: BuildLogCallback, run: RunId | None = None) -> BuiltEnvironment:
-        """Build the environment of a recipe below the site's folder, or find it built.
+        """Build an environment in the site directory, or reuse an existing one.
 
-        It stays at least until `run`, which uses it, is over.
+        Args:
+            spec: The Python version and the packages to install.
+            log: Receives the build output.
+            run: The run that will use the environment. The environment is kept at least until this run has finished.
+
+        Raises:
+            TaskFailedError: If the build fails.
         """
         ...

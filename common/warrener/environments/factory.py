@@ -1,4 +1,4 @@
-"""The kinds of environments, by the name of their manager."""
+"""Creates the environment builders of a worker."""
 
 from __future__ import annotations
 
@@ -14,11 +14,15 @@ if TYPE_CHECKING:
 def open_environments(
     site: SiteLayout, *, environ: Mapping[str, str], builder: InstallerChoice = "auto"
 ) -> Mapping[str, EnvironmentBuilder]:
-    """Return every kind of environment that this worker builds.
+    """Return the builders that this worker supports, keyed by manager name.
 
-    `environ` is the environment of the program: it names the sources of packages. `builder` forces uv or pip.
+    Args:
+        site: The site in which environments are built.
+        environ: The worker's environment variables, which configure the package indexes.
+        builder: The installer to use. `auto` uses uv if it is installed, and pip otherwise.
     """
-    from warrener.environments.venv import VenvBuilder  # only here: every worker uses this package to clean up
+    # Imported lazily, because every worker imports this package for cleanup but few build environments.
+    from warrener.environments.venv import VenvBuilder
 
     venv: EnvironmentBuilder = VenvBuilder(site.environments_dir, environ=environ, builder=builder)
     return {venv.manager: venv}

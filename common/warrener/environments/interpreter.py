@@ -1,4 +1,4 @@
-"""The Python of an environment, and the properties by which an environment fits other hosts."""
+"""Finds the Python interpreter for an environment, and the properties that decide which hosts can share it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ _PROBE_TIMEOUT_S = 20.0
 
 @dataclass(frozen=True, slots=True)
 class PythonInterpreter:
-    """A Python of this host. `platform` has all that an environment depends on besides the recipe."""
+    """A Python interpreter on this host.
+
+    `platform` is a JSON text with everything that an environment depends on other than its spec.
+    """
 
     executable: str
     version: str
@@ -37,18 +40,25 @@ class PythonInterpreter:
 
     @property
     def minor(self) -> str:
-        """The version as folders spell it: "3.11"."""
+        """The major and minor version, as used in directory names, for example `3.11`."""
         return ".".join(self.version.split(".")[:2])
 
 
 async def find_python(
     version: str | None, environ: Mapping[str, str], worker_python: str | None = None
 ) -> PythonInterpreter:
-    """Find the Python of a version ("3.11", "3.11.2") on PATH, or the worker's own; never download one.
+    """Find an installed Python interpreter. Interpreters are never downloaded.
 
-    Raises TaskFailed(ENV) when there is none. `own` is the interpreter of the worker.
+    Args:
+        version: A version such as `3.11` or `3.11.2`, or `None` for the worker's own interpreter.
+        environ: The environment variables whose `PATH` is searched.
+        worker_python: The worker's own interpreter, which is tried after those on `PATH`.
+
+    Raises:
+        TaskFailedError: If there is no matching interpreter. The cause is `ENV`.
     """
-    # Inside a venv, sys.executable is that of the venv; an environment must outlive it.
+    # Inside a venv, sys.executable points into that venv. Use the base interpreter, because an environment must outlive
+    # the worker's venv.
     worker_python = worker_python or str(getattr(sys, "_base_executable", sys.executable))
     if version is None:
         found = await _probe_interpreter(worker_python)
@@ -78,7 +88,10 @@ def _iter_path_candidates(version: str, environ: Mapping[str, str]) -> Iterator[
 
 
 async def _probe_interpreter(executable: str) -> PythonInterpreter | None:
-    """Ask a Python about itself; None without an answer (the shims of version switchers may give none)."""
+    """Run an interpreter to get its properties.
+
+    Returns `None` if it fails or times out, as the shims of Python version managers sometimes do.
+    """
     try:
         process = await asyncio.create_subprocess_exec(
             executable,

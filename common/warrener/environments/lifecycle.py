@@ -1,19 +1,20 @@
-"""Complete environments: one builder at a time, a list of files, and a mark that appears last.
+"""Locking, completion markers, integrity checks and usage tracking for environment directories.
 
-A venv holds its own path (in the first lines of its scripts, and in files that packages write while they are built), so
-it cannot be built elsewhere and renamed into place; `uv venv --relocatable` covers the scripts, but neither packages
-nor pip. So it is built in its final place. After all files are on disk, the atomic rename of a file `.complete`, which
-holds the digest, makes it an environment. A folder without this mark is rubble, and the holder of the lock removes it.
-The list `.files` tells later whether a cleaner of old files, or a job, has damaged the environment.
+**Completion.** A venv contains its own path, both in the shebang lines of its scripts and in files that packages write
+during installation. It therefore cannot be built elsewhere and renamed into place (`uv venv --relocatable` handles the
+scripts, but not packages or pip). Instead it is built in its final location. Once all files are on disk, a `.complete`
+file that contains the digest is renamed into place. A directory without this marker is left over from a failed build,
+and the holder of the lock removes it. The file list `.files` shows later whether a job, or a tool that deletes old
+files, has damaged the environment.
 
-The lock is flock(2) on a file beside the folder. Each build opens the file anew, so the lock also excludes builds of
-the same process, and the system releases it however a process dies. Builders inherit the descriptor. So if a worker is
-killed and its builder lives on, the lock is held until the builder ends, and no old builder writes into a new build.
+**Locking.** The build lock is an flock(2) on a file next to the directory. Each build opens the file separately, so the
+lock also excludes other builds in the same process, and the kernel releases it no matter how a process dies. Installer
+processes inherit the descriptor. If a worker is killed and its installer keeps running, the lock is held until the
+installer exits, so an old installer never writes into a new build.
 
-The uses of an environment: each run that uses it has a mark beside it, and a cleaning spares marked environments.
-
-A user marks the use first, and then checks whether the environment is complete. A cleaner takes the mark of
-completeness away first, and then checks the uses again. So one of the two always sees the other.
+**Usage.** Each run that uses an environment has a marker file next to it, and cleanup skips environments with such
+markers. A task first records its use and then checks that the environment is complete. Cleanup first removes the
+completion marker and then checks the uses again. At least one of the two therefore sees the other.
 """
 
 from __future__ import annotations
@@ -34,54 +35,53 @@ from warrener.fs.safe_io import close_on_fork, open_directory, open_for_append, 
 _COMPLETE_MARKER = ".complete"
 _DAMAGED_MARKER = f"{_COMPLETE_MARKER}.spoilt"
 _FILE_LIST = ".files"
-_BYTECODE_DIR = "__pycache__"  # Python rewrites these files as it likes
+_BYTECODE_DIR = "__pycache__"  # Python may rewrite these files at any time.
 _MAX_MARKER_BYTES = 1 << 10
-_MAX_FILE_LIST_BYTES = 1 << 26  # some 700,000 files
+_MAX_FILE_LIST_BYTES = 1 << 26  # Enough for about 700,000 files.
 _SHARED_MODE = 0o666
 _LOCK_POLL_INTERVAL_S = 0.1
 _FULL_CHECK_INTERVAL_S = 60.0
-"""How long the times of an environment's folders prove that it is whole, after a complete check."""
+"""For this long after a full check, unchanged directory modification times count as proof of integrity."""
 
 
 def is_complete(directory: Path, digest: str) -> bool:
-    """Tell whether the folder is the environment of this digest, with a Python that runs."""
+    """Return whether the directory is a complete environment with this digest and an executable interpreter."""
     try:
         marked = read_regular_file(directory / _COMPLETE_MARKER, _MAX_MARKER_BYTES).decode("ascii").strip() == digest
     except (OSError, UnicodeDecodeError):
         return False
-    # The link of a venv breaks when the host's Python is removed.
+    # The venv's symlink to its interpreter breaks if that Python is removed from the host.
     return marked and os.access(directory / "bin" / "python", os.X_OK)
 
 
 def is_published(directory: Path) -> bool:
-    """Tell whether the folder has been an environment, of any digest."""
+    """Return whether a build was completed in the directory, whatever its digest and even if it is now damaged."""
     return os.path.lexists(directory / _COMPLETE_MARKER) or is_damaged(directory)
 
 
 def mark_damaged(directory: Path) -> None:
-    """Note that an environment is damaged, so that no new run uses it; runs that use it are left alone."""
+    """Mark an environment as damaged so that no new run uses it. Runs that already use it are not affected."""
     with suppress(FileNotFoundError):
         (directory / _COMPLETE_MARKER).rename(directory / _DAMAGED_MARKER)
 
 
 def is_damaged(directory: Path) -> bool:
-    """Tell whether an environment is known to be damaged."""
+    """Return whether an environment has been marked as damaged."""
     return os.path.lexists(directory / _DAMAGED_MARKER)
 
 
 class IntegrityChecker:
-    """Checks whether complete environments still have their files."""
+    """Detects missing or modified files in completed environments."""
 
     def __init__(self) -> None:
         self._verified: dict[Path, tuple[float, dict[str, int]]] = {}
 
     def find_damage(self, directory: Path) -> str:
-        """Name a missing or changed file; empty if there is none.
+        """Return a description of a missing or modified file, or an empty string if there is none.
 
-        Blocks.
-
-        A look at every file of a large environment takes a tenth of a second. For a minute after it the times of the
-        folders are enough: they change with each removed file.
+        This method blocks. Checking every file of a large environment takes about 0.1 s. For a minute after such a
+        check, only the modification times of the directories are compared, because they change whenever a file is
+        removed.
         """
         at_s, directories = self._verified.get(directory, (-_FULL_CHECK_INTERVAL_S, {}))
         if time.monotonic() - at_s < _FULL_CHECK_INTERVAL_S and all(
@@ -99,13 +99,16 @@ class IntegrityChecker:
 
 def _get_mtime_ns(path: str) -> int:
     try:
-        return os.stat(path).st_mtime_ns  # noqa: PTH116 - hundreds of folders at each use
+        return os.stat(path).st_mtime_ns  # noqa: PTH116 - called for hundreds of directories on every use
     except OSError:
         return 0
 
 
 def _compare_with_file_list(directory: Path) -> str:
-    """Compare with the list. Added files are no damage; without a readable list, no damage is known."""
+    """Return a description of the first file that differs from the file list, or an empty string.
+
+    Added files do not count as damage. If the list is unreadable, no damage is reported.
+    """
     try:
         listed = read_regular_file(directory / _FILE_LIST, _MAX_FILE_LIST_BYTES).split(b"\0")[:-1]
     except OSError:
@@ -119,14 +122,14 @@ def _compare_with_file_list(directory: Path) -> str:
 
 
 def _iter_file_entries(directory: Path) -> Iterator[bytes]:
-    """Spell every file as its size in bytes and its path."""
+    """Yield one entry per file, consisting of its size in bytes and its relative path."""
     for current_dir, _, names in _walk(directory):
         for name in names:
             if not (current_dir == str(directory) and name.startswith((_COMPLETE_MARKER, _FILE_LIST))):
-                path = os.path.join(current_dir, name)  # noqa: PTH118 - tens of thousands of files
+                path = os.path.join(current_dir, name)  # noqa: PTH118 - called for tens of thousands of files
                 try:
                     size_bytes = os.lstat(path).st_size
-                except FileNotFoundError:  # a file of a job, which is gone again
+                except FileNotFoundError:  # A job created this file and has just removed it.
                     continue
                 yield b"%d %s" % (size_bytes, os.fsencode(os.path.relpath(path, directory)))
 
@@ -139,7 +142,7 @@ def _walk(directory: Path) -> Iterator[tuple[str, list[str], list[str]]]:
 
 
 def publish(directory: Path, digest: str) -> None:
-    """Mark a folder as complete, durably. Blocks until everything in it is on disk."""
+    """Flush the environment to disk and durably mark it as complete. This function blocks."""
     with open_directory(directory) as dir_fd:
         write_atomically(
             dir_fd, _FILE_LIST, b"".join(entry + b"\0" for entry in _iter_file_entries(directory)), mode=_SHARED_MODE
@@ -151,7 +154,7 @@ def publish(directory: Path, digest: str) -> None:
 
 
 def unpublish(directory: Path) -> Callable[[], None]:
-    """Take the mark away, so that no new run uses the environment; return a function that puts it back."""
+    """Withdraw the completion marker so that no new run uses the environment; return a function that restores it."""
     marker, withdrawn_marker = directory / _COMPLETE_MARKER, directory / f"{_COMPLETE_MARKER}.withdrawn"
     with suppress(FileNotFoundError, NotADirectoryError):
         marker.rename(withdrawn_marker)
@@ -164,7 +167,7 @@ def unpublish(directory: Path) -> Callable[[], None]:
 
 
 def remove_environment(directory: Path) -> None:
-    """Remove a folder, its mark first; no error if it is not there."""
+    """Remove an environment directory if it exists, starting with its completion marker."""
     with suppress(FileNotFoundError, NotADirectoryError):
         (directory / _COMPLETE_MARKER).unlink()
     if directory.is_dir() and not directory.is_symlink():
@@ -175,25 +178,26 @@ def remove_environment(directory: Path) -> None:
 
 @asynccontextmanager
 async def hold_build_lock(directory: Path, *, on_wait: Callable[[], None]) -> AsyncIterator[int]:
-    """Hold the folder's lock, and hand out its descriptor; `on_wait` is called once if another builder has it.
+    """Acquire the directory's build lock and yield its descriptor.
 
-    Asks again and again instead of blocking, so that it can be cancelled.
+    The lock is polled instead of awaited in a blocking call, so that the wait can be cancelled. `on_wait` is called
+    once if another build holds the lock.
     """
     with close_on_fork(_open_lock_file(directory)) as lock:
         try:
             if not _try_lock(lock):
                 on_wait()
-                while not _try_lock(lock):  # noqa: ASYNC110 - the other holder is another process
+                while not _try_lock(lock):  # noqa: ASYNC110 - the lock may be held by another process
                     await asyncio.sleep(_LOCK_POLL_INTERVAL_S)
             yield lock
         finally:
-            # Closing alone would not do: a daemon that a builder left behind may have inherited the descriptor.
+            # Closing the descriptor is not enough, because a daemon started by the installer may have inherited it.
             fcntl.flock(lock, fcntl.LOCK_UN)
 
 
 @contextmanager
 def try_build_lock(directory: Path) -> Iterator[bool]:
-    """Hold the folder's lock if it is free; return whether it is held."""
+    """Try to acquire the directory's build lock without waiting, and yield whether that succeeded."""
     with close_on_fork(_open_lock_file(directory)) as lock:
         yield _try_lock(lock)
 
@@ -211,16 +215,20 @@ def _try_lock(lock: int) -> bool:
 
 
 UNKNOWN_RUN = RunId("0" * 16)
-"""Stands for the unknown runs of an environment whose marks are missing."""
+"""A placeholder for the runs that may be using an environment whose usage markers are missing."""
 
 
 def get_uses_dir(directory: Path) -> Path:
-    """Return the folder of an environment's uses; uses are known since it was made."""
+    """Return the directory with an environment's usage markers. Uses from before its creation are unknown."""
     return directory.with_name(f".{directory.name}.uses")
 
 
 def record_use(directory: Path, run: RunId) -> None:
-    """Note that a run uses an environment from now on; raises OSError."""
+    """Record that a run is using an environment.
+
+    Raises:
+        OSError: If the marker cannot be written.
+    """
     uses = get_uses_dir(directory)
     uses.mkdir(parents=True, exist_ok=True)
     with open_directory(uses) as dir_fd:
@@ -232,7 +240,7 @@ def record_use(directory: Path, run: RunId) -> None:
 
 
 def list_uses(directory: Path) -> Mapping[str, float]:
-    """Return the runs of an environment, each with the time of its last use."""
+    """Return the runs that use an environment, each with the Unix time of its last use."""
     found: dict[str, float] = {}
     with suppress(OSError), open_directory(get_uses_dir(directory)) as dir_fd, os.scandir(dir_fd) as markers:
         for marker in markers:
@@ -243,9 +251,10 @@ def list_uses(directory: Path) -> Mapping[str, float]:
 
 @contextmanager
 def lock_if_unused(directory: Path, known: Mapping[str, float]) -> Iterator[bool]:
-    """Tell whether an environment may go: it is not being built, and has no use besides the known ones.
+    """Yield whether an environment may be removed.
 
-    If so, it is incomplete, and is not built anew until the context is left.
+    It may be removed if it is not being built and its uses still equal `known`. In that case its completion marker is
+    withdrawn, and it cannot be rebuilt until the context exits.
     """
     with try_build_lock(directory) as locked:
         yield locked and _unpublish_if_unused(directory, known)

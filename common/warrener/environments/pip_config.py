@@ -1,7 +1,7 @@
-"""The sources of packages: the configuration of this system's pip, in the words of uv, which does not read it.
+"""Translates the host's pip configuration into environment variables for uv, which does not read pip's settings.
 
-Imports nothing but Python's own modules, because `scripts/setup` runs this file before anything is installed:
-`python -I sources.py uv pip install ...` is uv with the servers, folders and certificates of pip.
+This module may import only the standard library, because `scripts/setup` runs it before anything is installed. `python
+-I pip_config.py uv pip install ...` runs uv with pip's indexes, package directories and certificates.
 """
 
 from __future__ import annotations
@@ -21,13 +21,16 @@ _PIP_TO_UV = {
     "client-cert": ("SSL_CLIENT_CERT", " ", "SSL_CLIENT_CERT"),
     "proxy": ("ALL_PROXY", " ", "ALL_PROXY"),
 }
-"""Option of pip → variable of uv, the separator of several values there, and the variable's older name."""
+"""For each pip option: the uv variable, its separator for multiple values, and the variable's deprecated name."""
 _EMPTY_INDEX = "file:///proc/nonexistent"  # Nobody can create this path, so it is always missing.
-"""uv has no variable for pip's `no-index`."""
+"""An index that is always empty. It stands in for pip's `no-index`, for which uv has no variable."""
 
 
 def translate_pip_config_to_uv(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables of uv for pip's files and variables; variables of uv in `environ` win."""
+    """Return the uv variables that correspond to pip's configuration files and environment variables.
+
+    The uv variables that are already set in `environ` should take precedence over the result.
+    """
     variables, options = {}, _read_pip_options(environ)
     if options.get("no-index", "").lower() in ("1", "on", "t", "true", "y", "yes"):
         options |= {"index-url": _EMPTY_INDEX, "extra-index-url": ""}
@@ -37,14 +40,17 @@ def translate_pip_config_to_uv(environ: Mapping[str, str]) -> dict[str, str]:
             if older not in environ:
                 variables[variable] = separator.join(value.split())
     if "UV_INDEX" in variables:
-        # To pip all indexes are equal. A user who configured them for pip gets the same packages from uv. A user who
-        # configures uv itself keeps its safer rule: the first index that knows a name is the only one asked.
+        # pip treats all indexes as equal, and a user who configured them for pip should get the same packages from uv.
+        # A user who configures uv directly keeps its safer default, which uses only the first index that has a package.
         variables["UV_INDEX_STRATEGY"] = "unsafe-best-match"
     return variables
 
 
 def _read_pip_options(environ: Mapping[str, str]) -> dict[str, str]:
-    """Read pip's options as pip does: global, user and named files, then variables; later ones win."""
+    """Read pip's options with pip's precedence.
+
+    From lowest to highest: global files, user files, `PIP_CONFIG_FILE`, and environment variables.
+    """
     options: dict[str, str] = {}
     for file in _list_pip_config_files(environ):
         options |= _read_config_file(file)
@@ -74,7 +80,7 @@ def _read_config_file(file: Path) -> dict[str, str]:
     try:
         parser.read(file, encoding="utf-8")
     except (configparser.Error, OSError, UnicodeDecodeError):
-        return {}  # pip itself complains about such a file
+        return {}  # pip reports unreadable configuration files itself.
     return {
         option.replace("_", "-"): value
         for section in ("global", "install")
@@ -84,4 +90,5 @@ def _read_config_file(file: Path) -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    os.execvpe(sys.argv[1], sys.argv[1:], translate_pip_config_to_uv(os.environ) | dict(os.environ))  # noqa: S606 - as is
+    # the command is run exactly as given
+    os.execvpe(sys.argv[1], sys.argv[1:], translate_pip_config_to_uv(os.environ) | dict(os.environ))  # noqa: S606

@@ -1,8 +1,7 @@
-"""Virtual environments, built by uv, or by `python -m venv` and pip where uv is missing.
+"""Builds virtual environments with uv, or with `python -m venv` and pip if uv is not installed.
 
-One step of a build: a command in a process group of its own, read line by line, and gone at the end.
-
-The environment variables of a builder: the sources of packages, and no secret of the worker.
+Each build step runs in its own process group, which is killed when the step ends. Its environment variables include the
+package index configuration but none of the worker's secrets.
 """
 
 from __future__ import annotations
@@ -46,10 +45,10 @@ _DRAIN_TIMEOUT_S = 5.0
 async def run_build_command(
     argv: Sequence[str], *, environ: Mapping[str, str], directory: Path, lock_fd: int, log: BuildLogCallback
 ) -> int:
-    """Run a command to its end and return its exit code; in any case its whole group is killed.
+    """Run a build command and return its exit code. Its whole process group is always killed afterwards.
 
-    `hold` is a descriptor that the command inherits: its lock lasts as long as any process of the command, also when
-    this process is killed.
+    The command inherits `lock_fd`, so the lock is held as long as any of its processes is alive, even if the worker is
+    killed.
     """
     process = await asyncio.create_subprocess_exec(
         *argv,
@@ -70,7 +69,7 @@ async def run_build_command(
                 group.create_task(_forward_output(process.stderr, "stderr", log)),
             ]
             code = await process.wait()
-            _kill_group(process.pid)  # leftovers of the builder would keep the pipes open
+            _kill_group(process.pid)  # Leftover child processes would keep the pipes open.
             _, unfinished = await asyncio.wait(readers, timeout=_DRAIN_TIMEOUT_S)
             for reader in unfinished:
                 reader.cancel()
@@ -100,8 +99,10 @@ async def _forward_output(
 
 
 _EXCLUDED_ENV_PREFIXES = ("WARRENER_", "PYTHON", "VIRTUAL_ENV", "CONDA", "__PYVENV")
-"""Prefixes of variables that builders do not get. A source distribution runs foreign code: it must not see the broker's
-password."""
+"""Prefixes of the variables that are hidden from installers.
+
+Building a source distribution runs third-party code, which must not see the broker password.
+"""
 
 _EXCLUDED_ENV_VARS = frozenset(
     {
@@ -118,9 +119,10 @@ _EXCLUDED_ENV_VARS = frozenset(
 
 
 def build_installer_env(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment variables for building: clean, with pip's configuration said in uv's words too.
+    """Return the environment variables for the installer.
 
-    Variables of uv itself win over those of pip.
+    The worker's own settings are removed, and pip's configuration is translated for uv. Variables that are set
+    explicitly for uv take precedence over translated ones.
     """
     clean = {
         name: value
@@ -128,8 +130,8 @@ def build_installer_env(environ: Mapping[str, str]) -> dict[str, str]:
         if not name.startswith(_EXCLUDED_ENV_PREFIXES) and name not in _EXCLUDED_ENV_VARS
     }
     defaults = {
-        "UV_SYSTEM_CERTS": "1",  # networks with an authority of their own; pip does it by itself
-        "UV_LINK_MODE": "copy",  # a job that edits its packages must not reach the cache of all others
+        "UV_SYSTEM_CERTS": "1",  # For networks with a private certificate authority. pip does this by default.
+        "UV_LINK_MODE": "copy",  # A job that edits its packages must not modify the shared uv cache.
         "UV_NO_PROGRESS": "1",
         "PIP_DISABLE_PIP_VERSION_CHECK": "1",
         "PIP_PROGRESS_BAR": "off",
@@ -157,10 +159,13 @@ class _BuildRequest(NamedTuple):
 
 
 class VenvBuilder:
-    """Builds below `<site>/envs`; the recipe is the section of an env task.
+    """Builds virtual environments in `<site>/envs` from the specs of env tasks.
 
-    `environ` is the environment of the worker. `python` is the interpreter for recipes that name none; default: that of
-    the worker.
+    Args:
+        envs: The directory that contains the environments.
+        environ: The worker's environment variables.
+        builder: The installer to use. `auto` uses uv if it is installed, and pip otherwise.
+        python: The interpreter for specs that do not request a version. The default is the worker's own.
     """
 
     manager = "venv"
@@ -197,7 +202,12 @@ class VenvBuilder:
     async def _reuse_or_build(
         self, request: _BuildRequest, directory: Path, log: BuildLogCallback, run: RunId | None
     ) -> bool | None:
-        """Reuse or build one; return which. None: a damaged one stays there for its runs."""
+        """Reuse the environment in a directory, or build it.
+
+        Returns:
+            `True` if it was reused, `False` if it was built, and `None` if the directory holds a damaged environment
+            that must be kept for the runs that still use it.
+        """
         if await run_in_thread(is_damaged, directory):
             return None
         before = await run_in_thread(list_uses, directory)
@@ -206,12 +216,13 @@ class VenvBuilder:
         if await self._is_intact(directory, request.digest):
             return True
         reused = await self._build_with_lock(request, directory, log, new=set() if run in before else {run})
-        if run is not None:  # once more: the first mark may have been removed with an earlier environment
+        # Record the use again, because the first marker may have been removed with an earlier environment.
+        if run is not None:
             await run_in_thread(record_use, directory, run)
         return reused
 
     async def _is_intact(self, directory: Path, digest: str, log: BuildLogCallback | None = None) -> bool:
-        """Tell whether the folder is the environment of this digest with all its files; `log` gets the damage."""
+        """Return whether the directory is a complete, undamaged environment with this digest, and log any damage."""
         if not is_complete(directory, digest):
             return False
         damage = await run_in_thread(self._integrity_checker.find_damage, directory)
@@ -222,9 +233,11 @@ class VenvBuilder:
     async def _build_with_lock(
         self, request: _BuildRequest, directory: Path, log: BuildLogCallback, new: set[RunId | None]
     ) -> bool | None:
-        """Build, unless another builder did so while we waited for the lock; return whether another did.
+        """Build the environment, unless another task built it while this one waited for the lock.
 
-        None: the environment is damaged, and other runs than the `new` one use it.
+        Returns:
+            `True` if another task built it, `False` if this call did, and `None` if it is damaged and is used by runs
+            other than those in `new`.
         """
         self._envs.mkdir(parents=True, exist_ok=True)
 
@@ -297,17 +310,17 @@ class VenvBuilder:
 
 
 def _iter_candidate_dirs(envs: Path, digest: str) -> Iterator[Path]:
-    """Return the places of an environment: further ones are for when a damaged one is still in use."""
+    """Yield the possible directories for an environment. The fallbacks are needed while a damaged one is in use."""
     yield envs / digest[:32]
     for number in count(1):
         yield envs / hashlib.sha256(f"{digest} {number}".encode()).hexdigest()[:32]
 
 
 def compute_digest(spec: EnvSpec, python: PythonInterpreter) -> str:
-    """Name an environment by all that decides its content: packages, Python, platform.
+    """Return a digest of everything that determines an environment's content: packages, interpreter and platform.
 
-    The name depends on the chosen interpreter, and not on `python` of the recipe or the order of requirements. A
-    requirement without a version keeps the version of its first build here.
+    The digest depends on the interpreter that was found, not on the spec's `python` field or on the order of the
+    requirements. An unpinned requirement keeps the version that its first build at this site installed.
     """
     recipe = {
         "manager": spec.manager,
@@ -324,7 +337,7 @@ def _write_requirements(directory: Path, text: str) -> None:
 
 
 def _format_requirements(spec: EnvSpec) -> tuple[str, list[str]]:
-    """Return the text of the requirements file, and the options it needs."""
+    """Return the content of the requirements file and the installer options that it needs."""
     if spec.lock:
         return spec.lock, ["--require-hashes"] if "--hash=" in spec.lock else []
     return "".join(f"{line}\n" for line in spec.requirements), []
@@ -332,7 +345,7 @@ def _format_requirements(spec: EnvSpec) -> tuple[str, list[str]]:
 
 def _build_uv_commands(uv: str, python: PythonInterpreter, directory: Path) -> tuple[list[str], list[str]]:
     create = [uv, "venv", "--quiet", "--no-project", "--python", python.executable, str(directory)]
-    # Byte code is written now: jobs may not write here, and several start at once.
+    # Compile bytecode now, because jobs may not write to the environment and many of them start at the same time.
     return create, [uv, "pip", "install", "--python", str(directory / "bin" / "python"), "--compile-bytecode"]
 
 

@@ -1,13 +1,13 @@
-"""Files and folders that several programs share, and that jobs may change.
+"""Safe operations on files and directories that several services share and that jobs may modify.
 
-site.py           the folders of a site
-cache.py          copies of files by their digests, between two water marks
-regular.py        opening a file whose name may lead to a FIFO, a link or a device
-bounded.py        reading a user's file or stream up to a limit
-folder.py         files that name one another, all below one folder
-descriptors.py    locks that no forked process keeps
-gzip_members.py   compressed files that may be damaged in part
-removal.py        measuring and removing folders whose content jobs chose
-threads.py        blocking work with files, in a thread that is waited for
-trees.py          the files of jobs: found by names, described, copied
+site.py            the directory layout of a site
+safe_io.py         reading and writing files whose path may lead to a FIFO, a symlink or a device
+confined.py        reading workflow files that refer to each other, without leaving one directory
+job_files.py       finding, hashing and copying the input and output files of jobs
+work_directory.py  the private directory of an attempt, and committing its outputs to the run directory
+removal.py         measuring and removing directory trees whose content is controlled by jobs
+cache.py           eviction for content-addressed file caches
+code_package.py    archives of user code, built from a directory or a git repository
+secrets.py         reading secrets from files
+threads.py         running blocking file operations in threads, safely under cancellation
 """

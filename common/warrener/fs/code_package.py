@@ -1,10 +1,11 @@
-"""Packs: the files of a folder as one archive, which its SHA-256 names.
+"""Code packages: archives of a directory of user code, identified by their SHA-256 digest.
 
-A pack is a plain ustar archive of regular files in the order of their names, without times, owners or compression. So
-the same files give the same digest on every host, and no pack grows when it is unpacked. It is read by a loop of our
-own: that of `tarfile` follows extended headers, and takes links.
+A package is a plain ustar archive of regular files, sorted by name, without timestamps, owners or compression. The same
+files therefore give the same digest on every host, and a package cannot grow when it is extracted. This module parses
+archives with its own loop, because the one in `tarfile` follows extended headers and accepts links.
 
-Folders from git. It runs on the host of a client, with the logins of its user; no gateway or worker runs it.
+The source directory can also be checked out from git. That happens only on the client's host, with the user's own
+credentials. Gateways and workers never run git.
 """
 
 from __future__ import annotations
@@ -32,14 +33,20 @@ _GIT_SOURCE_PATTERN = re.compile(r"git\+((?:https?|ssh|git|file)://[^/\s]*/[^\n]
 _USERINFO_PATTERN = re.compile(r"(?<=://)[^/\s]*@")
 _GIT_SAFE_CONFIG = ("core.hooksPath=/dev/null", "core.fsmonitor=false", "core.autocrlf=false")
 _GIT_REPOSITORY_ENV_VARS = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_QUARANTINE_PATH")
-"""A hook that deploys has these variables of its own repository."""
+"""These are set when a git hook deploys a workflow. They refer to the hook's repository, so they are removed."""
 
 
 @contextmanager
 def checkout_git_source(source: str) -> Iterator[tuple[Path, str]]:
-    """Lend a folder with the files of `git+URL@COMMIT`, and that source with the whole commit and without a login.
+    """Check out `git+URL@REVISION` into a temporary directory.
 
-    A tag or a branch stands for its present commit. Raises Refused.
+    A tag or a branch is resolved to its current commit.
+
+    Yields:
+        The directory, and the source string with the full commit hash and without credentials.
+
+    Raises:
+        InvalidRequestError: If the source is malformed or cannot be fetched.
     """
     if (found := _GIT_SOURCE_PATTERN.fullmatch(source)) is None:
         raise InvalidRequestError(
@@ -57,16 +64,17 @@ def checkout_git_source(source: str) -> Iterator[tuple[Path, str]]:
 
 
 def list_git_ignored(directory: Path) -> set[str]:
-    """Return the paths below a directory that git ignores, without those inside submodules and nested repositories.
+    """Return the paths below a directory that git ignores, excluding those in submodules and nested repositories.
 
     Args:
-        folder: An absolute path without symbolic links.
+        directory: An absolute path without symbolic links.
 
     Returns:
-        Paths relative to it; none if it is not in a repository.
+        Paths relative to the directory. The set is empty if the directory is not in a repository.
 
     Raises:
-        Refused: It is in a repository, and git ignores all of it or cannot tell. Ignored files may be secrets.
+        InvalidRequestError: If the directory is in a repository, and git either ignores all of it or fails. This is an
+            error because ignored files may contain secrets.
     """
     advice = "repair the repository, or copy the files that the jobs need to a directory outside it"
     try:
@@ -89,7 +97,7 @@ def _fetch_and_checkout(directory: Path, url: str, revision: str) -> str:
     try:
         _run_git(directory, "fetch", "-q", "--depth=1", "--", url, revision)
         revision = "FETCH_HEAD"
-    except InvalidRequestError:  # servers do not know the beginning of a commit
+    except InvalidRequestError:  # Servers cannot resolve an abbreviated commit hash, so fetch everything.
         _run_git(directory, "fetch", "-q", "--tags", "--", url, "+refs/heads/*:refs/remotes/*")
     commit = _run_git(directory, "rev-parse", "-q", "--verify", f"{revision}^{{commit}}").strip()
     _run_git(directory, "checkout", "-q", "--detach", commit)
@@ -102,7 +110,8 @@ def _run_git(directory: Path, *args: str) -> str:
     command = ["git", "-C", str(directory), *(arg for option in _GIT_SAFE_CONFIG for arg in ("-c", option)), *args]
     env = {name: value for name, value in os.environ.items() if name not in _GIT_REPOSITORY_ENV_VARS}
     try:
-        result = subprocess.run(command, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False)  # noqa: S603 - no shell
+        # no shell is involved
+        result = subprocess.run(command, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False)  # noqa: S603
     except OSError:
         raise InvalidRequestError("this host has no git; install it") from None
     if result.returncode:
@@ -119,7 +128,7 @@ PACKAGE_CHUNK_BYTES = 512 * 1024
 MAX_PACKAGE_CHUNKS = MAX_PACKAGE_BYTES // PACKAGE_CHUNK_BYTES
 IGNORE_FILE = ".warrenerignore"
 PACKAGE_MARKER_FILE = ".warrener-code"
-"""The file that says which pack was unpacked in a folder."""
+"""The file that records which package was extracted into a directory."""
 
 _MAX_IGNORE_BYTES = 64 * 1024
 _ALWAYS_EXCLUDED = (
@@ -135,7 +144,7 @@ _ALWAYS_EXCLUDED = (
     "submit.key",
 )
 _EXCLUDED_DIR_MARKERS = ("pyvenv.cfg", "orders.key", "keys/orders.key")
-"""A folder with one of these is an environment, or has the keys or the state of a deployment."""
+"""A directory with one of these files is excluded, because it is a venv or holds an installation's keys or state."""
 _IGNORE_HINT = f"leave it out by a line in {IGNORE_FILE}"
 _TAR_BLOCK_BYTES = tarfile.BLOCKSIZE
 _TAR_END_MARKER = bytes(2 * _TAR_BLOCK_BYTES)
@@ -143,7 +152,7 @@ _TAR_END_MARKER = bytes(2 * _TAR_BLOCK_BYTES)
 
 @dataclass(frozen=True)
 class CodePackage:
-    """A pack, and where it came from."""
+    """A code package and the source that it was built from."""
 
     content: bytes = field(repr=False)
     source: str = ""
@@ -154,12 +163,12 @@ class CodePackage:
 
     @property
     def code(self) -> dict[str, str]:
-        """The field `code` of a workflow with this pack."""
+        """The value of the `code` field for a workflow that uses this package."""
         return {"digest": self.digest} | ({"source": self.source} if self.source else {})
 
 
 class PackageFile(NamedTuple):
-    """A file of a pack."""
+    """One file in a code package."""
 
     name: str
     mode: int
@@ -167,7 +176,11 @@ class PackageFile(NamedTuple):
 
 
 def build_package(directory: Path, source: str = "") -> CodePackage:
-    """Pack a folder without the files that git or its ignore file leave out; raises Refused."""
+    """Build a package from a directory, excluding the files that git or `.warrenerignore` ignores.
+
+    Raises:
+        InvalidRequestError: If a file cannot be packaged, or if the package would be empty or too large.
+    """
     content, directory = bytearray(), Path(os.path.realpath(directory))
     try:
         names = {*_list_source_files(directory)}
@@ -185,7 +198,12 @@ def build_package(directory: Path, source: str = "") -> CodePackage:
 
 
 def list_package_files(content: bytes) -> list[PackageFile]:
-    """Return the files of a pack, which may be a stranger's; raises Refused unless all of them are harmless."""
+    """Validate an untrusted package and return its files.
+
+    Raises:
+        InvalidRequestError: If the archive is damaged, has too many entries, or contains anything other than regular
+            files with distinct, safe relative paths.
+    """
     files, offset = dict[str, PackageFile](), 0
     while len(content) - offset != len(_TAR_END_MARKER) or content[offset:] != _TAR_END_MARKER:
         try:
@@ -239,7 +257,8 @@ def _list_source_files(directory: Path) -> Iterator[str]:
                 continue
             if path.is_dir() and not path.is_symlink():
                 pending.append(path)
-                if os.path.lexists(path / ".git"):  # the outer repository does not look inside
+                # The outer repository does not report ignored files inside a nested one.
+                if os.path.lexists(path / ".git"):
                     ignored |= {f"{name}/{inner}" for inner in list_git_ignored(path)}
             elif (files := files + 1) > MAX_PACKAGE_FILES:
                 raise InvalidRequestError(
@@ -255,7 +274,7 @@ def _is_excluded(name: str, patterns: Sequence[str]) -> bool:
 
 
 def _build_tar_entry(directory: Path, name: str, names: Collection[str], available_bytes: int) -> bytes:
-    """Return a file as the archive has it. A link to another of the `names` becomes a copy."""
+    """Return the tar header and padded content of a file. A symlink to another file in `names` becomes a copy."""
     real = Path(os.path.realpath(directory / name))
     if not real.is_relative_to(directory) or not real.is_file() or str(real.relative_to(directory)) not in names:
         raise InvalidRequestError(f"{name} is neither a file nor a link to a file of the pack; {_IGNORE_HINT}")

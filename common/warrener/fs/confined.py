@@ -1,7 +1,7 @@
-"""The files of a workflow, all below one folder: no name and no link leads out of it.
+"""Reads the files of a workflow from one directory, and rejects any path or symlink that leads outside it.
 
-Files name one another, and may come from a stranger. So each is opened from the descriptor of its folder, and all of
-them together have a bound.
+Workflow files refer to each other and may be untrusted. Each file is therefore opened relative to the descriptor of its
+directory, and both the number of files and their total size are limited.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from warrener.core.validation import format_name
 from warrener.fs.safe_io import open_directory, read_regular_file
 
 MAX_FILE_BYTES = 64 * 1024 * 1024
-"""The longest file."""
+"""The maximum size of one file."""
 MAX_FILES = 250_000
-"""How many files are read, each as often as it is read: one for each task, and those that join them."""
+"""The maximum number of file reads, counting repeats. It allows one file per task, plus the files that link them."""
 MAX_TOTAL_BYTES = 4 * MAX_FILE_BYTES
 
 _MAX_DISPLAYED_PATH_LENGTH = 300
@@ -27,7 +27,7 @@ _CONTROL_CHAR_PATTERN = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
 
 @dataclass(frozen=True, slots=True, order=True)
 class SourceLocation:
-    """The place of a statement: a file, as the importer was told its name, and the number of its first line."""
+    """The location of a statement: the file name as it was given to the importer, and the number of its first line."""
 
     file: str
     number: int
@@ -38,15 +38,18 @@ class SourceLocation:
 
 
 class UnreadableFileError(Exception):
-    """A file cannot be read; the text says why, and names it."""
+    """A file cannot be read. The message names the file and gives the reason."""
 
 
 class MissingFileError(UnreadableFileError):
-    """There is no such file."""
+    """A file does not exist."""
 
 
 class ConfinedDirectory:
-    """Reads the text of files below a folder. `typed` is the folder as people see it in the places of problems."""
+    """Reads text files below one directory.
+
+    `display_path` is the directory as it is shown to the user in source locations.
+    """
 
     def __init__(self, path: Path, display_path: str = "") -> None:
         self.path = Path(os.path.realpath(path))
@@ -55,7 +58,13 @@ class ConfinedDirectory:
         self._bytes_left = MAX_TOTAL_BYTES
 
     def read(self, name: str) -> str:
-        """Return the text of a file, named relative to the folder or in full; raises Unreadable."""
+        """Return the text of a file, given its absolute path or its path relative to the directory.
+
+        Raises:
+            MissingFileError: If the file does not exist.
+            UnreadableFileError: If the file is outside the directory, exceeds a limit, cannot be read, or is not plain
+                UTF-8 text.
+        """
         display_name = format_name(name)
         self._files_left -= 1
         if self._files_left < 0 or self._bytes_left <= 0:
@@ -72,11 +81,15 @@ class ConfinedDirectory:
         return _decode_text(data, display_name)
 
     def get_location(self, name: str, number: int = 1) -> SourceLocation:
-        """Return a line of a file for people."""
+        """Return the location of a line in a file, for use in messages."""
         return SourceLocation(os.path.normpath(Path(self._display_path) / name), number)
 
     def _resolve_parts(self, name: str, display_name: str) -> tuple[str, ...]:
-        """Return the way from the folder to a file, after all links; raises Unreadable if it leads elsewhere."""
+        """Resolve all symlinks in a path, and return its components relative to the directory.
+
+        Raises:
+            UnreadableFileError: If the path is invalid or leads outside the directory.
+        """
         if "\0" in name or not name.strip("/"):
             raise UnreadableFileError(f"'{display_name}' is no name of a file")
         real = Path(os.path.realpath(self.path / name))

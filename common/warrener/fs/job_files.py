@@ -1,7 +1,8 @@
-"""Files of jobs: found by their names below a folder, described, and copied into another one.
+"""Finds, describes, hashes and copies the input and output files of jobs.
 
-A job may have left anything there. Files and folders are taken, and links from one to another; whatever else is there,
-such as a socket, is refused by its name. Each path is entered folder by folder, through no link.
+A job may leave anything in its directory. Regular files, directories, and symlinks between the selected files are
+accepted. Anything else, such as a socket, is rejected with an error that names it. Paths are opened one directory at a
+time, without following symlinks.
 """
 
 from __future__ import annotations
@@ -22,25 +23,25 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_directory_fd, open_regular_file
 
 MAX_JOB_FILES = 10_000
-"""How many files and folders one job can name, with all that is in them."""
+"""The maximum number of files and directories that one job can declare, including the contents of directories."""
 _MAX_GLOB_ENTRIES = 100_000
-"""With how many names in a folder a `*` is compared."""
+"""The maximum number of directory entries that a `*` is matched against."""
 _MAX_DEPTH = 100
 _MAX_PATH_PARTS = 1_000
 _COPY_CHUNK_BYTES = 64 * 1024 * 1024
 _READ_CHUNK_BYTES = 1024 * 1024
 _MAX_DISPLAYED_LENGTH = 200
 _MIN_STABLE_AGE_S = 2.0
-"""A file that was changed within this time before it is read may change again without another time of its change."""
+"""A file modified more recently than this may change again with the same timestamp, so its digest is not cached."""
 _COPY_RANGE_UNSUPPORTED_ERRNOS = frozenset({errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
 _MAX_CACHED_DIGESTS = 100_000
 
 StatSignature = tuple[int, int, int, int, int]
-"""The facts of a file that its file system changes with each change of it."""
+"""The device, inode, size, mtime and ctime of a file. Every modification of the file changes this tuple."""
 
 
 class JobFile(NamedTuple):
-    """A file of a job, a folder, or a link, by its name below the job's folder. `mode` has its permissions."""
+    """A file, directory or symlink of a job. `name` is relative to the job's directory; `mode` holds permissions."""
 
     name: str
     kind: Literal["file", "folder", "link"]
@@ -48,13 +49,17 @@ class JobFile(NamedTuple):
     size_bytes: int = 0
     sha256: str = ""
     link: str = ""
-    """Where a link leads."""
+    """The target of a symlink."""
 
 
 def collect_files(directory: Path, names: Iterable[str]) -> Mapping[str, JobFile]:
-    """Return what has these names below a folder, and all that is in it, without digests; each behind its folder.
+    """Return the entries below a directory that match the names, including the contents of matching directories.
 
-    A missing name gives nothing. Raises TaskFailed for what cannot be the same at another place.
+    Names that match nothing are ignored. The entries have no digests, and each one comes after its parent directory.
+
+    Raises:
+        TaskFailedError: If there are too many entries, or if one cannot be reproduced in another directory, such as a
+            socket or a symlink to a file that is not selected.
     """
     files: dict[str, JobFile] = {}
     for name in names:
@@ -71,7 +76,7 @@ def collect_files(directory: Path, names: Iterable[str]) -> Mapping[str, JobFile
 
 
 def collect_inputs(run_dir: Path, names: Sequence[str]) -> Sequence[JobFile]:
-    """Return the inputs of a job as `found` does; raises TaskFailed if one is missing."""
+    """Return a job's inputs like `collect_files`, but raise `TaskFailedError` if one is missing."""
     for name in names:
         if not expand_glob(run_dir, name):
             raise TaskFailedError(FailureCause.ERROR, f"its input {name} is not in the run's folder")
@@ -79,14 +84,17 @@ def collect_inputs(run_dir: Path, names: Sequence[str]) -> Sequence[JobFile]:
 
 
 def validate_remote_files(files: Sequence[JobFile], names: Sequence[str]) -> Sequence[JobFile]:
-    """Return the files that belong to these names: another host could name any, and any number, at any depth."""
+    """Filter a file list that came from another host down to the entries that match the names.
+
+    The host is not trusted: it could list any number of files, with any path and at any depth.
+    """
     if len(files) > MAX_JOB_FILES:
         raise OSError(f"its host offers more than {MAX_JOB_FILES:,} files")
     return [file._replace(mode=file.mode & 0o777) for file in filter_by_names(files, names)]
 
 
 def expand_glob(directory: Path, name: str) -> Sequence[str]:
-    """Return the names below a folder that a name stands for: `*` is any letters but `/`. None if it is missing."""
+    """Return the paths below a directory that match a name. `*` matches any characters except `/`."""
     paths = [PurePosixPath()]
     for part in PurePosixPath(name).parts:
         paths = list(
@@ -103,9 +111,10 @@ def expand_glob(directory: Path, name: str) -> Sequence[str]:
 
 
 def filter_by_names(files: Iterable[JobFile], names: Iterable[str]) -> list[JobFile]:
-    """Return the files that have one of these names, or are in a folder that has it.
+    """Return the files that match one of the names or are inside a directory that does.
 
-    Raises OSError if one of them leads out of that folder.
+    Raises:
+        OSError: If the path of a matching file leads outside the base directory.
     """
     parts = [PurePosixPath(name).parts for name in names]
     patterns = [pattern for pattern in parts if "*" in "".join(pattern)]
@@ -139,20 +148,21 @@ def has_overlap(paths: Iterable[str], names: Iterable[str]) -> bool:
 
 
 def compute_fingerprint(directory: Path, name: str) -> str:
-    """Return a text that survives moving a file or directory, but changes when anything in it is written or replaced.
+    """Return a fingerprint that survives moving a file or directory, but changes when its content is modified.
 
     Args:
-        folder: The directory that contains it.
+        directory: The directory that contains the file or directory.
         name: Its relative path, without wildcards.
 
     Returns:
-        A digest of the inode numbers, sizes and modification times; empty if they cannot be read.
+        A digest of the inode numbers, sizes and modification times, or an empty string if they cannot be read.
     """
     digest = hashlib.sha256()
     try:
         for file in sorted(islice(_walk_entries(directory, name), MAX_JOB_FILES + 1)):
             stats = os.lstat(directory / file.name)
-            modified_ns = stats.st_mtime_ns if file.kind == "file" else 0  # moving a directory may change its time
+            # Moving a directory may change its modification time.
+            modified_ns = stats.st_mtime_ns if file.kind == "file" else 0
             digest.update(ascii((file.name, stats.st_ino, file.size_bytes, modified_ns)).encode())
     except (OSError, TaskFailedError):
         return ""
@@ -162,9 +172,12 @@ def compute_fingerprint(directory: Path, name: str) -> str:
 def hash_file(
     directory: Path, file: JobFile, digest_cache: MutableMapping[StatSignature, str] | None = None
 ) -> JobFile:
-    """Return a file as it is now, with its digest; raises OSError without it.
+    """Return the entry with the file's current size, mode and SHA-256 digest.
 
-    `known` keeps digests, so that an input of a thousand jobs is read once.
+    `digest_cache` remembers digests, so that an input shared by a thousand jobs is read only once.
+
+    Raises:
+        OSError: If the file is missing or unreadable.
     """
     if file.kind != "file":
         return file
@@ -188,9 +201,13 @@ def hash_file(
 
 
 def copy_files(source: Path, files: Iterable[JobFile], destination: Path) -> Iterator[None]:
-    """Copy files into another folder, piece by piece. Where the file system can do that, a copy takes no room.
+    """Copy files into another directory, yielding after each chunk.
 
-    Raises TaskFailed for a file that changes meanwhile, and OSError.
+    On file systems that support reflinks, the copies use no additional space.
+
+    Raises:
+        TaskFailedError: If a file changes while it is being copied.
+        OSError: If reading or writing fails.
     """
     for file in files:
         if file.kind == "file":
@@ -205,9 +222,10 @@ def copy_files(source: Path, files: Iterable[JobFile], destination: Path) -> Ite
 
 
 def copy_if_identical(source: Path, name: str, directory: Path, file: JobFile) -> bool:
-    """Let a file be in a folder if another one, with this name in its source, is the same; return whether it is.
+    """Copy `source/name` to the path of `file` in `directory`, and return whether the copy matches `file`.
 
-    Raises OSError only if the disk is full.
+    Raises:
+        OSError: Only if the disk is full.
     """
     try:
         with open_parent(directory, file.name, create=True) as parent_fd, contextlib.suppress(FileNotFoundError):
@@ -224,14 +242,14 @@ def copy_if_identical(source: Path, name: str, directory: Path, file: JobFile) -
 
 
 def is_disk_full(error: Exception) -> bool:
-    """Tell whether an error, or its cause, says that a disk or a quota has no more room."""
+    """Return whether an error, or its cause, means that a disk is full or a quota is exceeded."""
     return any(
         getattr(candidate, "errno", None) in (errno.ENOSPC, errno.EDQUOT) for candidate in (error, error.__cause__)
     )
 
 
 def create_entry(directory: Path, file: JobFile) -> None:
-    """Let a folder or a link be there."""
+    """Create a directory or a symlink, unless it already exists."""
     with open_parent(directory, file.name, create=True) as parent_fd, contextlib.suppress(FileExistsError):
         if file.kind == "link":
             os.symlink(file.link, _get_basename(file.name), dir_fd=parent_fd)
@@ -241,7 +259,11 @@ def create_entry(directory: Path, file: JobFile) -> None:
 
 
 def set_mode(directory: Path, file: JobFile) -> None:
-    """Give a file or a folder its permissions; raises OSError if a link has its name, wherever that leads."""
+    """Set the permissions of a file or directory.
+
+    Raises:
+        OSError: If there is a symlink at its path, regardless of the link's target.
+    """
     if file.kind == "link":
         return
     with open_parent(directory, file.name) as parent_fd:
@@ -249,13 +271,18 @@ def set_mode(directory: Path, file: JobFile) -> None:
     try:
         if stat.S_ISLNK(os.fstat(found).st_mode):
             raise OSError(errno.ELOOP, "it is a link", file.name)
-        Path(f"/proc/self/fd/{found}").chmod(file.mode)  # its owner may not be allowed to read it yet
+        # An O_PATH descriptor is used because the owner may not have read permission yet.
+        Path(f"/proc/self/fd/{found}").chmod(file.mode)
     finally:
         os.close(found)
 
 
 def split_relative_path(name: str) -> Sequence[str]:
-    """Return the parts of a path; raises OSError for one that leads out of its folder, or that no file has."""
+    """Split a relative path into its components.
+
+    Raises:
+        OSError: If the path is invalid, is nested too deeply, or leads outside its base directory.
+    """
     path = PurePosixPath(name)
     if path.is_absolute() or ".." in path.parts or not path.parts or "\0" in name:
         raise OSError(f"{name[:_MAX_DISPLAYED_LENGTH]!r} is no path below the run's folder")
@@ -266,7 +293,11 @@ def split_relative_path(name: str) -> Sequence[str]:
 
 @contextlib.contextmanager
 def open_parent(directory: Path, name: str, *, create: bool = False) -> Iterator[int]:
-    """Lend the descriptor of the folder that has this name; raises OSError at a link."""
+    """Yield a descriptor of the parent directory of a relative path, optionally creating missing directories.
+
+    Raises:
+        OSError: If a directory on the path is a symlink or cannot be opened.
+    """
     parts = split_relative_path(name)
     if create:
         directory.mkdir(parents=True, exist_ok=True)
@@ -293,7 +324,7 @@ def _get_basename(name: str) -> str:
 
 
 def _match_path_part(directory: Path, prefix: PurePosixPath, part: str) -> Sequence[str]:
-    """Return the names in a folder that one step of a path stands for."""
+    """Return the entries of `directory/prefix` that match one path component."""
     with (
         contextlib.suppress(FileNotFoundError, NotADirectoryError),
         open_parent(directory, str(prefix / part)) as dir_fd,
@@ -312,7 +343,7 @@ def _match_path_part(directory: Path, prefix: PurePosixPath, part: str) -> Seque
 
 
 def _matches_glob(pattern: str, name: str) -> bool:
-    """Tell whether a step of a path stands for a name; as in shells, `*` does not for a dot at its beginning."""
+    """Return whether a name matches one path component. As in a shell, `*` does not match a leading dot."""
     if "*" not in pattern:
         return pattern == name
     only_star = pattern.replace("[", "[[]").replace("?", "[?]")
@@ -320,7 +351,7 @@ def _matches_glob(pattern: str, name: str) -> bool:
 
 
 def _walk_entries(directory: Path, name: str) -> Iterator[JobFile]:
-    """Yield a file, or a folder with all that is in it."""
+    """Yield the entry for a file, or the entries for a directory and everything in it."""
     with open_parent(directory, name) as parent_fd:
         first = _stat_entry(parent_fd, name)
     yield first
@@ -337,7 +368,7 @@ def _walk_entries(directory: Path, name: str) -> Iterator[JobFile]:
 
 
 def _stat_entry(parent_fd: int, name: str) -> JobFile:
-    """Describe what has a name, given the descriptor of its folder."""
+    """Return the entry for a path, given a descriptor of its parent directory."""
     stats = os.stat(_get_basename(name), dir_fd=parent_fd, follow_symlinks=False)
     if not _is_utf8(name):
         raise _build_file_error(f"the name {name!r} is no text in UTF-8", "give the file another one")
@@ -359,12 +390,12 @@ def _is_utf8(name: str) -> bool:
 
 
 def _normalize_mode(stats: os.stat_result) -> int:
-    """Return the permissions that something has at each place: its owner can always read and replace it."""
+    """Return the permissions to use for every copy of an entry. The owner can always read and replace it."""
     return (stats.st_mode & 0o777) | (0o700 if stat.S_ISDIR(stats.st_mode) else 0o600)
 
 
 def _is_internal_link(link: JobFile, files: Mapping[str, JobFile]) -> bool:
-    """Tell whether a link leads to one of the files by the straight way, so that it does so in every folder."""
+    """Return whether a symlink points to one of the files by the shortest relative path, so that copies work too."""
     link_dir = str(PurePosixPath(link.name).parent)
     target = os.path.normpath(f"{link_dir}/{link.link}")
     return target in files and os.path.relpath(target, link_dir) == link.link.removeprefix("./").removesuffix("/")
@@ -392,7 +423,7 @@ def _copy_file(source: int, destination: Path, name: str) -> Iterator[None]:
 
 
 def _iter_data_ranges(file: int, size: int) -> Iterator[tuple[int, int]]:
-    """Yield the beginning and the end of each part of a file that has data."""
+    """Yield the start and end offsets of the data regions of a file, skipping holes."""
     end = 0
     while end < size:
         try:
@@ -414,10 +445,10 @@ def _copy_range(source: int, target: int, offset: int, end: int) -> None:
                 raise
             copied_bytes = os.pwrite(target, os.pread(source, min(end - offset, _READ_CHUNK_BYTES), offset), offset)
         if not copied_bytes:
-            return  # it has become shorter, and is refused below
+            return  # The file has shrunk. The caller detects the change and raises an error.
         offset += copied_bytes
 
 
 def _build_file_error(problem: str, advice: str) -> TaskFailedError:
-    # The text is not shortened here: a name may contain a secret, and half of one would escape the redaction.
+    # The text is not truncated here, because a name may contain a secret, and a partial secret would not be redacted.
     return TaskFailedError(FailureCause.ERROR, f"{problem}; {advice}")

@@ -1,10 +1,11 @@
-"""Removing folders whose content others chose: links, mounts, millions of files, folders within folders without end.
+"""Measures and removes untrusted directory trees.
 
-Everything is done from descriptors of folders, so no name can lead elsewhere. A link is removed, never followed, and a
-mount is left alone. However deep a folder is, two levels are open at a time: deeper folders are first moved up.
+Such a tree may contain symlinks, mount points, millions of files, or arbitrarily deep nesting. All operations use
+directory descriptors, so a path cannot be redirected. Symlinks are removed and never followed, and mount points are
+left alone. Removal keeps only two levels open at a time: deeper directories are first moved up.
 
-A folder that goes is first renamed within the folder above it (`set_aside`), in one step. `empty_trash` then removes
-what is in it, or goes on with that another time.
+Removal has two steps. `move_to_trash` atomically renames a directory within its parent. `empty_trash` then deletes its
+content, and can be interrupted and resumed later.
 """
 
 from __future__ import annotations
@@ -21,35 +22,35 @@ from typing import Final
 from warrener.fs.safe_io import open_directory
 
 TRASH_PREFIX: Final = ".gone-"
-"""The beginning of names that were set aside."""
+"""The name prefix of entries that have been moved to the trash."""
 _MAX_DEPTH: Final = 100
-"""The greatest depth that is measured; jobs can nest folders deeper than descriptors last."""
+"""The maximum depth that is measured. A job could nest directories deeply enough to exhaust file descriptors."""
 _PATH_HANDLE_FLAGS: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _OWNER_RWX: Final = 0o700
 
 FileCallback = Callable[[], None]
-"""Called before each file; it may wait, and an exception ends the work."""
+"""Called once for each file. It may block to throttle the work, or raise an exception to abort it."""
 
 
 @dataclass(slots=True)
 class DiskUsage:
-    """The size of a folder on the disk, and the last change of anything in it."""
+    """The disk space that a directory tree uses, and the time of the latest change in it."""
 
     size_bytes: int = 0
     files: int = 0
     changed_at_s: float = 0.0
-    """By the clock of the disk, which no program can set back."""
+    """The latest ctime. It comes from the file system's clock, and a process cannot backdate it."""
 
     def add(self, stats: os.stat_result) -> None:
         self.size_bytes += (
             stats.st_blocks * 512 // max(1, stats.st_nlink)
-        )  # a file of several names stays for the others
+        )  # Count only a share of a hard-linked file, because its other links keep it on disk.
         self.files += 1
         self.changed_at_s = max(self.changed_at_s, stats.st_ctime)
 
 
 def measure_disk_usage(directory: Path, name: str, usage: DiskUsage, on_file: FileCallback) -> None:
-    """Add the size of a file or folder; unreadable or missing ones count as zero."""
+    """Add a file or a directory tree to `usage`. Missing and unreadable entries count as zero."""
     with suppress(OSError), open_directory(directory) as parent_fd:
         stats = os.stat(name, dir_fd=parent_fd, follow_symlinks=False)
         usage.add(stats)
@@ -63,7 +64,7 @@ def measure_disk_usage(directory: Path, name: str, usage: DiskUsage, on_file: Fi
 def _walk_stats(dir_fd: int, device: int, levels: int) -> Iterator[os.stat_result]:
     with suppress(OSError), os.scandir(dir_fd) as entries:
         for entry in entries:
-            with suppress(OSError):  # it vanished, or is unreadable
+            with suppress(OSError):  # The entry has vanished or is unreadable.
                 stats = entry.stat(follow_symlinks=False)
                 yield stats
                 if stat.S_ISDIR(stats.st_mode) and stats.st_dev == device and levels:
@@ -72,7 +73,11 @@ def _walk_stats(dir_fd: int, device: int, levels: int) -> Iterator[os.stat_resul
 
 
 def move_to_trash(directory: Path, name: str) -> bool:
-    """Let a name vanish from a folder in one step; return whether it was there. Raises OSError if it cannot go."""
+    """Atomically rename an entry so that `empty_trash` removes it, and return whether it existed.
+
+    Raises:
+        OSError: If the entry cannot be renamed.
+    """
     with suppress(FileNotFoundError), open_directory(directory) as parent_fd:
         os.rename(name, f"{TRASH_PREFIX}{secrets.token_hex(8)}", src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
         return True
@@ -80,16 +85,17 @@ def move_to_trash(directory: Path, name: str) -> bool:
 
 
 def empty_trash(directory: Path, on_file: FileCallback) -> int:
-    """Remove everything that was set aside in a folder; return how much of it cannot be removed."""
+    """Remove the trashed entries of a directory, and return how many of them could not be removed."""
     failures = 0
     with suppress(FileNotFoundError), open_directory(directory) as parent_fd:
-        for name in [name for name in os.listdir(parent_fd) if name.startswith(TRASH_PREFIX)]:  # noqa: PTH208 - a descriptor
+        # the argument is a descriptor
+        for name in [name for name in os.listdir(parent_fd) if name.startswith(TRASH_PREFIX)]:  # noqa: PTH208
             failures += not _remove_tree(parent_fd, name, on_file)
     return failures
 
 
 def _remove_tree(parent_fd: int, name: str, on_file: FileCallback) -> bool:
-    """Remove a file or a whole folder; return whether it is gone."""
+    """Remove a file or a directory tree, and return whether that succeeded."""
     if _try_unlink(parent_fd, name):
         return True
     with suppress(OSError):
@@ -102,7 +108,7 @@ def _remove_tree(parent_fd: int, name: str, on_file: FileCallback) -> bool:
 
 
 def _remove_entries(top_fd: int, on_file: FileCallback) -> bool:
-    """Remove as much of a folder as possible, in one pass; return whether anything changed."""
+    """Make one removal pass over a directory, and return whether it made progress."""
     changed = False
     with os.scandir(top_fd) as entries:
         for entry in entries:
@@ -112,7 +118,7 @@ def _remove_entries(top_fd: int, on_file: FileCallback) -> bool:
 
 
 def _flatten_directory(top_fd: int, name: str, on_file: FileCallback) -> bool:
-    """Remove a folder's files, move its folders up, and remove it; return whether anything changed."""
+    """Delete a directory's files, move its subdirectories to the top and remove it; return whether anything changed."""
     changed = False
     with suppress(OSError):
         with _open_for_removal(top_fd, name) as dir_fd:
@@ -124,7 +130,7 @@ def _flatten_directory(top_fd: int, name: str, on_file: FileCallback) -> bool:
 
 
 def _move_entries_out(dir_fd: int, top_fd: int, on_file: FileCallback) -> bool:
-    """Take everything out of a folder, in one pass; return whether anything was taken."""
+    """Make one pass that deletes a directory's files and moves its subdirectories; return whether it made progress."""
     changed = False
     with os.scandir(dir_fd) as entries:
         for entry in entries:
@@ -135,14 +141,14 @@ def _move_entries_out(dir_fd: int, top_fd: int, on_file: FileCallback) -> bool:
 
 def _move_to_top(dir_fd: int, name: str, top_fd: int) -> bool:
     with suppress(OSError):
-        with _open_for_removal(dir_fd, name):  # a folder that its user may not write to cannot be moved
+        with _open_for_removal(dir_fd, name):  # Moving a directory requires write permission on it.
             os.rename(name, secrets.token_hex(8), src_dir_fd=dir_fd, dst_dir_fd=top_fd)
         return True
     return False
 
 
 def _try_unlink(dir_fd: int, name: str) -> bool:
-    with suppress(OSError):  # a folder, above all
+    with suppress(OSError):  # Usually this means that the entry is a directory.
         os.unlink(name, dir_fd=dir_fd)
         return True
     return False
@@ -150,14 +156,19 @@ def _try_unlink(dir_fd: int, name: str) -> bool:
 
 @contextmanager
 def _open_for_removal(parent_fd: int, name: str) -> Iterator[int]:
-    """Lend the descriptor of a folder, with all rights for its user; raises OSError for a link and for a mount."""
+    """Give the owner full permissions on a directory, and yield its descriptor.
+
+    Raises:
+        OSError: If the entry is a symlink or a mount point.
+    """
     handle = os.open(name, _PATH_HANDLE_FLAGS, dir_fd=parent_fd)
     try:
         if _get_mount_id(handle) != _get_mount_id(parent_fd):
             raise OSError(f"{name} is another file system's")
         if os.fstat(handle).st_mode & _OWNER_RWX != _OWNER_RWX:
-            with suppress(OSError):  # another user made it; perhaps its rights are enough
-                os.chmod(f"/proc/self/fd/{handle}", _OWNER_RWX)  # noqa: PTH101 - by the descriptor, so through no link
+            with suppress(OSError):  # Another user owns the directory. Its current permissions may be sufficient.
+                # goes through the descriptor, so no symlink is followed
+                os.chmod(f"/proc/self/fd/{handle}", _OWNER_RWX)  # noqa: PTH101
         with open_directory(".", parent_fd=handle) as dir_fd:
             yield dir_fd
     finally:
@@ -165,9 +176,10 @@ def _open_for_removal(parent_fd: int, name: str) -> Iterator[int]:
 
 
 def _get_mount_id(descriptor: int) -> str:
-    """Return the id of the mount that a folder is reached by: a part of the same disk may be mounted as well.
+    """Return the mount ID of a descriptor. Unlike the device number, it also reveals bind mounts.
 
-    Raises OSError on a system that does not tell.
+    Raises:
+        OSError: If the system does not report mount IDs.
     """
     lines = Path(f"/proc/self/fdinfo/{descriptor}").read_text(encoding="utf-8").splitlines()
     for line in lines:

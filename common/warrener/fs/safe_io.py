@@ -1,16 +1,13 @@
-"""Files in folders that others can change: a name may lead to a FIFO, a link, a device or a file without end.
+"""File operations that are safe when a path may lead to a FIFO, a symlink, a device or an endless file.
 
-A job runs as the user of its worker, so it can put any of these in place of a file that the worker expects. Here a
-file is opened from the descriptor of its folder, through no link, without waiting, and only if it is a regular file.
-It is read to a bound, and written under a name that nobody can foresee before it takes its own.
+A job runs as the same user as its worker, so it can put any of these in place of a file that the worker expects. Such
+files are opened relative to a directory descriptor, without following symlinks and without blocking, and only if they
+are regular files. Reads have a size limit. Writes go to a file with an unpredictable name, which is then renamed.
 
-Reading a user's file or stream, which may be of any size or have no end.
-
-Descriptors that belong to this process alone, and not to its forks.
-
-A lock by flock(2) lasts until its last descriptor is closed, and a fork has them all. So a process that a user's
-function left behind with `multiprocessing` would keep the lock of an ended program, and its successor would wait for
-ever.
+The module also has size-limited readers for files and streams that users supply, and `close_on_fork`. An flock(2) lock
+lasts until its last descriptor is closed, and a forked child inherits all descriptors. Without `close_on_fork`, a
+`multiprocessing` child that a user's function left behind would keep the lock of a worker that has exited, and the next
+worker would wait forever.
 """
 
 from __future__ import annotations
@@ -33,13 +30,13 @@ _WRITE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEX
 
 
 def open_directory_fd(directory: Path | str, *, parent_fd: int | None = None) -> int:
-    """Return the descriptor of a folder; raises OSError for a link and for anything else."""
+    """Open a directory and return its descriptor. Raises `OSError` for a symlink or any other non-directory."""
     return os.open(directory, _DIRECTORY_FLAGS, dir_fd=parent_fd)
 
 
 @contextlib.contextmanager
 def open_directory(directory: Path | str, *, parent_fd: int | None = None) -> Iterator[int]:
-    """Lend the descriptor of a folder; raises OSError as `open_folder` does."""
+    """Yield a descriptor from `open_directory_fd`, and close it on exit."""
     descriptor = open_directory_fd(directory, parent_fd=parent_fd)
     try:
         yield descriptor
@@ -48,25 +45,34 @@ def open_directory(directory: Path | str, *, parent_fd: int | None = None) -> It
 
 
 def sync_filesystem(dir_fd: int) -> None:
-    """Let the disk of a folder write all that waits for that: once for many files. Raises OSError."""
+    """Flush the whole file system that contains a directory, instead of syncing many files one by one.
+
+    Raises:
+        OSError: If syncfs(2) fails.
+    """
     if ctypes.CDLL(None, use_errno=True).syncfs(dir_fd) != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def get_filesystem_time_s(directory: Path | int) -> float:
-    """Return the present time by the clock that stamps the files in a folder, in seconds since 1970; raises OSError.
+    """Return the current Unix time according to the file system that contains a directory.
 
-    The age of a file is counted from this: the clock of a file server need not be that of this host. It touches the
-    folder, which a full disk allows as well. Where it may not, the folder's last change counts, so no age is too high.
-    A path is followed through links: give the descriptor of a folder that a job could replace.
+    Use this to compute the age of files, because a file server's clock may differ from this host's. The function
+    touches the directory, which works even on a full disk. If touching is not permitted, it returns the time of the
+    directory's last change, so ages are never overestimated.
+
+    A path is resolved through symlinks. Pass a descriptor if a job could replace the directory.
+
+    Raises:
+        OSError: If the directory does not exist or is inaccessible.
     """
     with contextlib.suppress(OSError):
         os.utime(directory)
-    return os.stat(directory).st_ctime  # noqa: PTH116 - it may be a descriptor
+    return os.stat(directory).st_ctime  # noqa: PTH116 - the argument may be a descriptor
 
 
 def open_regular_file(path: Path | str, *, dir_fd: int | None = None) -> BinaryIO:
-    """Open a regular file to read; raises OSError for a link and for anything else, without waiting for it."""
+    """Open a regular file for reading. Raises `OSError`, without blocking, for a symlink or any other file type."""
     descriptor = os.open(path, _READ_FLAGS, dir_fd=dir_fd)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
@@ -75,7 +81,7 @@ def open_regular_file(path: Path | str, *, dir_fd: int | None = None) -> BinaryI
 
 
 def read_regular_file(path: Path | str, max_bytes: int, *, dir_fd: int | None = None) -> bytes:
-    """Return the content of a regular file; raises OSError, also if it has more than `most` bytes."""
+    """Return the content of a regular file. Raises `OSError` if it is unreadable or larger than `max_bytes`."""
     with open_regular_file(path, dir_fd=dir_fd) as file:
         data = file.read(max_bytes + 1)
     if len(data) > max_bytes:
@@ -84,7 +90,7 @@ def read_regular_file(path: Path | str, max_bytes: int, *, dir_fd: int | None = 
 
 
 def open_for_append(name: str, *, dir_fd: int) -> int:
-    """Return the descriptor of a file to append to; raises OSError for a link and for anything else."""
+    """Open or create a regular file for appending. Raises `OSError` for a symlink or any other file type."""
     descriptor = os.open(name, _APPEND_FLAGS, 0o600, dir_fd=dir_fd)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
@@ -93,7 +99,7 @@ def open_for_append(name: str, *, dir_fd: int) -> int:
 
 
 def write_atomically(dir_fd: int, name: str, data: bytes, *, mode: int = 0o600, sync: bool = False) -> None:
-    """Let a file appear with its whole content, in place of any other with its name; raises OSError."""
+    """Atomically create or replace a file. Raises `OSError` on failure."""
     with open_atomic_writer(dir_fd, name, mode=mode) as file:
         file.write(data)
         if sync:
@@ -103,8 +109,8 @@ def write_atomically(dir_fd: int, name: str, data: bytes, *, mode: int = 0o600, 
 
 @contextlib.contextmanager
 def open_atomic_writer(dir_fd: int, name: str, *, mode: int = 0o600) -> Iterator[BinaryIO]:
-    """Lend a file that takes its name, as a whole, after the caller has written it without an error."""
-    temp_name = f".{secrets.token_hex(8)}.warrener-new"  # short, however long the name is
+    """Yield a temporary file, and atomically rename it to `name` if the block exits without an error."""
+    temp_name = f".{secrets.token_hex(8)}.warrener-new"  # Not derived from `name`, which may already be very long.
     descriptor = os.open(temp_name, _WRITE_FLAGS, mode, dir_fd=dir_fd)
     try:
         with os.fdopen(descriptor, "wb") as file:
@@ -117,27 +123,27 @@ def open_atomic_writer(dir_fd: int, name: str, *, mode: int = 0o600) -> Iterator
 
 
 MAX_INPUT_BYTES = 64 * 1024 * 1024
-"""The default limit, which is the size of the largest workflow."""
+"""The default read limit, which equals the maximum size of a workflow."""
 
 
 def read_text_limited(source: Path | IO[bytes], max_bytes: int = MAX_INPUT_BYTES) -> str:
-    """Read UTF-8 text from a file, a pipe or a device, and never more than one byte beyond a limit.
+    """Read UTF-8 text from a file, a pipe or a device, reading at most one byte beyond the limit.
 
     Returns:
         The text without a byte order mark, and with line feeds as line endings.
 
     Raises:
-        OSError: The source cannot be read, or is longer than `max_bytes`.
-        UnicodeDecodeError: The source is not UTF-8.
+        OSError: If the source cannot be read or is longer than `max_bytes`.
+        UnicodeDecodeError: If the source is not UTF-8.
     """
     return read_bytes(source, max_bytes).decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
 
 
 def read_bytes(source: Path | IO[bytes], max_bytes: int = MAX_INPUT_BYTES) -> bytes:
-    """Read a file, a pipe or a device, and never more than one byte beyond a limit.
+    """Read a file, a pipe or a device, reading at most one byte beyond the limit.
 
     Raises:
-        OSError: The source cannot be read, or is longer than `max_bytes`.
+        OSError: If the source cannot be read or is longer than `max_bytes`.
     """
     if isinstance(source, Path):
         with source.open("rb") as file:
@@ -167,7 +173,7 @@ _close_on_fork_fds: set[int] = set()
 
 @contextmanager
 def close_on_fork(descriptor: int) -> Iterator[int]:
-    """Close a descriptor at the end, and in every process that is forked until then."""
+    """Close a descriptor on exit, and also in every child process that is forked while the context is active."""
     _close_on_fork_fds.add(descriptor)
     try:
         yield descriptor

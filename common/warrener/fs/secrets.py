@@ -1,4 +1,4 @@
-"""The values of secrets, each a file in the folder WARRENER_SECRETS."""
+"""Reads secrets. Each secret is one file in the directory that `WARRENER_SECRETS` names."""
 
 from __future__ import annotations
 
@@ -13,9 +13,16 @@ _MAX_BYTES = 64 * 1024
 
 
 def read_secret(reference: str, secrets_dir: Path, reader: str = "worker") -> str:
-    """Return the value of `secret://name`: the content of that file, without a newline at its end.
+    """Return the value of a `secret://name` reference: the content of that file without a trailing newline.
 
-    Raises TaskFailed(REFUSED), naming the secret and never its value.
+    Args:
+        reference: The secret reference.
+        secrets_dir: The directory that contains the secret files.
+        reader: The name of the calling service, for error messages.
+
+    Raises:
+        TaskFailedError: If the secret is missing, invalid, or accessible to other users. The cause is `REFUSED`, and
+            the message never contains the value.
     """
     name = reference.removeprefix(SECRET_PREFIX)
     if not SECRET_NAME_PATTERN.fullmatch(name):

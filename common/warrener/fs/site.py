@@ -1,22 +1,22 @@
-"""A site is a place that shares a file system; these are its folders.
+"""The directory layout of a site. A site is a group of hosts that share a file system.
 
-<root>/runs/<run>/                  the working folder of a run: staged files, results; jobs run here
-<root>/runs/<project>/<run>/        the same in other projects than `default`
-<root>/envs/<digest>/               environments, read-only once built
-<root>/recipes/<key>                a link to the environment of a recipe; workers announce these keys
-<root>/attempts/<run>-<n>-<attempt>/ what a target keeps about a job that it runs; the job is not told of it
-<root>/batches/<batch>/             the attempts that were submitted to a batch system at once
-<root>/keepers/<worker>/            which of several workers with this name acts; jobs of batch systems look at it
-<root>/out/<run>-<n>-<attempt>/     where the job may leave its output
-<root>/work/<run>-<n>-<attempt>/    the own folder of a job that names its files
-<root>/replaced/<run>/<n>/          the inputs that a job has replaced by its outputs, for its next attempt
-<root>/printed/<run>-<n>-<attempt>  the whole of a long log, for a time
-<root>/inputs/<sha256>              files that were staged, for other runs that want the same ones
-<root>/packs/<sha256>               packs of code, for other runs that want the same ones
-<root>/removed/<run>                a run that may be retried lost its folder when the site was cleaned
-<root>/guests/<worker>/             the attempts of a worker that have a folder at another site, too
-<root>/site-id                      tells this folder from others, whatever their sites are called
-<root>/spool/<worker>/              reports that no receipt has answered yet
+<root>/runs/<run>/                    the run directory, with staged files and results; jobs run here
+<root>/runs/<project>/<run>/          the run directory in projects other than `default`
+<root>/envs/<digest>/                 environments, which are read-only once built
+<root>/recipes/<key>                  a symlink to the environment for a spec; workers advertise these keys
+<root>/attempts/<run>-<n>-<attempt>/  the target's records of a job; the job is not given this path
+<root>/batches/<batch>/               the attempts that were submitted to a batch system together
+<root>/keepers/<worker>/              the failover record of the active worker; batch jobs check it
+<root>/out/<run>-<n>-<attempt>/       where a job may write its result
+<root>/work/<run>-<n>-<attempt>/      the private working directory of a job that declares its files
+<root>/replaced/<run>/<n>/            inputs that a job overwrote with outputs, kept for its next attempt
+<root>/printed/<run>-<n>-<attempt>    the full text of a long log, kept for a limited time
+<root>/inputs/<sha256>                the cache of staged files, shared between runs
+<root>/packs/<sha256>                 the cache of code packages, shared between runs
+<root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
+<root>/guests/<worker>/               a worker's attempts that also have a directory at another site
+<root>/site-id                        a unique ID of this directory, independent of the site's name
+<root>/spool/<worker>/                reports that have not been acknowledged yet
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ REPLACED_DIR_NAME = "replaced"
 
 @dataclass(frozen=True, slots=True)
 class SiteLayout:
-    """The folders of one site, as seen from a host of it."""
+    """The directories of one site, as seen from one of its hosts."""
 
     name: str
     root: Path
@@ -62,7 +62,7 @@ class SiteLayout:
         return self.root / "removed"
 
     def get_removal_hint(self, run: RunId) -> str:
-        """Return a remark for people, if a task of this run fails here."""
+        """Return a hint to add to a task's error if cleanup has removed the run's files, or else an empty string."""
         if not os.path.lexists(self.removed_runs_dir / run):
             return ""
         return (

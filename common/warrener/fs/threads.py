@@ -1,4 +1,4 @@
-"""Blocking work in a thread that is waited for."""
+"""Runs blocking work in a thread, and waits for it to finish even when the caller is cancelled."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ T = TypeVar("T")
 
 
 async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Run blocking work in a thread; when cancelled, leave only after the work has ended.
+    """Run a blocking function in a thread. If the caller is cancelled, wait for the function before propagating that.
 
-    So no caller closes a descriptor, or removes a file, under a thread that still uses it. Keep the work short. Use
-    `held` for things that must be released again.
+    This prevents the caller from closing a descriptor or removing a file that the thread is still using, so keep the
+    work short. Use `acquire_in_thread` for resources that must be released.
     """
     return await await_uninterruptibly(asyncio.ensure_future(asyncio.to_thread(func, *args, **kwargs)))
 
 
 @asynccontextmanager
 async def acquire_in_thread(acquire: Callable[[], T], release: Callable[[T], None]) -> AsyncIterator[T]:
-    """Acquire a thing in a thread, and release it at the end; also when cancelled while it is being acquired."""
+    """Acquire a resource in a thread and release it on exit, even if the caller is cancelled while acquiring it."""
     future = asyncio.ensure_future(asyncio.to_thread(acquire))
     try:
         resource = await await_uninterruptibly(future)
@@ -37,13 +37,14 @@ async def acquire_in_thread(acquire: Callable[[], T], release: Callable[[T], Non
 
 
 async def await_uninterruptibly(future: asyncio.Future[T]) -> T:
-    """Wait for running work; when cancelled, however often, leave only after its end."""
+    """Await a future, and delay any cancellation of the caller, even a repeated one, until the future is done."""
     try:
         return await asyncio.shield(future)
     except asyncio.CancelledError:
         while not future.done():
-            with suppress(asyncio.CancelledError):  # the first one is raised again below
+            with suppress(asyncio.CancelledError):  # The first cancellation is re-raised below.
                 await asyncio.wait([future])
         if not future.cancelled():
-            future.exception()  # looked at, so that asyncio does not warn: the cancellation counts
+            # Retrieve the exception so that asyncio does not log it. The cancellation takes precedence.
+            future.exception()
         raise

@@ -1,28 +1,30 @@
-"""The own folder of an attempt whose job names its files, and the way of its outputs into the run's folder.
+"""The private directory of an attempt whose job declares its files, and the commit of its outputs to the run.
 
 <site>/work/<run>-<n>-<attempt>/
-    files/        the job works here; the outputs of one that works elsewhere arrive here
-    outputs       the names of its outputs, written before the first of them moves
-    before/<i>    what had the name of an output
+    files/        the job's working directory; the outputs of a remote job are downloaded to it
+    outputs       the manifest of the outputs, written before the first one is moved
+    before/<i>    the file that output number i replaced in the run directory
 
-Outputs move by renaming. It is visible which of them have moved, so a worker that dies meanwhile can finish or undo the
-move after its restart. The directory stays until the attempt's report has been acknowledged.
+Outputs are committed by renaming them into the run directory. The file system shows which of them have moved, so a
+worker that dies during a commit can finish or undo it after a restart. The directory is kept until the attempt's report
+has been acknowledged.
 
-Every attempt must find the inputs that the first attempt found. So a new attempt renames the directories of earlier
-attempts, which keeps their workers from moving anything more, and rolls their outputs back. Two things are not rolled
-back: the complete outputs of an earlier iteration of `repeat`, and outputs that somebody has changed since.
+Every attempt must see the same inputs as the first attempt. A new attempt therefore renames the directories of earlier
+attempts, which stops their workers from moving more files, and rolls back their outputs. Two things are not rolled
+back: the complete outputs of an earlier iteration of `repeat`, and outputs that have been modified since.
 
-A worker cannot know whether another attempt will follow: its report may have come too late, or a user may rerun the
-task. If outputs overlap the job's own inputs, the directory therefore moves to `<site>/replaced/<run>/<n>` instead of
-being deleted. It stays there until the next attempt begins, or until the run's files are cleaned up.
+A worker cannot know whether another attempt will follow: its report may have arrived too late, or a user may rerun the
+task. If the outputs overlap the job's own inputs, the directory is therefore moved to `<site>/replaced/<run>/<n>`
+instead of being deleted. It stays there until the next attempt starts, or until the run's files are cleaned up.
 
-A loop that starts over must find the inputs of its first iteration. When the next iteration begins, each such output
-therefore gets an entry in `<site>/replaced/<run>/<n>.loop/`, which has the layout of an attempt's directory. It keeps
-the file that the loop first replaced, and the fingerprint of the latest version. Versions in between are not kept.
+A loop that restarts must see the inputs of its first iteration. When the next iteration starts, each output of such a
+job therefore gets an entry in `<site>/replaced/<run>/<n>.loop/`, with the same layout as an attempt's directory. The
+entry keeps the file that the loop first replaced, and the fingerprint of the latest version. Intermediate versions are
+not kept.
 
 `<site>/replaced/<run>/<n>.outputs` records which outputs of a task are in the run directory. When the task runs again,
-the files that it no longer produces are removed by that record. So are those of tasks that do not run again.
-Stage tasks keep the same record of the files that they bring in.
+this record is used to remove the files that it no longer produces, and also the outputs of tasks that do not run again.
+Stage tasks keep the same record for the files that they stage in.
 """
 
 from __future__ import annotations
@@ -54,12 +56,12 @@ _MAX_MANIFEST_BYTES = 64 * 1024 * 1024
 
 
 class _OutputManifest(NamedTuple):
-    """The outputs that move, and the folders that are made for them, the outer ones first."""
+    """The outputs of an attempt, and the parent directories that are created for them, outermost first."""
 
     names: Sequence[str]
     created_dirs: Sequence[str]
     fingerprints: Sequence[str]
-    """One for each name. They show whether the run directory still has these outputs, unchanged."""
+    """One fingerprint per name, used to check that the run directory still holds these outputs unmodified."""
     changes_inputs: bool
     attempt: int
     iteration: int
@@ -67,7 +69,7 @@ class _OutputManifest(NamedTuple):
 
 
 class AttemptWorkDirectory:
-    """The folder of one attempt in `work`. All methods wait for the disk; `run` is the folder of its run."""
+    """The private directory of one attempt, below the site's `work` directory. All methods block on disk I/O."""
 
     def __init__(self, work_dir: Path, ref: AttemptRef) -> None:
         self._work_dir, self._ref = work_dir, ref
@@ -82,11 +84,11 @@ class AttemptWorkDirectory:
         """Create the directory, and roll back the outputs of the task's earlier attempts.
 
         Args:
-            run: The run directory.
+            run_dir: The run directory.
             iteration: The iteration of `repeat` that this attempt belongs to.
 
         Raises:
-            TaskFailed: A later attempt has begun.
+            TaskFailedError: If a later attempt has started.
         """
         self._work_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         task = f"{self._ref.run}-{self._ref.n}"
@@ -109,7 +111,7 @@ class AttemptWorkDirectory:
 
     def _roll_back_attempt(self, directory: Path, name: str, run_dir: Path, iteration: int) -> None:
         lost = self._work_dir / f"{_LOST_PREFIX}{name}"
-        with suppress(FileNotFoundError):  # its worker has just removed it
+        with suppress(FileNotFoundError):  # The earlier attempt's worker has just removed it.
             directory.rename(lost)
         if (manifest := _read_manifest(lost)) is not None:
             stays = manifest.iteration < iteration or (lost / _KEPT).exists()
@@ -121,28 +123,28 @@ class AttemptWorkDirectory:
 
     @property
     def is_committing(self) -> bool:
-        """Whether outputs have begun to move."""
+        """Whether the commit of the outputs has started."""
         return _read_manifest(self.directory) is not None
 
     def commit_outputs(
         self, names: Sequence[str], run_dir: Path, on_moved: Callable[[], None] = lambda: None, *,
         inputs: Sequence[str] = (), iteration: int = 1,
     ) -> None:  # fmt: skip
-        """Move the outputs into the run directory, or continue an interrupted move.
+        """Move the outputs into the run directory, or resume an interrupted move.
 
         Args:
             names: The declared outputs.
-            run: The run directory.
-            moved: Called after each output has moved.
+            run_dir: The run directory.
+            on_moved: Called after each output has been moved.
             inputs: The declared inputs.
             iteration: The iteration of `repeat` that this attempt belongs to.
 
         Raises:
-            TaskFailed: An output is missing, or another attempt has begun.
+            TaskFailedError: If an output is missing, or if another attempt has started.
         """
         manifest = _read_manifest(self.directory) or self._create_manifest(names, run_dir, inputs, iteration)
         for number, name in enumerate(manifest.names):
-            for _ in range(2):  # another task may remove the empty directory above it at that very moment
+            for _ in range(2):  # Try twice, because another task may remove the empty parent directory concurrently.
                 _move_output(self.directory, number, name, run_dir)
             on_moved()
         if not self.directory.exists():
@@ -150,18 +152,18 @@ class AttemptWorkDirectory:
         self._replace_manifest(manifest, run_dir)
 
     def record_staged(self, names: Sequence[str], run_dir: Path, iteration: int = 1) -> None:
-        """Record the files that a stage task has brought in, and remove those that only an earlier execution brought.
+        """Record the files that a stage task has staged in, and remove those that only an earlier execution staged.
 
         Args:
             names: The paths of the files, relative to the run directory.
-            run: The run directory.
+            run_dir: The run directory.
             iteration: The iteration of `repeat` that this attempt belongs to.
         """
         earlier = _read_manifest(self._retained_dir.parent, f"{self._ref.n}{_MANIFEST_SUFFIX}")
         if earlier is None and not names:
             return
         if earlier is not None and earlier.attempt >= self._ref.attempt:
-            return  # this attempt, or one that has replaced it, has already finished
+            return  # This attempt, or a later one, has already finished.
         self._work_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         directories = sorted({str(directory) for name in names for directory in Path(name).parents} - {"."})
         fingerprints = [compute_fingerprint(run_dir, name) for name in names]
@@ -191,11 +193,14 @@ class AttemptWorkDirectory:
             write_atomically(dir_fd, name, json.dumps(manifest).encode())
 
     def roll_back_outputs(self, run_dir: Path, *, include_complete: bool = False) -> None:
-        """Take back outputs that have moved if others have not, or `also_all`; what was there before comes back."""
+        """Undo a partial commit and restore the replaced files. With `include_complete`, undo a finished one too."""
         _roll_back_outputs(self.directory, run_dir, include_complete=include_complete)
 
     def remove(self) -> None:
-        """Remove it, and what others have left, perhaps millions of files. The outputs stay in the run's folder."""
+        """Remove the directory and empty the trash, which may hold millions of files.
+
+        Committed outputs stay in the run directory.
+        """
         if not self.directory.exists():
             return
         manifest = _read_manifest(self.directory)
@@ -211,7 +216,7 @@ class AttemptWorkDirectory:
             with suppress(FileNotFoundError):
                 self.files_dir.rename(self._work_dir / f"{TRASH_PREFIX}{secrets.token_hex(8)}")
         self._retained_dir.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with suppress(FileNotFoundError):  # a later attempt has just taken it
+        with suppress(FileNotFoundError):  # A later attempt has just renamed the directory.
             self.directory.rename(self._retained_dir)
 
     def _create_manifest(
@@ -244,14 +249,14 @@ class AttemptWorkDirectory:
 def remove_stale_outputs(work_dir: Path, run_id: RunId, run_dir: Path, ranges: Sequence[tuple[int, int, int]]) -> None:
     """Remove the outputs that earlier executions of other tasks have left in a run directory.
 
-    Files that were changed since are kept, and an input that such a task changed in place is restored. Several workers
-    may do this at the same time: a record is deleted only after its files are gone.
+    Files that have been modified since are kept, and an input that such a task changed in place is restored. Several
+    workers may do this concurrently, because a record is deleted only after its files are gone.
 
     Args:
-        work: The work directory of the site.
-        run_id: The run.
-        run: The run directory.
-        ranges: The first and last task number of each range, and the last attempt whose outputs are stale.
+        work_dir: The site's `work` directory.
+        run_id: The ID of the run.
+        run_dir: The run directory.
+        ranges: Tuples of the first task number, the last task number, and the last attempt whose outputs are stale.
     """
     directory = work_dir.with_name(REPLACED_DIR_NAME) / run_id
     numbers = [int(path.stem) for path in directory.glob(f"*{_MANIFEST_SUFFIX}") if path.stem.isdecimal()]
@@ -311,7 +316,7 @@ def _undo_loop(loop: Path, run_dir: Path, work_dir: Path, *, last_attempt: int) 
 
 
 def _remove_outputs(record: _OutputManifest, run_dir: Path, work_dir: Path, keep: Container[str] = ()) -> None:
-    """Set aside the recorded outputs that are unchanged, and remove their directories if these are empty."""
+    """Move the recorded outputs to the trash if they are unmodified, and remove their directories if empty."""
     for name, expected in zip(record.names, record.fingerprints, strict=True):
         if name not in keep and expected and compute_fingerprint(run_dir, name) == expected:
             with suppress(FileNotFoundError), open_parent(run_dir, name) as parent_fd:
@@ -326,7 +331,7 @@ def _remove_created_dirs(manifest: _OutputManifest, run_dir: Path) -> None:
 
 
 def _read_manifest(directory: Path, name: str = "outputs") -> _OutputManifest | None:
-    """Return what moves; None if nothing does yet."""
+    """Return the output manifest, or `None` if it has not been written yet or is unreadable."""
     try:
         with open_directory(directory) as dir_fd:
             return _OutputManifest(*json.loads(read_regular_file(name, _MAX_MANIFEST_BYTES, dir_fd=dir_fd)))
@@ -335,15 +340,15 @@ def _read_manifest(directory: Path, name: str = "outputs") -> _OutputManifest | 
 
 
 def _move_output(directory: Path, number: int, name: str, run_dir: Path) -> None:
-    """Let an output take its name, unless it has done so."""
+    """Move one output into the run directory and back up the file that it replaces, unless it has already moved."""
     output, backup = directory / "files" / name, directory / "before" / str(number)
     if not os.path.lexists(output):
         return
     with (
         open_parent(run_dir, name, create=True) as parent_fd,
         suppress(FileNotFoundError),
-    ):  # the folder has another name
-        if os.path.lexists(backup):  # somebody has written there since
+    ):  # A later attempt may have renamed this attempt's directory.
+        if os.path.lexists(backup):  # Something has been written to the output's path since the first backup.
             backup = backup.with_name(secrets.token_hex(8))
         with suppress(FileNotFoundError):
             os.rename(output.name, backup, src_dir_fd=parent_fd)
@@ -363,7 +368,7 @@ def _roll_back_outputs(directory: Path, run_dir: Path, *, include_complete: bool
         with suppress(OSError), open_parent(run_dir, name) as parent_fd:
             if not os.path.lexists(output) and os.path.lexists(run_dir / name):
                 if compute_fingerprint(run_dir, name) != manifest.fingerprints[number]:
-                    continue  # another task has written it since
+                    continue  # Another task has written to this path since.
                 output.parent.mkdir(parents=True, exist_ok=True)
                 os.rename(output.name, output, src_dir_fd=parent_fd)
             if os.path.lexists(backup):
@@ -373,7 +378,7 @@ def _roll_back_outputs(directory: Path, run_dir: Path, *, include_complete: bool
 
 
 def build_superseded_error() -> TaskFailedError:
-    """Return the error of an attempt whose own folder was taken away."""
+    """Return the error for an attempt whose directory was taken over by a later attempt."""
     return TaskFailedError(
         FailureCause.LOST, "another attempt of the task has begun, and this one changes nothing any more"
     )

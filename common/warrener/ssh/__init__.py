@@ -1,1 +1,1 @@
-"""SSH hosts, for staging and for jobs: `warrener.ssh.connections`."""
+"""SSH support for data staging and for remote jobs: connections, host key pinning and remote script sessions."""

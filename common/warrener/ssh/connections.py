@@ -1,8 +1,9 @@
-"""Connections to SSH hosts: one for each host, which all that is done there shares.
+"""A pool of SSH connections, with one shared connection per host.
 
-An admin keeps the files of OpenSSH in one folder: `known_hosts`, a `config` if users or ports differ, and the keys. No
-host is trusted at first sight, and no agent is asked. A refused login is not repeated for a while, for many hosts ban
-those who try. For the same reason, a host that cuts us off again and again gets one login a minute.
+The administrator keeps the OpenSSH files in one directory: `known_hosts`, the keys, and optionally a `config` file that
+sets users or ports. Unknown hosts are never trusted on first use, and no SSH agent is used. Many hosts ban clients that
+keep retrying, so a rejected login starts a cooldown. For the same reason, logins to a host that keeps disconnecting are
+limited to one per minute.
 """
 
 from __future__ import annotations
@@ -26,24 +27,24 @@ if TYPE_CHECKING:
 _CIPHERS = (
     "aes128-gcm@openssh.com", "aes256-gcm@openssh.com", "chacha20-poly1305@openssh.com", "aes256-ctr", "aes128-ctr",
 )  # fmt: skip
-"""The first ones are the fastest where the processor knows AES."""
+"""The ciphers in order of preference. The first ones are the fastest on processors with AES instructions."""
 CONNECT_TIMEOUT_S = 15.0
 _LOGIN_TIMEOUT_S = 30.0
 _KEEPALIVE_S = 15.0
 _SFTP_TIMEOUT_S = 300.0
-"""How long a host may take for one answer: its disk may hang, though it keeps the connection."""
+"""The timeout for one SFTP request. A host's disk may hang while its connection stays alive."""
 _AUTH_FAILURE_COOLDOWN_S = 600.0
-"""How long no login is tried after one was refused."""
+"""How long to wait before trying again after a login was rejected."""
 _LOGIN_INTERVAL_S = 60.0
 _LOGIN_BURST = 10
-"""So many logins may follow one another at once, after a quiet time."""
+"""The number of logins that are allowed in quick succession after an idle period."""
 
 SshHost = tuple[str, int | None]
-"""The name of a host, and the port if it is not the usual one."""
+"""A host name, and a port or `None` for the default port."""
 
 
 class _LoginCooldown(NamedTuple):
-    """No login is tried until a moment, unless one of our files changes."""
+    """Blocks logins to a host until a deadline, or until one of the local SSH files changes."""
 
     until_s: float
     reason: str
@@ -51,7 +52,7 @@ class _LoginCooldown(NamedTuple):
 
 
 class _TimeoutSftpClient:
-    """An SFTP session whose questions are answered in time, or raise TimeoutError. Then `give_up` is called."""
+    """Wraps an SFTP client so that a request that takes too long calls `on_timeout` and raises `TimeoutError`."""
 
     def __init__(self, session: asyncssh.SFTPClient, on_timeout: Callable[[], object]) -> None:
         self._session, self._on_timeout = session, on_timeout
@@ -73,9 +74,15 @@ class _TimeoutSftpClient:
 
 
 class SshConnectionPool:
-    """The hosts that the files in `folder` lead to. All methods raise Unavailable with a sentence for people.
+    """Opens and shares connections to the SSH hosts that are configured in a directory.
 
-    `key` and `user` go before those of the folder. All files are read at each login, so they can be renewed.
+    Methods raise `UnavailableError` with a user-facing message if a host cannot be reached. The files are read again at
+    every login, so they can be replaced without a restart.
+
+    Args:
+        directory: The directory with `known_hosts`, the keys and the optional `config` file.
+        key: A private key to use instead of those in the directory.
+        user: A user name that overrides the one in `config`.
     """
 
     def __init__(self, directory: Path, *, key: Path | None = None, user: str = "") -> None:
@@ -85,15 +92,15 @@ class SshConnectionPool:
         self._locks: defaultdict[SshHost, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._cooldowns: dict[SshHost, _LoginCooldown] = {}
         self._next_login_s: dict[SshHost, float] = {}
-        """When the next login would be due, if all had come one a minute."""
+        """For each host, when the next login would be due if all logins had been spaced one minute apart."""
 
     async def get_connection(self, host: SshHost) -> asyncssh.SSHClientConnection:
-        """Return the connection to a host."""
+        """Return the connection to a host, connecting first if necessary."""
         async with self._locks[host]:
             return await self._ensure_connection(host)
 
     async def get_sftp(self, host: SshHost) -> asyncssh.SFTPClient:
-        """Return the SFTP session with a host."""
+        """Return the shared SFTP session for a host, opening it first if necessary."""
         async with self._locks[host]:
             connection = await self._ensure_connection(host)
             if host not in self._sessions:
@@ -110,7 +117,13 @@ class SshConnectionPool:
             return self._sessions[host]  # type: ignore[return-value]
 
     async def start_process(self, host: SshHost, command: str) -> asyncssh.SSHClientProcess[bytes]:
-        """Begin a command on a host; what it says on stderr is lost. Raises asyncssh.Error and TimeoutError, too."""
+        """Start a command on a host, discarding its stderr.
+
+        Raises:
+            UnavailableError: If the host cannot be reached.
+            asyncssh.Error: If the command cannot be started.
+            TimeoutError: If the host does not respond in time.
+        """
         import asyncssh
 
         connection = await self.get_connection(host)
@@ -118,7 +131,7 @@ class SshConnectionPool:
             return await connection.create_process(command, encoding=None, stderr=asyncssh.DEVNULL)
 
     async def close(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         connections, self._connections = self._connections, {}
         self._sessions.clear()
         for connection in connections.values():
@@ -141,21 +154,21 @@ class SshConnectionPool:
             raise UnavailableError(cooldown.reason)
 
     def _start_cooldown(self, host: SshHost, cooldown_s: float, problem: str) -> UnavailableError:
-        """Try no login for a while; return the error that says so."""
+        """Block logins to a host for a while, and return an error that explains why."""
         retry_at = datetime.now(UTC) + timedelta(seconds=cooldown_s)
         reason = f"{problem}. So that we are not banned, the next try comes at {retry_at:%H:%M} UTC, or after a restart"
         self._cooldowns[host] = _LoginCooldown(time.monotonic() + cooldown_s, reason, self._hash_config_files())
         return UnavailableError(reason)
 
     def _record_login(self, host: SshHost) -> None:
-        """Count a login, by the generic cell rate algorithm."""
+        """Count a login towards the host's rate limit, using the generic cell rate algorithm."""
         now_s = time.monotonic()
         due_s = self._next_login_s[host] = max(now_s, self._next_login_s.get(host, now_s)) + _LOGIN_INTERVAL_S
         if (cooldown_s := due_s - now_s - (_LOGIN_BURST - 1) * _LOGIN_INTERVAL_S) > 0:
             self._start_cooldown(host, cooldown_s, f"{host[0]} ends our connections again and again")
 
     def _hash_config_files(self) -> Sequence[object]:
-        """Return what changes with the files that a login depends on."""
+        """Return digests of the files that a login depends on, so that changes to them can be detected."""
         found = []
         keys = [self._key] if self._key else sorted(self._directory.glob("id_*"))
         for file in (self._directory / "config", self._directory / "known_hosts", *keys):
@@ -164,7 +177,7 @@ class SshConnectionPool:
         return found
 
     async def _connect(self, host: SshHost) -> asyncssh.SSHClientConnection:
-        import asyncssh  # it takes long to import, and few workers need it
+        import asyncssh  # The import is slow, and few workers need it.
 
         name, port = host
         named = f"{name}:{port}" if port else name
@@ -188,15 +201,16 @@ class SshConnectionPool:
             user_text = f" as {self._user}" if self._user else ""
             problem = f"{name} refuses our login{user_text}; {remedy} to ~/.ssh/authorized_keys there"
             raise self._start_cooldown(host, _AUTH_FAILURE_COOLDOWN_S, problem) from error
-        except (OSError, ValueError, asyncssh.Error) as error:  # a ValueError is about a file of ours
-            if isinstance(error, asyncssh.Error | ConnectionResetError | BrokenPipeError):  # its sshd has heard us
+        except (OSError, ValueError, asyncssh.Error) as error:  # ValueError means that a local SSH file is invalid.
+            # The attempt reached the host's sshd, so it counts towards the rate limit.
+            if isinstance(error, asyncssh.Error | ConnectionResetError | BrokenPipeError):
                 self._record_login(host)
             raise UnavailableError(
                 f"{named} cannot be reached: {explain_connection_error(describe_error(error))}"
             ) from error
 
     def _list_usable_keys(self) -> list[str]:
-        """Return the keys that need no passphrase, for nobody is there to type one."""
+        """Return the keys that have no passphrase, because a worker cannot prompt for one."""
         import asyncssh
 
         found = [key for key in sorted(self._directory.glob("id_*")) if key.suffix != ".pub"]
@@ -215,12 +229,15 @@ class SshConnectionPool:
 
 
 def find_ssh_config(directory: Path) -> list[str] | None:
-    """Return the `config` of a folder as asyncssh takes it: without one, that of the home folder does not count."""
+    """Return the value for asyncssh's `config` option.
+
+    The value is `None` if the directory has no `config` file, which stops asyncssh from reading `~/.ssh/config`.
+    """
     return [str(directory / "config")] if (directory / "config").is_file() else None
 
 
 def _read_private_key(file: Path) -> asyncssh.SSHKey:
-    """Read a key from the folder of secrets; raises Unavailable, which never shows any of it."""
+    """Read a private key from the secrets directory. Raises `UnavailableError`, which never contains key material."""
     import asyncssh
 
     try:

@@ -1,4 +1,4 @@
-"""Pinning the key of an SSH host in `known_hosts`, whose format is that of sshd(8). A person compares it first."""
+"""Fetches SSH host keys for a user to verify, and pins them in a `known_hosts` file (see sshd(8) for the format)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,14 @@ _DEFAULT_PORT: Final = 22
 
 
 class OfferedHostKey(NamedTuple):
-    """The key that a host shows. `name` is the host in `known_hosts`; `pinned` are its fingerprints there."""
+    """The key that a host presents.
+
+    Attributes:
+        name: The host's name as it is written in `known_hosts`.
+        key: The key type and the base64-encoded key.
+        fingerprint: The fingerprint of the presented key.
+        pinned: The fingerprints of the keys that `known_hosts` already has for the host.
+    """
 
     name: str
     key: str
@@ -28,7 +35,11 @@ class OfferedHostKey(NamedTuple):
 
 
 async def fetch_host_key(directory: Path, host: SshHost) -> OfferedHostKey:
-    """Ask a host for its key, without a login; a kind that is pinned comes first. Raises Unavailable."""
+    """Fetch a host's key without logging in, preferring a key type that is already pinned.
+
+    Raises:
+        UnavailableError: If the host cannot be reached or presents no key.
+    """
     config, port = find_ssh_config(directory), host[1] or ()
     try:
         options = asyncssh.SSHClientConnectionOptions(config=config, host=host[0], port=port, client_keys=None)
@@ -53,7 +64,7 @@ async def fetch_host_key(directory: Path, host: SshHost) -> OfferedHostKey:
 
 
 def pin_host_key(directory: Path, offered: OfferedHostKey) -> None:
-    """Let this key take the place of the host's earlier ones. Raises OSError."""
+    """Write a key to `known_hosts`, replacing the host's earlier keys. Raises `OSError` on failure."""
     lines = [
         _remove_host_from_line(line, offered.name) if _matches_host(line, offered.name) else line
         for line in _read_lines(directory)
@@ -67,7 +78,7 @@ def pin_host_key(directory: Path, offered: OfferedHostKey) -> None:
 
 
 def _remove_host_from_line(line: str, name: str) -> str:
-    """Return a line for the other hosts that it names; without any, as a comment."""
+    """Remove a host from a `known_hosts` line. If no other host remains, comment the line out."""
     hosts, *key = line.split()
     others = [entry for entry in hosts.split(",") if entry != name and not entry.startswith("|")]
     return " ".join([",".join(others), *key]) if others else f"# {line}"
@@ -81,7 +92,10 @@ def _read_lines(directory: Path) -> list[str]:
 
 
 def _matches_host(line: str, name: str) -> bool:
-    """Tell whether a line has a key for exactly this host, perhaps under a hash. Patterns and markers do not count."""
+    """Return whether a `known_hosts` line names exactly this host, in plain or hashed form.
+
+    Patterns and marker lines do not match.
+    """
     hosts = next(iter(line.split()), "")
     if not hosts.startswith("|1|"):
         return not hosts.startswith("#") and name in hosts.split(",")

@@ -1,11 +1,12 @@
-"""A dialogue with a script of ours that runs on an SSH host.
+"""Runs a built-in shell script on an SSH host and exchanges messages with it.
 
-The text of a script is constant. Names reach it as lines of its input, and stay in quoted variables, so no shell takes
-one for a command. Its answers begin with a random mark, which tells them from the noise of the account's start files.
-The host is not believed: each answer is bounded in length and time, and has to fit a pattern.
+The text of the script is constant. File names and other values are sent as lines on its stdin and are kept in quoted
+variables, so no shell can interpret them as commands. Each reply starts with a random marker, which distinguishes it
+from the output of the account's shell startup files. The host is not trusted: every reply has a size limit and a
+timeout, and must match a pattern.
 
-When the worker dies or the connection is cut, the script's input ends. Then `hear` ends the script, and its trap on
-EXIT cleans up.
+If the worker dies or the connection drops, the script's stdin is closed. The shell function `hear` then exits the
+script, and its EXIT trap cleans up.
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ if TYPE_CHECKING:
     import asyncssh
 
 MAX_BANNER_BYTES: Final = 64 * 1024
-"""The start files of an account may print so much."""
+"""The maximum amount of output from the account's shell startup files."""
 CHECKSUM_TIMEOUT_S: Final = 3_600.0
-"""How long the checksum of one file may take."""
+"""The timeout for computing the checksum of one file."""
 _STEP_TIMEOUT_S: Final = 600.0
 _CLOSE_TIMEOUT_S: Final = 10.0
 _MAX_ERROR_CHARS: Final = 200
-"""So many characters of a host's last line are repeated to people."""
+"""The maximum number of characters of a host's output that an error message quotes."""
 
 _SCRIPT_PRELUDE: Final = r"""
     exec 2>&1; export LC_ALL=C; trap "exit 1" HUP PIPE TERM;
@@ -43,31 +44,31 @@ _SCRIPT_PRELUDE: Final = r"""
 
 
 class ScriptSession:
-    """Our side of it. All methods raise Unavailable with a sentence for people."""
+    """The client side of a running script. All methods raise `UnavailableError` with a user-facing message."""
 
     def __init__(self, process: asyncssh.SSHClientProcess[bytes], host: SshHost) -> None:
         self._process, self._name = process, host[0]
         self.marker = secrets.token_hex(16)
 
     async def send_values(self, *values: object) -> None:
-        """Give the script values, which it takes by `hear`."""
+        """Send values, one per line, which the script reads with its `hear` function."""
         if any("\n" in str(value) for value in values):
             raise UnavailableError("a name has a line break; rename it")
         await self.write("".join(f"{value}\n" for value in values).encode())
 
     async def write(self, chunk: bytes) -> None:
-        """Give the script bytes."""
+        """Write raw bytes to the script's stdin."""
         with _translate_errors(self._name):
             try:
                 async with asyncio.timeout(_STEP_TIMEOUT_S):
                     self._process.stdin.write(chunk)
                     await self._process.stdin.drain()
             except BrokenPipeError:
-                await self.expect_reply("")  # the script has ended, and its last line says why
+                await self.expect_reply("")  # The script has exited. This raises an error with its last line of output.
                 raise
 
     async def expect_reply(self, pattern: str, *, timeout_s: float | None = None) -> re.Match[str]:
-        """Wait for the next words that the script gives by `say`."""
+        """Wait for the next reply from the script's `say` function, and match it against a pattern."""
         with _translate_errors(self._name):
             async with asyncio.timeout(timeout_s or _STEP_TIMEOUT_S):
                 reply = await self._read_reply()
@@ -77,7 +78,7 @@ class ScriptSession:
         return found
 
     async def read(self, size_bytes: int) -> bytes:
-        """Return so many of the bytes that follow an answer."""
+        """Read exactly `size_bytes` bytes of the raw data that follows a reply."""
         with _translate_errors(self._name):
             async with asyncio.timeout(_STEP_TIMEOUT_S):
                 return await self._process.stdout.readexactly(size_bytes)
@@ -99,10 +100,14 @@ class ScriptSession:
 
 @asynccontextmanager
 async def open_script_session(hosts: SshConnectionPool, host: SshHost, script: str) -> AsyncIterator[ScriptSession]:
-    """Run a script of `sh` until the context ends; raises Unavailable.
+    """Run an `sh` script on a host until the context exits.
 
-    The script becomes one line in single quotes, which the login shell hands on, be it csh or fish. So each of its
-    commands ends with a semicolon, and it has neither single quotes nor exclamation marks.
+    The script is collapsed into one single-quoted line, so that any login shell, including csh and fish, passes it on
+    unchanged. Each command must therefore end with a semicolon, and the script must not contain single quotes or
+    exclamation marks.
+
+    Raises:
+        UnavailableError: If the host cannot be reached, or cannot run `sh` and GNU coreutils.
     """
     with _translate_errors(host[0]):
         process = await hosts.start_process(host, f"exec sh -c '{' '.join((_SCRIPT_PRELUDE + script).split())}'")
@@ -118,7 +123,7 @@ async def open_script_session(hosts: SshConnectionPool, host: SshHost, script: s
         process.channel.abort()
         with suppress(TimeoutError):
             async with asyncio.timeout(_CLOSE_TIMEOUT_S):
-                await process.wait_closed()  # sshd answers once the script has cleaned up
+                await process.wait_closed()  # sshd closes the channel once the script has cleaned up.
 
 
 @contextmanager

@@ -1,1 +1,1 @@
-"""The targets, behind `warrener.targets.base`: this host, a batch system, an SSH host."""
+"""Targets run jobs on the local host, on a batch system or on an SSH host. `base.py` defines the interface."""

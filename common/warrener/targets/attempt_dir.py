@@ -1,9 +1,10 @@
-"""The folder of an attempt: its files before the start of a runner, and after.
+"""Creates, reads and removes attempt directories, through which a worker communicates with a job's runner.
 
-A job is told only where its output goes, and that is another folder. But the job runs as the same user and may find
-this folder. So all files here are opened as `warrener.fs.safe_io` says, and damaged ones count as missing.
+A job is only given the path for its result, which is in a different directory. However, it runs as the same user and
+could find the attempt directory. All files in it are therefore opened through `warrener.fs.safe_io`, and damaged files
+are treated as missing.
 
-The files that a job brings along, written below the run's folder before anything runs.
+This module also writes a job's inline files to its working directory before the job starts.
 """
 
 from __future__ import annotations
@@ -55,13 +56,13 @@ CHECKPOINT_ENV_VAR = "WARRENER_CHECKPOINT"
 
 
 def prepare_checkpoint(job: Job) -> Job:
-    """Create the checkpoint directory of a job, and tell the job if it holds a saved state.
+    """Create a job's checkpoint directory, and set `WARRENER_RESUME` for the job if it holds a saved state.
 
-    The directory is named after the first attempt of the job's current work. Directories with lower numbers belong
-    to earlier work of the same task, and are removed.
+    The directory is named after the first attempt of the job's current work. Directories with lower numbers belong to
+    earlier work of the same task, and are removed.
 
     Raises:
-        OSError: The directory cannot be created or read.
+        OSError: If the directory cannot be created or read.
     """
     if job.checkpoint is None or CHECKPOINT_ENV_VAR not in job.env:
         return job
@@ -75,9 +76,12 @@ def prepare_checkpoint(job: Job) -> Job:
 
 
 def write_job_files(directory: Path, files: Mapping[str, str]) -> None:
-    """Make the run's folder and write the job's files below it, through no symbolic link; raises TaskFailed.
+    """Create the job's working directory and write its inline files, without following symbolic links.
 
-    Each file appears whole: other tasks of the run may bring the same one, and use it, at the same time.
+    Each file is written atomically, because other tasks of the run may write and use the same file concurrently.
+
+    Raises:
+        TaskFailedError: If a path is invalid or a file cannot be written.
     """
     try:
         directory.mkdir(parents=True, exist_ok=True)
@@ -93,14 +97,14 @@ def write_job_files(directory: Path, files: Mapping[str, str]) -> None:
 def create_directories(directory: Path, names: Iterable[str]) -> None:
     """Create directories below a job's working directory, without following symbolic links.
 
-    If an input file or a link already has one of the names, it is left alone: the job may intend to replace it.
+    If an input file or a link already has one of the names, it is left alone, because the job may intend to replace it.
 
     Args:
-        folder: The working directory of the job.
-        names: Relative paths of the directories.
+        directory: The working directory of the job.
+        names: The relative paths of the directories.
 
     Raises:
-        TaskFailed: A directory cannot be created.
+        TaskFailedError: If a directory cannot be created.
     """
     for name in names:
         try:
@@ -117,7 +121,7 @@ def _write_nested_file(top: int, name: str, text: str) -> None:
     parts = [part for part in name.split("/") if part not in ("", ".")]
     if name.startswith("/") or ".." in parts or not parts:
         raise TaskFailedError(FailureCause.REFUSED, f"files: {name[:80]!r} must be a path below the run's folder")
-    mode = 0o777 if text.startswith("#!") else 0o666  # a script can be started by its name
+    mode = 0o777 if text.startswith("#!") else 0o666  # Make scripts executable, so that they can be run by name.
     directory = os.dup(top)
     try:
         for part in parts[:-1]:
@@ -133,7 +137,7 @@ def _write_nested_file(top: int, name: str, text: str) -> None:
 
 
 def _open_or_create_dir(directory: int, part: str) -> int:
-    """Return the descriptor of a folder below another one; it is made if it is missing."""
+    """Return a descriptor of a subdirectory, creating the subdirectory if necessary."""
     with contextlib.suppress(FileExistsError):
         os.mkdir(part, dir_fd=directory)
     return open_directory_fd(part, parent_fd=directory)
@@ -153,39 +157,54 @@ MAX_EXIT_CODE = 255
 _MAX_DURATION_S = 1e9
 _MAX_USAGE_BYTES = 2**62
 _RUNNER_HEARTBEAT_TIMEOUT_S = 900.0
-"""A runner of another host without a sign of life for this long is gone."""
+"""A runner on another host is considered dead after this long without a heartbeat."""
 _MAX_INDIVIDUAL_SYNCS = 10
 _STALE_TEMP_DIR_AGE_S = 3600.0
-"""A folder that has been in the making or removal for this long belongs to a worker that died over it."""
+"""A temporary directory older than this was left by a worker that died while creating or removing an attempt."""
 
 log = structlog.get_logger(__name__)
 
 
-# ── before the start ─────────────────────────────────────────────────────────────────────────────────────────────
+# ── Before the job starts ──
 
 
 def create_attempt_dir(
     directory: Path, job: Job, note: str, groups: Sequence[Path] = (), *, stop_poll_interval_s: float | None = None,
     event_file: Path | None = None, lease_dir: FailoverLeaseDirectory | None = None, sync: bool = True,
 ) -> bool:  # fmt: skip
-    """Write the job's files, then let the attempt's folder appear, whole and on disk; return whether it was missing.
+    """Write the job's inline files, then create the attempt directory atomically and durably.
 
-    `groups`: the control groups that hold the job to its resources. Without them, each of its processes has limits.
-    `heeds_s`: how often the runner looks whether its job is to end; None: a signal tells it. `news`: the file that it
-    makes after the end, if any. Without `sync`, the files are on disk only after `sync_attempt_dirs`. Raises Fenced if
-    another worker is the `keeper`. An earlier intent that no runner has taken is written anew, without the job's files.
+    If the directory already exists and no runner has claimed it, only its spec is rewritten.
+
+    Args:
+        directory: The attempt directory.
+        job: The job to run.
+        note: The metadata to store with the job.
+        groups: The cgroups that enforce the job's resource limits. Without them, limits apply to each process
+            separately.
+        stop_poll_interval_s: How often the runner checks for a stop request. `None` means that it is sent a signal
+            instead.
+        event_file: A file that the runner creates when the job has finished.
+        lease_dir: The failover lease, if the worker has standbys.
+        sync: Whether to flush the files to disk. If false, the caller must call `sync_attempt_dirs`.
+
+    Returns:
+        Whether the directory was created by this call.
+
+    Raises:
+        FencedError: If another worker has become the active one.
     """
     output = get_output_path(directory)
     spec_bytes = _encode_spec(prepare_checkpoint(job), output, groups) + encode_records(
         [*_build_polling_records(stop_poll_interval_s, event_file, lease_dir), f"note={note}"]
     )
     if directory.exists():
-        if not has_runner(directory):  # the earlier intent may be damaged
+        if not has_runner(directory):  # The existing spec may be damaged.
             if lease_dir is not None:
                 lease_dir.raise_if_fenced()
             output.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             _write_file(directory, "spec", spec_bytes, sync=True)
-        return False  # the job may have changed its files since
+        return False  # Do not rewrite the inline files, because the job may have modified them.
     write_job_files(Path(job.directory), job.files)
     create_directories(Path(job.directory), job.subdirectories)
     new = directory.with_name(f".new-{secrets.token_hex(8)}")
@@ -195,14 +214,16 @@ def create_attempt_dir(
         new_dir.mkdir(mode=0o700, exist_ok=True)
     try:
         with open_directory(new) as dir_fd:
-            write_atomically(dir_fd, "lease", _encode_lease(job.lease_until_s))  # it ends with this boot of the host
+            # Not synced, because a reboot invalidates the lease anyway.
+            write_atomically(dir_fd, "lease", _encode_lease(job.lease_until_s))
             os.close(open_for_append(_UNSTARTED_FILE, dir_fd=dir_fd))
-            write_atomically(dir_fd, "spec", spec_bytes, sync=sync)  # one file, as each sync takes long
+            # Everything is in one file, because each sync is slow.
+            write_atomically(dir_fd, "spec", spec_bytes, sync=sync)
             if sync:
                 os.fsync(dir_fd)
         if lease_dir is not None:
             lease_dir.raise_if_fenced()
-        new.rename(directory)  # fails if the folder is there by now: it is not empty
+        new.rename(directory)  # This fails if the directory exists by now, because it is never empty.
         if sync:
             with open_directory(directory.parent) as parent_fd:
                 os.fsync(parent_fd)
@@ -217,7 +238,10 @@ def create_attempt_dir(
 def _build_polling_records(
     stop_poll_interval_s: float | None, event_file: Path | None, lease_dir: FailoverLeaseDirectory | None
 ) -> list[str]:
-    """Return what a runner needs whose worker cannot signal it: where to look, how often, and where to tell its end."""
+    """Return the spec records for a runner that its worker cannot signal.
+
+    They specify which files to poll, how often, and where to announce that the job has finished.
+    """
     records = [] if stop_poll_interval_s is None else [f"heeds_s={stop_poll_interval_s}"]
     if lease_dir is not None and lease_dir.orphan_after_s is not None:
         records += [f"keeper={lease_dir.heartbeat_file}", f"orphan_after_s={lease_dir.orphan_after_s}"]
@@ -225,9 +249,13 @@ def _build_polling_records(
 
 
 def sync_attempt_dirs(directories: Sequence[Path]) -> None:
-    """Wait until the intents of some attempts are on disk; raises OSError.
+    """Flush the specs of several attempts to disk.
 
-    A few are written each by itself. For many, the whole file system is: that is one wait instead of thousands.
+    A few attempts are synced individually. For many, the whole file system is synced, which takes one wait instead of
+    thousands.
+
+    Raises:
+        OSError: If syncing fails.
     """
     with open_directory(directories[0].parent) as parent_fd:
         if len(directories) > _MAX_INDIVIDUAL_SYNCS:
@@ -242,7 +270,7 @@ def sync_attempt_dirs(directories: Sequence[Path]) -> None:
 
 
 def get_output_path(directory: Path) -> Path:
-    """Return the file for the output of an attempt's job."""
+    """Return the path of the file to which an attempt's job may write its result."""
     return directory.parent.with_name("out") / directory.name / _OUTPUT_FILE
 
 
@@ -280,7 +308,7 @@ def _compute_process_marker(output: Path) -> int:
 
 
 def encode_records(records: Sequence[str]) -> bytes:
-    """Write texts as the runner reads them; raises OSError for the character NUL."""
+    """Encode strings as the NUL-terminated records that the runner reads. Raises `OSError` if one contains NUL."""
     if any("\0" in record for record in records):
         raise OSError("its command or environment contains the character NUL, which no process can be given")
     return b"".join(os.fsencode(record) + b"\0" for record in records)
@@ -288,7 +316,7 @@ def encode_records(records: Sequence[str]) -> bytes:
 
 @contextlib.contextmanager
 def open_secrets_file(job: Job) -> Iterator[int]:
-    """Lend a file that exists in memory only; without secrets, an empty one."""
+    """Yield a descriptor of a sealed in-memory file with the job's secrets, or of `/dev/null` if it has none."""
     if job.secrets:
         file = os.memfd_create("secrets", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     else:
@@ -304,42 +332,42 @@ def open_secrets_file(job: Job) -> Iterator[int]:
         os.close(file)
 
 
-# ── what is there ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Existing attempts ──
 
 
 def iter_attempts(attempts: Path) -> Iterator[JobHandle]:
-    """List the attempts that were started and not forgotten; clear unfinished starts away."""
+    """Yield the attempts that were started and not yet cleaned up, and remove stale temporary directories."""
     if not attempts.is_dir():
         return
     for directory in sorted(attempts.iterdir()):
         match = _ATTEMPT_DIR_PATTERN.fullmatch(directory.name)
         if match is None:
             _remove_unfinished(directory)
-        elif directory.is_dir():  # else it was forgotten meanwhile
+        elif directory.is_dir():  # Otherwise the attempt has just been cleaned up.
             yield _load_attempt(AttemptRef(RunId(match[1]), int(match[2]), int(match[3])), directory)
 
 
 def _load_attempt(ref: AttemptRef, directory: Path) -> JobHandle:
-    """Return an attempt from its folder: a damaged note as it is, a damaged lease as one that is over."""
+    """Load an attempt from its directory. Damaged metadata is returned as is, and a damaged lease counts as expired."""
     return JobHandle(ref, _read_note(directory).decode(errors="replace"), _read_lease(directory))
 
 
 def _read_note(directory: Path) -> bytes:
-    """Return the last record of the spec."""
+    """Return the job's metadata, which is the last record of the spec."""
     return (_read_file(directory, "spec", _NOTE_BYTES) or b"").rpartition(b"\0note=")[2].rstrip(b"\0")
 
 
 def _read_lease(directory: Path) -> float:
     try:
         until_s, boot_id = (_read_file(directory, "lease") or b"").decode().split()
-        return float(until_s) if boot_id == get_boot_id() else 0.0  # that clock began anew
+        return float(until_s) if boot_id == get_boot_id() else 0.0  # A reboot resets the boot-time clock.
     except ValueError:
         log.warning("the lease of an attempt cannot be read; the next extension writes it anew", folder=str(directory))
         return 0.0
 
 
 def write_lease(directory: Path, until_s: float) -> None:
-    """Replace the lease; the runner looks at it when the one it knows runs out."""
+    """Replace the lease file. The runner rereads it when the last lease that it read expires."""
     _write_file(directory, "lease", _encode_lease(until_s))
 
 
@@ -348,7 +376,7 @@ def _encode_lease(until_s: float) -> bytes:
 
 
 def get_runner_or_block_start(directory: Path) -> ProcessIdentity:
-    """Return the attempt's runner. If it never had one, prevent any from starting."""
+    """Return the attempt's runner. If the attempt never had one, prevent any runner from starting."""
     record = _read_runner_record(directory)
     if record is not None:
         return record
@@ -363,7 +391,7 @@ def get_runner_or_block_start(directory: Path) -> ProcessIdentity:
 
 
 def parse_runner_record(text: bytes) -> ProcessIdentity | None:
-    """Read a runner's record; None if it is damaged."""
+    """Parse the content of a `runner` file. Returns `None` if it is damaged."""
     try:
         pid, start_time, boot_id = text.decode().split()
         return ProcessIdentity(int(pid), start_time, boot_id) if 0 <= int(pid) <= _MAX_PID else None
@@ -372,13 +400,13 @@ def parse_runner_record(text: bytes) -> ProcessIdentity | None:
 
 
 def _read_runner_record(directory: Path) -> ProcessIdentity | None:
-    """Return the attempt's runner if that works in its folder, or is gone."""
+    """Return the recorded runner, or `None` if there is none or it is a live process in another working directory."""
     record = parse_runner_record(_read_file(directory, "runner") or b"")
     return None if record is None or (is_alive(record) and not has_working_dir(record, directory)) else record
 
 
 def is_running(directory: Path) -> bool:
-    """Tell whether a runner holds the attempt; signs of life show one on another host."""
+    """Return whether the attempt has a live runner. A runner on another host is recognized by its heartbeat."""
     record = _read_runner_record(directory)
     return record is not None and (
         is_alive(record) or (record.boot_id != get_boot_id() and _has_recent_heartbeat(directory))
@@ -404,11 +432,11 @@ def _may_have_started(directory: Path) -> bool:
     )
 
 
-# ── the end ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── After the job has finished ──
 
 
 def read_exit_status(directory: Path) -> JobFinished | None:
-    """Return how an attempt ended; None if its runner has not said so, or another program has written there."""
+    """Return how an attempt ended, or `None` if the runner has not written a valid `end.json`."""
     try:
         end = json.loads(_read_file(directory, "end.json") or b"")
         code, seconds, stopped, error = (end[name] for name in ("exit_code", "seconds", "stopped", "error"))
@@ -425,7 +453,7 @@ def read_exit_status(directory: Path) -> JobFinished | None:
 
 
 def _parse_parts(parts: object) -> tuple[JobStepResult, ...]:
-    """Read the ends of a job's parts; empty for a job without, or if another program has written there."""
+    """Parse the results of a job's steps. The tuple is empty if the job has only one step or the data is invalid."""
     found = []
     for entry in parts if isinstance(parts, list) else ():
         match entry:
@@ -437,7 +465,7 @@ def _parse_parts(parts: object) -> tuple[JobStepResult, ...]:
 
 
 def _parse_usage(end: dict[str, Any]) -> JobUsage | None:
-    """Read what a job has used; None if the record is missing or damaged."""
+    """Parse a job's resource usage. Returns `None` if it is missing or invalid."""
     cpu_s = end.get("cpu_s")
     memory, read, written = sizes = [end.get(name) for name in ("memory_bytes", "read_bytes", "written_bytes")]
     if not isinstance(cpu_s, int | float) or not 0 <= cpu_s < _MAX_DURATION_S:
@@ -447,7 +475,7 @@ def _parse_usage(end: dict[str, Any]) -> JobUsage | None:
 
 
 def resolve_final_state(directory: Path, process: ProcessIdentity) -> JobFinished | JobLost:
-    """Return how an attempt ended whose runner is gone, once all of its processes are gone."""
+    """Return the final state of an attempt whose runner has exited, first killing any processes that it left behind."""
     ended = read_exit_status(directory)
     if ended is not None:
         return ended
@@ -463,7 +491,11 @@ def resolve_final_state(directory: Path, process: ProcessIdentity) -> JobFinishe
 
 
 def read_output(directory: Path, max_bytes: int) -> bytes | None:
-    """Return the job's output, up to this many bytes; None without it. Raises OSError."""
+    """Return up to `max_bytes` of the job's result file, or `None` if it does not exist.
+
+    Raises:
+        OSError: If the file cannot be read.
+    """
     output = get_output_path(directory)
     try:
         with open_directory(output.parent) as dir_fd, open_regular_file(output.name, dir_fd=dir_fd) as file:
@@ -473,21 +505,22 @@ def read_output(directory: Path, max_bytes: int) -> bytes | None:
 
 
 def read_progress(directory: Path) -> str:
-    """Return the last whole line of the job's own file about its progress; empty if there is none, or a longer one."""
+    """Return the last complete line of the job's progress file, or an empty string if it is missing or too long."""
     try:
         with (
             open_directory(get_output_path(directory).parent) as dir_fd,
             open_regular_file(_PROGRESS_FILE, dir_fd=dir_fd) as file,
         ):
             start = file.seek(max(0, file.seek(0, os.SEEK_END) - _PROGRESS_BYTES))
-            lines = file.read(_PROGRESS_BYTES).split(b"\n")[1 if start else 0 : -1]  # without those that are cut
+            # Drop the partial lines at both ends.
+            lines = file.read(_PROGRESS_BYTES).split(b"\n")[1 if start else 0 : -1]
     except OSError:
         return ""
     return lines[-1].decode(errors="replace") if lines else ""
 
 
 def get_heartbeat_mtime(directory: Path) -> int:
-    """Return when the runner has shown life, by the clock of its own host; 0 before it began."""
+    """Return the time in nanoseconds of the runner's last heartbeat, by its host's clock, or 0 before it starts."""
     try:
         return (directory / "runner").stat(follow_symlinks=False).st_mtime_ns
     except OSError:
@@ -495,32 +528,32 @@ def get_heartbeat_mtime(directory: Path) -> int:
 
 
 def _kill_leftovers(directory: Path, process: ProcessIdentity) -> None:
-    """End the processes that a dead runner has left of its command."""
+    """Kill the job's processes that a dead runner has left behind."""
     output = get_output_path(directory)
     kill_leftovers(process, {b"WARRENER_OUTPUT=" + os.fsencode(output)}, _compute_process_marker(output))
 
 
 def _is_disk_full(directory: Path) -> bool:
-    """Tell whether a runner could not write how its command ended."""
+    """Return whether the disk is too full for a runner to record the job's exit status."""
     try:
         disk = os.statvfs(directory)
     except OSError:
-        return False  # the folder is gone
+        return False  # The directory no longer exists.
     return disk.f_bavail * disk.f_frsize < _MIN_FREE_BYTES or (disk.f_files > 0 and disk.f_favail == 0)
 
 
 def request_stop(directory: Path, reason: str, process: ProcessIdentity | None) -> None:
-    """Leave the reason for a stop, and wake the runner; with a full disk the job ends without a reason."""
+    """Record the reason for stopping a job, and signal its runner. On a full disk the job stops without a reason."""
     write_stop_reason(directory, reason)
     record = process or _read_runner_record(directory)
     if record is None:
-        return  # a runner checks for `stop` before it starts the command
+        return  # A runner checks for the `stop` file before it starts the command.
     send_signal(record, signal.SIGTERM)
-    send_signal(record, signal.SIGCONT)  # the job may have frozen its runner
+    send_signal(record, signal.SIGCONT)  # The job may have suspended its runner with SIGSTOP.
 
 
 def write_stop_reason(directory: Path, reason: str) -> None:
-    """Leave the reason for a stop."""
+    """Write the `stop` file, which contains the reason for stopping the job."""
     try:
         _write_file(directory, "stop", reason.encode())
     except OSError as error:
@@ -528,7 +561,7 @@ def write_stop_reason(directory: Path, reason: str) -> None:
 
 
 def remove_attempt_dir(directory: Path) -> None:
-    """Remove the files of an attempt; a half removed folder is not found again."""
+    """Remove an attempt's files. The directory is renamed first, so that a partly removed attempt is never listed."""
     renamed = directory.with_name(f".old-{directory.name}-{os.getpid()}")
     with contextlib.suppress(FileNotFoundError):
         directory.rename(renamed)
@@ -536,24 +569,31 @@ def remove_attempt_dir(directory: Path) -> None:
         try:
             _remove_files(leftover)
         except OSError:
-            with contextlib.suppress(RecursionError):  # a job can nest folders as deep as it likes
+            with contextlib.suppress(RecursionError):  # A job can nest directories arbitrarily deep.
                 shutil.rmtree(leftover, ignore_errors=True)
 
 
 def _remove_files(directory: Path) -> None:
-    """Remove a folder that has only files, as most do, in half the time of `rmtree`; raises OSError for any other."""
+    """Remove a directory that contains only files, which is the common case, in half the time that `rmtree` takes.
+
+    Raises:
+        OSError: If the directory contains a subdirectory.
+    """
     with open_directory(directory) as dir_fd:
-        for name in os.listdir(dir_fd):  # noqa: PTH208 - it is a descriptor
+        for name in os.listdir(dir_fd):  # noqa: PTH208 - the argument is a descriptor
             os.unlink(name, dir_fd=dir_fd)
     directory.rmdir()
 
 
 def _remove_unfinished(directory: Path) -> None:
-    """Remove an old unfinished folder, its name first: a worker that has only slept must not publish half of it."""
+    """Remove a stale temporary directory.
+
+    It is renamed first, so that a worker that was only suspended cannot publish a partly removed directory.
+    """
     with (
         contextlib.suppress(OSError, RecursionError),
         open_directory(directory.parent) as parent_fd,
-    ):  # a job can nest without end
+    ):  # RecursionError: a job can nest directories arbitrarily deep.
         if (
             directory.name.startswith((".new-", ".old-"))
             and get_filesystem_time_s(parent_fd) - directory.stat().st_mtime > _STALE_TEMP_DIR_AGE_S
@@ -563,11 +603,11 @@ def _remove_unfinished(directory: Path) -> None:
             )
 
 
-# ── files ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── File helpers ──
 
 
 def _read_file(directory: Path, name: str, max_bytes: int = _SMALL_BYTES) -> bytes | None:
-    """Return the content of a file in the folder; None if it is missing, or no regular file."""
+    """Return the content of a file in the directory, or `None` if it is missing, too large or not a regular file."""
     try:
         with open_directory(directory) as dir_fd:
             return read_regular_file(name, max_bytes, dir_fd=dir_fd)
@@ -581,5 +621,5 @@ def _write_file(directory: Path, name: str, data: bytes, *, sync: bool = False) 
 
 
 def read_runner_log_tail(directory: Path) -> str:
-    """Return the last lines of the runner's own log."""
+    """Return the end of the runner's own log."""
     return (_read_file(directory, "runner.log") or b"")[-500:].decode(errors="replace").strip()

@@ -1,18 +1,18 @@
-"""A target is the place where a job really runs: this host, a container, an SSH host, Slurm.
+"""The interface of targets. A target is where a job runs: the local host, a container, an SSH host or Slurm.
 
-The promises of an implementation:
+Every implementation guarantees the following:
 
-* `start` returns once the attempt's intent is on disk at the target, and a process or a batch system there has the
-  attempt. Starting an attempt again returns the present one: it never runs twice.
-* Started jobs outlive the worker. `found` lists them after a restart, and `look` reports them as before.
-* `look` asks about all jobs at once, and reports an end again until it is forgotten. A target that does not answer
-  never means an end.
-* `before` and `after` of a job are parts of it: all promises hold for the parts together.
-* The job is ended, with its whole process tree, when its timeout runs out, and where the target holds leases (`Leased`)
-  with its lease, even if the worker is frozen or dead; `Ended.stopped` says which it was.
-* `forget` removes the files of an attempt, once its report is safe.
+* `start` returns once the attempt's spec is on disk at the target, and a process or a batch system there has taken over
+  the attempt. Starting an attempt again returns the existing job, so an attempt never runs twice.
+* Started jobs outlive the worker. After a restart, `list_jobs` returns them, and `poll` reports them as before.
+* `poll` queries all jobs together, and keeps reporting a finished job until it is cleaned up. A job is never reported
+  as finished just because the target does not respond.
+* A job's `before` and `after` commands are steps of the job. All guarantees apply to the steps as a whole.
+* A job is killed, with its whole process tree, when its timeout expires. A `LeaseEnforcingTarget` also kills it when
+  its lease expires. Both work even if the worker is frozen or dead, and `JobFinished.stop_reason` gives the reason.
+* `clean_up` removes an attempt's files. It is called once the attempt's report is safely stored.
 
-The place of a target's files is its own affair: `recorded` reads them.
+Where a target keeps its files is an implementation detail. Callers read them through `open_output`.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
 
 DEFAULT_AFTER_TIMEOUT_S = 300.0
-"""How long the command after the main one may run, unless the job says it."""
+"""The default timeout of a job's `after` command."""
 
 
 class BeforeCommand(NamedTuple):
-    """A command that runs before a job's main one, which does not run if this one fails.
+    """A command that runs before a job's main command. If it fails, the main command does not run.
 
-    With the exit code `skip_exit`, `after` does not run either.
+    If it exits with the code `skip_exit`, the `after` command is skipped as well.
     """
 
     argv: Sequence[str]
@@ -40,10 +40,10 @@ class BeforeCommand(NamedTuple):
 
 
 class AfterCommand(NamedTuple):
-    """A command that runs after a job's main one, in a time of its own; `always`: also if `before` has failed.
+    """A command that runs after a job's main command, with its own timeout.
 
-    WARRENER_MAIN_STATE tells it how the main one ended (`succeeded`, `failed`, `timeout`, `skipped`), and
-    WARRENER_MAIN_EXIT its exit code.
+    If `always` is set, it runs even when the `before` command has failed. It receives the main command's outcome in
+    `WARRENER_MAIN_STATE` (`succeeded`, `failed`, `timeout` or `skipped`) and its exit code in `WARRENER_MAIN_EXIT`.
     """
 
     argv: Sequence[str]
@@ -52,9 +52,12 @@ class AfterCommand(NamedTuple):
 
 
 class CheckpointConfig(NamedTuple):
-    """How a job saves its state: `signal` asks the main command for that, every `interval_s` and when its time is over.
+    """How a job is requested to save its state.
 
-    Then it has `grace_s` to do so before it is ended.
+    Attributes:
+        signal: The signal that is sent to the main command, periodically and when its timeout expires.
+        grace_s: How long the command has to save its state after the timeout, before it is killed.
+        interval_s: The time between periodic signals, or `None` to send none.
     """
 
     signal: int
@@ -63,102 +66,107 @@ class CheckpointConfig(NamedTuple):
 
 
 class JobResources(NamedTuple):
-    """The resources that a job asks for; None: as they come."""
+    """The resources that a job requests. `None` means the target's default."""
 
     cpus: float | None = None
     memory_bytes: int | None = None
     gpus: int | None = None
     disk_bytes: int | None = None
     nodes: int | None = None
-    """Memory, GPUs and disk are those of each node. A target without a batch system refuses more than one."""
+    """Memory, GPUs and disk are requested per node. Only batch targets accept more than one node."""
     tasks: int | None = None
-    """The processes of a parallel program, each with `cpus`. A target without a batch system refuses more than one."""
+    """The number of processes of a parallel job, each with `cpus` CPUs. Only batch targets accept more than one."""
 
 
 DEFAULT_RESOURCES = JobResources()
 
 
 class JobUsage(NamedTuple):
-    """The resources that a job has used, with all of its processes. None: the target cannot measure that."""
+    """The resources used by all processes of a job. `None` means that the target cannot measure the value."""
 
     memory_bytes: int | None = None
-    """The most memory at a time."""
+    """The peak memory usage."""
     cpu_s: float | None = None
     read_bytes: int | None = None
-    """From disks; what the host had in memory already does not count."""
+    """The bytes read from disk. Reads from the page cache are not counted."""
     written_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A command to run.
+    """A command to run on a target.
 
-    `argv` is never given to a shell.
-
-    `folder` is its working directory, a path where it runs. `secrets` names variables whose values are fetched at
-    launch and never written down. About `max_log_bytes` of its output are kept: the first half and the newest half.
+    Attributes:
+        argv: The command and its arguments. They are never passed to a shell.
+        directory: The working directory, as a path on the target.
+        secrets: Environment variables whose values are fetched at launch and never written to disk.
+        max_log_bytes: Approximately how much of the job's log is kept. Half comes from the start, and half from the
+            end.
     """
 
     argv: Sequence[str]
     directory: PurePath
     files: Mapping[str, str] = field(default_factory=dict)
-    """The files that it brings along, by paths below its folder; written before the command runs."""
+    """Inline files, keyed by their path in the working directory. They are written before the command runs."""
     subdirectories: Sequence[str] = ()
-    """Directories below its working directory that are created before the command runs."""
+    """Directories to create below the working directory before the command runs."""
     env: Mapping[str, str] = field(default_factory=dict)
     secrets: Mapping[str, str] = field(default_factory=dict)
     timeout_s: float | None = None
     lease_until_s: float = float("inf")
-    """On the boot-time clock of this host; only targets that are `Leased` heed it."""
+    """When the lease expires, on this host's boot-time clock. Only a `LeaseEnforcingTarget` uses it."""
     max_log_bytes: int = 64 * 1024 * 1024
     grace_s: float = 5.0
-    """How long after SIGTERM until SIGKILL."""
+    """The time between SIGTERM and SIGKILL."""
     before: BeforeCommand | None = None
-    """It shares the timeout of the main command."""
+    """The `before` command shares the timeout of the main command."""
     after: AfterCommand | None = None
     checkpoint: CheckpointConfig | None = None
     resources: JobResources = DEFAULT_RESOURCES
-    """The resources that it may use. A target holds the job to those that it can."""
+    """The resources that the job may use. The target enforces the limits that it supports."""
     options: Mapping[str, str] = field(default_factory=dict)
-    """Its options for a batch system, such as a partition. A target without one refuses the job."""
+    """Batch system options, such as the partition. Other targets reject a job that sets any."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobHandle:
-    """A job that a target holds. `note` is the text given to `start`, word for word."""
+    """Identifies a job on a target. `metadata` is exactly the text that was passed to `Target.start`."""
 
     ref: AttemptRef
     metadata: str
     lease_until_s: float | None = None
-    """The lease at the time of the look, for a worker that takes the job back; None if the target holds no leases."""
+    """The lease at the time the job was listed, for a worker that recovers the job. `None` if there are no leases."""
 
 
 class JobPostponed(NamedTuple):
-    """The target cannot take a job now: the job was not started, and has not failed. `why` is a sentence for people."""
+    """The target cannot accept a job right now. The job has neither started nor failed.
+
+    `reason` is a user-facing message.
+    """
 
     reason: str
     retry_after_s: float
 
 
 class TargetUnreachable(JobPostponed):
-    """The target cannot even be asked; this counts for its circuit."""
+    """The job was postponed because the target cannot be reached. This counts towards the target's circuit breaker."""
 
     __slots__ = ()
 
 
 DISK_FULL = JobPostponed("waits for room: the disk or our quota is full there; see `warrener targets clean`", 30.0)
-"""The answer of a cluster, or of a host behind SSH: no other worker has another disk for its jobs."""
+"""Returned by batch and SSH targets. The job waits, because any other worker would use the same disk."""
 
 
 class JobActive(NamedTuple):
-    """A job that has not ended: it waits at the target (`reason` says for what), or runs."""
+    """A job that is running, or is queued at the target. `reason` explains what a queued job is waiting for."""
 
     phase: Literal["waiting", "running"]
     reason: str = ""
 
 
 class JobStepResult(NamedTuple):
-    """How one part of a job ended. `trouble` is `timeout`, or says why it could not be started."""
+    """The result of one step of a job. `error` is `timeout`, or the reason why the step could not be started."""
 
     part: Literal["before", "main", "after"]
     exit_code: int
@@ -167,38 +175,39 @@ class JobStepResult(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class JobFinished:
-    """How a job ended. `exit_code` is the command's, negative for the signal that killed it (as in subprocess).
+    """The result of a finished job.
 
-    If `before` kept the command from running, this is the end of `before`.
+    `exit_code` is the main command's exit code, or the negated signal number if it was killed (as in `subprocess`). If
+    the `before` command prevented the main command from running, it is the exit code of `before`.
     """
 
     exit_code: int
     duration_s: float
     stop_reason: Literal["timeout", "lease", "orphaned", "cancelled", "not yours", "refused"] | None = None
-    """`refused`: its place will never run it as it is; `error` says why, and what to change."""
+    """`refused` means that the target will never run the job as specified. `error` explains what to change."""
     error: str | None = None
-    """Why the command could not be started at all (no such command, no permission)."""
+    """Why the command could not be started, for example because it does not exist or is not executable."""
     parts: Sequence[JobStepResult] = ()
-    """The ends of all parts that have run, if the job has more than one."""
+    """The results of all steps that ran, if the job has more than one step."""
     out_of_memory: bool = False
-    """Whether the kernel has killed a process of the job for want of memory, by its own count."""
+    """Whether the kernel's counters show that the OOM killer killed one of the job's processes."""
     usage: JobUsage | None = None
 
 
 class JobLost(NamedTuple):
-    """A job whose end will never be known, and of which nothing is left, for example after a restart of its host."""
+    """A job that has no processes left and whose result will never be known, for example after its host rebooted."""
 
     reason: str
     is_target_fault: bool = False
-    """Whether the place lost it for sure, and not the job itself: its node has failed, say."""
+    """Whether the target, rather than the job, is certain to be at fault, for example after a node failure."""
 
 
 NEVER_STARTED = JobLost("it was ended before it began")
-"""The end of a job that was stopped while it waited: it has recorded nothing."""
+"""The status of a job that was stopped while it was queued, and therefore recorded nothing."""
 
 
 class JobStatusUnknown(NamedTuple):
-    """The target does not answer; the job may be in any state."""
+    """The target is not responding, so the job may be in any state."""
 
     reason: str
 
@@ -207,7 +216,7 @@ JobStatus = JobActive | JobFinished | JobLost | JobStatusUnknown
 
 
 class OutputChunk(NamedTuple):
-    """A piece of a job's output. `missing`: how many bytes of its stream before it were not kept."""
+    """A chunk of a job's log. `missing_bytes` is the number of bytes of the stream that were dropped before it."""
 
     stream: Literal["stdout", "stderr"]
     data: bytes
@@ -215,147 +224,184 @@ class OutputChunk(NamedTuple):
 
 
 class JobOutputReader(Protocol):
-    """The output of a job, on both streams in the order of reading, and its result.
+    """Reads a job's stdout and stderr, in the order in which they were captured, and its result and progress files.
 
-    Every method may wait for a disk or a network: call it in a thread. Each raises Unavailable while the place of the
-    job cannot be reached, and can be repeated then.
+    Every method may block on disk or network I/O, so call it in a thread. Every method raises `UnavailableError` while
+    the target is unreachable, and can then be retried.
     """
 
     def read(self, max_bytes: int) -> Sequence[OutputChunk]:
-        """Return the new output, up to this many bytes; empty if there is none, or if it cannot be read."""
+        """Return up to `max_bytes` of new output, or nothing if there is none or it cannot be read."""
         ...
 
     def skip_to_tail(self, tail_bytes: int) -> None:
-        """Leave out all but about the last bytes of this number."""
+        """Skip ahead so that only about the last `tail_bytes` bytes remain to be read."""
         ...
 
     def read_result(self, max_bytes: int) -> bytes | None:
-        """Return up to this many bytes of the job's file WARRENER_OUTPUT; None without it.
+        """Return up to `max_bytes` of the job's `WARRENER_OUTPUT` file, or `None` if it does not exist.
 
-        Raises OSError when it cannot be read: the job owns the file, and may have put anything in its place.
+        Raises:
+            OSError: If the file cannot be read. The job controls the path and may have put anything there.
         """
         ...
 
     def read_progress(self) -> str:
-        """Return the last whole line of the job's file WARRENER_PROGRESS; empty without one."""
+        """Return the last complete line of the job's `WARRENER_PROGRESS` file, or an empty string."""
         ...
 
 
 class Target(Protocol):
-    """A place that runs commands."""
+    """A place where jobs run. The module docstring lists the guarantees of every implementation."""
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
-        """Start a job, or return the running one if it was started before.
+        """Start a job, or return the existing job if this attempt was already started.
 
-        `note` is kept with it (JSON of the order and token).
+        The job's environment includes `WARRENER_OUTPUT`, a path where it may write its result, and `WARRENER_PROGRESS`,
+        a path where it may write progress lines.
 
-        Among its variables are WARRENER_OUTPUT, a path where it may write its output, and WARRENER_PROGRESS, one where
-        it may write lines that say how far it is.
+        Args:
+            ref: The attempt that the job belongs to.
+            job: The command to run.
+            metadata: A text to store with the job. The worker stores the dispatch and the claim token as JSON.
 
-        Raises TaskFailed: REFUSED when the job's files cannot be what they are, ERROR when nothing can be started.
+        Returns:
+            A handle for the job, or `JobPostponed` if the target cannot accept it right now.
+
+        Raises:
+            TaskFailedError: With the cause `REFUSED` if the job's inline files are invalid, or `ERROR` if the job
+                cannot be started.
         """
         ...
 
     async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
-        """Return the state of each job, as soon as one of them has ended, or after this many seconds.
+        """Wait until one of the jobs finishes or the timeout expires, and return the status of every job.
 
-        A target whose jobs wait there also returns when one of them has begun.
+        A target that queues jobs also returns when one of them starts running.
 
-        With 0 seconds this waits only for the details of ended jobs.
+        Args:
+            jobs: The jobs to query.
+            timeout_s: The maximum time to wait. With 0, the call waits only for the details of finished jobs.
         """
         ...
 
     def open_output(self, job: JobHandle) -> JobOutputReader:
-        """Return a reader of the job's output and result, from their beginning; it does not wait."""
+        """Return a reader for the job's output and result, positioned at the start. This method does not block."""
         ...
 
     async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
-        """Ask for the end of the whole process tree; `look` reports when it is gone. An ended job stays as it is."""
+        """Request that the job's whole process tree be killed. `poll` reports when that has happened.
+
+        This has no effect on a finished job.
+        """
         ...
 
     async def list_jobs(self) -> Sequence[JobHandle]:
-        """Return the jobs that were started and not forgotten, running or ended; a damaged one hides no other."""
+        """Return all jobs, running or finished, that were started and not yet cleaned up.
+
+        A job with damaged records does not prevent the others from being listed.
+        """
         ...
 
     async def clean_up(self, job: JobHandle) -> None:
-        """Remove the files of an attempt that has ended, or was never started."""
+        """Remove the files of an attempt that has finished or was never started."""
         ...
 
 
 @runtime_checkable
 class LeaseEnforcingTarget(Protocol):
-    """A target that ends jobs whose lease runs out, so that no job outlives its worker's word."""
+    """A target that kills a job when its lease expires, so that jobs stop if their worker no longer renews them."""
 
     async def extend_lease(self, job: JobHandle, lease_until_s: float) -> None:
-        """Move the lease; no effect once the job has ended. After a failure the job ends with its present lease."""
+        """Set a new expiry time for a job's lease.
+
+        This has no effect on a finished job. If the call fails, the job is killed when its current lease expires.
+        """
         ...
 
 
 class DiskFullError(OSError):
-    """The disk of a target, or the quota of its account, has no room for the files of a job now."""
+    """The target's disk or the account's quota currently has no space for a job's files."""
 
 
 @runtime_checkable
 class RemoteFileStore(Protocol):
-    """A target whose jobs do not see the files of the worker's host.
+    """File transfer for a target whose jobs cannot see the worker's file system.
 
-    It has a cache of files by their digests. Those of an attempt stay in it until the attempt is forgotten. `folder` is
-    the own folder of an attempt there. All methods may raise OSError; after NoRoom, that folder is gone.
+    The target keeps a cache of files keyed by digest. An attempt's files stay in the cache until the attempt is cleaned
+    up. In every method, `directory` is the attempt's private directory on the target. All methods may raise `OSError`.
+    After a `DiskFullError`, that directory has been removed.
     """
 
     async def fill_from_cache(self, directory: PurePath, files: Sequence[JobFile]) -> Collection[str]:
-        """Put files from the cache into a folder, each checked; return the digests of those that it does not have.
+        """Copy files from the cache into a directory, verifying each one.
 
-        The folder is complete only after a call that returns none.
+        Returns:
+            The digests that are missing from the cache. The directory is complete only after a call that returns none.
         """
         ...
 
     async def upload(self, directory: PurePath, file: JobFile, source: int, on_progress: Callable[[int], None]) -> None:
-        """Bring a file from a descriptor into the cache, whole and checked; `sent` hears how many bytes are there.
+        """Upload a file into the cache, where it appears only when it is complete and verified.
 
-        A file travels once, however many ask for that at a time, and goes on where an earlier life has left it.
+        Concurrent requests for the same file share one transfer. A transfer that an earlier worker process left
+        unfinished is resumed.
+
+        Args:
+            directory: The attempt's directory on the target.
+            file: The file's name, size and digest.
+            source: An open descriptor of the local file.
+            on_progress: Called with the number of bytes that have arrived so far.
         """
         ...
 
     async def cache_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
-        """Return what has these names in a folder, and keep it in the cache.
+        """Add the files in a directory that match the names to the cache, and return their entries.
 
-        Raises TaskFailed as `warrener.fs.job_files.collect_files` does.
+        Raises:
+            TaskFailedError: In the same cases as `warrener.fs.job_files.collect_files`.
         """
         ...
 
     def download(self, directory: PurePath, file: JobFile) -> AsyncIterator[bytes]:
-        """Read a file from a folder there."""
+        """Yield the content of a file in a directory on the target."""
         ...
 
 
 class ActiveWorkerRecord(NamedTuple):
-    """The last words of a worker at the place of its jobs. `token`: how often its name was taken there; 0: never."""
+    """The latest record that the active worker wrote at the target.
+
+    `token` is a fencing token that counts how often a worker with this name has become active. It is 0 if none has.
+    """
 
     token: int
     payload: str
     age_s: float = 0.0
-    """How old they are, by the clock of the file system."""
+    """The age of the record, according to the file system's clock."""
 
 
 @runtime_checkable
 class FailoverStore(Protocol):
-    """A place of jobs that several workers with one name can reach: it lets only one of them act, its keeper.
+    """Storage at a target that lets several workers with the same name elect one active worker.
 
-    The others stand by. All methods may raise OSError.
+    The other workers are standbys. All methods may raise `OSError`.
     """
 
     async def read_active_record(self, host: str) -> ActiveWorkerRecord:
-        """Return the last words of the keeper, and note that a worker of this host stands by; empty: it does not."""
+        """Return the active worker's latest record, and register a standby on `host` unless `host` is empty."""
         ...
 
     async def acquire(self, token: int) -> bool:
-        """Become the keeper if this is the next number, and nobody else has taken it; return whether that is so."""
+        """Try to become the active worker, and return whether that succeeded.
+
+        It succeeds only if `token` is the next fencing token and no other worker has taken it.
+        """
         ...
 
     async def write_active_record(self, payload: str) -> Sequence[str]:
-        """Leave the words of the keeper; return the hosts of the workers that stand by.
+        """Write the active worker's record, and return the hosts of the standby workers.
 
-        Raises Fenced if another worker is the keeper by now.
+        Raises:
+            FencedError: If another worker has become the active one.
         """
         ...
